@@ -1,6 +1,7 @@
 //! `flow ls` lists the flows of the data path, and `flow flush` removes them.
 
 use std::net::SocketAddr;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -65,6 +66,7 @@ fn service_flows_are_listed_on_every_node_that_stores_them_and_can_be_flushed() 
         expect_error(n1, &["flow", "ls", "--service", "wbe"], &["wbe"])?;
         expect_error(n1, &["flow", "flush", "--backend", "web.web2"], &["web.web2"])?;
 
+        wait_until_quiet(&backend.endpoint.netns)?;
         ensure!(n1.ctl(&["flow", "flush", "--service", "other"])? == "0\n");
         ensure!(shows(n1, &[], &mesh)?, "`flow flush` for another service removed this flow");
         ensure!(n1.ctl(&["flow", "flush", "--backend", "web.web1"])?.trim().parse::<usize>()? >= 1);
@@ -105,13 +107,22 @@ fn idle_flows_end_after_the_configured_timeout() {
     });
 }
 
+/// Waits until a server's connections have no timer left. A delayed or repeated segment would create its flow again.
+fn wait_until_quiet(server: &Netns) -> Result<()> {
+    eventually("everything that the server has sent is acknowledged", TIMEOUT, || {
+        let sockets = server.output(Command::new("ss").arg("-Htno"))?;
+        ensure!(!sockets.contains("timer:") && !sockets.contains("CLOSE-WAIT"), "{sockets}");
+        Ok(())
+    })
+}
+
 fn list(node: &Node, filter: &[&str]) -> Result<Vec<FlowRow>> {
     node.ctl_json(&[&["flow", "ls"], filter].concat())
 }
 
 /// Whether the flow is listed. Its counters and state may have changed.
 fn shows(node: &Node, filter: &[&str], flow: &FlowRow) -> Result<bool> {
-    let key = |flow: &FlowRow| (flow.scope, flow.from, flow.to);
+    let key = |flow: &FlowRow| (flow.scope, flow.protocol, flow.from, flow.to);
     Ok(list(node, filter)?.iter().any(|listed| key(listed) == key(flow)))
 }
 
@@ -129,9 +140,9 @@ fn open(from: &Netns, expected_source: ExpectedSource, to: SocketAddr) -> Result
     Ok((conversation, seen))
 }
 
-/// The flow from `from` to `to`, which the node must list.
+/// The TCP flow from `from` to `to`, which the node must list. An earlier UDP flow may have the same ports.
 fn find_flow(node: &Node, scope: FlowScope, from: SocketAddr, to: SocketAddr) -> Result<FlowRow> {
-    let flows = list(node, &[])?;
+    let flows = list(node, &["--protocol", "tcp"])?;
     let found = flows.iter().find(|flow| (flow.scope, flow.from, flow.to) == (scope, from, to));
     found.cloned().with_context(|| format!("no {scope:?} from {from} to {to} on {}: {flows:#?}", node.name()))
 }

@@ -168,7 +168,10 @@ fn expect_mtu(nodes: &[&Node], [a, b]: [&LabEndpoint; 2], mtu: u16) -> Result<()
             eventually(&format!("a packet of {} bytes reaches {}", mtu, name(to)), TIMEOUT, || {
                 Ping::to(address).packet_size(mtu).all_answered(&from.netns)
             })?;
-            Ping::to(address).packet_size(mtu + 1).none_answered(&from.netns)?;
+            // A node knows the network's MTU before it has changed its endpoints' interfaces.
+            eventually("a larger packet does not", TIMEOUT, || {
+                Ping::to(address).packet_size(mtu + 1).none_answered(&from.netns)
+            })?;
             tcp_transfer(&from.netns, &to.netns, address, TRANSFER)?;
         }
     }
