@@ -23,7 +23,7 @@ pub fn replaces(request: &EndpointAttach, missing: &Endpoint, intent: &Intent) -
             || missing.addresses().any(is_given))
 }
 
-/// Whether a missing endpoint can't come back. Its network was removed, another endpoint has one of its names or
+/// Whether a missing endpoint can't come back. Its network was removed, another endpoint has its name or one of its
 /// addresses, or another node has the grant for one of its addresses.
 pub fn is_replaced(
     missing: &Endpoint,
@@ -32,12 +32,14 @@ pub fn is_replaced(
     view: &View,
     attachments: &BTreeMap<EndpointId, Attachment>,
 ) -> bool {
+    // Endpoints may share an alias, but not the name of one of them.
+    let uses = |endpoint: &Endpoint, name: &Name| endpoint.names().any(|used| used.eq_ignore_case(name));
     let clashes = |other: &Endpoint| {
-        let is_name_taken = |name: &Name| other.names().any(|taken| taken.eq_ignore_case(name));
         let is_address_taken = |address| other.addresses().any(|taken| taken == address);
         other.network == missing.network
             && (other.mac == missing.mac
-                || missing.names().any(is_name_taken)
+                || uses(other, &missing.name)
+                || uses(missing, &other.name)
                 || missing.addresses().any(is_address_taken))
     };
     let is_granted_elsewhere =
@@ -99,6 +101,17 @@ mod tests {
         namesake.endpoint.aliases = vec!["C5".parse().unwrap()];
         world.add_remote(2, namesake);
         assert!(is_replaced(&world, &missing));
+    }
+
+    #[test]
+    fn a_missing_endpoint_stays_if_another_endpoint_shares_its_alias() {
+        let (mut world, mut missing) = with_missing_endpoint();
+        let mut replica = attachment(6, &world.network("mynet"), [10, 1, 0, 6]);
+        for attachment in [&mut missing, &mut replica] {
+            attachment.endpoint.aliases = vec!["shop".parse().unwrap()];
+        }
+        world.add_remote(2, replica);
+        assert!(!is_replaced(&world, &missing));
     }
 
     #[test]
