@@ -147,6 +147,33 @@ fn the_host_handles_endpoints_like_the_containers_of_a_local_bridge() {
     });
 }
 
+/// The agent switches packet forwarding on, but only for its endpoints.
+#[test]
+fn a_host_that_was_no_router_does_not_become_one() {
+    Lab::run(Topology::of(1), |lab| {
+        let [n1] = lab.nodes();
+        let (host, external) = (n1.netns(), ExternalNetwork::of(lab)?);
+        let office = add_second_card(lab, n1)?;
+        host.sysctl("net.ipv4.ip_forward", "0")?;
+        lab.form_cluster()?;
+        create_network(n1, "blue", &[], &[n1])?;
+        let endpoint = lab.attach(n1, "blue", "a", &[])?;
+        for (ipv6, prefix) in [(false, "203.0.113."), (true, "2001:db8:2::")] {
+            office.ip(&format!("route add default via {prefix}1"))?;
+            external.route_via(format!("{prefix}2").parse()?, n1)?;
+            let there = external.address(ipv6);
+            eventually("the outside", TIMEOUT, || Ping::to(there).all_answered(&endpoint.netns))?;
+            eventually("the host itself", TIMEOUT, || Ping::to(n1.address(ipv6)).all_answered(&office))?;
+            Ping::to(there).none_answered(&office)?;
+        }
+        // With any other value, a host that forwards loses the routes that routers advertise.
+        let accept_ra =
+            host.run(|| Ok(std::fs::read_to_string("/proc/sys/net/ipv6/conf/eth0/accept_ra")?))?;
+        ensure!(accept_ra == "2\n", "accept_ra is {accept_ra}");
+        Ok(())
+    });
+}
+
 #[test]
 fn a_host_that_is_a_router_stays_one() {
     Lab::run(Topology::of(1), |lab| {
