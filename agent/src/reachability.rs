@@ -3,6 +3,8 @@
 //! through other nodes.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,15 +12,19 @@ use overlay::model::NodeId;
 use overlay::reachability::{Peer, Reachability, ReachabilityReport};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::{Notify, watch};
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use crate::clock;
 use crate::kernel::bpf::EchoClient;
+use crate::kernel::too_big::{TooBig, TooBigSocket};
 
 /// The delay between sending requests and the first look for replies. Within a data centre, replies have arrived by
 /// then.
 const FIRST_POLL_DELAY: Duration = Duration::from_millis(10);
+
+/// The pause after each ICMP error. A flood of them must not keep the agent busy.
+const ICMP_ERROR_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A change of the difference between the host's clock and the monotonic clock counts as a clock step only above this
 /// limit.
@@ -28,12 +34,13 @@ const CLOCK_STEP: Duration = Duration::from_secs(5);
 pub struct Monitor {
     shared: Arc<Shared>,
     changed: watch::Receiver<ReachabilityReport>,
-    task: JoinHandle<()>,
+    /// They end with the monitor.
+    _tasks: JoinSet<()>,
 }
 
 struct Shared {
     state: Mutex<State>,
-    /// Wakes the task when there are new peers to ask.
+    /// Wakes the task when there are new peers to ask, or new MTUs to try.
     wake: Notify,
 }
 
@@ -56,8 +63,16 @@ impl Monitor {
         let state = State { echo, mark, data_port, underlay, peers, boot_time };
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
-        let task = tokio::spawn(run(Arc::clone(&shared), results));
-        Self { shared, changed, task }
+        let mut tasks = JoinSet::new();
+        tasks.spawn(run(Arc::clone(&shared), results));
+        for ipv6 in [false, true] {
+            let shared = Arc::clone(&shared);
+            tasks.spawn(async move {
+                let Err(error) = follow_routers(&shared, ipv6).await;
+                info!(ipv6, %error, "cannot read ICMP errors; the MTUs of paths are found without them");
+            });
+        }
+        Self { shared, changed, _tasks: tasks }
     }
 
     /// Replaces the peers to ask.
@@ -104,12 +119,6 @@ impl Monitor {
     }
 }
 
-impl Drop for Monitor {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         // The state is usable after a panic, so requests continue.
@@ -132,6 +141,20 @@ async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>) {
             () = shared.wake.notified() => {}
             () = sleep_or_wait_forever(next) => {}
         }
+    }
+}
+
+/// Lets the monitor try the MTUs that routers report.
+async fn follow_routers(shared: &Shared, ipv6: bool) -> io::Result<Infallible> {
+    let socket = TooBigSocket::open(ipv6)?;
+    loop {
+        if let Some(TooBig { destination, port, mtu }) = socket.receive().await? {
+            let mut state = shared.state();
+            if port == state.data_port && state.peers.too_big(destination, mtu) {
+                shared.wake.notify_one();
+            }
+        }
+        tokio::time::sleep(ICMP_ERROR_INTERVAL).await;
     }
 }
 

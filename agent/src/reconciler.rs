@@ -20,7 +20,7 @@ use overlay::reachability::ReachabilityReport;
 use overlay::reconcile::host_access::HostAccess;
 use overlay::reconcile::links::{HostDevice, Links, Underlay};
 use overlay::reconcile::mesh::{self, Mesh, XdpState};
-use overlay::reconcile::tables::{Program, ServiceTables, Tables};
+use overlay::reconcile::tables::{AddressEntry, Program, ServiceTables, Tables};
 use overlay::reconcile::{desired, plan};
 use tracing::{debug, info, warn};
 
@@ -171,6 +171,24 @@ impl Reconciler {
         Ok(self.interfaces.insert(interfaces))
     }
 
+    /// The addresses of the host's devices, and those that only have a local route.
+    async fn host_addresses(&mut self) -> anyhow::Result<BTreeMap<IpAddr, AddressEntry>> {
+        let interfaces = self.interfaces().await?;
+        let (of_devices, of_vpns) = (interfaces.addresses(), interfaces.ipv6_addresses_of_vpns());
+        let routed = match &mut self.local_addresses {
+            Some(addresses) => addresses,
+            missing => missing.insert(Netlink::local_addresses().await?),
+        };
+        let mut entries: BTreeMap<_, _> =
+            routed.union(&of_devices).map(|address| (*address, AddressEntry::default())).collect();
+        for (address, vpn) in of_vpns {
+            if self.netlink.devices_towards_outside(address).await?.contains(&vpn) {
+                entries.insert(address, AddressEntry { vpn: Some(vpn) });
+            }
+        }
+        Ok(entries)
+    }
+
     /// The failed steps, which the next pass tries again.
     pub fn failures(&self) -> Vec<FailedAction> {
         self.failures.values().cloned().collect()
@@ -306,12 +324,7 @@ impl Reconciler {
             Some(services) => services,
             None => self.data_path.observe_services().context("cannot read the data path's maps")?,
         };
-        let addresses = match &mut self.local_addresses {
-            Some(addresses) => addresses,
-            missing => missing.insert(Netlink::local_addresses().await?),
-        };
-        let mut addresses = addresses.clone();
-        addresses.extend(self.interfaces().await?.addresses());
+        let addresses = self.host_addresses().await?;
         let host = input.host(&self.config, self.mark);
         let found = desired::ObservedHost {
             ifindexes,

@@ -145,6 +145,14 @@ impl Reachability {
         }
     }
 
+    /// Records that a router has reported this MTU for the path to a VTEP. Returns whether requests are due earlier now.
+    pub fn too_big(&mut self, vtep: IpAddr, mtu: u16) -> bool {
+        let Some(check) = self.peers.values_mut().find(|check| check.vtep == vtep) else { return false };
+        let was_complete = check.is_complete();
+        check.mtu.too_big(mtu);
+        was_complete && !check.is_complete()
+    }
+
     /// Returns the requests to send now, and records them.
     pub fn due(&mut self, now: Duration) -> Vec<Requests> {
         let mut due = Vec::new();
@@ -196,9 +204,9 @@ impl PeerCheck {
         (now.saturating_sub(first) >= DIRECT_TIMEOUT).then_some(false)
     }
 
-    /// Whether the peer has replied, also to the largest request.
+    /// Whether the peer has replied, also to the largest request, and no router has reported a smaller MTU since.
     fn is_complete(&self) -> bool {
-        self.unanswered_since.is_none() && self.mtu.is_settled()
+        self.unanswered_since.is_none() && self.mtu.is_settled() && !self.mtu.is_in_doubt()
     }
 
     fn unreached_since(&self, now: Duration) -> Option<Duration> {
@@ -256,6 +264,16 @@ mod tests {
         let larger = peer("192.0.2.2").into_iter().map(|(node, peer)| (node, Peer { mtu: 9000, ..peer }));
         all.set_mtus(&larger.collect());
         assert_eq!(all.reached(ms(2000)).path_mtus, BTreeMap::new());
+    }
+
+    #[test]
+    fn a_routers_report_is_checked_at_once_and_a_forged_one_changes_nothing() {
+        let (mut all, vtep) = (with_peer(), "192.0.2.2".parse().unwrap());
+        ask(&mut all, ms(0), ms(1000), true);
+        assert_eq!(all.due(ms(1000)), []);
+        assert!(all.too_big(vtep, 1000));
+        assert_eq!(ask(&mut all, ms(1000), ms(5000), true), 1);
+        assert_eq!(all.reached(ms(5000)).path_mtus[&vtep], 1500);
     }
 
     fn peer(vtep: &str) -> BTreeMap<NodeId, Peer> {

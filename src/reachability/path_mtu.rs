@@ -1,6 +1,7 @@
 //! Finds the largest packets that reach a peer and come back, as RFC 8899 describes it. This needs no ICMP errors, which
-//! many networks filter and anybody can forge.
+//! many networks filter and anybody can forge. Where they arrive, they make the search faster and its result exact.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The MTUs that are tried where large packets are lost: those of common links and tunnels, and steps between them.
@@ -32,12 +33,26 @@ pub(super) struct PathMtu {
     lost: u8,
     /// The time of the latest search.
     searched: Duration,
+    /// The MTU that a router has reported last. Searches try it, too.
+    reported: Option<u16>,
+    /// Whether a router has reported a smaller MTU than the known one since the latest round.
+    is_in_doubt: bool,
 }
 
 impl PathMtu {
     pub(super) const fn new(limit: u16) -> Self {
         let since = Duration::ZERO;
-        Self { limit, known: None, is_search: false, since, arrived: 0, lost: 0, searched: since }
+        Self {
+            limit,
+            known: None,
+            is_search: false,
+            since,
+            arrived: 0,
+            lost: 0,
+            searched: since,
+            reported: None,
+            is_in_doubt: false,
+        }
     }
 
     /// Sets the smaller MTU of the two nodes' devices. The search starts again if it has changed.
@@ -55,6 +70,19 @@ impl PathMtu {
     /// Whether the largest packet of the latest round has arrived.
     pub(super) fn is_settled(&self) -> bool {
         self.arrived >= self.largest()
+    }
+
+    /// Whether the next round should not wait, because a router has reported a smaller MTU than the known one.
+    pub(super) const fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
+    /// Records the MTU that a router has reported.
+    pub(super) fn too_big(&mut self, mtu: u16) {
+        if (MTUS[0]..self.limit).contains(&mtu) {
+            self.reported = Some(mtu);
+            self.is_in_doubt |= self.known.is_some_and(|known| mtu < known);
+        }
     }
 
     /// The largest packet of a round.
@@ -76,11 +104,14 @@ impl PathMtu {
         } else if is_settled {
             self.since = now;
         }
-        self.arrived = 0;
-        let [smallest, ..] = MTUS;
+        (self.arrived, self.is_in_doubt) = (0, false);
         let largest = self.largest();
-        let between = MTUS.into_iter().filter(|mtu| *mtu < largest && (self.is_search || *mtu == smallest));
-        between.chain([largest]).collect()
+        let mut sizes = BTreeSet::from([MTUS[0], largest]);
+        if self.is_search {
+            // Each search keeps an uncommon MTU that it has found, whatever is reported meanwhile.
+            sizes.extend(MTUS.into_iter().chain(self.reported).chain(self.known));
+        }
+        sizes.range(..=largest).copied().collect()
     }
 
     /// Records that a packet of this size has arrived.

@@ -103,7 +103,7 @@ impl fmt::Display for ServiceAction {
             Self::DeleteLocalBackend(vni, mac) => {
                 write!(f, "remove local backend {mac} in network {vni}")
             }
-            Self::PutAddress(address) => write!(f, "open published ports on {address}"),
+            Self::PutAddress(address, _) => write!(f, "open published ports on {address}"),
             Self::DeleteAddress(address) => write!(f, "close published ports on {address}"),
             Self::SetLookups(lookups) => f.write_str(match (lookups.vips, lookups.ports) {
                 (false, false) => "look up no services",

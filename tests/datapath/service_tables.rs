@@ -8,8 +8,8 @@ use overlay::config::FlowTimeouts;
 use overlay::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 use overlay::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
 use overlay::reconcile::tables::{
-    BackendEntry, BackendLocation, Lookups, NodeEntry, PortEntry, PortKey, ServiceAction, ServiceEntry,
-    ServiceTables, TableAction, TablesByFamily, VipEntry,
+    AddressEntry, BackendEntry, BackendLocation, Lookups, NodeEntry, PortEntry, PortKey, ServiceAction,
+    ServiceEntry, ServiceTables, TableAction, TablesByFamily, VipEntry,
 };
 use overlay_abi::services::MaglevElement;
 use overlay_abi::{ABI_VERSION, map};
@@ -74,8 +74,8 @@ fn puts() -> Vec<ServiceAction> {
             IpAddr::from([10, 1, 0, 2]),
             VipEntry { service: first, table: maglev_table(3) },
         ),
-        ServiceAction::PutAddress(vtep(1, false)),
-        ServiceAction::PutAddress(vtep(1, true)),
+        ServiceAction::PutAddress(vtep(1, false), AddressEntry::default()),
+        ServiceAction::PutAddress(vtep(1, true), AddressEntry { vpn: Some(9) }),
         ServiceAction::PutClients(last, "10.0.0.0/8".parse().unwrap()),
         ServiceAction::PutClients(last, "2001:db8::/32".parse().unwrap()),
         ServiceAction::SetLookups(Lookups { vips: true, ports: true, ..Lookups::default() }),
@@ -98,7 +98,7 @@ fn deletes(tables: &ServiceTables) -> Vec<ServiceAction> {
     deletes
         .extend(tables.local_backends.keys().map(|(vni, mac)| ServiceAction::DeleteLocalBackend(*vni, *mac)));
     deletes.extend(tables.backends.keys().map(|slot| ServiceAction::DeleteBackend(*slot)));
-    deletes.extend(tables.addresses.iter().map(|address| ServiceAction::DeleteAddress(*address)));
+    deletes.extend(tables.addresses.keys().map(|address| ServiceAction::DeleteAddress(*address)));
     deletes
 }
 

@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use overlay::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 use overlay::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Weight};
 use overlay::reconcile::tables::{
-    BackendEntry, BackendLocation, Destination, Lookups, PortEntry, PortKey, ServiceAction, ServiceEntry,
-    Source, TableAction, TablesByFamily, VipEntry,
+    AddressEntry, BackendEntry, BackendLocation, Destination, Lookups, PortEntry, PortKey, ServiceAction,
+    ServiceEntry, Source, TableAction, TablesByFamily, VipEntry,
 };
 
 use crate::lab::{self, address, ip};
@@ -99,7 +99,7 @@ impl TestServices {
 
     /// Adds an address of the host, at which clients reach published ports.
     pub(crate) fn add_host_address(&mut self, address: IpAddr) {
-        self.apply(&ServiceAction::PutAddress(address));
+        self.apply(&ServiceAction::PutAddress(address, AddressEntry::default()));
     }
 
     /// Writes an endpoint's backend entry, which says that it belongs to this service. New flows go to it only when the

@@ -24,6 +24,7 @@ use overlay::model::{
 use overlay_packet::{Address, arp, ip, vxlan};
 use overlayd::gateway;
 use overlayd::gossip::fuzzing;
+use overlayd::kernel::too_big;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -117,6 +118,9 @@ pub fn packet(bytes: &[u8]) {
     }
     if let Some(header) = bytes.first_chunk() {
         vxlan::udp_destination(header);
+    }
+    for ipv6 in [false, true] {
+        too_big::parse(bytes, ipv6);
     }
     let mut header = ip::Header::EMPTY;
     if let Some(first) = bytes.first_chunk() {

@@ -1,11 +1,13 @@
 //! Packets to the data port are lost between two nodes while gossip works. `status` names the two nodes, and neither of
-//! them is ready.
+//! them is ready. If only large packets are lost, the nodes find the path's MTU.
 
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use overlay::api::{DataPortStatus, Status};
+use overlay::api::{DataPortStatus, NodeRow, Status};
 use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::traffic::Ping;
+use overlay_harness::world::insert_routers;
 use overlay_harness::{Lab, Node, Topology, eventually};
 
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
@@ -79,6 +81,35 @@ fn a_node_with_a_stopped_agent_is_reachable_and_a_dead_node_is_not_probed() {
             Ok(())
         })
     });
+}
+
+/// No common link has this MTU, so only the routers' ICMP errors can tell it.
+#[test]
+fn nodes_follow_the_mtu_that_routers_report() {
+    const MTU: u16 = 1373;
+    for (topology, overhead) in [(Topology::of(2), 50), (Topology::of(2).over_ipv6(), 70)] {
+        Lab::run(topology, |lab| {
+            let nodes: [&Node; 2] = lab.nodes();
+            let [near, far] = insert_routers(lab, nodes[1])?;
+            // A host with `rp_filter` drops the errors of a router to which it has no route.
+            nodes[1].netns().ip("route add default dev eth0")?;
+            lab.form_cluster()?;
+            create_network(nodes[0], "blue", &[], &nodes)?;
+            let [a, b] = attach_each(lab, "blue", nodes)?;
+            near.ip(&format!("link set far mtu {MTU}"))?;
+            far.ip(&format!("link set near mtu {MTU}"))?;
+            for node in nodes {
+                eventually("the node shows the path's MTU", READY_TIMEOUT, || {
+                    let rows: Vec<NodeRow> = node.ctl_json(&["node", "ls"])?;
+                    ensure!(rows.iter().any(|row| row.mtu == Some(MTU)), "{rows:?}");
+                    Ok(())
+                })?;
+            }
+            eventually("packets of that size arrive", TIMEOUT, || {
+                Ping::to(b.ip4()).packet_size(MTU - overhead).all_answered(&a.netns)
+            })
+        });
+    }
 }
 
 /// Makes the switch drop the packets from one node to the other's data port, as a cloud provider's firewall may.

@@ -33,7 +33,7 @@ fn every_node_stores_a_service_in_its_bpf_maps_and_keeps_it_after_a_restart() {
                 maps.expect_backends(&[&web1, &web2])?;
                 let port = PortKey { protocol: Protocol::Tcp, port: 8080, address: None };
                 ensure!(maps.tables.ports.keys().eq([&port]), "{maps:?}");
-                ensure!(maps.tables.addresses.contains(&node.addr()), "{maps:?}");
+                ensure!(maps.tables.addresses.contains_key(&node.addr()), "{maps:?}");
                 ensure!(maps.local_backends() == local.map(id).into_iter().collect(), "{maps:?}");
                 // A node stores the two virtual addresses only if it has an endpoint in the service's network.
                 ensure!(maps.tables.vips.len() == local.map_or(0, |_| 2), "{maps:?}");
@@ -58,7 +58,7 @@ fn every_node_stores_a_service_in_its_bpf_maps_and_keeps_it_after_a_restart() {
         n3.netns().ip(&format!("address add {added}/32 dev lo"))?;
         eventually("the maps contain the new address of the host", TIMEOUT, || {
             let addresses = ServiceMaps::of(n3)?.tables.addresses;
-            ensure!(addresses.contains(&added), "{addresses:?}");
+            ensure!(addresses.contains_key(&added), "{addresses:?}");
             Ok(())
         })?;
 

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use overlay::api::{EndpointRow, NodeRow};
 use overlay_harness::client::{ExpectedSource, ask_often_expecting};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, tcp_transfer_via, who_answers};
+use overlay_harness::world::add_docker_container;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, World, eventually};
 
 use crate::mesh::{PROTOCOLS, attach_backend, create_service};
@@ -210,16 +211,28 @@ fn clients_reach_services(cluster: &Cluster<'_>) -> Result<()> {
             Ok(())
         })
     };
+    let on_bridge = (*world == World::Docker).then(|| add_docker_container(lab, nodes[0])).transpose()?;
     for (protocol, ipv6) in PROTOCOLS.into_iter().flat_map(|protocol| [(protocol, false), (protocol, true)]) {
         for to in nodes {
             let public = world.public_address(to, ipv6);
             ask(external.client(), ExpectedSource::Client, protocol, public)?;
+            if let Some(container) = &on_bridge {
+                // Docker masquerades what leaves its host.
+                let masqueraded = ExpectedSource::Address(nodes[0].address(ipv6));
+                let seen = if to.name() == nodes[0].name() { ExpectedSource::Client } else { masqueraded };
+                ask(container, seen, protocol, public)?;
+            }
             for (from, endpoint) in nodes.iter().zip(endpoints) {
                 let own = from.name() == to.name();
                 let address = if own { world.own_address(to, ipv6) } else { to.address(ipv6) };
                 let seen = if own { address } else { from.address(ipv6) };
-                ask(from.netns(), ExpectedSource::Address(seen), protocol, address)?;
-                ask(&endpoint.netns, ExpectedSource::Address(seen), protocol, address)?;
+                for client in [from.netns(), &endpoint.netns] {
+                    ask(client, ExpectedSource::Address(seen), protocol, address)?;
+                    if public != to.address(ipv6) {
+                        let seen = world.public_address(from, ipv6);
+                        ask(client, ExpectedSource::Address(seen), protocol, public)?;
+                    }
+                }
             }
         }
     }

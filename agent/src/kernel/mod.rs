@@ -15,6 +15,7 @@ mod nft_chains;
 pub mod ports;
 pub mod preflight;
 pub mod tap;
+pub mod too_big;
 pub mod user_names;
 
 #[cfg(test)]

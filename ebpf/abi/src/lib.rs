@@ -37,7 +37,7 @@ pub use drop_reason::DropReason;
 pub use overlay_packet::{Address, Mac};
 
 /// The version of these layouts. The directory of the pinned maps is named after it.
-pub const ABI_VERSION: u32 = 9 + cfg!(feature = "next-abi") as u32;
+pub const ABI_VERSION: u32 = 10 + cfg!(feature = "next-abi") as u32;
 
 /// The names of the programs, and where each is attached.
 pub mod program {

@@ -25,7 +25,8 @@ pub mod map {
     pub const MAGLEV: &str = "MAGLEV";
     /// [`crate::FdbKey`] of a backend on this node to its slot (`u32`).
     pub const LOCAL_BACKENDS: &str = "LOCAL_BACKENDS";
-    /// [`crate::VtepKey`] of each address of the host to 1 (`u32`). It is filled while a port is published.
+    /// [`crate::VtepKey`] of each address of the host to the index of the VPN that replaces its default route, or 0 (`u32`).
+    /// It is filled while a port is published.
     pub const HOST_ADDRESSES: &str = "HOST_ADDRESSES";
     /// [`super::FlowKey`] to [`super::Flow`].
     pub const FLOWS: &str = "FLOWS";

@@ -209,6 +209,14 @@ pub fn is_host_address(address: Address) -> bool {
     node().is_some_and(|node| address == node.vtep) || lookup!(HOST_ADDRESSES, &VtepKey { address }).is_some()
 }
 
+/// The index of the VPN that has this address of the host, if the host's default route leads there.
+#[inline(always)]
+pub fn vpn(address: &Address) -> Option<u32> {
+    // SAFETY: the key consists of the address. On Linux 6.1, the stack has no room for a copy.
+    let key = unsafe { &*core::ptr::from_ref(address).cast::<VtepKey>() };
+    lookup!(HOST_ADDRESSES, key).copied().filter(|index| *index != 0)
+}
+
 /// A flow's entry. The kernel may give its memory to another flow at any time. So read each field once, and check it.
 #[inline(always)]
 pub fn flow(key: &FlowKey) -> Option<*mut Flow> {

@@ -17,7 +17,7 @@ use crate::reconcile::tables::{ServiceAction, ServiceTables};
 /// them again.
 pub fn plan_services(desired: &DesiredServices, observed: &ServiceTables) -> Vec<ServiceAction> {
     let (tables, lookups) = (&desired.tables, desired.tables.lookups);
-    let old_addresses = observed.addresses.difference(&tables.addresses);
+    let old_addresses = removed(&tables.addresses, &observed.addresses);
     let mut plan: Vec<ServiceAction> =
         old_addresses.map(|address| ServiceAction::DeleteAddress(*address)).collect();
     plan.extend(puts(desired, observed));
@@ -48,8 +48,8 @@ fn puts<'a>(
     let clients = new_clients.map(|(service, net)| ServiceAction::PutClients(*service, *net));
     let ports = changed(&desired.tables.ports, &observed.ports)
         .map(|(key, entry)| ServiceAction::PutPort(*key, *entry));
-    let new_addresses = desired.tables.addresses.difference(&observed.addresses);
-    let addresses = new_addresses.map(|address| ServiceAction::PutAddress(*address));
+    let addresses = changed(&desired.tables.addresses, &observed.addresses)
+        .map(|(address, entry)| ServiceAction::PutAddress(*address, *entry));
     let (backends, ports) = (backends.chain(local_backends), clients.chain(ports).chain(addresses));
     backends.chain(maglev).chain(services).chain(vips).chain(ports)
 }

@@ -3,8 +3,8 @@
 mod services;
 
 pub use services::{
-    BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceAction, ServiceEntry, ServiceTables,
-    TablesByFamily, VipEntry,
+    AddressEntry, BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceAction, ServiceEntry,
+    ServiceTables, TablesByFamily, VipEntry,
 };
 
 use std::collections::BTreeMap;

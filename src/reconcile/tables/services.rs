@@ -28,9 +28,17 @@ pub struct ServiceTables {
     /// The slots of the local backends, by network and MAC address.
     pub local_backends: BTreeMap<(Vni, MacAddr), BackendSlot>,
     /// The host's addresses on which published ports are open; empty if no port is published.
-    pub addresses: BTreeSet<IpAddr>,
+    pub addresses: BTreeMap<IpAddr, AddressEntry>,
     /// The lookups that the BPF programs make.
     pub lookups: Lookups,
+}
+
+/// What the data path knows about an address of the host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AddressEntry {
+    /// The interface index of the VPN that has this IPv6 address, if the host's default route leads there. BPF programs may find
+    /// another default route: the kernel does not apply IPv6 rules with `suppress_prefixlength` for them.
+    pub vpn: Option<u32>,
 }
 
 /// Switches for lookups. A BPF program skips a lookup that would find nothing, so services cost no time on a node
@@ -182,7 +190,7 @@ pub enum ServiceAction {
     /// Records that a local endpoint is no longer a backend.
     DeleteLocalBackend(Vni, MacAddr),
     /// Opens the published ports on an address of the host.
-    PutAddress(IpAddr),
+    PutAddress(IpAddr, AddressEntry),
     /// Closes the published ports on an address of the host.
     DeleteAddress(IpAddr),
     /// Sets the lookups that the BPF programs make.
@@ -215,7 +223,7 @@ impl ServiceTables {
                 self.local_backends.insert((vni, mac), slot);
             }
             ServiceAction::DeleteLocalBackend(vni, mac) => drop(self.local_backends.remove(&(vni, mac))),
-            ServiceAction::PutAddress(address) => drop(self.addresses.insert(address)),
+            ServiceAction::PutAddress(address, entry) => drop(self.addresses.insert(address, entry)),
             ServiceAction::DeleteAddress(address) => drop(self.addresses.remove(&address)),
             ServiceAction::SetLookups(lookups) => self.lookups = lookups,
         }

@@ -156,7 +156,7 @@ impl LoadedPrograms {
         self.set(map::FLOW_TABLE, 0, FlowTable { size: size.flows.into(), ..FlowTable::default() })?;
         let mut addresses: HashMap<_, VtepKey, u32> =
             HashMap::try_from(self.ebpf.map_mut(map::HOST_ADDRESSES).context("no map")?)?;
-        addresses.insert(VtepKey { address: Address::v4(HOST_IP.octets()) }, 1, 0)?;
+        addresses.insert(VtepKey { address: Address::v4(HOST_IP.octets()) }, 0, 0)?;
         let table_size = if size.backends > 10 { MAGLEV_SIZES[1] } else { MAGLEV_SIZES[0] };
         for service in 0..size.services {
             let table = Table { digest: 1, offset: service * table_size, size: table_size };

@@ -53,7 +53,7 @@ pub enum World {
     Translated,
     /// The switch adds a priority tag to each frame.
     PriorityTags,
-    /// Everything but the subnet of the nodes is behind a VPN, for IPv4 by the rules that `wg-quick` adds.
+    /// Everything but the subnet of the nodes is behind a VPN, by the rules that `wg-quick` adds.
     Vpn,
     /// A VPN's rules come before the host's main routing table, as those of Tailscale with an exit node. Only the subnet of the nodes
     /// is not behind the VPN.
@@ -221,11 +221,12 @@ fn connect_vpn(node: &Node, router: &Netns) -> Result<Cable> {
 }
 
 fn lead_to_vpn_like_wireguard(netns: &Netns) -> Result<()> {
-    netns.ip("route add default dev vpn0 table 51820")?;
-    netns.ip("rule add not fwmark 51820 table 51820")?;
-    netns.ip("rule add table main suppress_prefixlength 0")?;
-    // BPF programs don't see the last one of these rules for IPv6.
-    netns.ip("-6 route replace default dev vpn0").map(drop)
+    for family in ["-4", "-6"] {
+        netns.ip(&format!("{family} route add default dev vpn0 table 51820"))?;
+        netns.ip(&format!("{family} rule add not fwmark 51820 table 51820"))?;
+        netns.ip(&format!("{family} rule add table main suppress_prefixlength 0"))?;
+    }
+    Ok(())
 }
 
 fn lead_to_vpn_like_tailscale(netns: &Netns) -> Result<()> {
@@ -247,9 +248,26 @@ fn vpn_address(number: u8, ipv6: bool) -> IpAddr {
     }
 }
 
+/// Connects a container to Docker's bridge on a node of [`World::Docker`]. It has the addresses 172.17.0.2 and fd17::2.
+///
+/// # Errors
+/// `ip` fails.
+pub fn add_docker_container(lab: &Lab, node: &Node) -> Result<Netns> {
+    let container = lab.namespace(&format!("{}-docker", node.name()))?;
+    node.netns().ip(&format!("link add container type veth peer name eth0 netns {container}"))?;
+    node.netns().ip("link set container master docker0 up")?;
+    underlay::bring_up(&container, &["172.17.0.2".parse()?, "fd17::2".parse()?])?;
+    for gateway in ["172.17.0.1", "fd17::1"] {
+        container.ip(&format!("route add default via {gateway}"))?;
+    }
+    Ok(container)
+}
+
 /// Gives a node Docker's bridge and rules.
 fn prepare_docker(lab: &Lab, node: &Node) -> Result<()> {
     let netns = node.netns();
+    netns.sysctl("net.ipv4.ip_forward", "1")?;
+    netns.sysctl("net.ipv6.conf.all.forwarding", "1")?;
     netns.ip("link add docker0 type bridge")?;
     netns.ip("link set docker0 up")?;
     for (program, subnet) in [("iptables-restore", "172.17.0.1/16"), ("ip6tables-restore", "fd17::1/64")] {
@@ -290,9 +308,12 @@ fn move_to_bridge(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// Replaces a node's cable to the switch by two routers with a link of [`SMALL_MTU`] between them. The hosts don't notice:
-/// the routers answer for the addresses behind them.
-fn insert_routers(lab: &Lab, node: &Node) -> Result<[Netns; 2]> {
+/// Replaces a node's cable to the switch by two routers with an MTU of 1,400 bytes between them. The hosts don't notice:
+/// the routers answer for the addresses behind them. The link's devices are `far` in the first router, and `near` in the second.
+///
+/// # Errors
+/// A command fails, or the lab has no switch.
+pub fn insert_routers(lab: &Lab, node: &Node) -> Result<[Netns; 2]> {
     let (switch, port) = (lab.switch()?, node.name());
     let [near, far] = [lab.namespace("near")?, lab.namespace("far")?];
     // The switch's port keeps its name, so that tests can still disconnect the node.

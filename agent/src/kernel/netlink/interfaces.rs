@@ -199,6 +199,14 @@ impl Interfaces {
         of_host.filter_map(device).collect()
     }
 
+    /// The IPv6 addresses of devices without Ethernet headers, each with the device's index.
+    pub fn ipv6_addresses_of_vpns(&self) -> Vec<(IpAddr, u32)> {
+        let is_vpn = |index: &u32| self.devices.get(index).is_some_and(|device| device.mac.is_empty());
+        let all = self.addresses.iter().map(|held| (held.net.addr(), held.index));
+        all.filter(|(address, index)| address.is_ipv6() && !is_link_local(*address) && is_vpn(index))
+            .collect()
+    }
+
     /// The names of all devices.
     pub fn names(&self) -> impl Iterator<Item = String> {
         self.devices.values().map(|device| device.name.clone())

@@ -59,10 +59,24 @@ impl Netlink {
         nodes: &BTreeSet<IpAddr>,
         interfaces: &Interfaces,
     ) -> Result<BTreeSet<u32>> {
+        if nodes.is_empty() && interfaces.is_on_loopback(source) {
+            return self.devices_towards_outside(source).await;
+        }
+        self.devices_of_routes(source, nodes).await
+    }
+
+    /// Returns the devices of the default route for packets from `source`.
+    ///
+    /// # Errors
+    /// The kernel fails.
+    pub async fn devices_towards_outside(&self, source: IpAddr) -> Result<BTreeSet<u32>> {
+        self.devices_of_routes(source, &OUTSIDE.into()).await
+    }
+
+    async fn devices_of_routes(&self, source: IpAddr, targets: &BTreeSet<IpAddr>) -> Result<BTreeSet<u32>> {
         let length = if source.is_ipv4() { 32 } else { 128 };
-        let outside = OUTSIDE.iter().filter(|_| nodes.is_empty() && interfaces.is_on_loopback(source));
         let mut devices = BTreeSet::new();
-        for target in nodes.iter().chain(outside).filter(|target| target.is_ipv4() == source.is_ipv4()) {
+        for target in targets.iter().filter(|target| target.is_ipv4() == source.is_ipv4()) {
             let query = RouteMessageBuilder::<IpAddr>::new().destination_prefix(*target, length)?;
             let mut query = query.source_prefix(source, length)?.build();
             query.header.flags |= RouteFlags::FibMatch;

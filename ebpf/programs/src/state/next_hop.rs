@@ -19,6 +19,7 @@ use overlay_packet::{ethernet, ip, transport, vxlan};
 
 use super::xdp_sent;
 use crate::clock::{self, MILLISECOND, since};
+use crate::maps;
 use crate::packet::outer::Template;
 use crate::packet::skb;
 
@@ -219,10 +220,14 @@ pub fn device(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32
     }
     // SAFETY: the context is valid, and the parameters have the size that is passed.
     let result = unsafe { bpf_fib_lookup(ctx.skb.skb.cast(), &raw mut route, size_of::<Route>() as i32, 0) };
-    match result as u32 {
-        BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH => route.ifindex,
-        _ => 0,
+    if !matches!(result as u32, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {
+        return 0;
     }
+    // SAFETY: all bytes of the field are set. The helper has put the route's gateway there, if it has one.
+    let next = Address::from_words(unsafe { route.__bindgen_anon_4.ipv6_dst });
+    let has_gateway = route.family == AF_INET6 && next != to.copy_by_words();
+    // For IPv6, the helper ignores `suppress_prefixlength`, by which `wg-quick` hides the default route that its VPN replaces.
+    if has_gateway && let Some(vpn) = maps::vpn(from) { vpn } else { route.ifindex }
 }
 
 /// The mark of packets from which `tc_guard` has nothing to learn.

@@ -22,8 +22,8 @@ use crate::model::{
     Vni,
 };
 use crate::reconcile::tables::{
-    BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceEntry, ServiceTables, TablesByFamily,
-    VipEntry,
+    AddressEntry, BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceEntry, ServiceTables,
+    TablesByFamily, VipEntry,
 };
 
 /// The service tables that a node should have.
@@ -43,7 +43,7 @@ pub struct ObservedHost<'a> {
     /// The interface indexes of the veth pairs' host ends, by name.
     pub ifindexes: &'a BTreeMap<String, u32>,
     /// The host's own IP addresses.
-    pub addresses: &'a BTreeSet<IpAddr>,
+    pub addresses: &'a BTreeMap<IpAddr, AddressEntry>,
     /// The current service tables.
     pub tables: &'a ServiceTables,
     /// The peers whose packets arrive here also if they have a foreign source address, by their VTEPs. Their backends
@@ -161,11 +161,11 @@ impl DesiredServices {
     }
 
     /// Sets the host addresses on which published ports are open: all that other hosts can reach.
-    fn open_ports_on(&mut self, addresses: &BTreeSet<IpAddr>) {
+    fn open_ports_on(&mut self, addresses: &BTreeMap<IpAddr, AddressEntry>) {
         if self.tables.ports.is_empty() {
             return;
         }
-        let mut reachable = addresses.iter().copied().filter(|address| is_reachable(*address));
+        let mut reachable = addresses.clone().into_iter().filter(|(address, _)| is_reachable(*address));
         self.tables.addresses = reachable.by_ref().take(ServiceTables::ADDRESSES_MAX).collect();
         self.shortages.extend(reachable.next().map(|_| Shortage::Addresses));
     }

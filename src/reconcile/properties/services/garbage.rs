@@ -9,8 +9,8 @@ use crate::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot 
 use crate::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
 use crate::reconcile::properties::mac;
 use crate::reconcile::tables::{
-    BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceEntry, ServiceTables, TablesByFamily,
-    VipEntry,
+    AddressEntry, BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceEntry, ServiceTables,
+    TablesByFamily, VipEntry,
 };
 
 /// Service tables with arbitrary entries, as if other software had written them.
@@ -74,7 +74,11 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
         prop::collection::btree_map(services(), service, 0..6),
         prop::collection::btree_map(backends(), backend, 0..6),
         prop::collection::btree_map((vni(), (10u8..13).prop_map(mac)), backends(), 0..3),
-        prop::collection::btree_set((1u8..4).prop_map(|n| IpAddr::from([192, 0, 2, n])), 0..3),
+        prop::collection::btree_map(
+            (1u8..4).prop_map(|n| IpAddr::from([192, 0, 2, n])),
+            prop::option::of(2u32..4).prop_map(|vpn| AddressEntry { vpn }),
+            0..3,
+        ),
         any::<[bool; 4]>().prop_map(|[vips, ports, bound_ports, underlay_clients]| Lookups {
             vips,
             ports,

@@ -62,12 +62,12 @@ impl DataPath {
             ServiceAction::DeleteLocalBackend(vni, mac) => {
                 assert!(self.tables.local_backends.contains_key(&(*vni, *mac)));
             }
-            ServiceAction::DeleteAddress(address) => assert!(self.tables.addresses.contains(address)),
+            ServiceAction::DeleteAddress(address) => assert!(self.tables.addresses.contains_key(address)),
             ServiceAction::PutVip(..)
             | ServiceAction::PutPort(..)
             | ServiceAction::PutClients(..)
             | ServiceAction::PutLocalBackend(..)
-            | ServiceAction::PutAddress(_)
+            | ServiceAction::PutAddress(..)
             | ServiceAction::SetLookups(_) => {}
         }
         self.tables.apply(action);

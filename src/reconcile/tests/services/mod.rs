@@ -1,7 +1,7 @@
 mod full_arrays;
 mod stability;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::model::{
 use crate::reconcile::desired::{DesiredServices, Host, ObservedHost, services};
 use crate::reconcile::links::Underlay;
 use crate::reconcile::plan::plan_services;
-use crate::reconcile::tables::{Lookups, ServiceAction, ServiceTables};
+use crate::reconcile::tables::{AddressEntry, Lookups, ServiceAction, ServiceTables};
 
 /// The node's addresses. Other hosts can reach only the first two.
 const ADDRESSES: [&str; 6] = ["192.0.2.1", "2001:db8::1", "127.0.0.1", "::1", "169.254.0.1", "fe80::1"];
@@ -36,7 +36,7 @@ pub(in crate::reconcile) fn desired(
         Host { me: world.me, config: &config, underlay: Some(&own), path_mtus: &BTreeMap::new(), mark: 7 };
     let ifindexes =
         world.attachments.values().map(|attachment| attachment.host_ifname("ovl")).zip(100..).collect();
-    let addresses = ADDRESSES.map(|address| address.parse().unwrap()).into();
+    let addresses = ADDRESSES.map(|address| (address.parse().unwrap(), AddressEntry::default())).into();
     let direct = world.view.nodes().map(|(_, fact)| fact.vtep).collect();
     let found = ObservedHost {
         ifindexes: &ifindexes,
@@ -328,7 +328,10 @@ fn the_gateway_has_the_virtual_addresses_and_no_endpoint_can_take_them() {
 #[test]
 fn published_ports_are_open_on_addresses_that_other_hosts_can_reach() {
     let mut world = world();
-    let reachable = ADDRESSES.map(|address| address.parse().unwrap())[..2].iter().copied().collect();
+    let reachable = ADDRESSES.map(|address| (address.parse().unwrap(), AddressEntry::default()))[..2]
+        .iter()
+        .copied()
+        .collect();
     let published = after(&world, &ServiceTables::default());
     assert_eq!(published.addresses, reachable);
     let lookups = Lookups { vips: true, ports: true, bound_ports: false, underlay_clients: true };
@@ -340,7 +343,7 @@ fn published_ports_are_open_on_addresses_that_other_hosts_can_reach() {
 
     service_mut(&mut world, 1).publish.clear();
     let reached_by_vip = after(&world, &published);
-    assert_eq!(reached_by_vip.addresses, BTreeSet::new());
+    assert_eq!(reached_by_vip.addresses, BTreeMap::new());
     assert_eq!(reached_by_vip.lookups, Lookups { vips: true, ..Lookups::default() });
 
     world.attachments.clear();

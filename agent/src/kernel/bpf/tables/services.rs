@@ -5,7 +5,7 @@ use aya::maps::{Array, LpmTrie, MapData};
 use aya::{Ebpf, Pod};
 use overlay::lb::{BackendSlot, Region, Slot};
 use overlay::model::Protocol;
-use overlay::reconcile::tables::{Lookups, PortKey, ServiceAction, ServiceTables};
+use overlay::reconcile::tables::{AddressEntry, Lookups, PortKey, ServiceAction, ServiceTables};
 use overlay_abi::map::{
     BACKENDS, BOUND_PORTS, CLIENTS, HOST_ADDRESSES, LOCAL_BACKENDS, MAGLEV, NODE, PORTS, SERVICES, VIPS,
 };
@@ -20,8 +20,12 @@ use super::{counters, data, delete, entries, map, put};
 
 pub(in crate::kernel::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
     let node: Array<_, Node> = Array::try_from(map(ebpf, NODE)?)?;
-    let addresses =
-        entries(ebpf, HOST_ADDRESSES, |key: &VtepKey| Encode::decode(&key.address), |_: &u32| Ok(()))?;
+    let addresses = entries(
+        ebpf,
+        HOST_ADDRESSES,
+        |key: &VtepKey| Encode::decode(&key.address),
+        |vpn: &u32| Ok(AddressEntry { vpn: (*vpn != 0).then_some(*vpn) }),
+    )?;
     let mut ports =
         elements(data(map(ebpf, PORTS)?)?, PORTS, |port: &Port| port.service != 0, port_of, Encode::decode)?;
     ports.extend(entries(
@@ -41,7 +45,7 @@ pub(in crate::kernel::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
         services: elements(data(map(ebpf, SERVICES)?)?, SERVICES, is_present, decode_slot, Encode::decode)?,
         backends: elements(data(map(ebpf, BACKENDS)?)?, BACKENDS, is_backend, decode_slot, Encode::decode)?,
         local_backends: entries(ebpf, LOCAL_BACKENDS, Encode::decode, |slot: &u32| decode_slot(*slot))?,
-        addresses: addresses.into_keys().collect(),
+        addresses,
         lookups: Lookups::decode(&node.get(&0, 0)?.flags)?,
     })
 }
@@ -77,8 +81,8 @@ pub(in crate::kernel::bpf) fn apply(ebpf: &mut Ebpf, action: &ServiceAction) -> 
         ServiceAction::DeleteLocalBackend(vni, mac) => {
             delete::<_, u32>(ebpf, LOCAL_BACKENDS, (*vni, *mac).encode())
         }
-        ServiceAction::PutAddress(address) => {
-            put(ebpf, HOST_ADDRESSES, VtepKey { address: address.encode() }, 1u32)
+        ServiceAction::PutAddress(address, entry) => {
+            put(ebpf, HOST_ADDRESSES, VtepKey { address: address.encode() }, entry.vpn.unwrap_or(0))
         }
         ServiceAction::DeleteAddress(address) => {
             delete::<_, u32>(ebpf, HOST_ADDRESSES, VtepKey { address: address.encode() })
