@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
 use overlay::api::EndpointRow;
@@ -84,9 +85,30 @@ pub(super) async fn find(dockerd: &Dockerd, id: &str) -> Result<Container> {
     found.into_iter().next().context("the container is gone")
 }
 
-/// The ids of the containers that run, or that Docker is starting.
-pub(super) fn with_process() -> Result<BTreeSet<String>> {
-    Ok(fs::read_dir("/proc")?.flatten().filter_map(|process| container_of(&process.path())).collect())
+/// Those of the reservations whose containers Docker is starting, in the order in which it probably asks for their addresses.
+pub(super) fn starting<'a>(reserved: &[&'a EndpointRow]) -> Result<Vec<&'a EndpointRow>> {
+    let processes = fs::read_dir("/proc")?.flatten().map(|process| process.path());
+    let processes: BTreeMap<_, _> = processes.filter_map(|path| Some((container_of(&path)?, path))).collect();
+    let with_process = |row: &&'a EndpointRow| Some((processes.get(joined(row)?)?, *row));
+    let mut starting: Vec<_> = reserved.iter().filter_map(with_process).collect();
+    let mounts = fs::read("/proc/self/mountinfo")?;
+    let mounts = String::from_utf8_lossy(&mounts);
+    starting.sort_by_cached_key(|(process, _)| {
+        let since = waits_since(process);
+        // The times of files are coarse. If they are equal, it counts whose network namespace Docker has mounted first.
+        let mounted =
+            fs::read_link(process.join("ns/net")).ok().and_then(|netns| mounts.find(netns.to_str()?));
+        (since.is_none() || mounted.is_none(), since, mounted)
+    });
+    Ok(starting.into_iter().map(|(_, row)| row).collect())
+}
+
+/// Since when the container of this process waits for an address. Docker writes its `/etc/hosts` again just before it asks for one
+/// (`Sandbox.SetKey`). The first version of the file is older than `/dev`, which is made together with the process.
+fn waits_since(process: &Path) -> Option<SystemTime> {
+    let modified = |file| process.join("root").join(file).symlink_metadata().ok()?.modified().ok();
+    let (hosts, devices) = (modified("etc/hosts")?, modified("dev")?);
+    (hosts >= devices).then_some(hosts)
 }
 
 /// The ids of all containers, with the names of the networks that each one is in.

@@ -23,6 +23,16 @@ use crate::kernel::netns;
 /// The option of Docker's networks that has the id of the cluster's network.
 pub(super) const NETWORK_OPTION: &str = "overlay.network";
 
+/// The label of endpoints that lists the addresses which the user has chosen with `--ip` and `--ip6`, separated by commas.
+pub(super) const STATIC_LABEL: &str = "docker.static-addresses";
+
+/// Who has chosen an address.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChosenBy {
+    User,
+    Driver,
+}
+
 /// How long a container that stops waits for the agent.
 const STOP_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -37,7 +47,7 @@ pub(super) struct Driver {
     /// Docker's ids of the connections that have ended, until their endpoints are reservations.
     ended: Mutex<BTreeSet<String>>,
     /// Addresses that Docker has, but no container yet.
-    promised: Mutex<BTreeSet<(NetworkId, IpAddr)>>,
+    promised: Mutex<BTreeMap<(NetworkId, IpAddr), ChosenBy>>,
     /// Held by whoever makes or removes reservations.
     pub(super) reserving: tokio::sync::Mutex<()>,
 }
@@ -213,7 +223,9 @@ impl Driver {
             mac: interface.mac.parse().ok(),
             labels: [(CONTAINER_LABEL, &id), (CONNECTION_LABEL, &request.connection)]
                 .map(|(key, value)| (key.to_owned(), value.clone()))
-                .into(),
+                .into_iter()
+                .chain(self.static_label(network, &addresses))
+                .collect(),
             ..EndpointAttach::new(request.sandbox, network.to_string(), name)
         };
         let row = self.agent.attach(&attach).await?;
@@ -224,10 +236,18 @@ impl Driver {
         Ok(json!({}))
     }
 
+    /// The [`STATIC_LABEL`] of an endpoint with these addresses, if it needs one.
+    fn static_label(&self, network: NetworkId, addresses: &[IpAddr]) -> Option<(String, String)> {
+        let is_static =
+            |address: &&IpAddr| self.promised().get(&(network, **address)) == Some(&ChosenBy::User);
+        let listed: Vec<_> = addresses.iter().filter(is_static).map(ToString::to_string).collect();
+        (!listed.is_empty()).then(|| (STATIC_LABEL.to_owned(), listed.join(",")))
+    }
+
     /// The network in which these addresses were promised. Docker cannot be asked about its networks while it starts.
     fn network_of(&self, addresses: &[IpAddr]) -> Option<NetworkId> {
         let promised = self.promised();
-        promised.iter().find(|(_, address)| addresses.contains(address)).map(|(network, _)| *network)
+        promised.keys().find(|(_, address)| addresses.contains(address)).map(|(network, _)| *network)
     }
 
     /// Returns the name of a container that is new in the network, and creates the service that its labels name. If Docker does not
@@ -302,7 +322,7 @@ impl Driver {
 
     fn is_promised(&self, row: &EndpointRow) -> bool {
         let promised = self.promised();
-        row.endpoint.addresses().any(|address| promised.contains(&(row.endpoint.network, address)))
+        row.endpoint.addresses().any(|address| promised.contains_key(&(row.endpoint.network, address)))
     }
 
     /// Forgets the promises for the endpoint's addresses: the container has them now.
@@ -313,7 +333,7 @@ impl Driver {
         }
     }
 
-    pub(super) fn promised(&self) -> MutexGuard<'_, BTreeSet<(NetworkId, IpAddr)>> {
+    pub(super) fn promised(&self) -> MutexGuard<'_, BTreeMap<(NetworkId, IpAddr), ChosenBy>> {
         lock(&self.promised)
     }
 }

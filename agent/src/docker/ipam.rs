@@ -9,7 +9,7 @@ use overlay::model::{CONNECTION_LABEL, Network, Subnet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::driver::{Driver, NETWORK_OPTION};
+use super::driver::{ChosenBy, Driver, NETWORK_OPTION, STATIC_LABEL};
 use super::{DRIVER, containers};
 
 /// The option with the container's name. Docker has it since version 29.
@@ -65,7 +65,7 @@ impl Driver {
         let address = match request.wanted.parse() {
             Ok(address) => {
                 if address != subnet.gateway {
-                    self.promised().insert((network.id, address));
+                    self.promised().insert((network.id, address), ChosenBy::User);
                 }
                 address
             }
@@ -84,15 +84,12 @@ impl Driver {
         self.reserve_ended().await?;
         let rows = self.agent.endpoints().await?;
         let reserved = rows.iter().filter(|row| row.is_reserved() && row.endpoint.network == network.id);
-        let mut reserved: Vec<_> = reserved.collect();
-        if let Some(name) = name {
-            reserved = containers::named(&reserved, name).into_iter().collect();
-        } else {
-            let starting = containers::with_process()?;
-            reserved
-                .retain(|row| containers::joined(row).is_some_and(|container| starting.contains(container)));
-        }
-        if let Some(address) = reserved.into_iter().find_map(|row| self.promise(row, subnet)) {
+        let reserved: Vec<_> = reserved.collect();
+        let candidates = match name {
+            Some(name) => containers::named(&reserved, name).into_iter().collect(),
+            None => containers::starting(&reserved)?,
+        };
+        if let Some(address) = candidates.into_iter().find_map(|row| self.promise(row, subnet)) {
             return Ok(address);
         }
         let name = format!("reserved-{:08x}", rand::random::<u32>()).parse()?;
@@ -108,14 +105,23 @@ impl Driver {
     pub(super) fn release_address(&self, request: &AddressRelease) -> Result<Value> {
         let address: IpAddr = request.address.parse().context("an unknown address")?;
         let network = request.pool.rsplit_once('/').map_or("", |(network, _)| network);
-        self.promised().retain(|(id, promised)| *promised != address || id.to_string() != network);
+        self.promised().retain(|(id, promised), _| *promised != address || id.to_string() != network);
         Ok(json!({}))
     }
 
-    /// The endpoint's address in the subnet, unless Docker already has it.
+    /// The endpoint's address in the subnet, unless Docker already has it. A static address is never offered: if another
+    /// container got it, its own could not start.
     fn promise(&self, row: &EndpointRow, subnet: &Subnet) -> Option<IpAddr> {
         let address = row.endpoint.addresses().find(|address| subnet.net.contains(address))?;
-        self.promised().insert((row.endpoint.network, address)).then_some(address)
+        let listed = row.endpoint.labels.get(STATIC_LABEL);
+        let is_static =
+            listed.is_some_and(|listed| listed.split(',').any(|text| text.parse() == Ok(address)));
+        let (key, mut promised) = ((row.endpoint.network, address), self.promised());
+        if is_static || promised.contains_key(&key) {
+            return None;
+        }
+        promised.insert(key, ChosenBy::Driver);
+        Some(address)
     }
 }
 

@@ -94,9 +94,14 @@ pub(super) async fn apply(agent: &Agent, dockerd: &Dockerd, container: &str) -> 
         Some(name) => agent.service(name).await?,
         None => None,
     };
-    let is_its =
-        |row: &&EndpointRow| containers::joined(row).is_some_and(|id| id == container) && !row.is_reserved();
-    for row in agent.endpoints().await?.iter().filter(is_its) {
+    let is_its = |row: &EndpointRow| containers::joined(row).is_some_and(|id| id == container);
+    let (reserved, attached): (Vec<_>, Vec<_>) =
+        agent.endpoints().await?.into_iter().filter(is_its).partition(EndpointRow::is_reserved);
+    for row in &attached {
+        // The container has started with another address, and its reservation still has its name.
+        if let Some(old) = reserved.iter().find(|old| old.endpoint.network == row.endpoint.network) {
+            agent.detach(old.endpoint.id).await?;
+        }
         let result = match change(&details, service.as_ref(), row) {
             Ok(change) if is_same(&change, row) => continue,
             Ok(change) => agent.update(row, &change).await.map(drop),

@@ -173,6 +173,63 @@ fn containers_start_and_stop_while_the_agent_restarts() {
     });
 }
 
+/// Docker 28 does not say for which of them it asks for an address. So only most get their own again, and those with `--ip`
+/// always. By chance, it would be one in five.
+#[test]
+fn containers_that_start_together_come_back_under_their_names() {
+    const NAMES: [&str; 8] = ["web1", "web2", "web3", "web4", "web5", "web6", "web7", "web8"];
+    on_three_hosts(|_, machines| {
+        wait_for_network(machines, "mynet")?;
+        let [n1, n2, _] = machines;
+        let run = "docker run -d --restart always --stop-timeout 0 --network mynet --network-alias shop";
+        n1.run(&format!("{run} --name client {WEB}"))?;
+        for (number, name) in (11..).zip(NAMES) {
+            n2.run(&format!("{run} --name {name} --hostname {name} {WEB}"))?;
+            n2.run(&format!("{run} --ip 10.0.0.{number} {WEB}"))?;
+        }
+        let addresses = |host: &Machine| {
+            let answering = |name| {
+                let address = address(host, name)?;
+                for target in [name, address.trim()] {
+                    let page = n1.run(&format!("docker exec client wget -qO- -T 3 http://{target}/"))?;
+                    ensure!(page.trim() == name, "{target} leads to {page} instead of {name}");
+                }
+                Ok(address)
+            };
+            let all = NAMES.into_iter().map(|name| eventually(name, READY_TIMEOUT, || answering(name)));
+            all.collect::<Result<Vec<_>>>()
+        };
+        let mut before = addresses(n2)?;
+        let restarts =
+            [Some("docker ps -q | xargs -n 1 -P 0 docker restart"), Some("systemctl restart docker"), None]
+                .repeat(3);
+        let (starts, mut all_kept) = (restarts.len() * NAMES.len(), 0);
+        for command in restarts {
+            match command {
+                Some(command) => drop(n2.run(command)?),
+                None => n2.reset()?,
+            }
+            let after = addresses(n2)?;
+            let kept = before.iter().zip(&after).filter(|(before, after)| before == after).count();
+            println!(
+                "{kept} of {} have kept their address: {}",
+                NAMES.len(),
+                command.unwrap_or("power failure")
+            );
+            eventually("all containers run, and no endpoint is left over", TIMEOUT, || {
+                for list in ["docker ps -q", "overlayctl endpoint ls --local -q"] {
+                    let ids = n2.run(list)?;
+                    ensure!(ids.lines().count() == 2 * NAMES.len(), "{list}: {ids}");
+                }
+                Ok(())
+            })?;
+            (before, all_kept) = (after, all_kept + kept);
+        }
+        ensure!(all_kept > starts / 2, "only {all_kept} of {starts} starts have kept the address");
+        Ok(())
+    });
+}
+
 #[test]
 fn containers_connect_and_disconnect_while_they_run() {
     on_three_hosts(|_, [n1, n2, _]| {
