@@ -64,18 +64,10 @@ fn labels_make_containers_backends_while_docker_calls_them_healthy() {
         run(n2, "plain", "--hostname plain")?;
         run(n3, "checked", "--hostname checked --health-cmd 'test -e /healthy' --health-interval 1s")?;
         let names = || {
-            let ask = format!(
-                "for n in $(seq 20); do wget -qO- -T 5 http://{}:8080/ || exit 1; done",
-                n1.address()
-            );
-            let answers = overlay_harness::command::output(std::process::Command::new("ip").args([
-                "netns",
-                "exec",
-                external.client().name(),
-                "sh",
-                "-c",
-                &ask,
-            ]))?;
+            let urls = vec![format!("http://{}:8080/", n1.address()); 20];
+            let mut curl = std::process::Command::new("curl");
+            let answers =
+                external.client().output(curl.args(["-sf", "--fail-early", "-m", "5"]).args(urls))?;
             let mut names: Vec<_> = answers.lines().map(str::to_owned).collect();
             names.sort_unstable();
             names.dedup();
