@@ -58,8 +58,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     raise_file_limit()?;
     let store = Store::open(&config.state_dir)?;
     bpf::ensure_bpffs(&config.bpf_dir)?;
-    let data_path =
-        DataPath::open(&config.bpf_dir, bpf::flows_for_memory()?).context("cannot open the data path")?;
+    let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
+    let data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
     let observer = data_path.observer();
     let is_running = !data_path.links()?.is_empty();
     let load = async {

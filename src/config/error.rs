@@ -20,6 +20,9 @@ pub enum ConfigError {
     /// An idle timeout is 0.
     #[error("{key} is 0: a flow would end before its first reply")]
     ZeroFlowTimeout { key: &'static str },
+    /// The flow table would be too small or too large.
+    #[error("max_flows is {flows}: it must be from {} to {}", Config::MAX_FLOWS_RANGE.start(), Config::MAX_FLOWS_RANGE.end())]
+    MaxFlows { flows: u32 },
     /// Two ports of the same protocol are equal.
     #[error("{first} and {second} are both {protocol} port {port}")]
     SamePort { first: &'static str, second: &'static str, port: u16, protocol: &'static str },
@@ -53,6 +56,9 @@ impl ConfigError {
             Self::SamePort { second, .. } => Some(format!("give {second} another port")),
             Self::VethPrefix { .. } => {
                 Some("choose 1 to 4 letters that no other software uses, like \"ovl\"".to_owned())
+            }
+            Self::MaxFlows { .. } => {
+                Some("a flow takes about 250 bytes; without max_flows, the host's memory decides".to_owned())
             }
             Self::SocketPath { .. } => Some("choose a shorter path".to_owned()),
             Self::AdvertiseAddr { .. } => Some(

@@ -6,6 +6,7 @@ mod flow_timeouts;
 mod validate;
 
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -61,6 +62,8 @@ pub struct Config {
     pub unpublished_devices: Vec<String>,
     /// The log filter, in the syntax of `tracing-subscriber`: `info`, `overlayd=debug`, …
     pub log: String,
+    /// How many flows the flow table holds, within [`Config::MAX_FLOWS_RANGE`]. The default depends on the host's memory.
+    pub max_flows: Option<u32>,
     /// The idle timeouts of flows, in seconds.
     pub idle: FlowTimeouts,
 }
@@ -87,14 +90,18 @@ impl Default for Config {
             mesh_hook: MeshHook::Auto,
             unpublished_devices: Vec::new(),
             log: "info".into(),
+            max_flows: None,
             idle: FlowTimeouts::default(),
         }
     }
 }
 
 impl Config {
+    /// The values that `max_flows` may have.
+    pub const MAX_FLOWS_RANGE: RangeInclusive<u32> = 1024..=16_777_216;
+
     /// All keys of the file, sorted. A key inside of a table has the table's name and a dot in front.
-    pub const KEYS: [&'static str; 25] = [
+    pub const KEYS: [&'static str; 26] = [
         "advertise_addr",
         "api_port",
         "bpf_dir",
@@ -111,6 +118,7 @@ impl Config {
         "idle.udp",
         "idle.udp_stream",
         "log",
+        "max_flows",
         "mesh_hook",
         "resolv_conf",
         "restart_hold",

@@ -18,6 +18,7 @@ fn the_list_of_keys_matches_the_struct() {
     let full = Config {
         hostname: Some("host".to_owned()),
         advertise_addr: Some("192.0.2.1".parse().unwrap()),
+        max_flows: Some(4096),
         socket_group: Some("overlay".to_owned()),
         ..Config::default()
     };
@@ -40,6 +41,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
     let examples = Config {
         hostname: shown.hostname.clone(),
         advertise_addr: shown.advertise_addr,
+        max_flows: shown.max_flows,
         socket_group: shown.socket_group.clone(),
         unpublished_devices: shown.unpublished_devices.clone(),
         ..Config::default()
@@ -52,7 +54,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
 fn the_error_for_an_unknown_key_suggests_a_similar_one() {
     insta::assert_snapshot!(refused("dataport = 1"), @r#"
     unknown key `dataport`; did you mean `data_port`?
-    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, gateway_device, gossip_port, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, log, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
+    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, gateway_device, gossip_port, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
     "#);
     assert!(refused("hello = 1").starts_with("unknown key `hello`\nhint: "));
     assert!(refused("veth-prefix = 1").contains("did you mean `veth_prefix`?"));
@@ -141,6 +143,17 @@ fn invalid_values_are_refused() {
     the socket's path /… has 108 bytes, but the kernel accepts at most 107
     hint: choose a shorter path
     "#);
+}
+
+#[test]
+fn max_flows_has_a_range() {
+    for (flows, is_valid) in [(0, false), (1024, true), (16_777_216, true), (16_777_217, false)] {
+        assert_eq!(Config::from_toml(&format!("max_flows = {flows}")).is_ok(), is_valid, "{flows}");
+    }
+    insta::assert_snapshot!(refused("max_flows = 1023"), @r"
+    max_flows is 1023: it must be from 1024 to 16777216
+    hint: a flow takes about 250 bytes; without max_flows, the host's memory decides
+    ");
 }
 
 #[test]

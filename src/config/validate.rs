@@ -24,6 +24,9 @@ impl Config {
         self.check_paths()?;
         self.check_zone()?;
         self.idle.validate()?;
+        if let Some(flows) = self.max_flows.filter(|flows| !Self::MAX_FLOWS_RANGE.contains(flows)) {
+            return Err(ConfigError::MaxFlows { flows });
+        }
         match self.advertise_addr {
             Some(addr) if addr.is_unspecified() || addr.is_multicast() => {
                 Err(ConfigError::AdvertiseAddr { addr })
