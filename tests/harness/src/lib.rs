@@ -20,6 +20,7 @@
 //! | [`Cable`] | a cable between two TAP or TUN devices, such as a VPN |
 //! | [`capture`] | packet captures by `tcpdump`, and a VXLAN parser |
 //! | [`socket`] | binding to a port that was just closed, and receiving despite signals |
+//! | [`release()`] | the programs of an earlier release |
 //! | [`world`] | [`World`]: hosts and networks as people have them |
 //! | [`wait`] | [`eventually`]: wait for a condition instead of a fixed time |
 
@@ -40,6 +41,7 @@ pub mod netns;
 pub mod node;
 pub mod probe;
 pub mod probe_mesh;
+mod release;
 pub mod server;
 pub mod socket;
 mod sweep;
@@ -56,6 +58,7 @@ pub use machine::{Machine, System};
 pub use netns::Netns;
 pub use node::Node;
 pub use probe_mesh::ProbeMesh;
+pub use release::release;
 pub use server::EchoServer;
 pub use sweep::sweep;
 pub use wait::eventually;

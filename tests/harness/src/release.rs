@@ -1,0 +1,19 @@
+//! The programs of earlier releases. They are built from git's history, so the tests of `make test` must not use them.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::Result;
+
+use crate::{binaries, command};
+
+/// Builds the release with this commit if necessary, and returns its folder. It has `overlayd` and `overlayctl`, and
+/// `overlayd.deb` if the release has a package.
+///
+/// # Errors
+/// The clone lacks the commit, or the build fails. The cause is on stderr, as the build's progress is.
+pub fn release(commit: &str) -> Result<PathBuf> {
+    let mut script = Command::new(binaries::workspace().join("scripts/release"));
+    script.arg(commit).env("CARGO_TARGET_DIR", binaries::target()?).stderr(Stdio::inherit());
+    Ok(command::output(&mut script)?.trim_end().into())
+}
