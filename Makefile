@@ -31,9 +31,12 @@ help: ## Lists the targets
 setup: ## Installs what building and testing need (quick when nothing is missing)
 	@scripts/setup
 
-build: setup ## Builds overlayd and overlayctl
-	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 8 minutes on two cores; later ones take seconds."
-	cargo build
+# There are no examples. Asking for them gives the dependencies the features that they have in tests, so that
+# `cargo test` builds none of them again.
+build: ## Builds overlayd and overlayctl
+	@scripts/setup demo
+	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 4 minutes on two cores; later ones take seconds."
+	cargo build --bin overlayd --bin overlayctl --examples
 
 package: setup ## Builds a Debian package and a container image in target/package
 	@scripts/setup package
@@ -52,23 +55,22 @@ demo-etcd: build ## Shows a key-value store that loses a member and no key
 
 # With more tests at once, their nodes get too little CPU time.
 test: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 2)))
-test: build ## Runs all tests, with labs of network namespaces (needs root)
+test: build ## Runs all tests, with labs of network namespaces (needs root; ONLY=NAME: those with NAME in their name)
 	@scripts/setup test
-	cargo test --no-fail-fast
+	cargo test --no-fail-fast -- $(ONLY)
 
-worlds: build ## Prints what works on which kinds of hosts and networks (needs root)
-	@cargo test --quiet -p overlay-netns worlds:: -- --show-output | scripts/worlds-table
+worlds: setup build ## Prints what works on which kinds of hosts and networks (needs root)
+	@cargo test --quiet --lib worlds:: -- --show-output | scripts/worlds-table
 
 kernels: build ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (needs root)
-	@scripts/setup kernels
 	@scripts/kernels
 
 fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as on a new machine (needs root)
 	@scripts/fresh
 
-test-long: build ## Runs the tests that take more than half a minute each (needs root)
-	cargo build -p overlayd --features next-abi --bin overlayd-next
-	cargo test --no-fail-fast -p overlay-netns --features long -- long --show-output
+test-long: setup build ## Runs the tests that take more than half a minute each (needs root)
+	cargo build --features overlayd/next-abi --bin overlayd-next --examples
+	cargo test --no-fail-fast --lib --features overlay-netns/long -- long --show-output
 	@scripts/setup examples
 	for example in voting/run "voting/run haproxy" etcd/run; do examples/$$example </dev/null; done
 
@@ -76,7 +78,7 @@ setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of
 	@scripts/setup runtimes
 
 test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (needs root)
-	cargo test --no-fail-fast -p overlay-netns --features runtimes -- runtimes::
+	cargo test --no-fail-fast --lib --features overlay-netns/runtimes -- runtimes::
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
 	cargo test --release -p overlayd --lib simulation::size::a_thousand_nodes -- --nocapture
@@ -101,12 +103,13 @@ bench: ## Measures the overlay beside the bare underlay, as ratios in one run (n
 	cargo test --quiet --release -p overlayd --lib -- --nocapture --test-threads 1 \
 	  managers::tests::fanout gossip::simulation::joiner
 
-check: setup ## Checks format, lints, shell scripts, who may depend on whom, and that setup installs what is called
+check: setup build ## Checks format, lints, scripts, dependencies, called programs, and that Linux 6.1 loads the BPF programs
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
 	shellcheck -x $(SCRIPTS)
 	scripts/check-deps
 	scripts/check-programs
+	scripts/kernels load
 
 clean: ## Removes what was built
 	cargo clean

@@ -24,7 +24,7 @@ pub fn overlayd() -> Result<PathBuf> {
 /// The build fails.
 pub fn overlayd_next() -> Result<PathBuf> {
     static BUILT: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
-        build(&["--package", "overlayd", "--features", "next-abi", "--bin", OVERLAYD_NEXT])
+        build(&["--features", "overlayd/next-abi", "--bin", OVERLAYD_NEXT])
             .map_err(|error| format!("{error:#}"))
     });
     match std::env::var_os("OVERLAY_BIN_DIR") {
@@ -79,8 +79,9 @@ pub fn target() -> Result<PathBuf> {
 /// The folder that contains the binaries. If `OVERLAY_BIN_DIR` is set, the tests use the binaries in that folder and
 /// build nothing.
 fn directory() -> Result<PathBuf> {
-    static BUILT: LazyLock<Result<PathBuf, String>> =
-        LazyLock::new(|| build(&[]).map_err(|error| format!("{error:#}")));
+    static BUILT: LazyLock<Result<PathBuf, String>> = LazyLock::new(|| {
+        build(&["--bin", "overlayd", "--bin", "overlayctl"]).map_err(|error| format!("{error:#}"))
+    });
     match std::env::var_os("OVERLAY_BIN_DIR") {
         Some(directory) => Ok(directory.into()),
         None => {
@@ -93,6 +94,9 @@ fn build(arguments: &[&str]) -> Result<PathBuf> {
     let (profile, flags) =
         if cfg!(debug_assertions) { ("debug", None) } else { ("release", Some("--release")) };
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command::output(cargo.args(["build", "--quiet"]).args(arguments).args(flags).current_dir(workspace()))?;
+    // The Makefile explains `--examples`.
+    command::output(
+        cargo.args(["build", "--quiet", "--examples"]).args(arguments).args(flags).current_dir(workspace()),
+    )?;
     Ok(target()?.join(profile))
 }
