@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels fresh test-long setup-runtimes test-runtimes \
-  sim fuzz check bench clean
+  rehearsal sim fuzz check bench clean
 
 # Debug builds: the demo and the tests start seconds after a change.
 export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
@@ -22,7 +22,7 @@ FUZZ_SECONDS ?= 20
 
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
   scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/worlds-table examples/voting/run examples/etcd/run \
-  scripts/release packaging/build tests/harness/src/machine/boot.sh
+  scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version tests/rehearsal/application/*.sh
 
 help: ## Lists the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' Makefile | \
@@ -79,6 +79,11 @@ setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of
 
 test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (needs root)
 	cargo test --no-fail-fast --lib --features overlay-netns/runtimes -- runtimes::
+
+rehearsal: build ## Upgrades three Docker hosts under load, and counts what clients lose (STEP=name: one step; needs root)
+	@scripts/setup test
+	@tests/rehearsal/application/image.sh
+	cargo test --bench rehearsal -- $(STEP)
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
 	cargo test --release -p overlayd --lib simulation::size::a_thousand_nodes -- --nocapture

@@ -1,0 +1,104 @@
+//! What a step may lose.
+
+use std::time::Duration;
+
+use crate::tally::Tally;
+
+/// With fewer new connections a second, a step proves too little.
+const MIN_RATE: u128 = 50;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Budget {
+    pub(crate) failed_requests: usize,
+    pub(crate) longest_wait: Duration,
+    pub(crate) broken_connections: usize,
+    pub(crate) lost_rows: usize,
+}
+
+impl Budget {
+    /// TCP repeats a lost SYN after one second (RFC 6298). A longer wait would let that hide an outage.
+    pub(crate) const NOTHING: Self = Self {
+        failed_requests: 0,
+        longest_wait: Duration::from_secs(1),
+        broken_connections: 0,
+        lost_rows: 0,
+    };
+
+    /// The reasons for which a step with this tally fails.
+    pub(crate) fn exceeded_by(&self, tally: &Tally) -> Vec<String> {
+        let mut faults = Vec::new();
+        for (what, losses, allowed) in [
+            ("failed requests", &tally.failed_requests, self.failed_requests),
+            ("broken connections", &tally.broken_connections, self.broken_connections),
+            ("lost rows", &tally.lost_rows, self.lost_rows),
+        ] {
+            if losses.len() > allowed {
+                faults.push(format!("{what}: {}, allowed {allowed}; the first: {}", losses.len(), losses[0]));
+            }
+        }
+        if tally.longest_wait > self.longest_wait {
+            faults.push(format!("longest wait: {:.2?}, allowed {:?}", tally.longest_wait, self.longest_wait));
+        }
+        if tally.rate() < MIN_RATE {
+            let rate = tally.rate();
+            faults.push(format!("connections a second: {rate}, needed {MIN_RATE}; this machine is too busy"));
+        }
+        if tally.requests == 0 || tally.rows == 0 {
+            faults.push("a part of the load did not run".to_owned());
+        }
+        faults
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn faults(budget: Budget, change: impl FnOnce(&mut Tally)) -> Vec<String> {
+        let duration = Duration::from_secs(10);
+        let mut tally = Tally { duration, rounds: 500, requests: 1500, rows: 100, ..Tally::default() };
+        change(&mut tally);
+        budget.exceeded_by(&tally)
+    }
+
+    #[test]
+    fn each_loss_fails_a_step_that_may_lose_nothing() {
+        let faults = |change: fn(&mut Tally)| faults(Budget::NOTHING, change);
+        assert!(faults(|tally| tally.count_request(Duration::from_millis(900), None)).is_empty());
+        assert_eq!(
+            faults(|tally| tally.count_request(Duration::ZERO, Some("refused".into()))),
+            ["failed requests: 1, allowed 0; the first: refused"]
+        );
+        assert_eq!(
+            faults(|tally| tally.broken_connections.push("reset".into())),
+            ["broken connections: 1, allowed 0; the first: reset"]
+        );
+        assert_eq!(
+            faults(|tally| tally.lost_rows.push("7".into())),
+            ["lost rows: 1, allowed 0; the first: 7"]
+        );
+    }
+
+    #[test]
+    fn a_repeated_syn_is_a_loss() {
+        let faults = faults(Budget::NOTHING, |tally| {
+            tally.count_request(Duration::from_millis(1020), None);
+            tally.count_request(Duration::from_millis(1), None);
+        });
+        assert_eq!(faults, ["longest wait: 1.02s, allowed 1s"]);
+    }
+
+    #[test]
+    fn a_step_may_use_its_whole_budget_and_no_more() {
+        let budget = Budget { failed_requests: 2, ..Budget::NOTHING };
+        let with = |count| faults(budget, |tally| tally.failed_requests = vec![String::new(); count]).len();
+        assert_eq!((with(2), with(3)), (0, 1));
+    }
+
+    #[test]
+    fn too_little_load_fails_a_step() {
+        assert!(faults(Budget::NOTHING, |tally| tally.rounds = 499)[0].contains("49, needed 50"));
+        assert_eq!(faults(Budget::NOTHING, |tally| tally.requests = 0).len(), 1);
+        assert_eq!(faults(Budget::NOTHING, |tally| tally.rows = 0).len(), 1);
+    }
+}

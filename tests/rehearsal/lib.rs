@@ -1,0 +1,73 @@
+//! `make rehearsal`: an application serves clients on three machines while steps happen, such as an upgrade. It fails if a
+//! step loses more than its budget. See `docs/rehearsal.md`.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `steps` | what happens, and what each step may lose |
+//! | `stage` | what steps work with: the machines, their cluster and the load |
+//! | `package` | installs a build, and checks which one runs |
+//! | `application` | nginx, PostgreSQL and the writers, started by Compose |
+//! | `load` | the clients |
+//! | `tally`, `budget`, `table` | count, judge and print the results; they do no I/O |
+
+mod application;
+mod budget;
+mod load;
+mod package;
+mod stage;
+mod steps;
+mod table;
+mod tally;
+
+use std::process::ExitCode;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use overlay_harness::{Lab, Topology};
+
+use crate::stage::Stage;
+use crate::steps::Step;
+use crate::table::Row;
+
+/// Runs the step with this name, or else all steps, and prints the table.
+pub fn run(step: Option<&str>) -> ExitCode {
+    let steps = match steps::select(step) {
+        Ok(steps) => steps,
+        Err(error) => {
+            eprintln!("error: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
+    // A failed lab saves its evidence under the name of its thread.
+    let thread = std::thread::Builder::new().name("rehearsal".into());
+    let lab = thread.spawn(|| Lab::run(Topology::of(3), |lab| rehearse(lab, steps)));
+    lab.expect("a thread can be started").join().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// A step that exceeds its budget does not stop the later ones. One that cannot do its work does.
+fn rehearse(lab: &Lab, steps: &[Step]) -> Result<()> {
+    let mut stage = Stage::set_up(lab, steps[0].starts_from)?;
+    let mut rows = Vec::new();
+    let result = steps.iter().zip(1..).try_for_each(|(step, number)| {
+        progress(&format!("step {number} of {}: {}", steps.len(), step.name));
+        let done = (step.run)(&mut stage);
+        let counted = stage.load.finish_step(&stage.hosts).map(|tally| {
+            let mut faults = step.may_lose.exceeded_by(&tally);
+            faults.extend(done.is_err().then(|| "the step did not finish".to_owned()));
+            rows.push(Row { step: step.name, tally, faults });
+        });
+        done.and(counted).with_context(|| format!("in the step {}", step.name))
+    });
+    println!("\n{}", table::render(&rows));
+    result?;
+    ensure!(rows.iter().all(|row| row.faults.is_empty()), "a step has lost more than it may");
+    Ok(())
+}
+
+/// Tells what happens now.
+fn progress(what: &str) {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let seconds = START.elapsed().as_secs();
+    eprintln!("rehearsal {}:{:02}  {what}", seconds / 60, seconds % 60);
+}

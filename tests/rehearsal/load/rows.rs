@@ -1,0 +1,113 @@
+//! Compares the rows that the writers have begun with those in the database.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use overlay_harness::{Machine, eventually};
+
+use crate::application;
+use crate::stage::TIMEOUT;
+use crate::tally::Tally;
+
+/// The rows by their ids. One that is still being written has no outcome.
+type Writes = BTreeMap<String, Option<Outcome>>;
+
+pub(super) struct Outcome {
+    duration: Duration,
+    /// Empty if psql has printed none.
+    error: String,
+}
+
+/// All rows that were begun until now, after their end.
+pub(super) fn finished_writes(hosts: &[Machine]) -> Result<Writes> {
+    let mut all = Writes::new();
+    for host in hosts {
+        let begun = parse(&application::writer_log(host)?)?;
+        all.extend(eventually(&format!("the writer on {} goes on", host.name()), TIMEOUT, || {
+            let log = application::writer_log(host)?;
+            let mut writes = parse(&log)?;
+            ensure!(writes.len() > begun.len(), "it begins no row");
+            writes.retain(|id, _| begun.contains_key(id));
+            // The rows of a writer that was killed never end.
+            let running = log.lines().last().map(writer);
+            let is_pending = writes.iter().any(|(id, end)| end.is_none() && Some(writer(id)) == running);
+            ensure!(!is_pending, "a row does not end");
+            Ok(writes)
+        })?);
+    }
+    Ok(all)
+}
+
+/// Remembers what earlier steps have counted.
+#[derive(Default)]
+pub(super) struct Ledger {
+    written: HashSet<String>,
+    lost: HashSet<String>,
+}
+
+impl Ledger {
+    /// A row is lost if the database lacks it, whatever its writer was told, and also if it was there after an earlier step.
+    pub(super) fn count(&mut self, writes: &Writes, stored: &str, tally: &mut Tally) {
+        let stored: HashSet<_> = stored.lines().collect();
+        for (id, outcome) in writes {
+            let (duration, error) =
+                outcome.as_ref().map_or((Duration::ZERO, ""), |end| (end.duration, end.error.as_str()));
+            if self.written.insert(id.clone()) {
+                tally.rows += 1;
+                tally.longest_write = tally.longest_write.max(duration);
+            }
+            if !stored.contains(id.as_str()) && self.lost.insert(id.clone()) {
+                tally.lost_rows.push(format!("{id} {error}").trim_end().to_owned());
+            }
+        }
+    }
+}
+
+fn parse(log: &str) -> Result<Writes> {
+    let mut writes = Writes::new();
+    // The last line may be incomplete.
+    for line in log.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')) {
+        match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
+            [id, millis, error] => {
+                let duration = Duration::from_millis(millis.parse()?);
+                writes.insert(id.to_owned(), Some(Outcome { duration, error: error.to_owned() }))
+            }
+            _ => writes.insert(line.to_owned(), None),
+        };
+    }
+    Ok(writes)
+}
+
+/// An id is `WRITER/NUMBER`.
+fn writer(id: &str) -> &str {
+    id.split_once('/').map_or(id, |(writer, _)| writer)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(ledger: &mut Ledger, log: &str, stored: &str) -> Tally {
+        let mut tally = Tally::default();
+        ledger.count(&parse(log).unwrap(), stored, &mut tally);
+        tally
+    }
+
+    #[test]
+    fn the_database_decides_which_rows_are_lost() {
+        let log = "a/1\na/2\na/2 9 \na/1 5000 no such name\na/3\na/3 8 \na/4\na/";
+        let tally = count(&mut Ledger::default(), log, "a/2\n");
+        assert_eq!(tally.lost_rows, ["a/1 no such name", "a/3", "a/4"]);
+        assert_eq!((tally.rows, tally.longest_write), (4, Duration::from_secs(5)));
+    }
+
+    #[test]
+    fn a_row_is_lost_once_in_the_step_after_which_it_is_missing() {
+        let mut ledger = Ledger::default();
+        assert_eq!(count(&mut ledger, "a/1 900 \na/2 9 \n", "a/2\n").lost_rows, ["a/1"]);
+        let tally = count(&mut ledger, "a/1 900 \na/2 9 \na/3 7 \n", "a/3\n");
+        assert_eq!(tally.lost_rows, ["a/2"]);
+        assert_eq!((tally.rows, tally.longest_write), (1, Duration::from_millis(7)));
+    }
+}

@@ -1,0 +1,73 @@
+//! The table of results, in Markdown.
+
+use crate::tally::Tally;
+
+pub(crate) struct Row {
+    pub(crate) step: &'static str,
+    pub(crate) tally: Tally,
+    /// Why the step has failed, if it has.
+    pub(crate) faults: Vec<String>,
+}
+
+type Column = (&'static str, fn(&Row) -> String);
+
+const COLUMNS: &[Column] = &[
+    ("step", |row| row.step.to_owned()),
+    ("time", |row| format!("{} s", row.tally.duration.as_secs())),
+    ("rate", |row| format!("{}/s", row.tally.rate())),
+    ("requests", |row| row.tally.requests.to_string()),
+    ("failed", |row| row.tally.failed_requests.len().to_string()),
+    ("longest wait", |row| format!("{} ms", row.tally.longest_wait.as_millis())),
+    ("broken", |row| row.tally.broken_connections.len().to_string()),
+    ("rows", |row| row.tally.rows.to_string()),
+    ("lost", |row| row.tally.lost_rows.len().to_string()),
+    ("longest write", |row| format!("{} ms", row.tally.longest_write.as_millis())),
+    ("result", |row| if row.faults.is_empty() { "ok" } else { "FAILED" }.to_owned()),
+];
+
+/// The table, and below it the faults.
+pub(crate) fn render(rows: &[Row]) -> String {
+    let mut lines = vec!["|".to_owned(); rows.len() + 2];
+    for (heading, cell) in COLUMNS {
+        let cells: Vec<_> = rows.iter().map(cell).collect();
+        let width = cells.iter().map(String::len).fold(heading.len(), usize::max);
+        let column = [(*heading).to_owned(), "-".repeat(width)].into_iter().chain(cells);
+        for (line, cell) in lines.iter_mut().zip(column) {
+            line.push_str(&format!(" {cell:width$} |"));
+        }
+    }
+    lines.push(String::new());
+    lines.extend(rows.iter().flat_map(|row| row.faults.iter().map(|fault| format!("{}: {fault}", row.step))));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn each_figure_stands_below_its_heading() {
+        let tally = Tally {
+            duration: Duration::from_secs(10),
+            rounds: 600,
+            requests: 1800,
+            failed_requests: vec![String::new(); 3],
+            longest_wait: Duration::from_millis(40),
+            broken_connections: vec![String::new(); 2],
+            rows: 150,
+            lost_rows: vec![String::new()],
+            longest_write: Duration::from_millis(70),
+        };
+        assert_eq!(
+            render(&[Row { step: "backup", tally, faults: vec!["too much".into()] }]),
+            "\
+| step   | time | rate | requests | failed | longest wait | broken | rows | lost | longest write | result |
+| ------ | ---- | ---- | -------- | ------ | ------------ | ------ | ---- | ---- | ------------- | ------ |
+| backup | 10 s | 60/s | 1800     | 3      | 40 ms        | 2      | 150  | 1    | 70 ms         | FAILED |
+
+backup: too much"
+        );
+    }
+}

@@ -1,0 +1,33 @@
+//! What the clients have done and lost during one step.
+
+use std::time::Duration;
+
+/// Each loss is a line that says what was lost and why.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Tally {
+    pub(crate) duration: Duration,
+    /// How often the client has started a request to each host that was up, on time.
+    pub(crate) rounds: u32,
+    pub(crate) requests: usize,
+    pub(crate) failed_requests: Vec<String>,
+    /// From the time at which a request was due until its end.
+    pub(crate) longest_wait: Duration,
+    pub(crate) broken_connections: Vec<String>,
+    pub(crate) rows: usize,
+    pub(crate) lost_rows: Vec<String>,
+    /// With the look-up of the database's name.
+    pub(crate) longest_write: Duration,
+}
+
+impl Tally {
+    pub(crate) fn count_request(&mut self, wait: Duration, failure: Option<String>) {
+        self.requests += 1;
+        self.longest_wait = self.longest_wait.max(wait);
+        self.failed_requests.extend(failure);
+    }
+
+    /// New connections a second, to each host.
+    pub(crate) fn rate(&self) -> u128 {
+        (u128::from(self.rounds) * 1000).checked_div(self.duration.as_millis()).unwrap_or(0)
+    }
+}
