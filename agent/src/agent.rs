@@ -79,6 +79,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     })?;
     let mark = guard_mark(&store)?;
     let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port);
+    let mut next_hops = data_path.next_hops()?;
+    let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
 
     let api = LocalApi::bind(&config.socket, config.socket_group.as_deref())?;
@@ -95,7 +97,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (stop, mut stopped) = watch::channel(false);
     let stop_requested = async move { drop(stopped.wait_for(|stop| *stop).await) };
     let (end, ended) = oneshot::channel();
-    let events = tokio::spawn(events.run(queue, Netlink::monitor()?, ended));
+    let events = tokio::spawn(events.run(queue, kernel_events, ended));
     let mut api = tokio::spawn(api.serve(Arc::new(config), store, state, requests, observer, stop_requested));
     wait_for_signal().await?;
     info!("stopping; the data path stays");

@@ -416,7 +416,10 @@ impl EventLoop {
         let Some(member) = &self.member else { return };
         let snapshot = member.snapshot();
         let vteps = snapshot.view.nodes().map(|(_, fact)| fact.vtep);
-        let vteps = vteps.filter(|vtep| *vtep != member.addr()).collect();
+        // The programs must stay on the devices that lead to nodes whose facts have yet to come.
+        let intent = member.intent();
+        let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
+        let vteps = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
         let underlay = self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await;
         let (underlay, error) = match underlay {
             Ok(underlay) => (Some(underlay), None),

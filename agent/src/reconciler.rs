@@ -27,7 +27,7 @@ use tracing::{debug, info, warn};
 use crate::kernel::bpf::DataPath;
 use crate::kernel::host_access::{self, HostStack};
 use crate::kernel::ipsec;
-use crate::kernel::netlink::{Interfaces, Netlink, NetlinkEvent, OverlayDevices};
+use crate::kernel::netlink::{Interfaces, Netlink, NetlinkEvent, OverlayDevices, RoutedDevices};
 
 /// The input of one pass.
 pub struct ReconcileInput<'a> {
@@ -58,8 +58,8 @@ impl<'a> ReconcileInput<'a> {
 
 /// The way to the other nodes.
 struct ToNodes {
-    /// The indices of the devices that lead there.
-    devices: BTreeSet<u32>,
+    /// The devices that lead there.
+    devices: RoutedDevices,
     /// Whether a policy demands IPsec on the way.
     ipsec: bool,
 }
@@ -73,9 +73,9 @@ pub struct Reconciler {
     desired: desired::DesiredTables,
     /// The host's devices and addresses, if they were read. The kernel reports their changes.
     interfaces: Option<Interfaces>,
-    /// The way to these VTEPs. The kernel reports no changed routes, so this is read again like the tables.
+    /// The way to these VTEPs. The kernel reports no changed IPsec policies, so this is read again like the tables.
     to_nodes: Option<(BTreeSet<IpAddr>, ToNodes)>,
-    /// The addresses for which the host has local routes. The same holds for these.
+    /// The addresses for which the host has local routes. These are read again, too.
     local_addresses: Option<BTreeSet<IpAddr>>,
     /// The content of the tables. Nobody reports when others change it, so it is read again after
     /// [`Reconciler::forget`]. The same holds for the next two fields.
@@ -125,15 +125,25 @@ impl Reconciler {
         (self.tables, self.services, self.hooks) = Default::default();
     }
 
-    /// Reads the devices and addresses that may have changed, and returns whether they differ. Most events come from
-    /// the agent's own changes, which are already known.
+    /// Reads the devices and addresses that may have changed, and returns whether they or the routes to other nodes
+    /// differ. Most events come from the agent's own changes, which are already known.
     pub async fn handle_events(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
+        let outdated = self.to_nodes.take_if(|(vteps, to_nodes)| {
+            events.iter().any(|event| match event {
+                NetlinkEvent::Routes(Some(subnet)) => vteps.iter().any(|vtep| subnet.contains(vtep)),
+                // The kernel does not report the IPv4 routes that go with a device.
+                NetlinkEvent::Device(index) => to_nodes.devices.contains_key(index),
+                NetlinkEvent::Addresses => false,
+                NetlinkEvent::Routes(None) | NetlinkEvent::Everything => true,
+            })
+        });
         let Some(interfaces) = &mut self.interfaces else { return true };
-        self.netlink.update(interfaces, events).await.unwrap_or_else(|error| {
+        let differs = self.netlink.update(interfaces, events).await.unwrap_or_else(|error| {
             warn!(error = format!("{error:#}"), "cannot read the changed devices");
             self.interfaces = None;
             true
-        })
+        });
+        differs || outdated.is_some()
     }
 
     /// Finds the device that has `address`, and the others that lead to these VTEPs. Other nodes know the address as
@@ -153,7 +163,10 @@ impl Reconciler {
         let to_nodes = match known {
             Some((known, to_nodes)) if known == vteps => to_nodes,
             _ => ToNodes {
-                devices: self.netlink.devices_towards(address, &vteps, interfaces).await?,
+                devices: self
+                    .netlink
+                    .devices_towards(address, &vteps, Some(self.config.data_port), interfaces)
+                    .await?,
                 ipsec: ipsec::applies(address, &vteps, self.config.data_port)?,
             },
         };
@@ -182,7 +195,7 @@ impl Reconciler {
         let mut entries: BTreeMap<_, _> =
             routed.union(&of_devices).map(|address| (*address, AddressEntry::default())).collect();
         for (address, vpn) in of_vpns {
-            if self.netlink.devices_towards_outside(address).await?.contains(&vpn) {
+            if self.netlink.devices_towards_outside(address).await?.contains_key(&vpn) {
                 entries.insert(address, AddressEntry { vpn: Some(vpn) });
             }
         }

@@ -176,6 +176,7 @@ impl fmt::Display for Program {
             Self::TcEndpoint => "tc_endpoint",
             Self::TcUnderlay => "tc_underlay",
             Self::TcOverlay => "tc_overlay",
+            Self::TcVpnGuard => "tc_vpn_guard",
             Self::TcGateway => "tc_gateway",
             Self::TcGuard => "tc_guard",
             Self::TcHost => "tc_host",
@@ -196,7 +197,7 @@ impl Program {
             | Self::TcClient
             | Self::TcEthernet
             | Self::TcGateway => "ingress",
-            Self::TcGuard | Self::TcHost => "egress",
+            Self::TcGuard | Self::TcHost | Self::TcVpnGuard => "egress",
             Self::XdpUnderlay => "XDP",
         };
         format!("{self} on the {direction} of {ifname}")

@@ -1,6 +1,6 @@
 //! Network devices, and the steps that create, change and remove them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -112,6 +112,17 @@ pub struct Uplink {
     pub ifindex: u32,
 }
 
+/// A device without Ethernet headers that leads to other nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Vpn {
+    /// The device's name.
+    pub device: String,
+    /// The device's interface index.
+    pub ifindex: u32,
+    /// The VTEPs for which the host's routes choose it.
+    pub vteps: BTreeSet<IpAddr>,
+}
+
 /// The underlay: the devices that the kernel's routing uses for packets to the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Underlay {
@@ -122,6 +133,8 @@ pub struct Underlay {
     pub ifindex: u32,
     /// Further devices that lead to other nodes.
     pub others: Vec<Uplink>,
+    /// The VPNs that lead to other nodes.
+    pub vpns: Vec<Vpn>,
     /// The kind of virtual device, as `ip -details link` shows it; `None` for a physical device.
     pub kind: Option<String>,
     /// The driver of a physical device, if it is known.
@@ -141,6 +154,11 @@ pub struct Underlay {
 impl Underlay {
     /// The most bytes that IPsec adds to a packet: a second IPv6 header, one for UDP, and ESP's own parts.
     const IPSEC_OVERHEAD: u16 = 120;
+
+    /// The VPN that leads to a VTEP, if one does.
+    pub fn vpn_to(&self, vtep: IpAddr) -> Option<&Vpn> {
+        self.vpns.iter().find(|vpn| vpn.vteps.contains(&vtep))
+    }
 
     /// The same underlay, if IPsec protects packets to other nodes.
     #[must_use]

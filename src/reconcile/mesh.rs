@@ -109,6 +109,7 @@ mod tests {
             device: "eth0".to_owned(),
             ifindex: 2,
             others: vec![],
+            vpns: vec![],
             kind: kind.map(str::to_owned),
             driver: Some(driver.to_owned()),
             has_vlans: false,

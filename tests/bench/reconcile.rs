@@ -131,6 +131,7 @@ impl ReconcileBench {
             device: "eth0".to_owned(),
             ifindex: 2,
             others: vec![],
+            vpns: vec![],
             kind: None,
             driver: None,
             vtep: vtep(0),

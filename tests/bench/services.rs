@@ -123,6 +123,7 @@ impl ServiceCluster {
             device: String::new(),
             ifindex: 2,
             others: vec![],
+            vpns: vec![],
             kind: None,
             driver: None,
             vtep: IpAddr::from([192, 0, 2, 1]),

@@ -2,7 +2,7 @@
 //! writes its MAC addresses itself. Otherwise, the kernel looks the next hop up.
 
 use overlay::reconcile::tables::Program;
-use overlay_abi::gateway_mac;
+use overlay_abi::{DropReason, gateway_mac};
 
 use crate::frames::{IpPacket, Mac, frame};
 use crate::golden_mesh::{
@@ -131,4 +131,33 @@ fn the_guard_learns_nothing_from_packets_that_used_a_learned_next_hop() {
         &encap_frame(&[0; 60], 0, false, NEXT_HOP_MAC),
     );
     assert_eq!(got[..6], NEXT_HOP_MAC);
+}
+
+#[test]
+fn a_changed_route_ends_a_learned_next_hop_at_once() {
+    let mut node = services(false).node;
+    let packet = frame(mac(0), mac(2), &IpPacket::udp(address(0, false), address(2, false), 6, b"x"));
+    let case = Case::new("endpoint's packet", "ep0", packet, Expect::Pass);
+    let outgoing = encap_frame(&[0; 60], 0, false, NEXT_HOP_MAC);
+    for _ in 0..2 {
+        run_until_next_hop_is_used(&mut node, Program::TcEndpoint, &case, &outgoing);
+        node.data_path.next_hops().unwrap().expire();
+        assert_eq!(node.run(Program::TcEndpoint, &case, &case.packet).mark, MARK);
+    }
+}
+
+#[test]
+fn a_reply_that_the_routes_forbid_is_dropped() {
+    let mut services = services(false);
+    for (protocol, v6) in PROTOCOLS {
+        let request = from_router(&protocol.packet(client(v6), (node_ip(1, v6), FIRST_PORT)));
+        services.node.run(Program::TcUnderlay, &case("request", request.clone(), Expect::Pass), &request);
+        let reply =
+            frame(mac(0), gateway_mac(VNI), &protocol.packet((address(0, v6), TARGET_PORT), client(v6)));
+        for kind in ["blackhole", "unreachable", "prohibit", "throw"] {
+            services.node.netns.ip(&format!("route replace {kind} {}", client(v6).0));
+            let case = Case::new(kind, "ep0", reply.clone(), Expect::Drop(DropReason::NoRoute));
+            services.node.check_once(Program::TcEndpoint, &case);
+        }
+    }
 }

@@ -80,7 +80,7 @@ impl TwoNodeLab {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             let other = 1 - index;
             let vtep = vteps[other];
-            node.apply(TableAction::PutVtep(vtep, VtepEntry { mtu: self.mtu }));
+            node.apply(TableAction::PutVtep(vtep, VtepEntry { mtu: self.mtu, vpn: None }));
             node.apply(TableAction::PutFdb(vni(), mac(other), Destination::Remote { vtep, forward: false }));
             node.host.enter(|| {
                 for (program, device) in [
@@ -113,6 +113,7 @@ impl LabNode {
         host.ip("link set under0 up");
         host.ip(&format!("link add vx0 type vxlan external dstport {DATA_PORT} nolearning udp6zerocsumrx"));
         host.ip("link set vx0 up");
+        host.allow_route_lookups("vx0");
         let endpoint = create_endpoint(&host, "ep0", index, mtu);
         let bpffs = Bpffs::new();
         let data_path = host.enter(|| bpffs.data_path().load().unwrap());

@@ -68,6 +68,11 @@ impl Netns {
         self.run(&format!("ip {arguments}"));
     }
 
+    /// Lets the programs look up routes, as the agent does for its VXLAN device.
+    pub(crate) fn allow_route_lookups(&self, device: &str) {
+        self.enter(|| overlayd::kernel::host_access::allow_route_lookups(device).unwrap());
+    }
+
     /// The path under which other processes can open the namespace.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())

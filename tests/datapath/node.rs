@@ -108,6 +108,12 @@ impl TestNode {
         for device in DEVICES.iter().chain(&["under0", VXLAN_DEVICE, GATEWAY_DEVICE]) {
             netns.ip(&format!("link add {device} type veth peer name {device}-peer"));
         }
+        for command in
+            ["link set under0 up", "route add default dev under0", "-6 route add default dev under0"]
+        {
+            netns.ip(command);
+        }
+        netns.allow_route_lookups(VXLAN_DEVICE);
         let bpffs = Bpffs::new();
         let data_path = netns.enter(|| bpffs.data_path());
         Self { netns, data_path, bpffs }
@@ -157,8 +163,8 @@ impl TestNode {
             ),
             TableAction::PutNeighbour(vni, ip("10.1.0.1"), MacAddr::gateway(vni)),
             TableAction::PutNeighbour(vni, ip("fd00:1::1"), MacAddr::gateway(vni)),
-            TableAction::PutVtep(vtep(2, v6), VtepEntry { mtu: 1450 }),
-            TableAction::PutVtep(vtep(3, v6), VtepEntry { mtu: 1280 }),
+            TableAction::PutVtep(vtep(2, v6), VtepEntry { mtu: 1450, vpn: None }),
+            TableAction::PutVtep(vtep(3, v6), VtepEntry { mtu: 1280, vpn: None }),
         ];
         for index in 0..6 {
             let place = match index {

@@ -65,8 +65,9 @@ fn streams_adapt_to_a_smaller_path_mtu() {
     let mtu = lab.mtu;
     let [first, second] = &mut lab.nodes;
     for v6 in [false, true] {
-        let mut set_path_mtu =
-            |mtu| first.data_path.apply(&TableAction::PutVtep(second.vtep, VtepEntry { mtu })).unwrap();
+        let mut set_path_mtu = |mtu| {
+            first.data_path.apply(&TableAction::PutVtep(second.vtep, VtepEntry { mtu, vpn: None })).unwrap()
+        };
         set_path_mtu(mtu);
         // A connection that starts after the change would already have a smaller MSS.
         assert!(transfers_intact(&first.endpoint, &second.endpoint, address(1, v6), || set_path_mtu(1300)));

@@ -38,5 +38,6 @@ mod steps;
 mod underlay;
 mod unusual_packets;
 mod vip;
+mod vpn;
 mod without_manager;
 mod worlds;

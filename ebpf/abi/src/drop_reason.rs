@@ -130,6 +130,8 @@ reasons! {
         "An endpoint asked the cloud's metadata service, which hands out the host's credentials; if it needs them, attach it to a network with `--metadata`.";
     NotAllowed = 51, "not_allowed",
         "A client asked a published port that its service opens to other clients only; if it may use the service, add its address to `--allow-from`.";
+    NoRoute = 52, "no_route",
+        "This host has no route to a client or to another node, or a route forbids the packet; check `ip route get ADDRESS`.";
 }
 
 #[cfg(test)]

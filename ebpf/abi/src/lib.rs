@@ -49,6 +49,8 @@ pub mod program {
     pub const TC_OVERLAY: &str = "tc_overlay";
     /// tc egress of the underlay device.
     pub const TC_GUARD: &str = "tc_guard";
+    /// tc egress of a VPN that leads to peers.
+    pub const TC_VPN_GUARD: &str = "tc_vpn_guard";
     /// tc egress of the VXLAN device.
     pub const TC_HOST: &str = "tc_host";
     /// tc ingress of the loopback device, and of the host's other devices with an address.
@@ -87,6 +89,10 @@ pub mod map {
     pub const DROPS: &str = "DROPS";
     /// Per-CPU array of one [`crate::XdpSent`]. It is not pinned: each agent counts from its start.
     pub const XDP_SENT: &str = "XDP_SENT";
+    /// [`crate::VtepKey`] to the index (`u32`) of the VPN that the host's routes choose for this peer. It is not pinned.
+    pub const PEER_VPNS: &str = "PEER_VPNS";
+    /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
+    pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     pub use crate::services::map::*;
 
     /// All pinned maps.

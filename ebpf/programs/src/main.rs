@@ -56,6 +56,11 @@ pub fn tc_guard(ctx: TcContext) -> i32 {
 }
 
 #[classifier]
+pub fn tc_vpn_guard(ctx: TcContext) -> i32 {
+    conclude(hook::tc_vpn_guard::run(&ctx))
+}
+
+#[classifier]
 pub fn tc_host(ctx: TcContext) -> i32 {
     conclude(hook::tc_host::run(&ctx))
 }

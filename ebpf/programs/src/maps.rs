@@ -296,6 +296,10 @@ pub fn count_packets(backend: u32, packets: u64, bytes: u64) {
 /// Counts a dropped packet of a service, in addition to [`count_drop`]. It is not counted if the map has no room.
 #[inline(never)]
 pub fn count_service_drop(service: u32, reason: DropReason) {
+    // The fault is the host's. Agents of earlier releases also refuse a map with a reason that they do not know.
+    if reason == DropReason::NoRoute {
+        return;
+    }
     let key = ServiceDropKey { service, reason: reason as u32 };
     match SERVICE_DROPS.get_ptr_mut(key) {
         // SAFETY: as in `count_drop`.

@@ -81,7 +81,11 @@ pub fn hooks(
         let on = |device: &String| {
             [Program::TcUnderlay, Program::TcGuard].map(|program| (program, device.clone()))
         };
-        devices.flat_map(on).chain(xdp)
+        let vpns = underlay.vpns.iter().flat_map(|vpn| {
+            [Program::TcEthernet, Program::TcUnderlay, Program::TcVpnGuard]
+                .map(|program| (program, vpn.device.clone()))
+        });
+        devices.flat_map(on).chain(vpns).chain(xdp)
     });
     let loopback = HostDevice { name: LOOPBACK.to_owned(), has_ethernet: true };
     let open = others.iter().chain([&loopback]).filter(|device| !host.config.is_unpublished(&device.name));

@@ -286,9 +286,10 @@ pub(super) fn vteps(
         let path = host.path_mtus.get(&peer.vtep).copied().unwrap_or(u16::MAX);
         let mtu =
             own.min(fact.underlay_mtu).min(path).saturating_sub(UnderlayFamily::of(peer.vtep).overhead());
+        let vpn = host.underlay.and_then(|own| own.vpn_to(peer.vtep)).map(|vpn| vpn.ifindex);
         // When a host joins again as a new node, both nodes have the same address until the old one is known to be
         // dead.
-        let entry = vteps.entry(peer.vtep).or_insert(VtepEntry { mtu });
+        let entry = vteps.entry(peer.vtep).or_insert(VtepEntry { mtu, vpn });
         entry.mtu = entry.mtu.min(mtu);
     }
     vteps

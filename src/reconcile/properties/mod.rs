@@ -136,7 +136,7 @@ fn tables() -> impl Strategy<Value = Tables> {
         (address(), any::<bool>()).prop_map(|(vtep, forward)| Destination::Remote { vtep, forward }),
     ];
     let macs = || (0u8..4).prop_map(mac);
-    let vtep = (1400u16..1402).prop_map(|mtu| VtepEntry { mtu });
+    let vtep = (1400u16..1402).prop_map(|mtu| VtepEntry { mtu, vpn: None });
     let source = (vni(), macs(), any::<bool>(), any::<bool>())
         .prop_map(|(vni, mac, forward, serves)| Source { vni, mac, ip4: None, ip6: None, forward, serves });
     (
@@ -243,6 +243,7 @@ proptest! {
             device: "eth0".to_owned(),
             ifindex: 2,
             others: vec![],
+            vpns: vec![],
             kind: None,
             driver: None,
             has_vlans: false,

@@ -120,6 +120,8 @@ pub struct VtepEntry {
     /// The size in bytes of the largest inner IP packet that can reach the peer. It is the smaller one of the two
     /// underlay MTUs less the overhead of VXLAN.
     pub mtu: u16,
+    /// The interface index of the VPN that the host's routes choose for the peer, if they choose one.
+    pub vpn: Option<u32>,
 }
 
 /// The source addresses that a local endpoint may use.
@@ -184,10 +186,12 @@ pub enum Program {
     /// for clients that don't come through the underlay.
     TcClient,
     /// tc ingress of devices without Ethernet headers, such as those of VPNs. The program adds one to each packet, for
-    /// [`Program::TcClient`].
+    /// [`Program::TcClient`] and [`Program::TcUnderlay`].
     TcEthernet,
     /// tc ingress of the gateway device. The program delivers what the agent sends to endpoints.
     TcGateway,
     /// XDP of the underlay device. The program runs the routing mesh.
     XdpUnderlay,
+    /// tc egress of a VPN that leads to peers. The program drops the same packets as [`Program::TcGuard`].
+    TcVpnGuard,
 }

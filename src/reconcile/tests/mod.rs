@@ -23,6 +23,7 @@ fn underlay(mtu: u16) -> Underlay {
         device,
         ifindex: 2,
         others,
+        vpns: vec![],
         kind,
         driver,
         has_vlans: false,
@@ -168,8 +169,12 @@ fn a_peers_mtu_is_the_smaller_of_both() {
     world.view.node_view_mut(node_id(2)).fact = Some(fact(2, 1400));
     world.view.node_view_mut(node_id(3)).fact = Some(fact(3, 9000));
     let peer = |n| IpAddr::from([192, 0, 2, n]);
-    let wanted =
-        |third| BTreeMap::from([(peer(2), VtepEntry { mtu: 1350 }), (peer(3), VtepEntry { mtu: third })]);
+    let wanted = |third| {
+        BTreeMap::from([
+            (peer(2), VtepEntry { mtu: 1350, vpn: None }),
+            (peer(3), VtepEntry { mtu: third, vpn: None }),
+        ])
+    };
     assert_eq!(desired(&world, Some(&underlay(1500))).vteps, wanted(1450));
     assert_eq!(desired(&world, Some(&underlay(9000))).vteps, wanted(8950));
 }
@@ -376,7 +381,7 @@ fn the_entry_of_an_endpoint_that_moves_is_replaced() {
     assert_eq!(
         plan_tables(&after, &before, true),
         [
-            TableAction::PutVtep(vtep, VtepEntry { mtu: 1450 }),
+            TableAction::PutVtep(vtep, VtepEntry { mtu: 1450, vpn: None }),
             TableAction::PutFdb(vni, endpoint.mac, Destination::Remote { vtep, forward: false }),
         ]
     );

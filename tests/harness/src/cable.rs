@@ -14,6 +14,7 @@ use crate::netns::Netns;
 
 /// The length of an Ethernet header.
 const ETHERNET_HEADER: usize = 14;
+const VXLAN_PORT: u16 = 4789;
 
 /// A connected cable.
 pub struct Cable {
@@ -128,6 +129,12 @@ fn check(frame: &[u8], mode: Mode, mtu: u16) -> Result<()> {
         }
         (Some(TransportSlice::Tcp(tcp)), _, Some(ip)) => {
             (tcp.checksum(), tcp.to_header().calc_checksum_ipv6(&ip, tcp.payload())?)
+        }
+        // VXLAN has no checksum.
+        (Some(TransportSlice::Udp(udp)), ..)
+            if udp.destination_port() == VXLAN_PORT && udp.checksum() == 0 =>
+        {
+            return Ok(());
         }
         (Some(TransportSlice::Udp(udp)), Some(ip), _) => {
             (udp.checksum(), udp.to_header().calc_checksum_ipv4(&ip, udp.payload())?)

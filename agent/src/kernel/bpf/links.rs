@@ -109,7 +109,8 @@ impl DataPath {
             return Ok(xdp.take_link(id)?.try_into()?);
         };
         // It must see the headers that tc_ethernet adds.
-        let is_second = program == Program::TcClient && self.pin(Program::TcEthernet, ifname).exists();
+        let is_second = matches!(program, Program::TcClient | Program::TcUnderlay)
+            && self.pin(Program::TcEthernet, ifname).exists();
         let order = if is_second { LinkOrder::last() } else { LinkOrder::first() };
         let classifier = self.classifier(program)?;
         let id = classifier.attach_with_options(ifname, direction, TcAttachOptions::TcxOrder(order))?;
@@ -204,7 +205,7 @@ const fn direction(program: Program) -> Option<TcAttachType> {
         | Program::TcClient
         | Program::TcEthernet
         | Program::TcGateway => Some(TcAttachType::Ingress),
-        Program::TcGuard | Program::TcHost => Some(TcAttachType::Egress),
+        Program::TcGuard | Program::TcVpnGuard | Program::TcHost => Some(TcAttachType::Egress),
         Program::XdpUnderlay => None,
     }
 }

@@ -13,6 +13,7 @@ mod filters;
 mod flow_table;
 mod links;
 mod mmap;
+mod next_hops;
 mod observer;
 mod tables;
 mod xdp_sent;
@@ -33,6 +34,7 @@ use overlay_abi::{ABI_VERSION, DropReason, map, program};
 pub use bpffs::{ensure_bpffs, remove};
 pub use echo::EchoClient;
 pub use flow_table::flows_for_memory;
+pub use next_hops::NextHops;
 pub use observer::Observer;
 use xdp_sent::XdpSent;
 
@@ -40,7 +42,7 @@ use xdp_sent::XdpSent;
 static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/overlay-programs"));
 
 /// All programs of the object.
-const ALL_PROGRAMS: [Program; 9] = [
+const ALL_PROGRAMS: [Program; 10] = [
     Program::TcEndpoint,
     Program::TcUnderlay,
     Program::TcOverlay,
@@ -50,6 +52,7 @@ const ALL_PROGRAMS: [Program; 9] = [
     Program::TcEthernet,
     Program::TcGateway,
     Program::XdpUnderlay,
+    Program::TcVpnGuard,
 ];
 
 /// The maximum number of attempts to load a program; libbpf uses the same number.
@@ -62,6 +65,7 @@ pub const fn program_name(program: Program) -> &'static str {
         Program::TcUnderlay => program::TC_UNDERLAY,
         Program::TcOverlay => program::TC_OVERLAY,
         Program::TcGuard => program::TC_GUARD,
+        Program::TcVpnGuard => program::TC_VPN_GUARD,
         Program::TcHost => program::TC_HOST,
         Program::TcClient => program::TC_CLIENT,
         Program::TcEthernet => program::TC_ETHERNET,
@@ -172,6 +176,14 @@ impl DataPath {
     /// The kernel refuses a packet socket.
     pub fn echo_client(&self) -> Result<EchoClient> {
         EchoClient::of(&self.ebpf)
+    }
+
+    /// Returns a handle to the next hops that the programs have learned.
+    ///
+    /// # Errors
+    /// The map cannot be opened.
+    pub fn next_hops(&self) -> Result<NextHops> {
+        NextHops::of(&self.ebpf)
     }
 
     /// Returns the number of dropped packets by reason since the maps were created, summed over all CPUs.

@@ -10,9 +10,9 @@ use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay::config::Config;
 use overlay::model::Attachment;
-use overlay::reconcile::links::{GatewayDevice, HostDevice, Links, Underlay, Uplink, Veth, Vxlan};
+use overlay::reconcile::links::{GatewayDevice, HostDevice, Links, Underlay, Uplink, Veth, Vpn, Vxlan};
 
-use super::routes::Address;
+use super::routes::{Address, RoutedDevices};
 use super::{Device, Netlink, NetlinkEvent};
 use crate::error::with_hint;
 use crate::kernel::driver;
@@ -65,6 +65,7 @@ impl Netlink {
                     let now = self.addresses().await?;
                     differs |= std::mem::replace(&mut interfaces.addresses, now) != interfaces.addresses;
                 }
+                NetlinkEvent::Routes(_) => {}
                 NetlinkEvent::Everything => {
                     let now = self.interfaces().await?;
                     differs |= std::mem::replace(interfaces, now) != *interfaces;
@@ -118,16 +119,19 @@ impl Interfaces {
         &self,
         address: IpAddr,
         advertised: IpAddr,
-        to_nodes: &BTreeSet<u32>,
+        to_nodes: &RoutedDevices,
     ) -> Result<Underlay> {
         let holder =
             self.holder(address).with_context(|| format!("address {address} is on no interface yet"))?;
         holder.check_usable()?;
         let device = self.devices.get(&holder.index);
         let device = device.with_context(|| format!("the interface that held {address} is gone"))?;
-        let to_nodes = to_nodes.iter().filter_map(|index| self.devices.get(index));
-        let to_nodes: Vec<_> =
-            to_nodes.filter(|device| !device.loopback && device.mac.len() == MAC_LENGTH).collect();
+        let routed = to_nodes.iter().filter_map(|(index, vteps)| Some((self.devices.get(index)?, vteps)));
+        let vpns = routed.clone().filter(|(device, _)| device.mac.is_empty());
+        let to_nodes: Vec<_> = routed
+            .map(|(device, _)| device)
+            .filter(|device| !device.loopback && device.mac.len() == MAC_LENGTH)
+            .collect();
         // Hosts with several equal ways to the others have their address on none of these.
         let device = if device.leads_nowhere() {
             *to_nodes.first().with_context(|| {
@@ -146,9 +150,17 @@ impl Interfaces {
             ));
         }
         let others = to_nodes.iter().filter(|other| other.index != device.index);
+        let all = to_nodes.iter().copied().chain(vpns.clone().map(|(vpn, _)| vpn));
         let kind = device.kind();
         Ok(Underlay {
-            mtu: to_nodes.iter().map(|other| other.mtu16()).fold(device.mtu16(), u16::min),
+            mtu: all.map(Device::mtu16).fold(device.mtu16(), u16::min),
+            vpns: vpns
+                .map(|(vpn, vteps)| Vpn {
+                    device: vpn.name.clone(),
+                    ifindex: vpn.index,
+                    vteps: vteps.clone(),
+                })
+                .collect(),
             others: others.map(|other| Uplink { device: other.name.clone(), ifindex: other.index }).collect(),
             has_vlans: self.devices.values().any(|other| other.is_vlan_on(device)),
             driver: if kind.is_none() { driver::driver(&device.name) } else { None },

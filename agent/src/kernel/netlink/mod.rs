@@ -43,6 +43,7 @@ use super::netns;
 pub(super) use device::Device;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
+pub use routes::RoutedDevices;
 
 /// A netlink client in one network namespace. It stays in that namespace.
 pub struct Netlink {
@@ -83,7 +84,7 @@ impl Netlink {
     /// No device has it, or the kernel fails.
     pub async fn underlay(&self, address: IpAddr, advertised: IpAddr) -> Result<Underlay> {
         let interfaces = self.interfaces().await?;
-        let to_nodes = self.devices_towards(address, &BTreeSet::new(), &interfaces).await?;
+        let to_nodes = self.devices_towards(address, &BTreeSet::new(), None, &interfaces).await?;
         interfaces.underlay(address, advertised, &to_nodes)
     }
 

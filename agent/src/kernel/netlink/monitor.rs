@@ -1,17 +1,26 @@
-//! Reports which devices have changed, and that addresses have changed, but not how. The receiver reads the new state
-//! itself.
+//! Reports which devices and routes have changed, and that addresses have changed, but not how. The receiver reads the new
+//! state itself.
 
 use anyhow::{Context as _, Result};
 use futures_util::StreamExt as _;
+use ipnet::IpNet;
 use netlink_packet_core::NetlinkPayload;
 use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::MulticastGroup;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 
 use super::Netlink;
 
-const GROUPS: [MulticastGroup; 3] =
-    [MulticastGroup::Link, MulticastGroup::Ipv4Ifaddr, MulticastGroup::Ipv6Ifaddr];
+const GROUPS: [MulticastGroup; 7] = [
+    MulticastGroup::Link,
+    MulticastGroup::Ipv4Ifaddr,
+    MulticastGroup::Ipv6Ifaddr,
+    MulticastGroup::Ipv4Route,
+    MulticastGroup::Ipv6Route,
+    MulticastGroup::Ipv4Rule,
+    MulticastGroup::Ipv6Rule,
+];
 
 /// A change of the network configuration. It says what to read again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,17 +29,21 @@ pub enum NetlinkEvent {
     Device(u32),
     /// Addresses changed. The addresses of all devices must be read again.
     Addresses,
+    /// The routes to this subnet changed. `None` stands for any destination, as with a default route or a rule.
+    Routes(Option<IpNet>),
     /// Everything must be read again, because the kernel could not report all changes.
     Everything,
 }
 
 impl Netlink {
     /// Subscribes to changes, which include those that the agent itself makes. It watches until the receiver is
-    /// dropped.
+    /// dropped. `routes_changed` is called at once, also while the receiver is busy.
     ///
     /// # Errors
     /// The kernel refuses a netlink socket.
-    pub fn monitor() -> Result<UnboundedReceiver<NetlinkEvent>> {
+    pub fn monitor(
+        mut routes_changed: impl FnMut() + Send + 'static,
+    ) -> Result<UnboundedReceiver<NetlinkEvent>> {
         let (connection, _, mut messages) = rtnetlink::new_multicast_connection(&GROUPS)
             .context("cannot watch for changes of the network")?;
         let (sender, receiver) = mpsc::unbounded_channel();
@@ -42,7 +55,11 @@ impl Netlink {
                     () = sender.closed() => None,
                 };
                 let Some((message, _)) = message else { return };
-                if sender.send(NetlinkEvent::from(message.payload)).is_err() {
+                let event = NetlinkEvent::from(message.payload);
+                if matches!(event, NetlinkEvent::Routes(_) | NetlinkEvent::Everything) {
+                    routes_changed();
+                }
+                if sender.send(event).is_err() {
                     return;
                 }
             }
@@ -60,7 +77,22 @@ impl From<NetlinkPayload<RouteNetlinkMessage>> for NetlinkEvent {
             NetlinkPayload::InnerMessage(
                 RouteNetlinkMessage::NewAddress(_) | RouteNetlinkMessage::DelAddress(_),
             ) => Self::Addresses,
+            NetlinkPayload::InnerMessage(
+                RouteNetlinkMessage::NewRoute(route) | RouteNetlinkMessage::DelRoute(route),
+            ) => Self::Routes(destination(&route)),
+            NetlinkPayload::InnerMessage(
+                RouteNetlinkMessage::NewRule(_) | RouteNetlinkMessage::DelRule(_),
+            ) => Self::Routes(None),
             _ => Self::Everything,
         }
     }
+}
+
+fn destination(route: &RouteMessage) -> Option<IpNet> {
+    let address = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some((*address).into()),
+        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some((*address).into()),
+        _ => None,
+    })?;
+    IpNet::new(address, route.header.destination_prefix_length).ok()
 }

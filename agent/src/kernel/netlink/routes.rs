@@ -1,6 +1,6 @@
 //! Asks the kernel for routes and for the source addresses that packets get.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result, ensure};
@@ -20,6 +20,9 @@ const OUTSIDE: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(1, 0, 0, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2606, 0x4700, 0x4700, 0, 0, 0, 0, 0x1001)),
 ];
+
+/// The indices of devices, each with the destinations that are routed there.
+pub type RoutedDevices = BTreeMap<u32, BTreeSet<IpAddr>>;
 
 impl Netlink {
     /// Returns the source address of packets to `target`. Without a target, it returns that of packets that take the
@@ -49,7 +52,7 @@ impl Netlink {
     }
 
     /// Returns the devices by which packets from `source` reach these nodes. A route may have several. Without nodes,
-    /// those of the default route are returned if `source` is on no network card.
+    /// those of the default route are returned if `source` is on no network card. Rules may select by `udp_port`.
     ///
     /// # Errors
     /// The kernel fails.
@@ -57,39 +60,49 @@ impl Netlink {
         &self,
         source: IpAddr,
         nodes: &BTreeSet<IpAddr>,
+        udp_port: Option<u16>,
         interfaces: &Interfaces,
-    ) -> Result<BTreeSet<u32>> {
+    ) -> Result<RoutedDevices> {
         if nodes.is_empty() && interfaces.is_on_loopback(source) {
             return self.devices_towards_outside(source).await;
         }
-        self.devices_of_routes(source, nodes).await
+        self.devices_of_routes(source, nodes, udp_port).await
     }
 
     /// Returns the devices of the default route for packets from `source`.
     ///
     /// # Errors
     /// The kernel fails.
-    pub async fn devices_towards_outside(&self, source: IpAddr) -> Result<BTreeSet<u32>> {
-        self.devices_of_routes(source, &OUTSIDE.into()).await
+    pub async fn devices_towards_outside(&self, source: IpAddr) -> Result<RoutedDevices> {
+        self.devices_of_routes(source, &OUTSIDE.into(), None).await
     }
 
-    async fn devices_of_routes(&self, source: IpAddr, targets: &BTreeSet<IpAddr>) -> Result<BTreeSet<u32>> {
+    async fn devices_of_routes(
+        &self,
+        source: IpAddr,
+        targets: &BTreeSet<IpAddr>,
+        udp_port: Option<u16>,
+    ) -> Result<RoutedDevices> {
         let length = if source.is_ipv4() { 32 } else { 128 };
-        let mut devices = BTreeSet::new();
+        let mut devices = RoutedDevices::new();
         for target in targets.iter().filter(|target| target.is_ipv4() == source.is_ipv4()) {
             let query = RouteMessageBuilder::<IpAddr>::new().destination_prefix(*target, length)?;
             let mut query = query.source_prefix(source, length)?.build();
             query.header.flags |= RouteFlags::FibMatch;
+            if let Some(port) = udp_port {
+                query
+                    .attributes
+                    .extend([RouteAttribute::IpProto(libc::IPPROTO_UDP as u8), RouteAttribute::Dport(port)]);
+            }
             // A node without a route is reported when it does not reply.
             let Ok(Some(route)) = self.handle.route().get(query).execute().try_next().await else { continue };
-            for attribute in route.attributes {
-                match attribute {
-                    RouteAttribute::Oif(index) => drop(devices.insert(index)),
-                    RouteAttribute::MultiPath(hops) => {
-                        devices.extend(hops.into_iter().map(|hop| hop.interface_index));
-                    }
-                    _ => {}
-                }
+            let indices = route.attributes.into_iter().flat_map(|attribute| match attribute {
+                RouteAttribute::Oif(index) => vec![index],
+                RouteAttribute::MultiPath(hops) => hops.iter().map(|hop| hop.interface_index).collect(),
+                _ => Vec::new(),
+            });
+            for index in indices {
+                devices.entry(index).or_default().insert(*target);
             }
         }
         Ok(devices)

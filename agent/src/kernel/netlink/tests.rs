@@ -383,9 +383,14 @@ fn updating_after_an_event_gives_the_same_state_as_reading_everything() {
             "link add ovl00000000001 type bridge",
             "link delete ovl00000000001",
         ] {
-            let mut receiver = Netlink::monitor().unwrap();
+            let mut receiver = Netlink::monitor(|| ()).unwrap();
             ip(change);
-            let events = BTreeSet::from([receiver.recv().await.unwrap()]);
+            let events = loop {
+                match receiver.recv().await.unwrap() {
+                    NetlinkEvent::Routes(_) => {}
+                    event => break BTreeSet::from([event]),
+                }
+            };
             assert!(netlink.update(&mut known, &events).await.unwrap(), "{change}");
             assert_eq!(known, netlink.interfaces().await.unwrap(), "{change}");
             assert!(!netlink.update(&mut known, &events).await.unwrap(), "{change}");

@@ -6,9 +6,10 @@
 //! | `tc_underlay` | ingress of the underlay device | VXLAN from peers, clients of published ports |
 //! | `tc_overlay` | ingress of the VXLAN device | VXLAN that `tc_underlay` leaves to the device, and what endpoints send to the host |
 //! | `tc_guard` | egress of the underlay device | drops VXLAN that others send, learns next hops |
+//! | `tc_vpn_guard` | egress of a VPN that leads to peers | drops VXLAN that others send |
 //! | `tc_host` | egress of the VXLAN device | what the host sends to its endpoints |
 //! | `tc_client` | ingress of the host's other devices with an address, loopback included | clients of published ports |
-//! | `tc_ethernet` | the same hook, if the device has no Ethernet headers | adds one to each packet, for `tc_client` |
+//! | `tc_ethernet` | the same hook, if the device has no Ethernet headers | adds one to each packet, for `tc_client` and `tc_underlay` |
 //! | `tc_gateway` | ingress of the gateway device | what the agent sends to endpoints from their gateways |
 //! | `xdp_underlay` | XDP on the underlay device | the common cases of published ports, before the kernel allocates a packet |
 
@@ -20,5 +21,6 @@ pub mod tc_guard;
 pub mod tc_host;
 pub mod tc_overlay;
 pub mod tc_underlay;
+pub mod tc_vpn_guard;
 mod xdp_snat_reply;
 pub mod xdp_underlay;

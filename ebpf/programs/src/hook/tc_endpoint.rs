@@ -124,7 +124,7 @@ fn readdress(
 /// reports always have one (RFC 3810, section 5), and are dropped, too.
 #[inline(never)]
 fn check_behind_extensions(ctx: &TcContext, header: &ip::Header) -> Result<(), DropReason> {
-    match extension::follow(ctx, header)? {
+    match extension::follow::<{ ethernet::LEN }>(ctx, header)? {
         Some(upper) if upper.protocol == ip::protocol::ICMPV6 => match skb::load::<1>(ctx, upper.at)?[0] {
             icmp::v6::ROUTER_SOLICITATION..=icmp::v6::REDIRECT => Err(DropReason::MalformedNeighbour),
             icmp::v6::LISTENER_QUERY..=icmp::v6::LISTENER_DONE | icmp::v6::LISTENER_REPORT_V2 => {

@@ -4,8 +4,8 @@
 //! The program sees every packet that the host sends, so it passes each on at the first sign that it is of no interest.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{DropReason, mark_to_route};
-use overlay_packet::{ip, vxlan};
+use overlay_abi::{DropReason, Node, mark_to_route};
+use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::maps;
 use crate::packet::context;
@@ -28,22 +28,29 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let Some(packet) = context::get() else { return Ok(Verdict::Pass) };
     if mark == mark_to_route(node.mark) {
         packet.read(ctx, 0)?;
-        next_hop::transmit_to_peer(ctx, node, &packet.ip().destination());
+        next_hop::transmit_to_peer(ctx, node, &packet.ip().destination())?;
         return Ok(Verdict::Redirect);
     }
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
     }
+    check::<{ ethernet::LEN }>(ctx, node, packet.ip())
+}
+
+/// Drops another sender's packet if it is for a peer's data port. Its IP header is at the offset `START`.
+#[inline(always)]
+pub fn check<const START: usize>(ctx: &TcContext, node: &Node, header: &ip::Header) -> Outcome {
     // Later fragments may pass: without the first one, the receiver never reassembles the packet.
-    let Some(UpperLayer { protocol: ip::protocol::UDP, at }) = extension::upper_layer(ctx, packet.ip())?
+    let Some(UpperLayer { protocol: ip::protocol::UDP, at }) =
+        extension::upper_layer_at::<START>(ctx, header)?
     else {
         return Ok(Verdict::Pass);
     };
     match skb::load(ctx, at) {
         // Other hosts may use the same port for something else.
-        Ok(header)
-            if vxlan::udp_destination(&header) == node.data_port
-                && maps::vtep(packet.ip().destination()).is_some() =>
+        Ok(udp)
+            if vxlan::udp_destination(&udp) == node.data_port
+                && maps::vtep(header.destination()).is_some() =>
         {
             Err(DropReason::ForeignSender)
         }

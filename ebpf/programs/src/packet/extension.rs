@@ -22,21 +22,33 @@ pub struct UpperLayer {
 /// that header.
 #[inline(always)]
 pub fn upper_layer(ctx: &TcContext, header: &ip::Header) -> Result<Option<UpperLayer>, DropReason> {
+    upper_layer_at::<{ ethernet::LEN }>(ctx, header)
+}
+
+/// The same for an IP header at the offset `START`.
+#[inline(always)]
+pub fn upper_layer_at<const START: usize>(
+    ctx: &TcContext,
+    header: &ip::Header,
+) -> Result<Option<UpperLayer>, DropReason> {
     if header.is_later_fragment() {
         return Ok(None);
     }
     if header.is_v4() || !is_extension(header.protocol()) {
-        return Ok(Some(UpperLayer { protocol: header.protocol(), at: ethernet::LEN + header.length() }));
+        return Ok(Some(UpperLayer { protocol: header.protocol(), at: START + header.length() }));
     }
-    follow(ctx, header)
+    follow::<START>(ctx, header)
 }
 
 /// Follows the extension headers of an IPv6 packet. `None` for a later fragment, and for a packet that ends before the upper
 /// layer's header; an error if there are too many extension headers.
 #[inline(never)]
-pub fn follow(ctx: &TcContext, header: &ip::Header) -> Result<Option<UpperLayer>, DropReason> {
+pub fn follow<const START: usize>(
+    ctx: &TcContext,
+    header: &ip::Header,
+) -> Result<Option<UpperLayer>, DropReason> {
     let mut protocol = header.protocol();
-    let mut at = ethernet::LEN + ip::V6_LEN;
+    let mut at = START + ip::V6_LEN;
     for _ in 0..MAX_HEADERS {
         if !is_extension(protocol) {
             return Ok(Some(UpperLayer { protocol, at }));

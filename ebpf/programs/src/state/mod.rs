@@ -8,6 +8,7 @@
 //! | `affinity` | the backend of each client with session affinity |
 //! | `nat` | the ports that NAT has given to flows |
 //! | `next_hop` | the MAC addresses of next hops |
+//! | `route` | the devices that the host's routes choose |
 
 pub mod affinity;
 pub mod flow;
@@ -15,4 +16,5 @@ pub mod flow_table;
 pub mod fragment;
 pub mod nat;
 pub mod next_hop;
+pub mod route;
 pub mod xdp_sent;

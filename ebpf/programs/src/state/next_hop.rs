@@ -7,25 +7,18 @@
 //!
 //! `tc_guard` reads packets only while a lookup has lately found no fresh entry.
 
-use aya_ebpf::bindings::{
-    BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS, bpf_fib_lookup as Route, xdp_action,
-};
-use aya_ebpf::helpers::{bpf_fib_lookup, bpf_redirect, bpf_redirect_neigh};
+use aya_ebpf::bindings::xdp_action;
+use aya_ebpf::helpers::{bpf_redirect, bpf_redirect_neigh};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{Address, Node};
+use overlay_abi::{Address, DropReason, Node};
 use overlay_packet::{ethernet, ip, transport, vxlan};
 
-use super::xdp_sent;
+use super::{route, xdp_sent};
 use crate::clock::{self, MILLISECOND, since};
-use crate::maps;
 use crate::packet::outer::Template;
 use crate::packet::skb;
-
-/// The kernel's numbers of the address families.
-const AF_INET: u8 = 2;
-const AF_INET6: u8 = 10;
 
 /// Many more than there are peers: two whose hashes share an element take turns.
 const PEERS_SIZE: u32 = 1 << 15;
@@ -39,6 +32,8 @@ static CLIENT_NEXT_HOPS: Array<ClientNextHop> = Array::with_max_entries(CLIENTS_
 /// When a lookup last found no fresh entry; 0 if that never happened.
 #[map]
 static LATEST_MISS: Array<u64> = Array::with_max_entries(1, 0);
+#[map]
+static ROUTE_CHANGES: Array<u64> = Array::with_max_entries(1, 0);
 
 /// How long an entry is used.
 const LIFETIME: u64 = 500 * MILLISECOND;
@@ -78,7 +73,7 @@ pub type ClientNextHop = NextHop<(Address, Address), MAC_WORDS>;
 #[inline(always)]
 pub fn to_peer(vtep: &Address, now: u64, renewal_interval: u64) -> Option<&'static PeerNextHop> {
     let hop = peer(hash(&Address::NONE, vtep))?;
-    if hop.is_usable(vtep, now, renewal_interval) { Some(hop) } else { None }
+    if hop.is_usable(vtep, with_jumps(now), renewal_interval) { Some(hop) } else { None }
 }
 
 /// The next hop to a client, unless the kernel shall find it.
@@ -89,7 +84,13 @@ pub fn to_client(
     renewal_interval: u64,
 ) -> Option<&'static ClientNextHop> {
     let hop = client(hash(&ends.0, &ends.1))?;
-    if hop.is_usable(ends, now, renewal_interval) { Some(hop) } else { None }
+    if hop.is_usable(ends, with_jumps(now), renewal_interval) { Some(hop) } else { None }
+}
+
+/// The time by which entries age. It jumps ahead whenever the agent sees a route change, so that all of them expire at once.
+#[inline(always)]
+fn with_jumps(now: u64) -> u64 {
+    now.wrapping_add(ROUTE_CHANGES.get(0).map_or(0, |changes| changes.wrapping_mul(LIFETIME)))
 }
 
 /// The hash that selects an element. Different destinations may share one, so an element says whose it is.
@@ -171,12 +172,15 @@ pub fn transmit(ctx: &TcContext, node: &Node, device: u32) {
 
 /// Sends a packet of the data path to a peer. The kernel routes it, and `tc_guard` learns the next hop.
 #[inline(always)]
-pub fn transmit_to_peer(ctx: &TcContext, node: &Node, peer: &Address) {
-    let device = device(ctx, node, &node.vtep, peer);
-    transmit_by_route(ctx, node, if device == 0 { node.underlay_ifindex } else { device });
+pub fn transmit_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> Result<(), DropReason> {
+    match route::device_to_peer(ctx, node, peer) {
+        0 => return Err(DropReason::NoRoute),
+        device => transmit_by_route(ctx, node, device),
+    }
+    Ok(())
 }
 
-/// Sends a packet of the data path by an underlay device. The kernel routes it, and `tc_guard` learns the next hop.
+/// Sends a packet of the data path by a device that leads to peers. The kernel routes it, and `tc_guard` learns the next hop.
 #[inline(always)]
 pub fn transmit_by_route(ctx: &TcContext, node: &Node, device: u32) {
     ctx.set_mark(node.mark);
@@ -204,32 +208,6 @@ pub fn transmit_through(ctx: &TcContext, device: u32) {
     unsafe { bpf_redirect_neigh(device, core::ptr::null_mut(), 0, 0) };
 }
 
-/// The index of the device by which the host reaches the address `to` from its own address `from`; 0 if there is none. The lookup
-/// works only from a device that forwards packets, as the VXLAN device does.
-#[inline(never)]
-pub fn device(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32 {
-    // SAFETY: all zero is a valid value.
-    let mut route: Route = unsafe { core::mem::zeroed() };
-    route.ifindex = node.vxlan_ifindex;
-    if to.is_v4() {
-        route.family = AF_INET;
-        (route.__bindgen_anon_3.ipv4_src, route.__bindgen_anon_4.ipv4_dst) = (from.words()[3], to.words()[3]);
-    } else {
-        route.family = AF_INET6;
-        (route.__bindgen_anon_3.ipv6_src, route.__bindgen_anon_4.ipv6_dst) = (from.words(), to.words());
-    }
-    // SAFETY: the context is valid, and the parameters have the size that is passed.
-    let result = unsafe { bpf_fib_lookup(ctx.skb.skb.cast(), &raw mut route, size_of::<Route>() as i32, 0) };
-    if !matches!(result as u32, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {
-        return 0;
-    }
-    // SAFETY: all bytes of the field are set. The helper has put the route's gateway there, if it has one.
-    let next = Address::from_words(unsafe { route.__bindgen_anon_4.ipv6_dst });
-    let has_gateway = route.family == AF_INET6 && next != to.copy_by_words();
-    // For IPv6, the helper ignores `suppress_prefixlength`, by which `wg-quick` hides the default route that its VPN replaces.
-    if has_gateway && let Some(vpn) = maps::vpn(from) { vpn } else { route.ifindex }
-}
-
 /// The mark of packets from which `tc_guard` has nothing to learn.
 #[inline(always)]
 pub fn mark_with_next_hop(node: &Node) -> u32 {
@@ -246,7 +224,7 @@ pub fn learn(ctx: &TcContext, node: &Node) {
 
 #[inline(never)]
 fn learn_after_miss(ctx: &TcContext, node: &Node) -> Option<()> {
-    let now = clock::now();
+    let now = with_jumps(clock::now());
     if since(*latest_miss()?, now) > LEARNING_PERIOD {
         return None;
     }

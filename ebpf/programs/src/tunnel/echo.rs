@@ -67,6 +67,5 @@ fn reply(
     } else {
         skb::store(ctx, 0, &outer.v6(&inner))?;
     }
-    next_hop::transmit_to_peer(ctx, node, peer);
-    Ok(())
+    next_hop::transmit_to_peer(ctx, node, peer)
 }

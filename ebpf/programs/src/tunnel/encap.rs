@@ -20,6 +20,7 @@ use crate::packet::context::PacketContext;
 use crate::packet::outer::Fields;
 use crate::packet::{global, skb};
 use crate::state::next_hop::{self, TC_RENEWAL_INTERVAL};
+use crate::state::route;
 
 /// The length of the inner Ethernet header alone. With VXLAN's header added, the kernel segments TCP wrongly.
 const INNER_L2: u64 = (ethernet::LEN as u64) << 56;
@@ -63,10 +64,15 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     } else {
         (vxlan::OUTER6_LEN, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6)
     };
-    if make_room(ctx, room, family as u64).is_err() {
+    let next_hop = next_hop::to_peer(peer, packet.transport.now, TC_RENEWAL_INTERVAL);
+    let device = match next_hop {
+        Some(hop) => hop.device,
+        None => route::device_to_peer(ctx, node, peer),
+    };
+    // Where the program finds no route, the kernel's own network stack decides.
+    if device == 0 || make_room(ctx, room, family as u64).is_err() {
         return send_by_device(ctx, packet, vni, peer, u64::from(BPF_F_DONT_FRAGMENT));
     }
-    let next_hop = next_hop::to_peer(peer, packet.transport.now, TC_RENEWAL_INTERVAL);
     match (next_hop, v4) {
         (Some(hop), true) => packet.headers.encap::<true>(&hop.headers, &fields),
         (Some(hop), false) => packet.headers.encap::<false>(&hop.headers, &fields),
@@ -75,8 +81,8 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     }
     packet.headers.write_encapped(ctx, v4)?;
     match next_hop {
-        Some(hop) => next_hop::transmit(ctx, node, hop.device),
-        None => next_hop::transmit_to_peer(ctx, node, peer),
+        Some(_) => next_hop::transmit(ctx, node, device),
+        None => next_hop::transmit_by_route(ctx, node, device),
     }
     Ok(())
 }

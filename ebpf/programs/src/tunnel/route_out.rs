@@ -8,6 +8,7 @@ use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::{global, skb};
 use crate::state::next_hop::{self, TC_RENEWAL_INTERVAL};
+use crate::state::route;
 use crate::tunnel::host;
 
 /// Sends a packet after NAT to the host that it is for, as a router does, or to a process or an endpoint of this host.
@@ -36,7 +37,7 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         packet.headers.ethernet.set_macs(&[0; 6]);
         packet.headers.write(ctx)?;
         // The reply must come in by the device that leads to its source: the host may check that (`rp_filter`).
-        let device = next_hop::device(ctx, node, &to, &from);
+        let device = route::device(ctx, node, &to, &from);
         if device != 0 && node.is_uplink(device) {
             skb::set_origin(ctx, skb::FROM_ENDPOINT);
             skb::redirect_to_ingress(device);
@@ -61,8 +62,8 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         return Ok(());
     }
     packet.headers.write(ctx)?;
-    match next_hop::device(ctx, node, &from, &to) {
-        0 => next_hop::transmit_by_route(ctx, node, node.underlay_ifindex),
+    match route::device(ctx, node, &from, &to) {
+        0 => return Err(DropReason::NoRoute),
         uplink if node.is_uplink(uplink) => next_hop::transmit_by_route(ctx, node, uplink),
         other => next_hop::transmit_through(ctx, other),
     }

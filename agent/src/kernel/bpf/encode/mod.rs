@@ -166,6 +166,7 @@ impl Encode for Destination {
     }
 }
 
+/// The peer's VPN is in a map of its own.
 impl Encode for VtepEntry {
     type Raw = abi::Vtep;
 
@@ -174,7 +175,7 @@ impl Encode for VtepEntry {
     }
 
     fn decode(raw: &abi::Vtep) -> Result<Self> {
-        Ok(Self { mtu: raw.mtu })
+        Ok(Self { mtu: raw.mtu, vpn: None })
     }
 }
 
@@ -306,7 +307,7 @@ mod tests {
         }
         assert_round_trip(&(vni, mac));
         assert_round_trip(&Destination::Local { ifindex: 7 });
-        assert_round_trip(&VtepEntry { mtu: 1450 });
+        assert_round_trip(&VtepEntry { mtu: 1450, vpn: None });
         let (ip4, ip6) = ("10.1.0.1".parse().ok(), "fd00::1".parse().ok());
         for (ip4, ip6) in [(ip4, ip6), (ip4, None), (None, ip6), (None, None)] {
             for internal in [false, true] {

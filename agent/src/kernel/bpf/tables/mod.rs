@@ -16,8 +16,8 @@ use std::os::fd::AsFd as _;
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::{Ebpf, Pod};
-use overlay::reconcile::tables::{NodeEntry, TableAction, Tables};
-use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, NODE, VTEPS};
+use overlay::reconcile::tables::{NodeEntry, TableAction, Tables, VtepEntry};
+use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, NODE, PEER_VPNS, VTEPS};
 use overlay_abi::{self as abi, Neighbour, VtepKey};
 
 use super::batch;
@@ -61,9 +61,19 @@ pub(super) fn observe(ebpf: &Ebpf) -> Result<Tables> {
         neighbours: entries(ebpf, NEIGHBOURS, Encode::decode, |value: &Neighbour| {
             Encode::decode(&value.mac)
         })?,
-        vteps: entries(ebpf, VTEPS, |key: &VtepKey| IpAddr::decode(&key.address), Encode::decode)?,
+        vteps: vteps(ebpf)?,
         sources: entries(ebpf, ENDPOINTS, |key: &u32| Ok(*key), Encode::decode)?,
     })
+}
+
+fn vteps(ebpf: &Ebpf) -> Result<BTreeMap<IpAddr, VtepEntry>> {
+    let address = |key: &VtepKey| IpAddr::decode(&key.address);
+    let vpns = entries(ebpf, PEER_VPNS, address, |vpn: &u32| Ok(*vpn))?;
+    let mut vteps = entries(ebpf, VTEPS, address, VtepEntry::decode)?;
+    for (address, entry) in &mut vteps {
+        entry.vpn = vpns.get(address).copied();
+    }
+    Ok(vteps)
 }
 
 pub(super) fn apply(ebpf: &mut Ebpf, action: &TableAction) -> Result<()> {
@@ -85,10 +95,17 @@ pub(super) fn apply(ebpf: &mut Ebpf, action: &TableAction) -> Result<()> {
             delete::<_, Neighbour>(ebpf, NEIGHBOURS, (*vni, *address).encode())
         }
         TableAction::PutVtep(address, vtep) => {
-            put(ebpf, VTEPS, VtepKey { address: address.encode() }, vtep.encode())
+            let key = VtepKey { address: address.encode() };
+            match vtep.vpn {
+                Some(vpn) => put(ebpf, PEER_VPNS, key, vpn)?,
+                None => delete::<_, u32>(ebpf, PEER_VPNS, key)?,
+            }
+            put(ebpf, VTEPS, key, vtep.encode())
         }
         TableAction::DeleteVtep(address) => {
-            delete::<_, abi::Vtep>(ebpf, VTEPS, VtepKey { address: address.encode() })
+            let key = VtepKey { address: address.encode() };
+            delete::<_, abi::Vtep>(ebpf, VTEPS, key)?;
+            delete::<_, u32>(ebpf, PEER_VPNS, key)
         }
         TableAction::PutSource(ifindex, source) => put(ebpf, ENDPOINTS, *ifindex, source.encode()),
         TableAction::DeleteSource(ifindex) => delete::<_, abi::LocalEndpoint>(ebpf, ENDPOINTS, *ifindex),

@@ -1,0 +1,24 @@
+//! Guards the data port on a VPN that leads to peers, as [`super::tc_guard`] does on a network card. Packets have no Ethernet
+//! headers here, so there are no next hops to learn.
+
+use aya_ebpf::programs::TcContext;
+use overlay_packet::ethernet;
+
+use super::tc_guard;
+use crate::maps;
+use crate::packet::context;
+use crate::packet::skb::{self, Outcome, Verdict};
+
+#[inline(always)]
+pub fn run(ctx: &TcContext) -> Outcome {
+    let (Some(node), Some(packet)) = (maps::node(), context::get()) else { return Ok(Verdict::Pass) };
+    if skb::metadata(ctx).mark == node.mark {
+        ctx.set_mark(0);
+        return Ok(Verdict::Pass);
+    }
+    let v4 = skb::metadata(ctx).protocol == u32::from(ethernet::IPV4.to_be());
+    if !skb::load_ip_header(ctx, 0, v4, &mut packet.headers.ip) {
+        return Ok(Verdict::Pass);
+    }
+    tc_guard::check::<0>(ctx, node, packet.ip())
+}

@@ -1,0 +1,87 @@
+//! Asks which device the host's routes choose. There is no default: a packet without a route must not leave, because the route
+//! that is missing may be that of a VPN.
+
+use aya_ebpf::bindings::{
+    BPF_F_NO_PREALLOC, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS,
+    bpf_fib_lookup as Route,
+};
+use aya_ebpf::helpers::bpf_fib_lookup;
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::HashMap;
+use aya_ebpf::programs::TcContext;
+use overlay_abi::map::VTEPS_SIZE;
+use overlay_abi::{Address, Node, VtepKey};
+use overlay_packet::ip;
+
+use crate::maps;
+use crate::packet::skb;
+
+/// The kernel's numbers of the address families.
+const AF_INET: u8 = 2;
+const AF_INET6: u8 = 10;
+
+/// For IPv6, the helper ignores `suppress_prefixlength`, by which `wg-quick` hides the default route that its VPN replaces. The
+/// agent's lookups do not.
+#[map]
+static PEER_VPNS: HashMap<VtepKey, u32> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
+
+/// The index of the device by which the host reaches a peer's data port; 0 if there is none.
+#[inline(always)]
+pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
+    match vpn_to_peer(peer) {
+        0 => look_up(ctx, node, &node.vtep, peer, node.data_port),
+        vpn => vpn,
+    }
+}
+
+/// The index of the device by which the host reaches the address `to` from the address `from`; 0 if there is none.
+#[inline(always)]
+pub fn device(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32 {
+    look_up(ctx, node, from, to, 0)
+}
+
+#[inline(never)]
+fn vpn_to_peer(peer: &Address) -> u32 {
+    // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
+    unsafe { PEER_VPNS.get(VtepKey { address: peer.copy_by_words() }) }.copied().unwrap_or(0)
+}
+
+/// `udp_port` is the destination port, for rules that select by it, or 0.
+#[inline(never)]
+fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port: u16) -> u32 {
+    // SAFETY: all zero is a valid value.
+    let mut route: Route = unsafe { core::mem::zeroed() };
+    // Without a length, the helper refuses the route if the packet as it is now does not fit the device.
+    route.__bindgen_anon_1.tot_len = 1;
+    if udp_port != 0 {
+        (route.l4_protocol, route.dport) = (ip::protocol::UDP, udp_port.to_be());
+    }
+    if to.is_v4() {
+        route.family = AF_INET;
+        (route.__bindgen_anon_3.ipv4_src, route.__bindgen_anon_4.ipv4_dst) = (from.words()[3], to.words()[3]);
+    } else {
+        route.family = AF_INET6;
+        (route.__bindgen_anon_3.ipv6_src, route.__bindgen_anon_4.ipv6_dst) = (from.words(), to.words());
+    }
+    // To rules, the host's own packets come from loopback. But the helper answers only for a device that forwards packets, and on
+    // a host without endpoints, the VXLAN device may be the only one.
+    let mut result = ask_kernel(ctx, &mut route, skb::LOOPBACK);
+    if result == BPF_FIB_LKUP_RET_FWD_DISABLED {
+        result = ask_kernel(ctx, &mut route, node.vxlan_ifindex);
+    }
+    if !matches!(result, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {
+        return 0;
+    }
+    // SAFETY: all bytes of the field are set. The helper has put the route's gateway there, if it has one.
+    let next = Address::from_words(unsafe { route.__bindgen_anon_4.ipv6_dst });
+    let has_gateway = route.family == AF_INET6 && next != to.copy_by_words();
+    // The route may be one that `wg-quick` hides, see `PEER_VPNS`.
+    if has_gateway && let Some(vpn) = maps::vpn(from) { vpn } else { route.ifindex }
+}
+
+#[inline(always)]
+fn ask_kernel(ctx: &TcContext, route: &mut Route, incoming_device: u32) -> u32 {
+    route.ifindex = incoming_device;
+    // SAFETY: the context is valid, and the parameters have the size that is passed.
+    unsafe { bpf_fib_lookup(ctx.skb.skb.cast(), route, size_of::<Route>() as i32, 0) as u32 }
+}
