@@ -59,11 +59,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let store = Store::open(&config.state_dir)?;
     bpf::ensure_bpffs(&config.bpf_dir)?;
     let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
+    bpf::set_aside_other_size(&config.bpf_dir, flows)?;
     let data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
     let observer = data_path.observer();
     let is_running = !data_path.links()?.is_empty();
     let load = async {
-        tokio::task::spawn_blocking(|| data_path.load()).await?.context("cannot load the data path")
+        tokio::task::spawn_blocking(|| data_path.load_needed()).await?.context("cannot load the data path")
     };
     let start_member =
         async { anyhow::Ok(Member::start(&config, &store, Vec::new(), Arc::clone(&observer)).await?) };

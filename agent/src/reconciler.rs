@@ -50,6 +50,10 @@ pub struct ReconcileInput<'a> {
 }
 
 impl<'a> ReconcileInput<'a> {
+    const fn underlay_is_awaited(&self) -> bool {
+        self.underlay.is_none() && self.intent.cluster.is_some()
+    }
+
     const fn host(&self, config: &'a Config, mark: u32) -> desired::Host<'a> {
         let path_mtus = &self.reachability.path_mtus;
         desired::Host { me: self.me, config, underlay: self.underlay, path_mtus, mark }
@@ -251,8 +255,35 @@ impl Reconciler {
             false
         });
         self.host_stack(&observed.links, pass).await?;
-        self.hooks(input, &observed, pass)?;
+        self.programs(input, &observed, pass)?;
         Ok(complete)
+    }
+
+    /// Brings the hooks up to date. Programs on former maps share no flows with this agent's, so all of them are replaced in
+    /// one pass, as soon as the new maps have all that the former ones have.
+    fn programs(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        observed: &OverlayDevices,
+        pass: &mut Pass,
+    ) -> anyhow::Result<()> {
+        if self.data_path.needs_handover() && (!input.complete || input.underlay_is_awaited()) {
+            return Ok(());
+        }
+        let is_resync = self.hooks.is_none();
+        self.data_path.begin_handover(&self.config.idle);
+        let earlier_programs_run = self.hooks(input, observed, pass);
+        self.data_path.finish_handover(&self.config.idle);
+        if earlier_programs_run? {
+            return Ok(());
+        }
+        if is_resync {
+            self.data_path.detach_former_programs()?;
+        }
+        for version in self.data_path.remove_other_versions()? {
+            info!(version, "removed the pinned maps of another version, which no program reads any more");
+        }
+        Ok(())
     }
 
     async fn links(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<OverlayDevices> {
@@ -351,6 +382,10 @@ impl Reconciler {
         for shortage in &desired.shortages {
             pass.record_failure(shortage.action(), &anyhow::Error::new(shortage.clone()));
         }
+        if !desired.tables.ports.is_empty() {
+            // Verifying it takes a while, and a port should open on all devices at once.
+            pass.record(&"load tc_client", self.data_path.load_program(Program::TcClient));
+        }
         let mut complete = true;
         for action in plan::plan_services(&desired, &now) {
             debug!(%action, "service");
@@ -385,7 +420,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Attaches and detaches programs.
+    /// Attaches and detaches programs. Returns whether some of an earlier agent may be left.
     ///
     /// A hook keeps the program of an earlier agent until the facts are complete: that program may read maps of another
     /// layout, which already have the peers' entries while the new maps do not. While a member's underlay is unknown,
@@ -395,10 +430,10 @@ impl Reconciler {
         input: &ReconcileInput<'_>,
         observed: &OverlayDevices,
         pass: &mut Pass,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<bool> {
         let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty());
         let ifindex = input.underlay.map(|underlay| underlay.ifindex);
-        let underlay_is_awaited = input.underlay.is_none() && input.intent.cluster.is_some();
+        let underlay_is_awaited = input.underlay_is_awaited();
         let xdp_hook = input.underlay.map(|underlay| (Program::XdpUnderlay, underlay.device.clone()));
         let xdp_runs = xdp_hook.as_ref().is_some_and(|hook @ (program, device)| match &self.hooks {
             Some(hooks) => hooks.contains_key(hook),
@@ -466,7 +501,8 @@ impl Reconciler {
             if attached.is_ok() {
                 hooks.insert(hook.clone(), index);
             }
-            earlier_programs_run |= attached.is_err();
+            earlier_programs_run |=
+                attached.is_err() && self.data_path.runs_earlier_program(*program, ifname).unwrap_or(true);
             pass.record(&format!("attach {program} to {ifname}"), attached);
         }
         let pinned = match known {
@@ -494,12 +530,7 @@ impl Reconciler {
             pass.record(&format!("detach {program} from {ifname}"), self.data_path.detach(program, &ifname));
         }
         self.hooks = Some(hooks);
-        if !earlier_programs_run {
-            for version in self.data_path.remove_other_versions()? {
-                info!(version, "removed the pinned maps of another version, which no program reads any more");
-            }
-        }
-        Ok(())
+        Ok(earlier_programs_run)
     }
 }
 

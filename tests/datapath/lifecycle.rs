@@ -77,7 +77,7 @@ fn the_next_agent_takes_over_tables_and_links() {
 fn only_maps_of_other_abi_versions_are_unpinned() {
     let (netns, bpffs) = (Netns::new(), Bpffs::new());
     netns.enter(|| {
-        let data_path = bpffs.data_path();
+        let mut data_path = bpffs.data_path();
         let folders = || {
             let entries = fs::read_dir(bpffs.dir()).unwrap();
             let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();

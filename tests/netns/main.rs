@@ -12,6 +12,7 @@ mod errors;
 mod excluded_nodes;
 mod flows;
 mod forwarding_endpoints;
+mod handover;
 mod health;
 mod hostile;
 mod invalid_input;

@@ -2,7 +2,8 @@
 //! drops.
 //!
 //! Never change a layout in place. Raise [`ABI_VERSION`] instead: the maps then get new pins, and programs of the old
-//! version keep running on the old maps until the agent has replaced them.
+//! version keep running on the old maps until the agent has replaced them. It carries the flows over field by field,
+//! see [`layout`].
 //!
 //! Numbers are in host byte order; IP and MAC addresses are in network byte order. Padding is explicit and zero, because
 //! hash maps compare keys byte by byte.
@@ -23,6 +24,11 @@ macro_rules! shared {
                 assert!($size == 0 $(+ size_of::<$type>())*);
             };
 
+            impl $crate::layout::Described for $name {
+                const NAME: &str = stringify!($name);
+                const FIELDS: &[(&str, usize)] = &[$((stringify!($field), size_of::<$type>())),*];
+            }
+
             // SAFETY: `repr(C)`, `Copy`, without implicit padding, and any bytes are a valid value.
             #[cfg(feature = "user")]
             unsafe impl aya::Pod for $name {}
@@ -31,6 +37,7 @@ macro_rules! shared {
 }
 
 mod drop_reason;
+pub mod layout;
 pub mod services;
 
 pub use drop_reason::DropReason;
@@ -61,6 +68,8 @@ pub mod program {
     pub const TC_GATEWAY: &str = "tc_gateway";
     /// XDP on the underlay device.
     pub const XDP_UNDERLAY: &str = "xdp_underlay";
+    /// Attached nowhere. The agent runs it on a [`crate::services::CarriedFlow`], and it returns 1 if it has stored the flow.
+    pub const CARRY_FLOW: &str = "carry_flow";
     /// The tracepoints `xdp_exception` and `xdp_redirect_err`.
     pub const XDP_PACKET_LOST: &str = "xdp_packet_lost";
     /// The tracepoint `xdp_devmap_xmit`.
@@ -93,10 +102,12 @@ pub mod map {
     pub const PEER_VPNS: &str = "PEER_VPNS";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
+    /// Array of [`crate::layout::Field`]. No program reads it.
+    pub const LAYOUT: &str = "LAYOUT";
     pub use crate::services::map::*;
 
     /// All pinned maps.
-    pub const ALL: [&str; 26] = [
+    pub const ALL: [&str; 27] = [
         NODE,
         NETWORKS,
         FDB,
@@ -123,6 +134,7 @@ pub mod map {
         COUNTERS,
         SERVICE_DROPS,
         AFFINITY,
+        LAYOUT,
     ];
 
     /// Networks that have an endpoint on this node.
@@ -135,6 +147,8 @@ pub mod map {
     pub const VTEPS_SIZE: u32 = 16_384;
     /// Endpoints on this node.
     pub const ENDPOINTS_SIZE: u32 = 8192;
+    /// Fields of the structs that are carried over.
+    pub const LAYOUT_SIZE: u32 = 256;
     /// Drop reasons. There are fewer, so that a new one does not change the map.
     pub const DROPS_SIZE: u32 = 64;
 }

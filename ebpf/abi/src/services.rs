@@ -69,9 +69,9 @@ pub mod map {
     pub const FLOWS_RESERVE: u32 = 4096;
     /// Users of the flow table.
     pub const FLOW_SHARES_SIZE: u32 = super::share::ENDPOINTS + super::share::ENDPOINT_COUNT;
-    /// Packets of which a fragment was seen lately.
+    /// Packets of which a fragment was seen lately. The agent makes the map smaller with a small flow table.
     pub const FRAGMENTS_SIZE: u32 = 16_384;
-    /// Clients with session affinity.
+    /// Clients with session affinity. The same holds for this map.
     pub const AFFINITY_SIZE: u32 = 65_536;
     /// Pairs of a service and a drop reason.
     pub const SERVICE_DROPS_SIZE: u32 = 65_536;
@@ -294,7 +294,7 @@ shared! {
 
     /// The size and state of the flow table.
     FlowTable: 24 {
-        /// How many flows it holds; 0 until the agent has set it.
+        /// How many flows it holds; while this is 0, programs store no new ones.
         size: u64 = 0,
         /// The next place in [`map::FLOW_QUEUE`], before it is reduced to the size.
         next: u64 = 8,
@@ -316,32 +316,6 @@ shared! {
         places: u64 = 0,
         /// How many of its flows were evicted while they were in use.
         evicted: u64 = 8,
-    }
-
-    /// How to treat the packets of a flow. The fields that every packet needs come first, to touch few cache lines.
-    Flow: 64 {
-        /// When its latest packet was seen, in nanoseconds since the host's boot.
-        seen: u64 = 0,
-        /// The slot of the backend that was chosen for it, or 0.
-        backend: u32 = 8,
-        /// The generation of that backend.
-        generation: u32 = 12,
-        /// The port that NAT writes together with `address`.
-        port: u16 = 16,
-        /// See [`state`].
-        state: u8 = 18,
-        /// Zero.
-        padding: u8 = 19,
-        /// Index of the host device of the endpoint that has asked a virtual address, or 0.
-        endpoint: u32 = 20,
-        /// The address that NAT writes into the packets.
-        address: Address = 24,
-        /// The VTEP of the ingress node that replies must return through, or [`Address::NONE`].
-        via: Address = 40,
-        /// The client's port, if the backend sees another one; else 0.
-        client_port: u16 = 56,
-        /// Zero.
-        reserved: [u8; 6] = 58,
     }
 
     /// The fields that all fragments of a packet share.
@@ -412,6 +386,72 @@ shared! {
         reason: u32 = 4,
     }
 }
+
+#[cfg(not(feature = "next-abi"))]
+shared! {
+    /// How to treat the packets of a flow. The fields that every packet needs come first, to touch few cache lines.
+    Flow: 64 {
+        /// When its latest packet was seen, in nanoseconds since the host's boot.
+        seen: u64 = 0,
+        /// The slot of the backend that was chosen for it, or 0.
+        backend: u32 = 8,
+        /// The generation of that backend.
+        generation: u32 = 12,
+        /// The port that NAT writes together with `address`.
+        port: u16 = 16,
+        /// See [`state`].
+        state: u8 = 18,
+        /// Zero.
+        padding: u8 = 19,
+        /// Index of the host device of the endpoint that has asked a virtual address, or 0.
+        endpoint: u32 = 20,
+        /// The address that NAT writes into the packets.
+        address: Address = 24,
+        /// The VTEP of the ingress node that replies must return through, or [`Address::NONE`].
+        via: Address = 40,
+        /// The client's port, if the backend sees another one; else 0.
+        client_port: u16 = 56,
+        /// Zero.
+        reserved: [u8; 6] = 58,
+    }
+}
+
+#[cfg(feature = "next-abi")]
+shared! {
+    /// The same struct as a later release might lay it out, for the test of upgrades. It is larger, and every field has moved.
+    #[allow(missing_docs, reason = "the fields are documented above")]
+    Flow: 72 {
+        via: Address = 0,
+        address: Address = 16,
+        seen: u64 = 32,
+        endpoint: u32 = 40,
+        generation: u32 = 44,
+        backend: u32 = 48,
+        client_port: u16 = 52,
+        port: u16 = 54,
+        padding: u8 = 56,
+        state: u8 = 57,
+        reserved: [u8; 14] = 58,
+    }
+}
+
+/// A flow from the maps of another version, as a frame for [`crate::program::CARRY_FLOW`].
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub struct CarriedFlow {
+    /// Zero. The kernel takes the start for an Ethernet header.
+    pub header: [u8; 20],
+    /// The flow's key.
+    pub key: FlowKey,
+    /// The flow.
+    pub flow: Flow,
+}
+
+const _: () = assert!(size_of::<CarriedFlow>() == 20 + size_of::<FlowKey>() + size_of::<Flow>());
+
+// SAFETY: `repr(C)`, `Copy`, without implicit padding, and any bytes are a valid value.
+#[cfg(feature = "user")]
+unsafe impl aya::Pod for CarriedFlow {}
 
 impl Service {
     /// The index in [`Service::tables`] of the table for an address family: with all backends, or with those on this node.

@@ -80,6 +80,11 @@ pub fn tc_gateway(ctx: TcContext) -> i32 {
     conclude(hook::tc_gateway::run(&ctx))
 }
 
+#[classifier]
+pub fn carry_flow(ctx: TcContext) -> i32 {
+    hook::carry_flow::run(&ctx).into()
+}
+
 #[xdp(frags)]
 pub fn xdp_underlay(ctx: XdpContext) -> u32 {
     hook::xdp_underlay::run(&ctx)

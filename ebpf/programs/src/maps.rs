@@ -10,10 +10,12 @@ use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap};
+use overlay_abi::layout::Field;
 use overlay_abi::map::{
     AFFINITY_SIZE, BACKENDS_SIZE, BOUND_PORTS_SIZE, CLIENTS_SIZE, DROPS_SIZE, ENDPOINTS_SIZE, FDB_SIZE,
-    FLOWS_RESERVE, FRAGMENTS_SIZE, HOST_ADDRESSES_SIZE, LOCAL_BACKENDS_SIZE, MAGLEV_SIZE, MIN_FLOWS,
-    NEIGHBOURS_SIZE, NETWORKS_SIZE, PORTS_SIZE, SERVICE_DROPS_SIZE, SERVICES_SIZE, VIPS_SIZE, VTEPS_SIZE,
+    FLOWS_RESERVE, FRAGMENTS_SIZE, HOST_ADDRESSES_SIZE, LAYOUT_SIZE, LOCAL_BACKENDS_SIZE, MAGLEV_SIZE,
+    MIN_FLOWS, NEIGHBOURS_SIZE, NETWORKS_SIZE, PORTS_SIZE, SERVICE_DROPS_SIZE, SERVICES_SIZE, VIPS_SIZE,
+    VTEPS_SIZE,
 };
 use overlay_abi::services::{
     Affinity, AffinityKey, Backend, BoundPortKey, ClientKey, Counter, Flow, FlowKey, FragmentKey,
@@ -72,6 +74,8 @@ static COUNTERS: PerCpuArray<Counter> = PerCpuArray::pinned(BACKENDS_SIZE, 0);
 #[map]
 static SERVICE_DROPS: PerCpuHashMap<ServiceDropKey, u64> =
     PerCpuHashMap::pinned(SERVICE_DROPS_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static LAYOUT: Array<Field> = Array::pinned(LAYOUT_SIZE, 0);
 
 macro_rules! lookup {
     ($map:ident, $key:expr) => {

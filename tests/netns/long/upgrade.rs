@@ -6,6 +6,8 @@ use anyhow::{Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, binaries, eventually};
 
+use crate::handover::{connections_survive, set_max_flows};
+use crate::mesh::Hook;
 use crate::steps::{TIMEOUT, start_probes};
 
 #[test]
@@ -33,6 +35,20 @@ fn no_packet_is_lost_when_an_upgrade_changes_the_map_layout() {
             layouts.reverse();
         }
         probes.stop_without_loss()
+    });
+}
+
+#[test]
+fn connections_survive_an_upgrade_that_changes_the_layout_of_flows_and_the_way_back() {
+    Lab::run(Hook::Tc.three_nodes(), |lab| {
+        lab.all_nodes().iter().try_for_each(|node| set_max_flows(node, 40_000))?;
+        let [upgrade, downgrade] = [binaries::overlayd_next()?, binaries::overlayd()?].map(|release| {
+            move |node: &Node| {
+                node.install(release.clone());
+                Ok(())
+            }
+        });
+        connections_survive(lab, &[&upgrade, &downgrade])
     });
 }
 

@@ -6,7 +6,9 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use anyhow::{Context as _, Result};
 use aya::Pod;
-use aya::maps::MapData;
+use aya::maps::{MapData, MapType};
+
+use super::pod;
 
 /// The number of entries that one call asks for. It is far more than any bucket of the kernel's hash table has, because
 /// the kernel returns whole buckets only.
@@ -39,12 +41,31 @@ pub(super) fn for_each_entry<K: Pod + Default, V: Pod + Default>(
         (info.key_size() as usize, info.value_size() as usize) == (size_of::<K>(), size_of::<V>()),
         "the map's entries have another size"
     );
-    let mut keys = vec![K::default(); BATCH_SIZE as usize];
-    let mut values = vec![V::default(); BATCH_SIZE as usize];
+    let (mut key, mut value) = (K::default(), V::default());
+    for_each_raw_entry(map, |raw_key, raw_value| {
+        pod::bytes_mut(&mut key).copy_from_slice(raw_key);
+        pod::bytes_mut(&mut value).copy_from_slice(raw_value);
+        visit(&key, &value)
+    })
+}
+
+/// The same with the bytes of keys and values, and also for an array.
+pub(super) fn for_each_raw_entry(
+    map: &MapData,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
+) -> Result<()> {
+    let info = map.info()?;
+    anyhow::ensure!(
+        matches!(info.map_type()?, MapType::Hash | MapType::LruHash | MapType::Array),
+        "the map is of another kind"
+    );
+    let (key_size, value_size) = (info.key_size() as usize, info.value_size() as usize);
+    let [mut keys, mut values] = [key_size, value_size].map(|size| vec![0; size * BATCH_SIZE as usize]);
     let mut cursor = None;
     loop {
         let (count, next) = read_batch(map, cursor, &mut keys, &mut values).context("reading a batch")?;
-        keys.iter().zip(&values).take(count).try_for_each(|(key, value)| visit(key, value))?;
+        let entries = keys.chunks(key_size).zip(values.chunks(value_size));
+        entries.take(count).try_for_each(|(key, value)| visit(key, value))?;
         if next.is_none() {
             return Ok(());
         }
@@ -53,11 +74,11 @@ pub(super) fn for_each_entry<K: Pod + Default, V: Pod + Default>(
 }
 
 /// Reads the entries after `cursor`. Returns their number, and the next cursor if there are more entries.
-fn read_batch<K: Pod, V: Pod>(
+fn read_batch(
     map: &MapData,
     cursor: Option<u32>,
-    keys: &mut [K],
-    values: &mut [V],
+    keys: &mut [u8],
+    values: &mut [u8],
 ) -> io::Result<(usize, Option<u32>)> {
     let mut next = 0u32;
     let mut attributes = Attributes {
@@ -65,13 +86,13 @@ fn read_batch<K: Pod, V: Pod>(
         out_batch: std::ptr::from_mut(&mut next) as u64,
         keys: keys.as_mut_ptr() as u64,
         values: values.as_mut_ptr() as u64,
-        count: u32::try_from(keys.len().min(values.len())).unwrap_or(u32::MAX),
+        count: BATCH_SIZE,
         map_fd: map.fd().as_fd().as_raw_fd().cast_unsigned(),
         elem_flags: 0,
         flags: 0,
     };
     // SAFETY: the attributes and the buffers that they point to live until the call returns. The kernel writes at most
-    // `count` keys and values of the map's sizes, which are the sizes of `K` and `V`, and any bytes are valid for them.
+    // `count` keys and values of the map's sizes, for which the only caller has made room.
     let done = unsafe {
         libc::syscall(
             libc::SYS_bpf,

@@ -1,23 +1,28 @@
 //! The size of the flow table, and the flows that did not fit.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use aya::Ebpf;
-use aya::maps::{Array, MapData};
+use aya::maps::{Array, Map, MapData, MapInfo};
 use nix::sys::sysinfo::sysinfo;
 use overlay::flows::FlowUser;
 use overlay::model::{MacAddr, Vni};
 use overlay_abi::LocalEndpoint;
-use overlay_abi::map::{FLOW_QUEUE, FLOW_SHARES, FLOW_TABLE, FLOWS_RESERVE, MIN_FLOWS};
+use overlay_abi::map::{
+    AFFINITY, AFFINITY_SIZE, FLOW_QUEUE, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_RESERVE, FRAGMENTS,
+    FRAGMENTS_SIZE, MIN_FLOWS,
+};
 use overlay_abi::services::{FlowShare, FlowTable, share};
 
 use super::encode::Encode as _;
-use super::{batch, mmap, tables};
+use super::{batch, mmap};
 
 /// The host's memory for each flow, in bytes. A flow itself takes about 250.
 const MEMORY_PER_FLOW: u64 = 16 * 1024;
 const MAX_FLOWS: u64 = 1 << 22;
+/// Each CPU sets up to 128 entries of an LRU map aside, so a smaller one would forget early.
+const MIN_LRU_SIZE: u32 = 4096;
 
 /// Returns how many flows the table of this host should hold.
 ///
@@ -30,13 +35,25 @@ pub fn flows_for_memory() -> Result<u32> {
     Ok(u32::try_from(flows)? - FLOWS_RESERVE)
 }
 
-/// Tells the programs the size of the table, unless an earlier agent has done so.
-pub(super) fn set_size(ebpf: &mut Ebpf) -> Result<()> {
-    let size = tables::data(tables::map(ebpf, FLOW_QUEUE)?)?.info()?.max_entries().into();
-    let map = ebpf.map_mut(FLOW_TABLE).context("the BPF object has no flow table")?;
-    let mut table: Array<_, FlowTable> = Array::try_from(map)?;
-    if table.get(&0, 0)?.size == 0 {
-        table.set(0, FlowTable { size, ..FlowTable::default() }, 0)?;
+/// The maps whose sizes follow the number of flows, with these sizes.
+pub(super) fn map_sizes(flows: u32) -> [(&'static str, u32); 4] {
+    let lru = flows.next_power_of_two().max(MIN_LRU_SIZE);
+    [
+        (FLOW_QUEUE, flows),
+        (FLOWS, flows + FLOWS_RESERVE),
+        (AFFINITY, lru.min(AFFINITY_SIZE)),
+        (FRAGMENTS, lru.min(FRAGMENTS_SIZE)),
+    ]
+}
+
+/// Lets the programs store new flows in the table that is pinned in `maps`, or keeps them from it.
+pub(super) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
+    let size = if admit { MapInfo::from_pin(maps.join(FLOW_QUEUE))?.max_entries().into() } else { 0 };
+    let mut array: Array<_, FlowTable> =
+        Array::try_from(Map::Array(MapData::from_pin(maps.join(FLOW_TABLE))?))?;
+    let table = array.get(&0, 0)?;
+    if table.size != size {
+        array.set(0, FlowTable { size, ..table }, 0)?;
     }
     Ok(())
 }

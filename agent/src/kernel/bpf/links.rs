@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use overlay::reconcile::tables::Program;
 
-use super::{ALL_PROGRAMS, DataPath, filters, program_name};
+use super::{ALL_PROGRAMS, DataPath, bpffs, filters, program_name};
 
 impl DataPath {
     /// Returns whether this agent's program is attached to the device. A device that does not exist has no programs.
@@ -22,7 +22,7 @@ impl DataPath {
     /// # Errors
     /// The kernel does not answer.
     pub fn attached(&mut self, program: Program, ifname: &str) -> Result<bool> {
-        let id = self.info(program)?.id();
+        let Some(id) = self.loaded_id(program)? else { return Ok(false) };
         if !self.running_ids(program, ifname)?.contains(&id) {
             return Ok(false);
         }
@@ -36,9 +36,14 @@ impl DataPath {
     /// # Errors
     /// The kernel does not answer.
     pub fn runs_earlier_program(&self, program: Program, ifname: &str) -> Result<bool> {
-        let id = self.info(program)?.id();
+        let id = self.loaded_id(program)?;
         let running = self.running_ids(program, ifname)?;
-        Ok(!running.is_empty() && !running.contains(&id))
+        Ok(!running.is_empty() && id.is_none_or(|id| !running.contains(&id)))
+    }
+
+    fn loaded_id(&self, program: Program) -> Result<Option<u32>> {
+        let is_loaded = self.ebpf.program(program_name(program)).is_some_and(|program| program.fd().is_ok());
+        is_loaded.then(|| Ok(self.info(program)?.id())).transpose()
     }
 
     /// Attaches the program. If an earlier run pinned a link, the program in it is replaced in one step. A pinned link
@@ -48,6 +53,7 @@ impl DataPath {
     /// The device does not exist, or the kernel refuses.
     pub fn attach(&mut self, program: Program, ifname: &str) -> Result<()> {
         let what = || format!("attaching {} to {ifname}", program_name(program));
+        self.load_program(program)?;
         if program == Program::TcClient {
             accept_own_addresses()?;
         }
@@ -81,6 +87,19 @@ impl DataPath {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Detaches the programs that only earlier releases have.
+    ///
+    /// # Errors
+    /// A pin cannot be removed.
+    pub fn detach_former_programs(&self) -> Result<()> {
+        for (name, pin) in bpffs::entries(&self.link_pins)? {
+            if name.split_once(':').is_some_and(|(program, _)| bpffs::FORMER_PROGRAMS.contains(&program)) {
+                fs::remove_file(&pin).with_context(|| format!("removing {}", pin.display()))?;
+            }
+        }
+        Ok(())
     }
 
     /// Lists the attached programs, also those whose pinned link has lost its device.

@@ -11,10 +11,12 @@ mod echo;
 mod encode;
 mod filters;
 mod flow_table;
+mod handover;
 mod links;
 mod mmap;
 mod next_hops;
 mod observer;
+mod pod;
 mod tables;
 mod xdp_sent;
 
@@ -34,6 +36,8 @@ use overlay_abi::{ABI_VERSION, DropReason, map, program};
 pub use bpffs::{ensure_bpffs, remove};
 pub use echo::EchoClient;
 pub use flow_table::flows_for_memory;
+use handover::Handover;
+pub use handover::set_aside_other_size;
 pub use next_hops::NextHops;
 pub use observer::Observer;
 use xdp_sent::XdpSent;
@@ -54,6 +58,9 @@ const ALL_PROGRAMS: [Program; 10] = [
     Program::XdpUnderlay,
     Program::TcVpnGuard,
 ];
+
+/// The large programs that only nodes with published ports need.
+const ON_DEMAND: [Program; 2] = [Program::TcClient, Program::XdpUnderlay];
 
 /// The maximum number of attempts to load a program; libbpf uses the same number.
 const MAX_LOAD_ATTEMPTS: usize = 5;
@@ -79,6 +86,7 @@ pub const fn program_name(program: Program) -> &'static str {
 pub struct DataPath {
     ebpf: Ebpf,
     xdp_sent: XdpSent,
+    handover: Handover,
     observer: Arc<Observer>,
     dir: PathBuf,
     map_pins: PathBuf,
@@ -98,16 +106,27 @@ impl DataPath {
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
-        let mut ebpf = EbpfLoader::new()
+        let mut loader = EbpfLoader::new();
+        for (name, size) in flow_table::map_sizes(flows) {
+            loader.map_max_entries(name, size);
+        }
+        let ebpf = loader
             .default_map_pin_directory(&map_pins)
-            .map_max_entries(map::FLOW_QUEUE, flows)
-            .map_max_entries(map::FLOWS, flows + map::FLOWS_RESERVE)
             .map_max_entries(map::COUNTERS, tables::counters_for_cpus()?)
             .load(OBJECT)
-            .context("creating the data path's maps; hint: the agent needs CAP_BPF and CAP_NET_ADMIN")?;
-        flow_table::set_size(&mut ebpf)?;
+            .context("creating the data path's maps; hint: the agent needs CAP_BPF and CAP_NET_ADMIN, and memory for max_flows")?;
+        flow_table::admit_new_flows(&map_pins, true)?;
+        let handover = Handover::prepare(dir, &ebpf)?;
         let observer = Arc::new(Observer::of(&ebpf)?);
-        Ok(Self { ebpf, xdp_sent: XdpSent::default(), observer, dir: dir.to_owned(), map_pins, link_pins })
+        Ok(Self {
+            ebpf,
+            xdp_sent: XdpSent::default(),
+            handover,
+            observer,
+            dir: dir.to_owned(),
+            map_pins,
+            link_pins,
+        })
     }
 
     /// Loads all programs. The kernel verifies them, which takes half a second of CPU time.
@@ -116,6 +135,22 @@ impl DataPath {
     /// The kernel refuses a program.
     pub fn load(mut self) -> Result<Self> {
         ALL_PROGRAMS.into_iter().try_for_each(|program| self.load_program(program))?;
+        load(&mut self.ebpf, program::CARRY_FLOW)?;
+        Ok(self)
+    }
+
+    /// Loads the programs that every node needs, and those that will replace an earlier agent's. The others are loaded when they
+    /// are first attached.
+    ///
+    /// # Errors
+    /// The kernel refuses a program.
+    pub fn load_needed(mut self) -> Result<Self> {
+        let always = ALL_PROGRAMS.into_iter().filter(|program| !ON_DEMAND.contains(program));
+        let running = self.links()?.into_iter().map(|(program, _)| program);
+        always.chain(running).try_for_each(|program| self.load_program(program))?;
+        if self.needs_handover() {
+            load(&mut self.ebpf, program::CARRY_FLOW)?;
+        }
         Ok(self)
     }
 
@@ -124,12 +159,7 @@ impl DataPath {
     /// # Errors
     /// The kernel refuses the program.
     pub fn load_program(&mut self, program: Program) -> Result<()> {
-        if program_mut(&mut self.ebpf, program)?.fd().is_ok() {
-            return Ok(());
-        }
-        load(&mut self.ebpf, program).with_context(|| {
-            format!("loading the BPF program {}; hint: Linux 6.1 is needed", program_name(program))
-        })
+        load(&mut self.ebpf, program_name(program))
     }
 
     /// Reads all tables, except those of services.
@@ -242,7 +272,8 @@ impl DataPath {
     ///
     /// # Errors
     /// The directories cannot be listed or removed.
-    pub fn remove_other_versions(&self) -> Result<Vec<String>> {
+    pub fn remove_other_versions(&mut self) -> Result<Vec<String>> {
+        self.handover = Handover::default();
         bpffs::remove_other_versions(&self.dir, ABI_VERSION)
     }
 
@@ -279,22 +310,23 @@ fn program_mut(ebpf: &mut Ebpf, program: Program) -> Result<&mut aya::programs::
     ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))
 }
 
-/// Loads a program, and tries again if the kernel interrupts the verification because the thread got a signal
-/// (`EAGAIN`, kernel/bpf/verifier.c).
-fn load(ebpf: &mut Ebpf, program: Program) -> Result<()> {
-    for _ in 1..MAX_LOAD_ATTEMPTS {
-        match try_load(ebpf, program)? {
-            Err(ProgramError::LoadError { io_error, .. }) if io_error.kind() == ErrorKind::WouldBlock => {}
-            result => return Ok(result?),
+/// Loads a program unless it is loaded, and tries again if the kernel interrupts the verification because the thread got a
+/// signal (`EAGAIN`, kernel/bpf/verifier.c).
+fn load(ebpf: &mut Ebpf, name: &str) -> Result<()> {
+    let program = ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))?;
+    let mut attempts = 0;
+    while program.fd().is_err() {
+        attempts += 1;
+        let loaded = match &mut *program {
+            aya::programs::Program::Xdp(xdp) => xdp.load(),
+            other => <&mut SchedClassifier>::try_from(other)?.load(),
+        };
+        match loaded {
+            Err(ProgramError::LoadError { io_error, .. })
+                if io_error.kind() == ErrorKind::WouldBlock && attempts < MAX_LOAD_ATTEMPTS => {}
+            result => result
+                .with_context(|| format!("loading the BPF program {name}; hint: Linux 6.1 is needed"))?,
         }
     }
-    Ok(try_load(ebpf, program)??)
-}
-
-fn try_load(ebpf: &mut Ebpf, program: Program) -> Result<Result<(), ProgramError>> {
-    let loaded = program_mut(ebpf, program)?;
-    Ok(match program {
-        Program::XdpUnderlay => <&mut Xdp>::try_from(loaded)?.load(),
-        _ => <&mut SchedClassifier>::try_from(loaded)?.load(),
-    })
+    Ok(())
 }

@@ -12,7 +12,9 @@
 //! | `tc_ethernet` | the same hook, if the device has no Ethernet headers | adds one to each packet, for `tc_client` and `tc_underlay` |
 //! | `tc_gateway` | ingress of the gateway device | what the agent sends to endpoints from their gateways |
 //! | `xdp_underlay` | XDP on the underlay device | the common cases of published ports, before the kernel allocates a packet |
+//! | `carry_flow` | none; the agent runs it | flows from the maps of another version or size |
 
+pub mod carry_flow;
 pub mod tc_client;
 pub mod tc_endpoint;
 pub mod tc_ethernet;

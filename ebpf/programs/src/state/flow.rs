@@ -88,7 +88,7 @@ pub fn new(
         padding: 0,
         endpoint: 0,
         client_port: 0,
-        reserved: [0; 6],
+        reserved: [0; _],
     }
 }
 

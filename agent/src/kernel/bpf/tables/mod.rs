@@ -138,7 +138,10 @@ fn unless_missing(result: Result<(), MapError>) -> Result<(), MapError> {
     }
 }
 
-fn hash_map<'a, K: Pod, V: Pod>(ebpf: &'a mut Ebpf, name: &str) -> Result<HashMap<&'a mut MapData, K, V>> {
+pub(super) fn hash_map<'a, K: Pod, V: Pod>(
+    ebpf: &'a mut Ebpf,
+    name: &str,
+) -> Result<HashMap<&'a mut MapData, K, V>> {
     let map = ebpf.map_mut(name).with_context(|| format!("the BPF object has no map {name}"))?;
     Ok(HashMap::try_from(map)?)
 }

@@ -1,0 +1,169 @@
+//! Copies what the programs remember from one set of former maps: flows, session affinity, and the ports of fragments.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hasher as _};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result};
+use aya::maps::MapData;
+use aya::programs::TestRunOptions;
+use aya::{Ebpf, Pod, TestRun as _};
+use overlay::config::FlowTimeouts;
+use overlay_abi::layout::Described;
+use overlay_abi::map::{AFFINITY, BACKENDS, FLOWS, FRAGMENTS, LAYOUT};
+use overlay_abi::services::{
+    Affinity, AffinityKey, Backend, CarriedFlow, Flow, FlowKey, FlowTable, FragmentKey, FragmentPorts, state,
+};
+use tracing::{info, warn};
+
+use super::layout::Layout;
+use super::{SET_ASIDE, carry_program, releases};
+use crate::clock;
+use crate::kernel::bpf::encode::decode_flow;
+use crate::kernel::bpf::{batch, flow_table, mmap, pod, tables};
+
+/// A flow that is otherwise unchanged is copied again if its latest packet is so many nanoseconds later.
+const SEEN_TOLERANCE: u64 = 5_000_000_000;
+
+/// Pinned maps of another version or size.
+pub(super) struct FormerMaps {
+    folder: PathBuf,
+    version: u32,
+    layout: Layout,
+    /// By their former slots, the backends' present slots and those of their services.
+    slots: HashMap<u32, (u32, u32)>,
+    /// The digests of the flows that were copied, with the time of their latest packet then.
+    copied: HashMap<u64, u64>,
+}
+
+impl FormerMaps {
+    pub(super) fn open(folder: PathBuf, version: u32) -> Result<Self> {
+        let described = MapData::from_pin(folder.join(LAYOUT)).ok().map(Layout::read).transpose()?.flatten();
+        let layout = match (described, version) {
+            (Some(layout), _) => layout,
+            (None, 3) => releases::layout_3(),
+            (None, 10 | SET_ASIDE..) => releases::layout_10(),
+            (None, _) => anyhow::bail!("no release has maps of version {version}"),
+        };
+        Ok(Self { folder, version, layout, slots: HashMap::new(), copied: HashMap::new() })
+    }
+
+    /// Lets the former programs store new flows, or keeps them from it. Those of version 3 always do.
+    pub(super) fn admit_new_flows(&self, admit: bool) -> Result<()> {
+        if self.layout.has_own::<FlowTable>() {
+            flow_table::admit_new_flows(&self.folder, admit)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Finds the slots that the backends have in the present maps.
+    pub(super) fn match_backends(&mut self, ebpf: &Ebpf) -> Result<()> {
+        let present: Vec<Backend> = mmap::read(tables::data(tables::map(ebpf, BACKENDS)?)?)?;
+        let present: HashMap<_, _> = (0..)
+            .zip(present)
+            .filter(|(_, backend)| tables::is_backend(backend))
+            .map(|(slot, backend)| ((backend.endpoint, backend.generation), (slot, backend.service)))
+            .collect();
+        let read = self.layout.reader::<Backend>();
+        let empty = vec![0; size_of::<Backend>()];
+        self.slots.clear();
+        batch::for_each_raw_entry(&self.map(BACKENDS)?, |slot, bytes| {
+            if bytes != empty {
+                let Backend { endpoint, generation, .. } = read(bytes);
+                let slot = u32::from_ne_bytes(slot.try_into()?);
+                self.slots.extend(present.get(&(endpoint, generation)).map(|slots| (slot, *slots)));
+            }
+            Ok(())
+        })
+    }
+
+    /// Copies the flows that are new or have changed since the last call.
+    pub(super) fn copy_flows(&mut self, ebpf: &mut Ebpf, idle: &FlowTimeouts) -> Result<()> {
+        let mut flows = self.changed_flows(idle)?;
+        // In a table that is too small, later flows take the places of earlier ones.
+        flows.sort_unstable_by_key(|(_, flow)| (flow.state == state::ESTABLISHED, flow.seen));
+        let mut without_place = 0;
+        for &(key, flow) in &flows {
+            let present = tables::hash_map::<FlowKey, Flow>(ebpf, FLOWS)?.get(&key, 0);
+            // What the present programs have made of the flow since then stays.
+            if !present
+                .is_ok_and(|own| own.seen > flow.seen && !self.copied.contains_key(&digest(&key, &own)))
+            {
+                let frame = CarriedFlow { key, flow, ..CarriedFlow::default() };
+                let options =
+                    TestRunOptions { data_in: Some(pod::bytes(&frame)), ..TestRunOptions::default() };
+                without_place += usize::from(carry_program(ebpf)?.test_run(options)?.return_value == 0);
+            }
+            self.copied.insert(digest(&key, &flow), flow.seen);
+        }
+        info!(flows = flows.len(), from = %self.folder.display(), "carried flows over");
+        if without_place > 0 {
+            warn!(flows = without_place, "the flow table has no room for some flows; hint: raise max_flows");
+        }
+        Ok(())
+    }
+
+    fn changed_flows(&self, idle: &FlowTimeouts) -> Result<Vec<(FlowKey, Flow)>> {
+        let (mut flows, now) = (Vec::new(), clock::since_boot());
+        self.for_each(FLOWS, |mut key: FlowKey, mut flow: Flow| {
+            if self.version == 3 {
+                let Some(scope) = releases::scope_3(key.scope) else { return Ok(()) };
+                key.scope = scope;
+            }
+            // If the backend is gone, no slot has the flow's generation, and the client gets its reset.
+            flow.backend = self.slots.get(&flow.backend).map_or(flow.backend, |(slot, _)| *slot);
+            let is_live = decode_flow(&key, &flow, now).is_ok_and(|flow| flow.is_live(idle));
+            if is_live
+                && self.copied.get(&digest(&key, &flow)).is_none_or(|seen| flow.seen > seen + SEEN_TOLERANCE)
+            {
+                flows.push((key, flow));
+            }
+            Ok(())
+        })?;
+        Ok(flows)
+    }
+
+    pub(super) fn copy_affinity(&self, ebpf: &mut Ebpf) -> Result<()> {
+        let mut present = tables::hash_map::<AffinityKey, Affinity>(ebpf, AFFINITY)?;
+        self.for_each(AFFINITY, |client: AffinityKey, affinity: Affinity| {
+            let Some(&(backend, service)) = self.slots.get(&affinity.backend) else { return Ok(()) };
+            let client = AffinityKey { service, ..client };
+            if !present.get(&client, 0).is_ok_and(|own| own.seen >= affinity.seen) {
+                present.insert(client, Affinity { backend, ..affinity }, 0)?;
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn copy_fragments(&self, ebpf: &mut Ebpf) -> Result<()> {
+        if !self.folder.join(FRAGMENTS).exists() {
+            return Ok(());
+        }
+        let mut present = tables::hash_map(ebpf, FRAGMENTS)?;
+        self.for_each(FRAGMENTS, |key: FragmentKey, ports: FragmentPorts| Ok(present.insert(key, ports, 0)?))
+    }
+
+    fn for_each<K: Described + Pod + Default, V: Described + Pod + Default>(
+        &self,
+        name: &str,
+        mut visit: impl FnMut(K, V) -> Result<()>,
+    ) -> Result<()> {
+        let (read_key, read_value) = (self.layout.reader(), self.layout.reader());
+        batch::for_each_raw_entry(&self.map(name)?, |key, value| visit(read_key(key), read_value(value)))
+            .with_context(|| format!("copying the BPF map {name}"))
+    }
+
+    fn map(&self, name: &str) -> Result<MapData> {
+        let pin = self.folder.join(name);
+        MapData::from_pin(&pin).with_context(|| format!("opening {}", pin.display()))
+    }
+}
+
+/// A digest of a flow without the time of its latest packet.
+fn digest(key: &FlowKey, flow: &Flow) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(pod::bytes(key));
+    hasher.write(pod::bytes(&Flow { seen: 0, ..*flow }));
+    hasher.finish()
+}

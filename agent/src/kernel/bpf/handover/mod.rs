@@ -1,0 +1,124 @@
+//! Hands open connections over from the programs on *former* maps, which have another version or another size.
+//!
+//! The kernel replaces programs one by one, and a connection breaks if it meets a new program before its flows were copied. So:
+//!
+//! 1. All flows are copied while the former programs work as usual.
+//! 2. These programs are kept from storing new flows. A connection that begins now has to repeat its first packet.
+//! 3. What has changed since the first step is copied.
+//! 4. The programs are replaced.
+//! 5. What has changed since the third step is copied.
+//!
+//! The former maps stay pinned until the end, so an agent that is killed leaves all that the next one needs.
+
+mod former;
+mod layout;
+mod releases;
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use aya::Ebpf;
+use aya::maps::MapInfo;
+use aya::programs::SchedClassifier;
+use overlay::config::FlowTimeouts;
+use overlay_abi::{ABI_VERSION, map, program};
+use tracing::{info, warn};
+
+use super::{DataPath, bpffs, tables};
+use former::FormerMaps;
+use layout::Layout;
+
+/// Maps of another size get a version from this one on. So every release removes them once it has replaced their programs.
+const SET_ASIDE: u32 = 1000;
+
+/// Makes the maps that are pinned below `dir` former ones, unless their table holds this number of flows. The kernel cannot
+/// resize a map.
+///
+/// # Errors
+/// The pins cannot be moved.
+pub fn set_aside_other_size(dir: &Path, flows: u32) -> Result<()> {
+    let folder = |version| dir.join(bpffs::version_dir(version));
+    let own = folder(ABI_VERSION);
+    let differs = |name, size| {
+        MapInfo::from_pin(own.join("maps").join(name)).is_ok_and(|map| map.max_entries() != size)
+    };
+    if !differs(map::FLOW_QUEUE, flows) && !differs(map::FLOWS, flows + map::FLOWS_RESERVE) {
+        return Ok(());
+    }
+    info!(flows, "the flow table gets another size");
+    let aside = (SET_ASIDE..u32::MAX).map(folder).find(|aside| !aside.exists()).context("no name is free")?;
+    fs::rename(&own, &aside).with_context(|| format!("moving {} to {}", own.display(), aside.display()))
+}
+
+/// The former maps whose programs may still run.
+#[derive(Default)]
+pub(super) struct Handover(Vec<FormerMaps>);
+
+impl Handover {
+    /// Finds the former maps below `dir`, and describes the present ones for the agents to come.
+    pub(super) fn prepare(dir: &Path, ebpf: &Ebpf) -> Result<Self> {
+        Layout::own()
+            .write(tables::duplicate(ebpf, map::LAYOUT)?)
+            .context("writing to the BPF map LAYOUT")?;
+        let mut handover = Self::default();
+        for (name, folder) in bpffs::entries(dir)? {
+            let maps = folder.join("maps");
+            if let Some(version) = bpffs::abi_of(&name).filter(|version| *version != ABI_VERSION)
+                && maps.join(map::FLOWS).exists()
+            {
+                handover.0.extend(FormerMaps::open(maps, version).inspect_err(report).ok());
+            }
+        }
+        // An agent may have been killed in the middle.
+        handover.step(|former| former.admit_new_flows(true));
+        Ok(handover)
+    }
+
+    /// A failure does not stop the handover: the former programs follow no changes of the cluster, so they must go in any case.
+    fn step(&mut self, step: impl FnMut(&mut FormerMaps) -> Result<()>) {
+        self.0.iter_mut().map(step).filter_map(Result::err).for_each(|error| report(&error));
+    }
+}
+
+impl DataPath {
+    /// Whether there are former maps.
+    pub const fn needs_handover(&self) -> bool {
+        !self.handover.0.is_empty()
+    }
+
+    /// Does the steps before the programs are replaced. The service tables must be complete, and
+    /// [`DataPath::finish_handover`] must follow soon.
+    pub fn begin_handover(&mut self, idle: &FlowTimeouts) {
+        let Self { handover, ebpf, .. } = self;
+        handover.step(|former| former.match_backends(ebpf));
+        handover.step(|former| former.copy_affinity(ebpf));
+        handover.step(|former| former.copy_flows(ebpf, idle));
+        handover.step(|former| former.copy_fragments(ebpf));
+        handover.step(|former| former.admit_new_flows(false));
+        handover.step(|former| former.copy_flows(ebpf, idle));
+    }
+
+    /// Does the step after the programs were replaced.
+    pub fn finish_handover(&mut self, idle: &FlowTimeouts) {
+        let Self { handover, ebpf, .. } = self;
+        // The kernel may have refused to replace a program.
+        handover.step(|former| former.admit_new_flows(true));
+        handover.step(|former| former.copy_flows(ebpf, idle));
+        handover.step(|former| former.copy_affinity(ebpf));
+    }
+}
+
+fn carry_program(ebpf: &mut Ebpf) -> Result<&mut SchedClassifier> {
+    Ok(ebpf
+        .program_mut(program::CARRY_FLOW)
+        .context("the BPF object has no program carry_flow")?
+        .try_into()?)
+}
+
+fn report(error: &anyhow::Error) {
+    warn!(
+        error = format!("{error:#}"),
+        "cannot carry everything over from former maps; connections may break"
+    );
+}
