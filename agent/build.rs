@@ -1,4 +1,4 @@
-//! Builds the BPF programs and embeds the object in the agent.
+//! Builds the BPF programs and embeds the object in the agent. With `next-abi`, their maps have another layout.
 
 fn main() -> anyhow::Result<()> {
     let features: &[&str] = if cfg!(feature = "next-abi") { &["next-abi"] } else { &[] };

@@ -383,8 +383,11 @@ impl Reconciler {
             pass.record_failure(shortage.action(), &anyhow::Error::new(shortage.clone()));
         }
         if !desired.tables.ports.is_empty() {
-            // Verifying it takes a while, and a port should open on all devices at once.
-            pass.record(&"load tc_client", self.data_path.load_program(Program::TcClient));
+            // Verifying them takes a while, and a port should open on all hooks at once.
+            let xdp = (self.config.mesh_hook == MeshHook::Xdp).then_some(Program::XdpUnderlay);
+            for program in xdp.into_iter().chain([Program::TcClient]) {
+                pass.record(&format!("load {program}"), self.data_path.load_program(program));
+            }
         }
         let mut complete = true;
         for action in plan::plan_services(&desired, &now) {

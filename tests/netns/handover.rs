@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapInfo;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use overlay::api::ServiceRow;
 use overlay::model::Protocol;
 use overlay_abi::{ABI_VERSION, map};
 use overlay_harness::client::{ExpectedSource, ask_often};
@@ -20,7 +21,7 @@ use crate::mesh::{
     targets, wait_for_backends,
 };
 use crate::services::inspect_service;
-use crate::steps::{TIMEOUT, wait_for_endpoints};
+use crate::steps::TIMEOUT;
 
 const PLAIN_PORT: u16 = 8080;
 const SNAT_PORT: u16 = 8081;
@@ -83,11 +84,12 @@ pub(crate) fn connections_survive(lab: &Lab, changes: &[Change<'_>]) -> Result<(
     ])?;
     let _sticky =
         [attach_backend(lab, n2, "sticky", "a", "1")?, attach_backend(lab, n2, "sticky", "b", "1")?];
-    wait_for_endpoints(
-        &[n1],
-        &["blue/a", "blue/b", "blue/client", "blue/first", "blue/plain-1", "blue/snat-1"],
-    )?;
-    n1.ctl(&["service", "rm", "removed", "--wait"])?;
+    eventually("n1 knows five healthy backends", TIMEOUT, || {
+        let rows: Vec<ServiceRow> = n1.ctl_json(&["service", "ls"])?;
+        ensure!(rows.iter().map(|row| row.backends_active).eq([1, 1, 1, 2]), "{rows:?}");
+        Ok(())
+    })?;
+    n1.ctl(&["service", "rm", "removed"])?;
     let sticky_backend = || {
         let counts = ask_often(external.client(), Protocol::Tcp, SocketAddr::new(n1.addr(), STICKY_PORT), 1)?;
         counts.into_keys().next().context("no backend")

@@ -2,15 +2,16 @@
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use overlay::model::Protocol;
-use overlay_harness::traffic::{Ping, tcp_transfer, tcp_transfer_via};
+use overlay_harness::client::Conversation;
+use overlay_harness::server::MAX_REQUEST_SIZE;
+use overlay_harness::traffic::{Ping, tcp_transfer};
 use overlay_harness::{Cable, Capture, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 use tun_tap::Mode;
 
 use crate::mesh::{
-    Hook, TARGET_PORT, attach_backend, cluster_with_client, create_service, is_closed, targets,
-    wait_for_backends,
+    Hook, attach_backend, cluster_with_client, create_service, is_closed, targets, wait_for_backends,
 };
 use crate::steps::{TIMEOUT, attach_each, create_network, start_probes, wait_for_ping};
 
@@ -158,7 +159,7 @@ fn published_ports_work_through_a_vpn(hook: Hook) {
         wait_for_mtu([n1, n2], VPN_MTU)?;
         without_vxlan_on_the_card(lab, [n1, n2], || {
             wait_for_backends(&external, &targets, &["a"])?;
-            n1.ctl(&["service", "update", "web", "--return", "ingress", "--wait"])?;
+            n1.ctl(&["service", "update", "web", "--return", "ingress"])?;
             wait_for_backends(&external, &targets, &["a"])
         })?;
         vpn.stop()
@@ -172,8 +173,12 @@ fn replies_to_clients_do_not_pass_a_vpn_by() {
         let [node] = lab.nodes();
         let external = cluster_with_client(lab)?;
         let _vpn = connect_ends([node.netns(), external.router()])?;
+        for device in ["all", "vpn0"] {
+            external.router().sysctl(&format!("net.ipv4.conf.{device}.rp_filter"), "0")?;
+        }
         create_service(node, "web", PORT)?;
-        let backend = lab.attach(node, "blue", "a", &["--service", "web"])?;
+        let _backend = attach_backend(lab, node, "web", "a", "1")?;
+        wait_for_backends(&external, &targets(&[node], PORT), &["a"])?;
         for (ipv6, routes) in [(false, TAILSCALE), (true, TAILSCALE), (false, WG_QUICK), (true, WG_QUICK)] {
             let (client, target) = (external.address(ipv6), SocketAddr::new(node.address(ipv6), PORT));
             ip(node, client, routes)?;
@@ -182,7 +187,9 @@ fn replies_to_clients_do_not_pass_a_vpn_by() {
                     // Programs cannot follow these rules: see the limits in the manual.
                     return is_closed(external.client(), Protocol::Tcp, target).map(drop);
                 }
-                tcp_transfer_via(external.client(), target, (&backend.netns, TARGET_PORT), TRANSFER)
+                let ask =
+                    || Conversation::open(Protocol::Tcp, target, TIMEOUT)?.ask(&vec![0; MAX_REQUEST_SIZE]);
+                external.client().run(ask).map(drop).with_context(|| format!("{target} with {routes:?}"))
             })?;
             routes.iter().try_for_each(|add| ip(node, client, &[&add.replace(" add ", " del ")]))?;
         }
@@ -198,7 +205,7 @@ fn connect([one, other]: [&Node; 2]) -> Result<Cable> {
 fn connect_ends(ends: [&Netns; 2]) -> Result<Cable> {
     let vpn = Cable::connect(Mode::Tun, (ends[0], "vpn0"), (ends[1], "vpn0"), 1500)?;
     for end in ends {
-        end.ip(&format!("link set vpn0 mtu {VPN_MTU} txqueuelen 100000 up"))?;
+        end.ip(&format!("link set vpn0 mtu {VPN_MTU} txqueuelen 10000 up"))?;
     }
     Ok(vpn)
 }

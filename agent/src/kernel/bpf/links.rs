@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use aya::programs::links::{FdLink, PinnedLink};
@@ -14,7 +14,7 @@ use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use overlay::reconcile::tables::Program;
 
-use super::{ALL_PROGRAMS, DataPath, bpffs, filters, program_name};
+use super::{ALL_PROGRAMS, DataPath, filters, program_name};
 
 impl DataPath {
     /// Returns whether this agent's program is attached to the device. A device that does not exist has no programs.
@@ -80,13 +80,7 @@ impl DataPath {
         if let Some(direction) = filter_direction(program) {
             return filters::detach(program, ifname, direction);
         }
-        let pin = self.pin(program, ifname);
-        match fs::remove_file(&pin) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(error).with_context(|| format!("removing {}", pin.display()))
-            }
-            _ => Ok(()),
-        }
+        unpin(&self.pin(program, ifname))
     }
 
     /// Detaches the programs that only earlier releases have.
@@ -94,12 +88,7 @@ impl DataPath {
     /// # Errors
     /// A pin cannot be removed.
     pub fn detach_former_programs(&self) -> Result<()> {
-        for (name, pin) in bpffs::entries(&self.link_pins)? {
-            if name.split_once(':').is_some_and(|(program, _)| bpffs::FORMER_PROGRAMS.contains(&program)) {
-                fs::remove_file(&pin).with_context(|| format!("removing {}", pin.display()))?;
-            }
-        }
-        Ok(())
+        unpin(&self.link_pins.join("tc_local:lo"))
     }
 
     /// Lists the attached programs, also those whose pinned link has lost its device.
@@ -191,6 +180,15 @@ impl DataPath {
 
     fn pin(&self, program: Program, ifname: &str) -> PathBuf {
         self.link_pins.join(pin_name(program, ifname))
+    }
+}
+
+fn unpin(pin: &Path) -> Result<()> {
+    match fs::remove_file(pin) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("removing {}", pin.display()))
+        }
+        _ => Ok(()),
     }
 }
 

@@ -7,7 +7,7 @@ use aya_ebpf::bindings::{
 };
 use aya_ebpf::helpers::bpf_fib_lookup;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::HashMap;
+use aya_ebpf::maps::{HashMap, PerCpuArray};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::{Address, Node, VtepKey};
@@ -24,6 +24,10 @@ const AF_INET6: u8 = 10;
 /// agent's lookups do not.
 #[map]
 static PEER_VPNS: HashMap<VtepKey, u32> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
+
+/// The parameters of a lookup. On Linux 6.1, the stack has no room for them.
+#[map]
+static ROUTE: PerCpuArray<Route> = PerCpuArray::with_max_entries(1, 0);
 
 /// The index of the device by which the host reaches a peer's data port; 0 if there is none.
 #[inline(always)]
@@ -49,8 +53,12 @@ fn vpn_to_peer(peer: &Address) -> u32 {
 /// `udp_port` is the destination port, for rules that select by it, or 0.
 #[inline(never)]
 fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port: u16) -> u32 {
-    // SAFETY: all zero is a valid value.
-    let mut route: Route = unsafe { core::mem::zeroed() };
+    let Some(route) = ROUTE.get_ptr_mut(0) else { return 0 };
+    // SAFETY: all zero is a valid value, and no other program runs on this CPU until this one ends.
+    let route = unsafe {
+        route.write_bytes(0, 1);
+        &mut *route
+    };
     // Without a length, the helper refuses the route if the packet as it is now does not fit the device.
     route.__bindgen_anon_1.tot_len = 1;
     if udp_port != 0 {
@@ -65,9 +73,9 @@ fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port:
     }
     // To rules, the host's own packets come from loopback. But the helper answers only for a device that forwards packets, and on
     // a host without endpoints, the VXLAN device may be the only one.
-    let mut result = ask_kernel(ctx, &mut route, skb::LOOPBACK);
+    let mut result = ask_kernel(ctx, route, skb::LOOPBACK);
     if result == BPF_FIB_LKUP_RET_FWD_DISABLED {
-        result = ask_kernel(ctx, &mut route, node.vxlan_ifindex);
+        result = ask_kernel(ctx, route, node.vxlan_ifindex);
     }
     if !matches!(result, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {
         return 0;

@@ -7,7 +7,7 @@ use overlay_abi::{DropReason, node_local};
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::{global, skb};
-use crate::state::next_hop::{self, TC_RENEWAL_INTERVAL};
+use crate::state::next_hop::{self, ClientNextHop, TC_RENEWAL_INTERVAL};
 use crate::state::route;
 use crate::tunnel::host;
 
@@ -30,14 +30,14 @@ extern "C" fn send_outside(skb: *mut __sk_buff, packet: *mut PacketContext) -> u
 #[inline(always)]
 fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
     let node = maps::node().ok_or(DropReason::NoNode)?;
-    let (from, to) = (packet.ip().source(), packet.ip().destination());
-    let next_hop = next_hop::to_client(&(from, to), packet.transport.now, TC_RENEWAL_INTERVAL);
+    let next_hop = find_next_hop(packet);
+    let (from, to) = (&packet.ip().source(), &packet.ip().destination());
     // This host's own addresses never have a next hop, so packets with one are spared the lookup.
-    if next_hop.is_none() && (maps::is_host_address(to) || to.is_loopback()) {
+    if next_hop.is_none() && (maps::is_host_address(*to) || to.is_loopback()) {
         packet.headers.ethernet.set_macs(&[0; 6]);
         packet.headers.write(ctx)?;
         // The reply must come in by the device that leads to its source: the host may check that (`rp_filter`).
-        let device = route::device(ctx, node, &to, &from);
+        let device = route::device(ctx, node, to, from);
         if device != 0 && node.is_uplink(device) {
             skb::set_origin(ctx, skb::FROM_ENDPOINT);
             skb::redirect_to_ingress(device);
@@ -46,7 +46,7 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         }
         return Ok(());
     }
-    if next_hop.is_none() && node_local::ifindex(&to).is_some() {
+    if next_hop.is_none() && node_local::ifindex(to).is_some() {
         skb::redirect_to_endpoint(ctx, host::readdress(ctx, packet)?);
         return Ok(());
     }
@@ -62,10 +62,17 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         return Ok(());
     }
     packet.headers.write(ctx)?;
-    match route::device(ctx, node, &from, &to) {
+    match route::device(ctx, node, from, to) {
         0 => return Err(DropReason::NoRoute),
         uplink if node.is_uplink(uplink) => next_hop::transmit_by_route(ctx, node, uplink),
         other => next_hop::transmit_through(ctx, other),
     }
     Ok(())
+}
+
+/// Not inlined: on Linux 6.1, the stack of [`route`] has no room for the lookup.
+#[inline(never)]
+fn find_next_hop(packet: &PacketContext) -> Option<&'static ClientNextHop> {
+    let ends = (packet.ip().source(), packet.ip().destination());
+    next_hop::to_client(&ends, packet.transport.now, TC_RENEWAL_INTERVAL)
 }

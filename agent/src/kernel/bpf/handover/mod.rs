@@ -62,9 +62,11 @@ impl Handover {
             .write(tables::duplicate(ebpf, map::LAYOUT)?)
             .context("writing to the BPF map LAYOUT")?;
         let mut handover = Self::default();
-        for (name, folder) in bpffs::entries(dir)? {
-            let maps = folder.join("maps");
-            if let Some(version) = bpffs::abi_of(&name).filter(|version| *version != ABI_VERSION)
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            let maps = entry.path().join("maps");
+            let version = entry.file_name().to_str().and_then(|name| name.strip_prefix('v')?.parse().ok());
+            if let Some(version) = version.filter(|version| *version != ABI_VERSION)
                 && maps.join(map::FLOWS).exists()
             {
                 handover.0.extend(FormerMaps::open(maps, version).inspect_err(report).ok());
