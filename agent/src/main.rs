@@ -31,6 +31,8 @@ enum Command {
     /// Run Docker's network driver "overlayd". It talks to the agent, and Docker needs it also while the agent is stopped.
     DockerPlugin,
     /// Remove all devices, BPF programs, maps and state of the agent from this host. Stop the agent first.
+    ///
+    /// Files that the agent has not made stay, and are listed.
     Cleanup {
         /// Keep the node's identity and its place in the cluster for the next start.
         #[arg(long)]
@@ -97,7 +99,11 @@ impl Settings {
 }
 
 fn read(file: &Path) -> anyhow::Result<Config> {
-    let text = std::fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let text = String::from_utf8(bytes).map_err(|error| {
+        let cause = format!("cannot read {}: {error}", file.display());
+        overlayd::error::with_hint(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
+    })?;
     Config::from_toml(&text).with_context(|| format!("in {}", file.display()))
 }
 
@@ -125,6 +131,9 @@ fn start(cli: Cli) -> anyhow::Result<()> {
         .with_context(|| format!("{:?} is not a log filter like info or overlayd=debug", config.log))?;
     let colours = std::io::stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
 
     let runtime = || tokio::runtime::Runtime::new().context("cannot start the runtime");
     match cli.command {

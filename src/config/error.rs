@@ -64,12 +64,27 @@ impl ConfigError {
             Self::AdvertiseAddr { .. } => Some(
                 "use the address of an interface of this machine that the other nodes can reach".to_owned(),
             ),
-            Self::Malformed { .. }
-            | Self::PortZero { .. }
+            Self::Malformed { what } => pasting_hint(what).map(str::to_owned),
+            Self::PortZero { .. }
             | Self::ZeroFlowTimeout { .. }
             | Self::InterfaceName { .. }
             | Self::Zone { .. }
             | Self::Empty { .. } => None,
         }
+    }
+}
+
+/// Names what copying or an editor has put into the line that a syntax error quotes. It is hard to see there.
+fn pasting_hint(error: &str) -> Option<&'static str> {
+    if error.lines().any(|line| line.contains('\r')) {
+        Some("save the file with LF or CRLF line ends")
+    } else if error.contains("```") {
+        Some("remove the lines of the code fence")
+    } else if error.contains(['\u{a0}', '\u{202f}', '\u{200b}']) {
+        Some("the line has a no-break space or a zero-width space: type it again")
+    } else if error.contains(['“', '”', '„', '‘', '’']) {
+        Some("use straight quotes: \"")
+    } else {
+        None
     }
 }

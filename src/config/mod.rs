@@ -12,6 +12,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::PortRange;
+
 pub use error::ConfigError;
 pub use flow_timeouts::FlowTimeouts;
 
@@ -64,6 +66,8 @@ pub struct Config {
     pub log: String,
     /// How many flows the flow table holds, within [`Config::MAX_FLOWS_RANGE`]. The default depends on the host's memory.
     pub max_flows: Option<u32>,
+    /// A setting of 3b8f79e that has no effect: see [`Config::warnings`].
+    pub egress_ports: Option<PortRange>,
     /// The idle timeouts of flows, in seconds.
     pub idle: FlowTimeouts,
 }
@@ -91,6 +95,7 @@ impl Default for Config {
             unpublished_devices: Vec::new(),
             log: "info".into(),
             max_flows: None,
+            egress_ports: None,
             idle: FlowTimeouts::default(),
         }
     }
@@ -100,7 +105,7 @@ impl Config {
     /// The values that `max_flows` may have.
     pub const MAX_FLOWS_RANGE: RangeInclusive<u32> = 1024..=16_777_216;
 
-    /// All keys of the file, sorted. A key inside of a table has the table's name and a dot in front.
+    /// All keys that have an effect, sorted. A key inside of a table has the table's name and a dot in front.
     pub const KEYS: [&'static str; 26] = [
         "advertise_addr",
         "api_port",
@@ -145,6 +150,13 @@ impl Config {
         let config: Self = toml::from_str(text).map_err(malformed)?;
         config.validate()?;
         Ok(config)
+    }
+
+    /// Returns a line for each setting that is accepted, but has no effect.
+    pub fn warnings(&self) -> impl Iterator<Item = &'static str> {
+        self.egress_ports.iter().map(|_| {
+            "the setting egress_ports has no effect: the host's masquerading chooses the ports; hint: remove it"
+        })
     }
 
     /// Returns whether clients behind a device cannot use published ports.
@@ -241,7 +253,7 @@ fn keys(table: &toml::Table) -> Vec<String> {
 /// Whether `key` is a known key or the name of a known table. Serde reports values of the wrong type.
 fn is_known(key: &str) -> bool {
     let is_table = |known: &str| known.split_once('.').is_some_and(|(table, _)| table == key);
-    Config::KEYS.into_iter().any(|known| known == key || is_table(known))
+    key == "egress_ports" || Config::KEYS.into_iter().any(|known| known == key || is_table(known))
 }
 
 /// Returns the known key that is most similar to `key`, or `None` if no key is similar.

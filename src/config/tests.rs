@@ -14,6 +14,28 @@ fn an_empty_file_gives_the_defaults() {
 }
 
 #[test]
+fn egress_ports_is_accepted_with_a_warning() {
+    let config = Config::from_toml("egress_ports = \"61000-65535\"").unwrap();
+    assert!(config.warnings().any(|warning| warning.contains("egress_ports has no effect")));
+    assert_eq!(Config::default().warnings().count(), 0);
+}
+
+#[test]
+fn files_from_other_editors_are_read_or_refused_with_the_cause() {
+    let config = Config::from_toml("\u{feff}data_port = 1\r\n\r\n[idle]\nudp = 2 # s\r\n").unwrap();
+    assert_eq!((config.data_port, config.idle.udp), (1, 2));
+    for (text, hint) in [
+        ("log =\u{a0}\"info\"", "no-break space"),
+        ("log = “info”", "straight quotes"),
+        ("```toml\nlog = \"info\"\n```", "code fence"),
+        ("dns_ttl = 1\rdata_port = 1\r", "LF or CRLF"),
+    ] {
+        assert!(refused(text).contains(hint), "{}", refused(text));
+    }
+    assert!(!refused("data_port = true\r\nlog = \"info\"\r\n").contains("hint"));
+}
+
+#[test]
 fn the_list_of_keys_matches_the_struct() {
     let full = Config {
         hostname: Some("host".to_owned()),
