@@ -24,6 +24,8 @@ pub struct FlowQuery {
 impl FlowQuery {
     /// The largest possible `limit`.
     pub const MAX_LIMIT: usize = 100_000;
+    /// The name of [`FlowQuery::MAX_LIMIT`] in 3b8f79e.
+    pub const MOST: usize = Self::MAX_LIMIT;
 }
 
 impl Default for FlowQuery {

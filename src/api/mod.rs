@@ -42,9 +42,12 @@
 //!
 //! Names and ids in a path are percent-encoded where necessary: the `/` in `network/name` becomes `%2F`. Every error is
 //! an [`ApiError`] with a 4xx or 5xx status. A request body must not contain unknown fields.
+//!
+//! Networks and services have some of their `options` also as fields of their own: see [`former`].
 
 mod cluster;
 mod flow;
+pub mod former;
 mod node;
 mod service;
 mod stats;
@@ -55,6 +58,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use self::former::{NetworkBody, NetworkCreateBody};
 use crate::model::{Endpoint, Labels, MacAddr, Name, Network, NetworkOptions, NodeId, Publish, Weight};
 
 pub use crate::error::{ApiError, ErrorCode};
@@ -75,6 +79,12 @@ pub use status::{
     UnreachablePair,
 };
 
+// The names of 3b8f79e.
+pub use self::{
+    ConfirmRequest as Confirm, ConfirmResponse as Confirmed, FailedAction as Failure,
+    IntentVersion as Changed, STALE_HEADER as STALE, UnconfirmedNode as Unconfirmed,
+};
+
 /// The version of the API, which is the first part of every path.
 pub const API_VERSION: &str = "v1";
 
@@ -85,21 +95,18 @@ pub const STALE_HEADER: &str = "overlay-stale";
 
 /// Creates a network, which is available on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "NetworkCreateBody")]
 pub struct NetworkCreate {
     /// The network's name.
     pub name: Name,
     /// At most one IPv4 and one IPv6 subnet. Without an IPv4 subnet, one is allocated from the default pool.
-    #[serde(default)]
     pub subnets: Vec<IpNet>,
     /// The gateways' addresses, at most one for each subnet. By default, the first host address of a subnet is the
     /// gateway's.
-    #[serde(default)]
     pub gateways: Vec<IpAddr>,
     /// Its options.
-    #[serde(default)]
     pub options: NetworkOptions,
     /// The user's labels.
-    #[serde(default)]
     pub labels: Labels,
 }
 
@@ -107,7 +114,7 @@ pub struct NetworkCreate {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkDetail {
     /// The network.
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "NetworkBody::serialize_from")]
     pub network: Network,
     /// The current MTU of the endpoints in bytes.
     pub effective_mtu: u16,

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use crate::model::{
     EndpointId, HealthState, Invalid, Labels, Name, NodeId, PortRange, Protocol, Publish, Seconds, Service,
     ServiceOptions, ServiceOptionsChange, Weight, split_protocol,
@@ -12,25 +13,23 @@ use crate::model::{
 
 /// Creates a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "ServiceCreateBody")]
 pub struct ServiceCreate {
     /// The service's name.
     pub name: Name,
     /// The names or ids of the service's networks, at least one.
     pub networks: Vec<String>,
     /// The ports to publish.
-    #[serde(default)]
     pub publish: Vec<Publish>,
     /// How it serves its clients.
-    #[serde(default)]
     pub options: ServiceOptions,
     /// The user's labels.
-    #[serde(default)]
     pub labels: Labels,
 }
 
 /// Changes a service. Fields that are left out do not change. Removals are applied before additions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(try_from = "ServiceUpdateBody")]
 pub struct ServiceUpdate {
     /// The names or ids of networks to add the service to.
     pub networks_add: Vec<String>,
@@ -75,7 +74,7 @@ impl FromStr for Unpublish {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceChanged {
     /// The service as it is now.
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "ServiceBody::serialize_from")]
     pub service: Service,
     /// Possible problems that the managers could not check, one line each.
     pub warnings: Vec<String>,
@@ -85,7 +84,7 @@ pub struct ServiceChanged {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRow {
     /// The service.
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "ServiceBody::serialize_from")]
     pub service: Service,
     /// The number of backends.
     pub backends: usize,
@@ -97,7 +96,7 @@ pub struct ServiceRow {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceDetail {
     /// The service.
-    #[serde(flatten)]
+    #[serde(flatten, serialize_with = "ServiceBody::serialize_from")]
     pub service: Service,
     /// The names of the service's networks, in the order of [`Service::networks`].
     pub network_names: Vec<Name>,

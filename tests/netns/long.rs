@@ -3,6 +3,7 @@
 mod churn;
 mod deploys;
 mod disruption;
+mod earlier_programs;
 mod names;
 mod partition;
 mod syn_flood;

@@ -11,6 +11,7 @@ mod egress;
 mod errors;
 mod excluded_nodes;
 mod flows;
+mod former_api;
 mod forwarding_endpoints;
 mod handover;
 mod health;

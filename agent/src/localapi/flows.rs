@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
+use overlay::api::former::{FlowQueryBody, ProtocolFilter};
 use overlay::api::{ApiError, ErrorCode, FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 use overlay::attach;
 use overlay::flows::{BackendIndex, FlowEntry, FlowFilter, FlowOwner, RecentFlows};
@@ -16,13 +17,17 @@ use crate::kernel::bpf::Observer;
 use crate::state::MemberHandle;
 
 pub(super) async fn list(State(context): State<Context>, body: Body) -> ApiResult<FlowList> {
-    let query: FlowQuery = parse(&body)?;
+    let query: FlowQueryBody = parse(&body)?;
     let member = context.member()?;
     let mut filter =
         flow_filter(&context, &member, query.service.as_deref(), query.backend.as_deref()).await?;
-    filter.protocol = query.protocol;
+    if query.protocol == Some(ProtocolFilter::Icmp) {
+        return Ok(Json(FlowList::default()));
+    }
+    filter.protocol = query.protocol.and_then(ProtocolFilter::in_flow_table);
+    let limit = query.limit.unwrap_or(FlowQuery::default().limit);
     let idle = context.config.idle;
-    let mut recent = RecentFlows::new(query.limit.min(FlowQuery::MAX_LIMIT));
+    let mut recent = RecentFlows::new(limit.min(FlowQuery::MAX_LIMIT));
     let (recent, backends) = run_blocking(&context, move |observer| {
         let backends = observer.backends()?;
         observer.for_each_flow(|flow| {

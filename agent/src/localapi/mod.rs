@@ -5,6 +5,7 @@
 mod audit;
 mod cluster;
 mod consistency;
+mod earlier_clients;
 mod endpoints;
 mod flows;
 mod managers;
@@ -13,6 +14,7 @@ mod nodes;
 mod ports;
 mod rotation;
 mod services;
+pub(crate) mod socket;
 mod stats;
 mod status;
 
@@ -152,11 +154,11 @@ impl LocalApi {
                 "stop it first, or give this one a socket, a state directory and ports of its own",
             ));
         }
-        match std::fs::remove_file(socket) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(error).with_context(|| format!("cannot replace {}", socket.display()));
-            }
-            _ => {}
+        if !socket::remove_unused(socket).with_context(|| format!("cannot replace {}", socket.display()))? {
+            return Err(crate::error::with_hint(
+                format!("{} exists, and is not a socket of overlayd", socket.display()),
+                "set `socket` to another path, or move this file away",
+            ));
         }
         let listener =
             UnixListener::bind(socket).with_context(|| format!("cannot bind {}", socket.display()))?;
@@ -187,6 +189,13 @@ impl LocalApi {
 }
 
 fn router(context: Context) -> Router {
+    let service_routes = Router::new()
+        .route("/v1/services", get(services::list).post(services::create))
+        .route(
+            "/v1/services/{reference}",
+            get(services::inspect).post(services::update).delete(services::remove),
+        )
+        .route_layer(from_fn(earlier_clients::adapt_services));
     let intent_routes = Router::new()
         .route("/v1/cluster/ca", get(rotation::ca).post(rotation::rotate_ca))
         .route("/v1/cluster/key", get(rotation::key).post(rotation::rotate_key))
@@ -195,11 +204,7 @@ fn router(context: Context) -> Router {
         .route("/v1/nodes/{reference}/role", post(nodes::set_role))
         .route("/v1/networks", get(networks::list).post(networks::create))
         .route("/v1/networks/{reference}", get(networks::inspect).delete(networks::remove))
-        .route("/v1/services", get(services::list).post(services::create))
-        .route(
-            "/v1/services/{reference}",
-            get(services::inspect).post(services::update).delete(services::remove),
-        )
+        .merge(service_routes)
         .route_layer(from_fn_with_state(context.clone(), consistency::sync_before_read));
     Router::new()
         .route("/v1/status", get(status::status))

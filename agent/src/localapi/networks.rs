@@ -1,6 +1,7 @@
 //! Lists, creates and removes networks. Networks are intent, so every change is proposed to the managers.
 
 use axum::extract::{Path, State};
+use overlay::api::former::{NetworkBody, NetworkCreateBody};
 use overlay::api::{ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService};
 use overlay::intent::{Command, CreateNetwork, Intent, Reply};
 use overlay::model::{Network, NetworkId};
@@ -10,20 +11,21 @@ use super::{ApiResult, Body, Context, Json, consistency, parse};
 use crate::error::internal;
 use crate::state::MemberHandle;
 
-pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<Network>> {
+pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
     let mut networks: Vec<_> = context.member()?.intent().networks.values().cloned().collect();
     networks.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(networks))
+    Ok(Json(networks.into_iter().map(NetworkBody::from).collect()))
 }
 
 /// Lists the networks that this node knows, without a question to the managers. There are none if the node is in no cluster.
-pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<Network>> {
+pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
     let networks = context.state().member.as_ref().map(|member| member.intent().networks.clone());
-    Ok(Json(networks.unwrap_or_default().into_values().collect()))
+    Ok(Json(networks.unwrap_or_default().into_values().map(NetworkBody::from).collect()))
 }
 
-pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<Network> {
-    let request: NetworkCreate = parse(&body)?;
+pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<NetworkBody> {
+    let request: NetworkCreateBody = parse(&body)?;
+    let request = NetworkCreate::try_from(request)?;
     let member = context.member()?;
     let command = Command::CreateNetwork(CreateNetwork {
         id: NetworkId::from_bytes(rand::random()),
@@ -37,7 +39,7 @@ pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiRes
         return Err(internal(anyhow::anyhow!("the manager's answer is not a network")).into());
     };
     consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
-    Ok(Json(network))
+    Ok(Json(network.into()))
 }
 
 pub(super) async fn inspect(
@@ -57,7 +59,7 @@ pub(super) async fn inspect(
 pub(super) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
-) -> ApiResult<Network> {
+) -> ApiResult<NetworkBody> {
     let member = context.member()?;
     let network = consistency::find_latest(&member, |intent| intent.network(&reference).cloned()).await?;
     let rows = rows_of(&context, &member, &network);
@@ -66,7 +68,7 @@ pub(super) async fn remove(
     }
     member.log.propose(Command::RemoveNetwork { id: network.id }).await?;
     consistency::wait_for_intent(&member, |intent| !intent.networks.contains_key(&network.id)).await;
-    Ok(Json(network))
+    Ok(Json(network.into()))
 }
 
 fn services_in(intent: &Intent, network: &Network) -> Vec<NetworkService> {

@@ -2,6 +2,7 @@
 //! proposed to the managers. This module also finds out which nodes have applied a change.
 
 use axum::extract::{Path, State};
+use overlay::api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use overlay::api::{
     ApiError, BackendHealth, BackendRow, BackendState, BackendUpdate, ConfirmRequest, ConfirmResponse,
     EndpointRow, ErrorCode, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow,
@@ -31,7 +32,8 @@ pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<Servic
 }
 
 pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<ServiceChanged> {
-    let request: ServiceCreate = parse(&body)?;
+    let request: ServiceCreateBody = parse(&body)?;
+    let request = ServiceCreate::try_from(request)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let service = CreateService {
@@ -51,7 +53,8 @@ pub(super) async fn update(
     Path(reference): Path<String>,
     body: Body,
 ) -> ApiResult<ServiceChanged> {
-    let request: ServiceUpdate = parse(&body)?;
+    let request: ServiceUpdateBody = parse(&body)?;
+    let request = ServiceUpdate::try_from(request)?;
     let member = context.member()?;
     let id = consistency::find_latest(&member, |intent| intent.service(&reference).map(|service| service.id))
         .await?;
@@ -85,12 +88,12 @@ pub(super) async fn inspect(
 pub(super) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
-) -> ApiResult<Service> {
+) -> ApiResult<ServiceBody> {
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     member.log.propose(Command::RemoveService { id: service.id }).await?;
     consistency::wait_for_intent(&member, |intent| !intent.services.contains_key(&service.id)).await;
-    Ok(Json(service))
+    Ok(Json(service.into()))
 }
 
 pub(super) async fn drain(

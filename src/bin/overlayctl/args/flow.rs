@@ -1,11 +1,12 @@
 //! `overlayctl flow …`
 
-use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser as _};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay::api::FlowQuery;
-use overlay::flows::FlowProtocol;
+use overlay::api::former::ProtocolFilter;
 
 use super::ListFormat;
+use super::service::words;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum FlowCommand {
@@ -35,18 +36,14 @@ pub(crate) struct FlowLsArgs {
     #[arg(long, value_name = "SERVICE.ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) backend: Option<String>,
     /// List only flows of this protocol
-    #[arg(long, value_parser = PossibleValuesParser::new(["tcp", "udp"]).map(|word| protocol(&word)))]
-    pub(crate) protocol: Option<FlowProtocol>,
+    #[arg(long, value_parser = words::<ProtocolFilter>(ProtocolFilter::VALUES))]
+    pub(crate) protocol: Option<ProtocolFilter>,
     /// Maximum number of flows to list, up to 100000
     #[arg(long, value_name = "NUMBER", default_value_t = FlowQuery::default().limit)]
     pub(crate) limit: usize,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
     pub(crate) format: ListFormat,
-}
-
-fn protocol(word: &str) -> FlowProtocol {
-    if word == "tcp" { FlowProtocol::Tcp } else { FlowProtocol::Udp }
 }
 
 const LS_EXAMPLES: &str = "\

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use overlay::api::former::ProtocolFilter;
 use overlay::api::{FlowFlush, FlowList, FlowQuery, FlowsFlushed};
 
 use crate::args::{FlowFlushArgs, FlowLsArgs};
@@ -18,10 +19,15 @@ pub(super) fn ls(
     let request = FlowQuery {
         service: args.service.clone(),
         backend: args.backend.clone(),
-        protocol: args.protocol,
+        protocol: args.protocol.and_then(ProtocolFilter::in_flow_table),
         limit: args.limit,
     };
     let FlowList { flows, total } = client.post(&["flows"], &request)?;
+    // The request has still checked the other filters. An agent of 98b5dfd would refuse this one.
+    if args.protocol == Some(ProtocolFilter::Icmp) {
+        writeln!(progress, "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`")?;
+        return Ok(out.write_all(render::flows(&[], args.format)?.as_bytes())?);
+    }
     out.write_all(render::flows(&flows, args.format)?.as_bytes())?;
     if flows.len() < total {
         let shown = flows.len();

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use overlay::api::former::NetworkBody;
 use overlay::api::{NetworkCreate, NetworkDetail};
 use overlay::model::{Network, NetworkOptions};
 
@@ -33,7 +34,7 @@ pub(super) fn create(client: &Client, args: &CreateArgs, out: &mut dyn Write) ->
     let network: Network = client.post(&["networks"], &request)?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", network.id),
-        NewFormat::Json => render::json(&network)?,
+        NewFormat::Json => render::json(&NetworkBody::from(network))?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use overlay::api::former::ServiceBody;
 use overlay::api::{
     BackendUpdate, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate,
 };
@@ -32,7 +33,7 @@ pub(super) fn create(
     warn(&warnings, progress)?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", service.id),
-        NewFormat::Json => render::json(&service)?,
+        NewFormat::Json => render::json(&ServiceBody::from(service))?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use overlay::api::former::NetworkBody;
 use overlay::api::{EndpointRow, ManagerState, NodeRow, NodeStatus};
 use overlay::model::{Availability, Network};
 use serde::Serialize;
@@ -57,12 +58,13 @@ const fn availability(availability: Availability) -> &'static str {
 /// `network ls`.
 pub(crate) fn networks(networks: &[Network], list: ListArgs) -> io::Result<String> {
     let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNETS"];
+    let networks: Vec<_> = networks.iter().cloned().map(NetworkBody::from).collect();
     listing(
-        networks,
+        &networks,
         list,
         titles,
-        |network| network.id.to_string(),
-        |network, id| {
+        |body| body.network.id.to_string(),
+        |NetworkBody { network, .. }, id| {
             let subnets: Vec<_> = network.subnets.iter().map(|subnet| subnet.net.to_string()).collect();
             let (driver, scope) = ("overlay".to_owned(), "cluster".to_owned());
             [id, network.name.to_string(), driver, scope, subnets.join(", ")]

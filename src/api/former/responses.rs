@@ -1,0 +1,75 @@
+//! Networks and services as responses show them.
+
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+
+use crate::model::{
+    Affinity, EndpointMode, Network, NetworkOptions, Seconds, Service, ServiceOptions, SourceIp, Unavailable,
+};
+
+/// The JSON of a network for users. Clients read it as a [`Network`].
+#[derive(Debug, Serialize)]
+pub struct NetworkBody {
+    /// The network.
+    #[serde(flatten)]
+    pub network: Network,
+    mtu: Option<u16>,
+    internal: bool,
+    allow_overlap: bool,
+}
+
+impl From<Network> for NetworkBody {
+    fn from(network: Network) -> Self {
+        let NetworkOptions { mtu, internal, allow_overlap, .. } = network.options;
+        Self { network, mtu, internal, allow_overlap }
+    }
+}
+
+impl NetworkBody {
+    pub(crate) fn serialize_from<S: Serializer>(network: &Network, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::from(network.clone()).serialize(serializer)
+    }
+}
+
+/// The JSON of a service for users. Clients read it as a [`Service`].
+#[derive(Debug, Serialize)]
+pub struct ServiceBody {
+    #[serde(flatten)]
+    service: Service,
+    endpoint_mode: EndpointMode,
+    source_ip: SourceIp,
+    affinity: Affinity,
+    stop_grace_period: Seconds,
+    unavailable: Unavailable,
+}
+
+impl From<Service> for ServiceBody {
+    fn from(service: Service) -> Self {
+        let ServiceOptions { endpoint_mode, source_ip, affinity, stop_grace_period, unavailable, .. } =
+            service.options;
+        Self { service, endpoint_mode, source_ip, affinity, stop_grace_period, unavailable }
+    }
+}
+
+impl ServiceBody {
+    pub(crate) fn serialize_from<S: Serializer>(service: &Service, serializer: S) -> Result<S::Ok, S::Error> {
+        Self::from(service.clone()).serialize(serializer)
+    }
+}
+
+/// Changes the JSON of a service, or of a list of services, so that the `overlayctl` of 3b8f79e can parse it. Each later
+/// `overlayctl` reads the same service from it as from the original.
+pub fn adapt_services_for_overlayctl(json: &mut Value) {
+    if let Value::Array(services) = json {
+        return services.iter_mut().for_each(adapt_services_for_overlayctl);
+    }
+    // It refuses a published port with an unknown field, even if that is null.
+    let ports = json.get_mut("publish").and_then(Value::as_array_mut).into_iter().flatten();
+    for port in ports.filter_map(Value::as_object_mut) {
+        port.retain(|_, value| !value.is_null());
+    }
+    // For it, this is the answer of a service without any backend, and `serve-anyway` rejects clients then.
+    if json["unavailable"] == Unavailable::ServeAnyway.as_str() {
+        json["unavailable"] = Unavailable::Reject.as_str().into();
+    }
+}
