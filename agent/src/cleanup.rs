@@ -1,10 +1,10 @@
-//! `overlayd cleanup`: removes everything that the agent made on this node.
+//! `overlayd cleanup`: removes everything that the agent made on this node, and nothing else.
+
+mod state_dir;
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
-use std::path::Path;
+use std::path::PathBuf;
 
-use anyhow::Context as _;
 use overlay::config::Config;
 use overlay::model::Attachment;
 use overlay::reconcile::links::LinkAction;
@@ -12,13 +12,16 @@ use overlay::reconcile::links::LinkAction;
 use crate::error::with_hint;
 use crate::kernel::netlink::Netlink;
 use crate::kernel::{bpf, docker_dns, host_access, netns};
+use crate::localapi::socket;
 use crate::member::Member;
 use crate::resolv_conf;
-use crate::store::{Key, Store};
+use crate::store::{self, Key, Store, StoreError};
+
+const STOP_HINT: &str = "stop it first: `systemctl stop overlayd`, or `docker stop overlayd` for a container";
 
 /// Removes everything that the agent made: it withdraws this node's endpoints from the other nodes, then removes the
-/// pinned data path (which stops it), the devices, and the state directory unless `keep_state`. It continues after an
-/// error, and reports all errors at the end.
+/// pinned data path (which stops it), the devices, and its state unless `keep_state`. It prints the files of others
+/// that it leaves. It continues after an error, and reports all errors at the end.
 ///
 /// # Errors
 /// The agent is running, or something could not be removed.
@@ -26,56 +29,94 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     if std::os::unix::net::UnixStream::connect(&config.socket).is_ok() {
         return Err(with_hint(
             format!("overlayd is running and answers on {}", config.socket.display()),
-            "stop it first: `systemctl stop overlayd`, or `docker stop overlayd` for a container",
+            STOP_HINT,
         ));
     }
-    if let Err(error) = withdraw(config).await {
+    // `Store::open` would create the file, and make the directory private.
+    let has_state = config.state_dir.join(store::FILE).is_file();
+    let store = match has_state.then(|| Store::open(&config.state_dir)).transpose() {
+        Ok(store) => store,
+        Err(error @ StoreError::Busy { .. }) => return Err(with_hint(error.to_string(), STOP_HINT)),
+        Err(error) => {
+            println!(
+                "left the DNS settings of network namespaces, and did not tell the other nodes: {error}"
+            );
+            None
+        }
+    };
+    // Otherwise the other nodes would keep the endpoints for a while, as for a node that restarts.
+    if let Some(store) = &store
+        && let Err(error) = Member::withdraw(config, store).await
+    {
         println!(
             "could not withdraw this node's endpoints, so the other nodes may keep them for a while: {error:#}"
         );
     }
-    let mut failed = Vec::new();
-    let mut step = |what: String, result: anyhow::Result<()>| match result {
-        Ok(()) => println!("removed {what}"),
-        Err(error) => failed.push(format!("{what}: {error:#}")),
-    };
-    step(format!("the data path pinned in {}", config.bpf_dir.display()), bpf::remove(&config.bpf_dir));
+    let mut report = Report::default();
+    report.files(
+        &format!("the data path pinned in {}", config.bpf_dir.display()),
+        bpf::remove(&config.bpf_dir),
+    );
     let netlink = Netlink::open()?;
     for device in devices(config, &netlink).await? {
-        step(format!("device {device}"), netlink.apply(&LinkAction::Delete(device.clone())).await);
+        report.step(&format!("device {device}"), netlink.apply(&LinkAction::Delete(device.clone())).await);
     }
     let interfaces = netlink.interfaces().await?;
-    step(
-        "the rules for endpoints' access to the host".to_owned(),
+    report.step(
+        "the rules for endpoints' access to the host",
         host_access::remove(&config.vxlan_device, interfaces.names()),
     );
-    if config.state_dir.exists() {
-        step("the DNS settings of network namespaces".to_owned(), remove_dns_settings(config).await);
+    if let Some(store) = store {
+        report.step("the DNS settings of network namespaces", remove_dns_settings(config, &store).await);
+    }
+    // The socket may be in the state directory.
+    match socket::remove_unused(&config.socket) {
+        Ok(false) => println!("left {}: it is not a socket of overlayd", config.socket.display()),
+        result => report
+            .step(&format!("the socket {}", config.socket.display()), result.map(drop).map_err(Into::into)),
     }
     if !keep_state {
-        step(format!("the state in {}", config.state_dir.display()), remove_folder(&config.state_dir));
+        match state_dir::remove(&config.state_dir).transpose() {
+            Some(result) => report.files(&format!("the state in {}", config.state_dir.display()), result),
+            None => println!("found no state in {}, and changed nothing there", config.state_dir.display()),
+        }
     }
-    step(format!("the socket {}", config.socket.display()), remove_file(&config.socket));
-    if failed.is_empty() {
+    if report.failed.is_empty() {
         return Ok(());
     }
     Err(with_hint(
-        format!("could not remove {}", failed.join("; ")),
+        format!("could not remove {}", report.failed.join("; ")),
         "fix the causes, then run `overlayd cleanup` again",
     ))
 }
 
-/// Withdraws this node's endpoints from the other nodes. Otherwise they would keep the endpoints for a while, as for a
-/// node that restarts.
-async fn withdraw(config: &Config) -> anyhow::Result<()> {
-    if !config.state_dir.exists() {
-        return Ok(());
-    }
-    Member::withdraw(config, &Store::open(&config.state_dir)?).await
+/// Prints the steps that succeed, and collects the others.
+#[derive(Default)]
+struct Report {
+    failed: Vec<String>,
 }
 
-async fn remove_dns_settings(config: &Config) -> anyhow::Result<()> {
-    let stored: Option<Vec<Attachment>> = Store::open(&config.state_dir)?.get(Key::Attachments)?;
+impl Report {
+    fn step(&mut self, what: &str, result: anyhow::Result<()>) {
+        self.files(what, result.map(|()| Vec::new()));
+    }
+
+    /// Reports a step that returns the files that it has left.
+    fn files(&mut self, what: &str, result: anyhow::Result<Vec<PathBuf>>) {
+        match result {
+            Ok(left) => {
+                println!("removed {what}");
+                for path in left {
+                    println!("left {}: overlayd has not made it", path.display());
+                }
+            }
+            Err(error) => self.failed.push(format!("{what}: {error:#}")),
+        }
+    }
+}
+
+async fn remove_dns_settings(config: &Config, store: &Store) -> anyhow::Result<()> {
+    let stored: Option<Vec<Attachment>> = store.get(Key::Attachments)?;
     for attachment in stored.unwrap_or_default() {
         resolv_conf::write(&attachment.netns.path, &BTreeSet::new(), &config.dns_zone)?;
         if netns::exists(&attachment.netns) {
@@ -88,27 +129,4 @@ async fn remove_dns_settings(config: &Config) -> anyhow::Result<()> {
 async fn devices(config: &Config, netlink: &Netlink) -> anyhow::Result<Vec<String>> {
     let observed = netlink.observe(config).await?;
     Ok(observed.ifindexes.into_keys().collect())
-}
-
-/// Removes a directory with its content. A directory that is a mount point, as in a container, stays, but empty.
-fn remove_folder(folder: &Path) -> anyhow::Result<()> {
-    match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == ErrorKind::ResourceBusy && is_empty(folder) => Ok(()),
-        result => ignore_not_found(result).context("cannot remove it"),
-    }
-}
-
-fn is_empty(folder: &Path) -> bool {
-    std::fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none())
-}
-
-fn remove_file(file: &Path) -> anyhow::Result<()> {
-    ignore_not_found(std::fs::remove_file(file)).context("cannot remove it")
-}
-
-fn ignore_not_found(result: std::io::Result<()>) -> std::io::Result<()> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
 }

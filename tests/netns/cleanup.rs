@@ -1,5 +1,7 @@
 //! Removing an endpoint, a node's state or a node leaves nothing behind, and addresses can be used again at once.
 
+mod foreign_files;
+
 use anyhow::{Result, ensure};
 use nix::mount::{MsFlags, mount};
 use overlay::api::NodeRow;

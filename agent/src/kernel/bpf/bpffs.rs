@@ -1,14 +1,21 @@
 //! Prepares the bpffs for pins, and removes pins.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
+use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+use overlay_abi::{ABI_VERSION, map};
 
 use super::links::remove_filters;
+use super::{ALL_PROGRAMS, program_name};
+
+/// The programs that only earlier releases attach.
+const FORMER_PROGRAMS: [&str; 1] = ["tc_local"];
 
 /// The directory of the links' pins.
 pub(super) const LINKS: &str = "links";
@@ -40,52 +47,102 @@ fn mount_bpffs(on: &Path) -> Result<()> {
         .with_context(|| format!("mounting a bpffs on {}; hint: the agent needs CAP_SYS_ADMIN", on.display()))
 }
 
-/// Detaches all programs and removes every pin below `dir`, which stops the data path. Links are removed before the maps
-/// that their programs use. `dir` itself is removed too, unless a bpffs is mounted on it or it contains files of others.
+/// Detaches all programs and removes the agent's pins below `dir`, which stops the data path. Links are removed before
+/// the maps that their programs use. Returns the files of others, which stay. Without any, `dir` is removed too, unless
+/// it is a mount point or a symbolic link.
 ///
 /// # Errors
 /// The error names the first pin that cannot be removed.
-pub fn remove(dir: &Path) -> Result<()> {
+pub fn remove(dir: &Path) -> Result<Vec<PathBuf>> {
     remove_filters()?;
-    remove_folder(&dir.join(LINKS))?;
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| format!("reading {}", dir.display()))?,
-    };
-    for entry in entries {
-        let path = entry.with_context(|| format!("reading {}", dir.display()))?.path();
-        if path.is_dir() {
-            remove_folder(&path)?;
-        }
+    match statfs(dir) {
+        Ok(found) if found.filesystem_type() == BPF_FS_MAGIC && dir.is_dir() => {}
+        Ok(_) => return Ok(vec![dir.to_owned()]),
+        Err(Errno::ENOENT | Errno::ENOTDIR) => return Ok(Vec::new()),
+        Err(error) => return Err(error).with_context(|| format!("reading {}", dir.display())),
     }
-    match fs::remove_dir(dir) {
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty) =>
-        {
-            Ok(())
-        }
-        result => result.with_context(|| format!("removing {}", dir.display())),
+    let mut left = Vec::new();
+    // "links" is sorted before the versions.
+    for (name, path) in entries(dir)? {
+        left.extend(match abi_of(&name) {
+            Some(abi) => remove_version(&path, abi)?,
+            None if name == LINKS && is_folder(&path) => remove_pins(&path, is_link)?,
+            None => vec![path],
+        });
     }
+    remove_if_empty(dir)?;
+    Ok(left)
 }
 
 /// Removes the pinned maps of all other ABI versions below `dir`, and returns the names of their directories.
 pub(super) fn remove_other_versions(dir: &Path, abi: u32) -> Result<Vec<String>> {
     let mut removed = Vec::new();
-    for entry in fs::read_dir(dir).with_context(|| format!("reading {}", dir.display()))? {
-        let entry = entry.with_context(|| format!("reading {}", dir.display()))?;
-        let Ok(name) = entry.file_name().into_string() else { continue };
-        let is_version = name.strip_prefix('v').is_some_and(|number| number.parse::<u32>().is_ok());
-        if is_version && name != version_dir(abi) {
-            remove_folder(&entry.path())?;
+    for (name, path) in entries(dir)? {
+        if let Some(other) = abi_of(&name).filter(|other| *other != abi)
+            && remove_version(&path, other)?.is_empty()
+        {
             removed.push(name);
         }
     }
     Ok(removed)
 }
 
-fn remove_folder(folder: &Path) -> Result<()> {
-    match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+fn abi_of(folder: &str) -> Option<u32> {
+    folder.strip_prefix('v')?.parse().ok().filter(|abi| version_dir(*abi) == folder)
+}
+
+fn is_link(pin: &str) -> bool {
+    let mut programs = ALL_PROGRAMS.map(program_name).into_iter().chain(FORMER_PROGRAMS);
+    pin.split_once(':').is_some_and(|(program, _)| programs.any(|known| known == program))
+}
+
+/// Removes the directory of one ABI version, and returns what is left of it.
+fn remove_version(folder: &Path, abi: u32) -> Result<Vec<PathBuf>> {
+    let maps = folder.join("maps");
+    if !is_folder(folder) || !is_folder(&maps) {
+        return Ok(vec![folder.to_owned()]);
+    }
+    // Another release has maps that this one does not know. All releases have these two, and use capital letters.
+    let is_other_release =
+        abi != ABI_VERSION && [map::FDB, map::VTEPS].iter().all(|name| maps.join(name).exists());
+    let is_capitals = |name: &str| name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
+    let mut left =
+        remove_pins(&maps, |name| map::ALL.contains(&name) || is_other_release && is_capitals(name))?;
+    left.extend(entries(folder)?.into_values().filter(|path| *path != maps));
+    remove_if_empty(folder)?;
+    Ok(left)
+}
+
+/// Removes a directory with the agent's pins, and returns what is left in it.
+fn remove_pins(folder: &Path, is_own: impl Fn(&str) -> bool) -> Result<Vec<PathBuf>> {
+    let mut left = Vec::new();
+    for (name, path) in entries(folder)? {
+        if is_own(&name) && path.symlink_metadata().is_ok_and(|pin| pin.is_file()) {
+            fs::remove_file(&path).with_context(|| format!("removing {}", path.display()))?;
+        } else {
+            left.push(path);
+        }
+    }
+    remove_if_empty(folder)?;
+    Ok(left)
+}
+
+/// Lists a directory by name. Names with a dot are left out: on a bpffs, only the kernel's own files have one.
+fn entries(folder: &Path) -> Result<BTreeMap<String, PathBuf>> {
+    let entries = fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let entries = entries.with_context(|| format!("reading {}", folder.display()))?;
+    let named = entries.iter().map(|entry| (entry.file_name().to_string_lossy().into_owned(), entry.path()));
+    Ok(named.filter(|(name, _)| !name.contains('.')).collect())
+}
+
+fn is_folder(path: &Path) -> bool {
+    path.is_dir() && !path.is_symlink()
+}
+
+fn remove_if_empty(folder: &Path) -> Result<()> {
+    use io::ErrorKind::{DirectoryNotEmpty, NotADirectory, ResourceBusy};
+    match fs::remove_dir(folder) {
+        Err(error) if matches!(error.kind(), DirectoryNotEmpty | NotADirectory | ResourceBusy) => Ok(()),
         result => result.with_context(|| format!("removing {}", folder.display())),
     }
 }
