@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels fresh test-long setup-runtimes test-runtimes \
-  rehearsal sim fuzz check bench clean
+  rehearsal sim fuzz check bench clean record-interface
 
 # Debug builds: the demo and the tests start seconds after a change.
 export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
@@ -84,6 +84,9 @@ rehearsal: build ## Upgrades three Docker hosts under load, and counts what clie
 	@scripts/setup test
 	@tests/rehearsal/application/image.sh
 	cargo test --bench rehearsal -- $(STEP)
+
+record-interface: build ## Records new commands, flags, settings, routes and JSON fields, which then stay for good
+	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
 	cargo test --release -p overlayd --lib simulation::size::a_thousand_nodes -- --nocapture

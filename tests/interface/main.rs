@@ -1,0 +1,105 @@
+//! Lists what Overlay offers to other programs, one line for each thing, and compares it with the lists in `recorded`.
+//!
+//! Each file there has the lines that one release added. `make record-interface` adds new lines to `unreleased.txt`, and
+//! never removes one. For a release, rename that file after its commit, add it to [`RELEASES`], and start an empty one.
+//!
+//! To list another checkout, set `OVERLAY_SOURCE_DIR` to it, and `OVERLAY_BIN_DIR` to its programs.
+
+mod api;
+mod command_line;
+mod fields;
+mod runtimes;
+mod source;
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use anyhow::{Context as _, Result, ensure};
+use overlay_harness::binaries;
+use siphasher::sip::SipHasher;
+
+use crate::fields::Direction;
+use crate::source::Source;
+
+type Lines = BTreeSet<String>;
+
+/// The releases, and the checksums of their lists. Neither ever changes.
+const RELEASES: &[(&str, u64)] = &[("3b8f79e", 0xe7ee_1b61_d456_d170), ("98b5dfd", 0x57b5_f82b_b1d6_c95f)];
+
+#[test]
+fn the_interface_only_grows() -> Result<()> {
+    let root = env::var_os("OVERLAY_SOURCE_DIR").map_or_else(|| binaries::workspace().into(), PathBuf::from);
+    let mut offered = Lines::new();
+    offered.extend(command_line::lines(&root)?);
+    offered.extend(fields::lines(
+        &Source::read(&root, &["src/config", "src/model"])?,
+        "setting",
+        "Config",
+        Direction::In,
+    )?);
+    offered.extend(api::lines(&root)?);
+    offered.extend(runtimes::lines(&root)?);
+
+    let mut released = Lines::new();
+    for (release, _) in RELEASES {
+        released.extend(read(&list(release))?);
+    }
+    compare(&offered, &released, &list("unreleased"), env::var_os("OVERLAY_RECORD_INTERFACE").is_some())
+}
+
+#[test]
+fn the_lists_of_releases_never_change() -> Result<()> {
+    for (release, checksum) in RELEASES {
+        let found = SipHasher::new().hash(text(&read(&list(release))?).as_bytes());
+        ensure!(
+            found == *checksum,
+            "the list of {release} has changed (checksum {found:#x})\nhint: restore it from git"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn recording_accepts_an_addition_and_no_removal() -> Result<()> {
+    let file = tempfile::NamedTempFile::new()?;
+    let lines = |words: &str| words.split(' ').map(str::to_owned).collect::<Lines>();
+    let passes = |offered, record| compare(&lines(offered), &lines("old"), file.path(), record).is_ok();
+    assert!(!passes("old new", false) && passes("old new", true) && passes("old new", false));
+    assert!(!passes("renamed new", true) && !passes("old renamed", true));
+    assert_eq!(read(file.path())?, lines("new"));
+    Ok(())
+}
+
+fn compare(offered: &Lines, released: &Lines, unreleased: &Path, record: bool) -> Result<()> {
+    let recorded = released | &read(unreleased)?;
+    let (removed, added) = (&recorded - offered, offered - &recorded);
+    ensure!(
+        removed.is_empty(),
+        "no longer offered:\n{}hint: users' programs rely on it; keep the old form beside the new one",
+        text(&removed)
+    );
+    if record {
+        return Ok(fs::write(unreleased, text(&(offered - released)))?);
+    }
+    ensure!(
+        added.is_empty(),
+        "not recorded:\n{}hint: if it is to stay for good, run `make record-interface`",
+        text(&added)
+    );
+    Ok(())
+}
+
+fn list(name: &str) -> PathBuf {
+    binaries::workspace().join(format!("tests/interface/recorded/{name}.txt"))
+}
+
+/// Reads a list. Its comments have the lines that the next release contradicts.
+fn read(file: &Path) -> Result<Lines> {
+    let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
+    Ok(text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect())
+}
+
+fn text(lines: &Lines) -> String {
+    lines.iter().flat_map(|line| [line, "\n"]).collect()
+}
