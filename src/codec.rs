@@ -1,7 +1,7 @@
 //! The encoding of what nodes store and send to each other: MessagePack, in which every field has its name.
 //!
-//! A reader skips fields that it does not know, and `#[serde(default)]` fills in those that are missing. So a new release can
-//! add a field, and still reads the logs, snapshots and messages of the previous one, which in turn reads its own.
+//! A reader skips fields that it does not know, and `#[serde(default)]` fills in those that are missing. So a release can
+//! add a field to a fact or a response. Commands are read with [`decode_exact`].
 
 use rmp_serde::config::BytesMode;
 use serde::Serialize;
@@ -27,6 +27,23 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, EncodeError> 
 /// The bytes end early or are no `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     rmp_serde::from_slice(bytes)
+}
+
+/// As [`decode`], but refuses fields that `T` does not have. A manager that skipped a field of a command would reach
+/// another state than the others.
+///
+/// # Errors
+/// As [`decode`], or there is such a field.
+pub fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    let mut unknown = None;
+    let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
+    let value = serde_ignored::deserialize(&mut deserializer, |path| unknown = Some(path.to_string()))?;
+    match unknown {
+        None => Ok(value),
+        Some(field) => {
+            Err(DecodeError::Syntax(format!("the field {field} needs a later version of overlayd")))
+        }
+    }
 }
 
 #[cfg(test)]

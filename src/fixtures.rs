@@ -12,9 +12,9 @@ use crate::intent::{
     Secrets, State,
 };
 use crate::model::{
-    Attachment, Availability, EndpointId, MacAddr, NetnsId, NetnsRef, Network, NetworkId, NetworkOptions,
-    Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId, ServiceMembership, ServiceOptions,
-    Weight,
+    Attachment, Availability, EndpointId, Level, MacAddr, NetnsId, NetnsRef, Network, NetworkId,
+    NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId, ServiceMembership,
+    ServiceOptions, Weight,
 };
 
 pub(crate) fn node_id(n: u8) -> NodeId {
@@ -62,6 +62,7 @@ pub(crate) fn init() -> Command {
         ca_generation: 1,
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
+        level: Level::BASE,
     };
     let ca = CaKeys { cert: text("certificate"), key: text("private").into() };
     let secrets = Secrets {

@@ -27,6 +27,7 @@ use crate::member::Member;
 use crate::reachability::Monitor;
 use crate::reconciler::Reconciler;
 use crate::store::{Key, Store};
+use crate::version;
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -90,7 +91,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments);
     tokio::spawn(Gateway::new(&config, state.clone(), requests.clone())?.run());
     tokio::spawn(docker::attached::follow(requests.clone(), state.clone()));
-    info!(version = env!("CARGO_PKG_VERSION"), socket = %config.socket.display(), "started");
+    info!(version = version::current(), socket = %config.socket.display(), "started");
 
     // Without systemd, nobody waits for it.
     sd_notify::notify(&[NotifyState::Ready])?;

@@ -21,7 +21,8 @@
 //! | [`clock`] | reads the host's clocks |
 //! | `limits` | limits what unauthenticated peers cost: connections, log lines, guesses of a join token |
 //! | [`resolv_conf`] | tells the programs in network namespaces to use the gateways as resolvers |
-//! | [`store`] | stores what must survive a restart |
+//! | [`store`] | stores what must survive a restart, and migrates what earlier releases stored |
+//! | [`version`] | the version of this build |
 //! | [`cleanup`] | removes everything that the agent made |
 //! | [`error`] | errors with hints, and errors that several requests of the local API share |
 
@@ -49,3 +50,4 @@ pub mod reconciler;
 pub mod resolv_conf;
 pub mod state;
 pub mod store;
+pub mod version;

@@ -17,7 +17,7 @@ const DEFAULT_CONFIG: &str = "/etc/overlay/overlayd.toml";
 /// It runs in the foreground and logs to standard error. SIGTERM ends it. Its BPF programs stay in the kernel, so that
 /// traffic continues while the agent is restarted or upgraded. `overlayd cleanup` removes everything that it created.
 #[derive(Parser)]
-#[command(version, max_term_width = 100)]
+#[command(version = overlayd::version::current(), max_term_width = 100)]
 struct Cli {
     #[command(flatten)]
     settings: Settings,
@@ -109,6 +109,7 @@ fn read(file: &Path) -> anyhow::Result<Config> {
 
 pub(crate) fn main() -> ExitCode {
     overlayd::kernel::user_names::use_files_only();
+    overlayd::version::init(build_id::build_id!());
     let cli = Cli::parse();
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -17,7 +17,7 @@ use overlay::model::{Node, NodeId};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use crate::clock;
 use crate::cluster_api::{LocalAnswers, Peers, Server};
@@ -33,9 +33,13 @@ use crate::managers::{
 };
 use crate::state::MemberHandle;
 use crate::store::{Key, Store};
+use crate::version;
 
 /// The interval at which this node checks its description and proposes a changed one.
 const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The pause between two attempts to tell the managers this node's version.
+const VERSION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time in which a node that is being removed tries to reach the other nodes.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
@@ -283,7 +287,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
     NodeFact {
         vtep: underlay.advertised,
         underlay_mtu: underlay.mtu,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: version::current().to_owned(),
         unreached,
     }
 }
@@ -371,10 +375,26 @@ async fn update_description(
     log: Arc<dyn IntentLog>,
 ) {
     let mut tick = tokio::time::interval(DESCRIPTION_INTERVAL);
+    let mut intents = log.watch();
+    let has_other_version = |known: &Node| known.version != version::current();
     loop {
-        tick.tick().await;
-        let intent = Arc::clone(&log.watch().borrow());
+        // A backup may bring an earlier version back at any time.
+        tokio::select! {
+            _ = tick.tick() => {}
+            Ok(_) = intents.wait_for(|intent| intent.nodes.get(&node).is_some_and(has_other_version)) => {}
+        }
+        let intent = Arc::clone(&intents.borrow());
         let Some(known) = intent.nodes.get(&node) else { continue };
+        if has_other_version(known) {
+            // The version goes alone, because the managers may refuse the rest, such as a subnet that overlaps a network.
+            let upgraded = Node { version: version::current().to_owned(), ..known.clone() };
+            if let Err(error) = log.propose(Command::PutNode(upgraded)).await {
+                debug!(%error, "the managers have not accepted this node's version yet");
+            }
+            tokio::time::sleep(VERSION_RETRY_INTERVAL).await;
+            tick.reset_immediately();
+            continue;
+        }
         let now = match description::describe_node(&config, node, addr, known.manager, &key).await {
             Ok(now) => now.with_managed_fields_of(known),
             Err(error) => {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::NodeId;
+use crate::model::{Level, NodeId};
 
 /// The status of the node that responds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ pub struct Status {
     pub manager_role: Option<RoleStatus>,
     /// The version of the managers' state that this node has.
     pub intent_version: u64,
+    /// The cluster's level, if the node is a member and its version reports it.
+    #[serde(default)]
+    pub level: Option<Level>,
     /// The number of nodes that are alive, including this one.
     pub nodes_alive: usize,
     /// The number of nodes in the cluster.

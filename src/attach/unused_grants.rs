@@ -121,7 +121,7 @@ pub fn reclaim(me: NodeId, intent: &Intent, attachments: &BTreeMap<EndpointId, A
 /// Makes every service forget that a removed backend was drained. The caller proposes these commands once every node
 /// knows that the backend was removed.
 pub fn forget_drain(intent: &Intent, backend: EndpointId) -> Vec<Command> {
-    let services = intent.services.values().filter(|service| service.drained.contains_key(&backend));
+    let services = intent.services.values().filter(|service| service.drained_since(backend).is_some());
     let forget =
         |service: &Service| Command::DrainBackend { service: service.id, endpoint: backend, since: None };
     services.map(forget).collect()

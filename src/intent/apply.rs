@@ -1,4 +1,7 @@
 //! `apply()`: executes a command. All checks come before the first change, so a refused command changes nothing.
+//!
+//! Managers of other versions apply the same log, and each applies its old entries again when it starts. So a rule never
+//! changes within a level: a new rule asks for [`Intent::level`].
 
 use std::collections::BTreeSet;
 
@@ -6,7 +9,7 @@ use super::{
     Command, CreateNetwork, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, ServiceError,
     State,
 };
-use super::{members, services, subnets, trust};
+use super::{levels, members, services, subnets, trust};
 use crate::model::{Network, NetworkId, NodeId, Vni};
 
 /// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
@@ -57,6 +60,7 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::AddCa(ca) => trust::add_ca(intent, secrets, ca),
         Command::UseCa { cert } => trust::use_ca(intent, secrets, cert),
         Command::DropCa { cert } => trust::drop_ca(intent, cert),
+        Command::RaiseLevel(level) => levels::raise(intent, *level),
     };
     intent.version += u64::from(changed?);
     Ok(Reply::Done)
@@ -122,7 +126,8 @@ fn grant_block(intent: &mut Intent, request: &GrantBlock) -> Result<Reply, Inten
         Some(address) => grants.grant_single(request.node, address, version),
         None => {
             let vips = intent.vips_in(network.id);
-            grants.grant(request.node, intent.nodes.len(), subnet, &vips, version).ok_or(exhausted)?
+            let size = grants.next_size(intent.level(), request.node, intent.nodes.len(), subnet);
+            grants.grant(request.node, size, subnet, &vips, version).ok_or(exhausted)?
         }
     };
     intent.grants.insert(request.network, grants);

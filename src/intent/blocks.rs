@@ -15,13 +15,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{NodeId, Subnet};
+use crate::model::{Level, NodeId, Subnet};
 
 /// The largest number of addresses in a block.
 const MAX_BLOCK_SIZE: u128 = 64;
 /// A node gets this fraction (1/16) of its equal share of the free addresses in advance. The rest stays for nodes that
 /// join later.
 const ADVANCE_DIVISOR: u128 = 16;
+/// At level 1, a subnet consists of this many equal blocks.
+const FIRST_LEVEL_BLOCKS: u128 = 64;
 
 /// An error about a taken address names at most this number of free ranges.
 const MAX_FREE_RANGES: usize = 2;
@@ -122,17 +124,16 @@ impl Grants {
         addresses().skip(start).find(is_free).or_else(|| addresses().take(start).find(is_free))
     }
 
-    /// Grants `node` a new block in `subnet` that contains none of `vips`. `nodes` is the number of nodes in the
-    /// cluster, `granted` the new version of the intent. Returns `None` if the subnet has no free address.
+    /// Grants `node` a new block in `subnet` that contains none of `vips`. It has at most `size` addresses.
+    /// `granted` is the new version of the intent. Returns `None` if the subnet has no free address.
     pub(super) fn grant(
         &mut self,
         node: NodeId,
-        nodes: usize,
+        mut size: u128,
         subnet: &Subnet,
         vips: &BTreeSet<IpAddr>,
         granted: u64,
     ) -> Option<Block> {
-        let mut size = self.next_size(node, nodes, subnet);
         let start = loop {
             if let Some(start) = self.find_free(subnet, vips, size) {
                 break start;
@@ -147,8 +148,11 @@ impl Grants {
     }
 
     /// The size of the node's next block, if the subnet has room for it. It is a power of two, because blocks are
-    /// aligned.
-    fn next_size(&self, node: NodeId, nodes: usize, subnet: &Subnet) -> u128 {
+    /// aligned. `nodes` is the number of nodes in the cluster.
+    pub(super) fn next_size(&self, level: Level, node: NodeId, nodes: usize, subnet: &Subnet) -> u128 {
+        if level == Level::FIRST {
+            return (size_of(&subnet.net) / FIRST_LEVEL_BLOCKS).clamp(1, MAX_BLOCK_SIZE);
+        }
         let own = self.blocks.iter().filter(|block| block.node == node && subnet.net.contains(&block.first));
         let granted: u128 = own.map(|block| u128::from(block.count)).sum();
         let advance = self.count_ungranted(subnet) / (ADVANCE_DIVISOR * nodes.max(1) as u128);

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::Seconds;
+use crate::model::{Level, Seconds};
 
 /// The cluster's identity and the keys and certificates that its nodes trust.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +27,9 @@ pub struct Cluster {
     pub gossip: GossipKeys,
     /// How long the certificate of a node is valid.
     pub cert_lifetime: Seconds,
+    /// The level whose rules [`super::apply`] follows.
+    #[serde(default, skip_serializing_if = "Level::is_base")]
+    pub level: Level,
 }
 
 impl Cluster {

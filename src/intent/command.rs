@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Block, CaKeys, Cluster, SecretString, Secrets, State};
 use crate::model::{
-    Availability, EndpointId, Labels, MacAddr, Name, Network, NetworkId, NetworkOptions, Node, NodeId,
+    Availability, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions, Node, NodeId,
     PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
 };
 
@@ -153,6 +153,8 @@ pub enum Command {
     },
     /// Grants a node a MAC address of a network.
     GrantMac(GrantMac),
+    /// Raises the cluster's level, if all nodes support it. The leader writes this before the first command that needs it.
+    RaiseLevel(Level),
 }
 
 /// The arguments of [`Command::AdmitNode`].

@@ -74,7 +74,6 @@ pub struct WrongBase {
 /// The difference between two intents. Fields that did not change are left out of the serialized form, so the format
 /// must name its fields, as JSON does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct IntentDelta {
     from: Revision,
     version: u64,

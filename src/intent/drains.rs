@@ -28,7 +28,7 @@ impl Intent {
         now: Duration,
     ) -> DrainState {
         let member = node.and_then(|node| self.nodes.get(&node));
-        let drained = service.drained.get(&backend).copied();
+        let drained = service.drained_since(backend);
         match drained.into_iter().chain(member.and_then(drained_at)).min() {
             Some(since) if now >= grace_end(service, since) => DrainState::Drained,
             None if member.is_some() == node.is_some() => DrainState::Active,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ServiceError, TrustError};
 use crate::error::{ApiError, ErrorCode};
-use crate::model::{MacAddr, Name, NodeId, Subnet};
+use crate::model::{Level, MacAddr, Name, NodeId, Subnet};
 
 /// The reason why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -134,6 +134,14 @@ pub enum IntentError {
     /// The MAC address was granted to another node.
     #[error("the MAC address {mac} of the network {network} was granted to the node {hostname}")]
     MacGranted { mac: MacAddr, network: Name, hostname: String },
+    /// The command needs a level that some nodes do not support.
+    #[error("this needs level {level}, which these nodes do not support: {}", hostnames.join(", "))]
+    NodesNeedUpgrade { level: Level, hostnames: Vec<String> },
+    /// The node does not support the cluster's level.
+    #[error(
+        "the cluster has level {level}, which overlayd {version} on the node {hostname} does not support"
+    )]
+    NodeTooOld { hostname: String, version: String, level: Level },
 }
 
 impl IntentError {
@@ -162,6 +170,8 @@ impl IntentError {
             | Self::NodeExists { .. }
             | Self::AddressGranted { .. }
             | Self::MacGranted { .. }
+            | Self::NodesNeedUpgrade { .. }
+            | Self::NodeTooOld { .. }
             | Self::SubnetExhausted { .. } => ErrorCode::Conflict,
             Self::AmbiguousNetwork { .. }
             | Self::AmbiguousNode { .. }
@@ -198,6 +208,10 @@ impl IntentError {
             Self::NodeRemoved { .. } => {
                 "run `overlayctl cluster leave --force` on it; it can then join again, under a new id"
             }
+            Self::NodesNeedUpgrade { .. } => {
+                "upgrade them, or remove lost ones with `overlayctl node rm`; `overlayctl node ls` shows the versions"
+            }
+            Self::NodeTooOld { .. } => "install the version that `overlayctl node ls` shows for the managers",
             Self::NodeExists { .. } => "join again; each attempt uses a new id",
             Self::NetworkExists { .. } => "choose another name; `overlayctl network ls` lists the networks",
             Self::NetworkOverlap { .. } => {

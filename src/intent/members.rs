@@ -1,8 +1,8 @@
 //! Commands that change the cluster's nodes: membership, roles, availability and labels.
 
-use super::services;
 use super::subnets::underlay_overlap;
 use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError};
+use super::{levels, services};
 use crate::model::{Node, NodeId, UnderlayFamily};
 
 /// The largest number of managers in a cluster. More managers would slow down every change and add little resilience.
@@ -55,6 +55,7 @@ pub(super) fn check_node(intent: &Intent, node: &Node, except: Option<NodeId>) -
     if known.is_none() && intent.removed.contains(&node.id) {
         return Err(IntentError::NodeRemoved { node: node.id });
     }
+    levels::check_node(intent, node)?;
     if known.is_none() && node.manager {
         check_manager_limit(intent)?;
     }

@@ -11,6 +11,7 @@
 //! | `subnets` | the subnets of networks, and whether they overlap |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
 //! | `drains` | which flows a drained backend serves |
+//! | `levels` | the cluster's level, and which one a command needs |
 //! | `delta` | the difference between two intents |
 
 mod apply;
@@ -21,6 +22,7 @@ mod command;
 mod delta;
 mod drains;
 mod error;
+mod levels;
 mod members;
 mod service_error;
 mod services;

@@ -386,8 +386,8 @@ proptest! {
 
         let json = serde_json::to_vec(&state).unwrap();
         prop_assert_eq!(&serde_json::from_slice::<State>(&json).unwrap(), &state);
-        let binary = postcard::to_stdvec(&state).unwrap();
-        prop_assert_eq!(&postcard::from_bytes::<State>(&binary).unwrap(), &state);
+        let binary = crate::codec::encode(&state).unwrap();
+        prop_assert_eq!(&crate::codec::decode::<State>(&binary).unwrap(), &state);
     }
 
     #[test]

@@ -72,7 +72,7 @@ pub(super) fn drain(
     // A repeated drain keeps the first start time, so it does not extend the grace period.
     match since {
         Some(since) => drop(service.drained.entry(endpoint).or_insert(since)),
-        None => drop(service.drained.remove(&endpoint)),
+        None => service.drained.retain(|id, _| ![endpoint, endpoint.random_half()].contains(id)),
     }
     if intent.services.get(&id) != Some(&service) {
         intent.services.insert(id, service.clone());

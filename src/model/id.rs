@@ -88,6 +88,13 @@ impl EndpointId {
         }
         Self(id)
     }
+
+    /// The id with zeros in place of the 64 derived bits.
+    #[must_use]
+    pub fn random_half(mut self) -> Self {
+        self.0[8..].fill(0);
+        self
+    }
 }
 
 #[cfg(test)]

@@ -42,6 +42,12 @@ impl Service {
             && self.networks.contains(&endpoint.network)
     }
 
+    /// When a backend was drained, if it is. Drains from format 1 name only the [`EndpointId::random_half`], because the
+    /// managers do not know the other one.
+    pub fn drained_since(&self, backend: EndpointId) -> Option<u64> {
+        self.drained.get(&backend.random_half()).or_else(|| self.drained.get(&backend)).copied()
+    }
+
     /// Returns the service's virtual addresses in `network`.
     pub fn vips_in(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> {
         self.vips.iter().filter(move |vip| vip.network == network).map(|vip| vip.address)

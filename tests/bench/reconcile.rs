@@ -12,7 +12,7 @@ use overlay::config::Config;
 use overlay::facts::{GrantedView, NodeFact, View};
 use overlay::intent::{Block, Cluster, Command, CreateNetwork, GossipKeys, Intent, State, apply};
 use overlay::model::{
-    Attachment, Availability, Endpoint, EndpointId, Labels, MacAddr, NetnsId, NetnsRef, NetworkId,
+    Attachment, Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetnsId, NetnsRef, NetworkId,
     NetworkOptions, Node, NodeId,
 };
 use overlay::reconcile::desired::{DesiredTables, Host};
@@ -167,6 +167,7 @@ pub(crate) fn init_cluster() -> Command {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: Cluster::CERT_LIFETIME,
+        level: Level::BASE,
     };
     Command::InitCluster { cluster: cluster.into(), node: description(0), secrets: Box::default() }
 }

@@ -222,6 +222,7 @@ fn commands() -> Vec<Command> {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: overlay::intent::Cluster::CERT_LIFETIME,
+        level: overlay::model::Level::BASE,
     };
     let network = NetworkId::from_bytes([2; 16]);
     let create = CreateNetwork {

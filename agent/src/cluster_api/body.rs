@@ -11,7 +11,16 @@ use serde::de::DeserializeOwned;
 pub(crate) type HttpError = (StatusCode, String);
 
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
-    codec::decode(body).map_err(|error| (StatusCode::BAD_REQUEST, format!("malformed body: {error}")))
+    codec::decode(body).map_err(|error| malformed(&error))
+}
+
+/// Decodes a body with commands: see [`codec::decode_exact`].
+pub(crate) fn decode_exact<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+    codec::decode_exact(body).map_err(|error| malformed(&error))
+}
+
+fn malformed(error: &codec::DecodeError) -> HttpError {
+    (StatusCode::BAD_REQUEST, format!("malformed body: {error}"))
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Response, HttpError> {

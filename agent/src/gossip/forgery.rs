@@ -10,7 +10,7 @@ use overlay::facts::{Delta, FactStore, Record};
 use overlay::model::Endpoint;
 
 use super::membership::MemberIdentity;
-use super::messages::Offer;
+use super::messages::{Comparison, Offer};
 use super::node::{Input, Node, Output};
 use super::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signature, signer};
 use super::seal::Sealer;
@@ -190,6 +190,30 @@ fn facts_that_are_altered_in_an_exchange_are_refused() {
         target.handle(Input::Merge(offer(deltas)));
         assert_eq!(target.victims_endpoints(), [20, 21, 22], "refused facts changed something: {what}");
     }
+}
+
+#[test]
+fn facts_of_a_later_version_are_passed_on_with_a_valid_signature() {
+    let (mut relay, mut owner) = target();
+    let mut known = FactStore::new(node(9), 1);
+    for delta in owner.own_chunks(0, u64::MAX, usize::MAX) {
+        known.merge(delta);
+    }
+    let mut delta = owner.announce(&fact(VICTIM), &[20, 21, 22, 23].map(endpoint)).unwrap();
+    // A MessagePack map starts with the number of its fields.
+    let body = delta.records[0].body.as_mut().unwrap();
+    body[0] += 1;
+    body.extend(b"\xa5later\x01");
+    delta.records[1].key.kind = 200;
+    let (_, statement) = known.statement_after(&delta).unwrap();
+    relay.receive(VICTIM, Push::new(delta.clone(), sha256(&statement), &signer(node(VICTIM))));
+
+    let everything = Comparison { buckets: u64::MAX, versions: Vec::new(), members: None };
+    let (_, passed_on) = relay.node.offer(&everything);
+    assert!(passed_on.deltas.iter().any(|(whole, _)| whole.records.ends_with(&delta.records)));
+    let (mut third, _) = target();
+    third.handle(Input::Merge(passed_on));
+    assert_eq!((third.victims_endpoints(), third.counters().refused_not_owner), (vec![20, 21, 22], 0));
 }
 
 #[test]

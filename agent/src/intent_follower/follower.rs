@@ -4,6 +4,7 @@
 //! or ends.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -50,6 +51,9 @@ struct Shared {
     /// Managers' addresses in addition to those in the intent.
     seeds: Vec<SocketAddr>,
     intent: watch::Sender<Arc<Intent>>,
+    /// Whether `intent` is the one from the disk. Another version of the agent may have stored it, without the fields
+    /// that it did not know. So the node asks for the whole intent after each start.
+    is_from_disk: AtomicBool,
     link: watch::Sender<ManagerLink>,
 }
 
@@ -74,6 +78,7 @@ impl Follower {
             credentials,
             seeds,
             intent: watch::Sender::new(intent),
+            is_from_disk: AtomicBool::new(true),
             link: watch::Sender::new(ManagerLink {
                 addr,
                 reachable: false,
@@ -113,6 +118,8 @@ impl IntentLog for Follower {
 
 impl Shared {
     async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
+        // The managers check this too, but an older one would not understand the command.
+        self.intent.borrow().check_level(command.level())?;
         let outcome: Result<ProposeResponse, IntentError> = self.ask(PROPOSE, &command).await?;
         let response = outcome?;
         // The command took effect, whether or not the replica catches up in time.
@@ -185,10 +192,14 @@ impl Shared {
         }
     }
 
-    /// Follows a manager until that fails, and returns the reason. Any message from the manager resets `failures`.
+    /// Follows a manager until that fails, and returns the reason. Any valid line from the manager resets `failures`.
     async fn follow_one(&self, addr: SocketAddr, failures: &mut u32) -> FollowFailure {
-        let known = Arc::clone(&self.intent.borrow());
-        let path = format!("{WATCH}?held={}", Revision::of(&known));
+        let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
+            (WATCH.to_owned(), Arc::default())
+        } else {
+            let known = Arc::clone(&self.intent.borrow());
+            (format!("{WATCH}?held={}", Revision::of(&known)), known)
+        };
         let mut body = match client::get(addr, &self.credentials.client_config(), &path).await {
             Ok(body) => body,
             Err(error) => return FollowFailure::from_client(addr, &error),
@@ -204,9 +215,11 @@ impl Shared {
                     return format!("the manager has sent nothing for {seconds} s").into();
                 }
             };
-            *failures = 0;
             match stream.receive(&data) {
-                Ok(Some(intent)) => self.update(addr, intent, stream.majority().clone()).await,
+                Ok(Some(intent)) => {
+                    *failures = 0;
+                    self.update(addr, intent, stream.majority().clone()).await;
+                }
                 Ok(None) => {}
                 Err(error) => return error.to_string().into(),
             }
@@ -217,7 +230,10 @@ impl Shared {
     /// one that this node followed before. Others see the new intent once it is on disk, or once the disk has failed.
     async fn update(&self, addr: SocketAddr, intent: Arc<Intent>, majority: Majority) {
         let mut last_error = None;
-        if Revision::of(&intent) > Revision::of(&self.intent.borrow()) {
+        let own = Arc::clone(&self.intent.borrow());
+        let order = Revision::of(&intent).cmp(&Revision::of(&own));
+        let was_from_disk = order.is_ge() && self.is_from_disk.swap(false, Ordering::Relaxed);
+        if order.is_gt() || was_from_disk && intent != own {
             let (replica, new) = (Arc::clone(&self.replica), Arc::clone(&intent));
             let write = move || replica.lock().unwrap_or_else(PoisonError::into_inner).write(new);
             let written = tokio::task::spawn_blocking(write).await;

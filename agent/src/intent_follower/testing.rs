@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use overlay::hex;
 use overlay::intent::{Cluster, Command, CreateNetwork, GossipKeys, Secrets, State, apply};
-use overlay::model::{Availability, Labels, NetworkId, NetworkOptions, Node, NodeId};
+use overlay::model::{Availability, Labels, Level, NetworkId, NetworkOptions, Node, NodeId};
 
 use crate::clock::unix_seconds;
 use crate::identity::{Authority, Secret};
@@ -68,6 +68,7 @@ pub(crate) fn initial() -> State {
             ..GossipKeys::default()
         },
         cert_lifetime: Cluster::CERT_LIFETIME,
+        level: Level::BASE,
     };
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),

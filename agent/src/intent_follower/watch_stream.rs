@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use overlay::intent::{Intent, IntentDelta, Revision, WrongBase};
-use overlay::model::NodeId;
+use overlay::model::{NodeId, UnsupportedLevel};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -198,6 +198,8 @@ pub(super) enum StreamError {
     Malformed(#[from] serde_json::Error),
     #[error("the manager sent a change to another intent than the one that it sent before: {0}")]
     Gap(#[from] WrongBase),
+    #[error(transparent)]
+    Level(#[from] UnsupportedLevel),
 }
 
 /// The follower's end of the stream. It assembles the manager's intent.
@@ -242,6 +244,7 @@ impl StreamReader {
                     Line::Change(change) => change.apply_to(Arc::make_mut(&mut self.intent))?,
                     Line::Majority(majority) => self.majority = majority,
                 }
+                self.intent.level().check_supported()?;
             }
             completed_line = true;
         }

@@ -113,7 +113,7 @@ pub(super) async fn drain(
     let since = drained.then(clock::unix_seconds);
     member.log.propose(Command::DrainBackend { service, endpoint, since }).await?;
     let is_applied = |intent: &Intent| {
-        intent.services.get(&service).is_some_and(|it| it.drained.contains_key(&endpoint) == drained)
+        intent.services.get(&service).is_some_and(|it| it.drained_since(endpoint).is_some() == drained)
     };
     version_after(&member, is_applied).await
 }
@@ -228,7 +228,7 @@ fn backend_health(endpoint: &Endpoint) -> Option<BackendHealth> {
 }
 
 fn backend_state(intent: &Intent, row: &EndpointRow, service: &Service) -> BackendState {
-    let drained = service.drained.contains_key(&row.endpoint.id);
+    let drained = service.drained_since(row.endpoint.id).is_some();
     let state = intent.drain_state(service, row.endpoint.id, Some(row.node), clock::since_epoch());
     match (state, drained) {
         (DrainState::Active, _) => match row.endpoint.service.as_ref().and_then(|it| it.health.as_ref()) {

@@ -31,6 +31,7 @@ use crate::intent_follower::ManagerLink;
 use crate::kernel::{host_access, netns};
 use crate::member::description::hostname;
 use crate::state::{AgentState, LocalState, MemberHandle};
+use crate::version;
 
 /// The maximum number of nodes or endpoints that one message names.
 const MAX_NAMES: usize = 5;
@@ -57,7 +58,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
     let remote =
         snapshot.view.endpoints().filter(|(node, _)| Some(*node) != member.map(|member| member.node));
     Ok(Json(Status {
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: version::current().to_owned(),
         node: member.map(|member| member.node),
         hostname: hostname(&context.config),
         ready: waiting_for.is_empty(),
@@ -70,6 +71,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
         }),
         manager_role: member.and_then(|member| manager_role(member, &intent)),
         intent_version: intent.version,
+        level: member.map(|_| intent.level()),
         nodes_alive: snapshot.alive.iter().filter(|node| is_up(node)).count(),
         nodes_total: intent.nodes.len(),
         networks: intent.networks.len(),
@@ -108,8 +110,12 @@ fn waiting_for(member: Option<&MemberHandle>, AgentState { missing, local, .. }:
     if let Some(cause) = &*member.certificate_error.borrow() {
         waiting.push(format!("this node's certificate, whose renewal is retried: {cause}"));
     }
-    if !member.intent().nodes.contains_key(&member.node) {
-        waiting.push("intent: no manager has been reached yet".to_owned());
+    match member.intent().nodes.get(&member.node) {
+        None => waiting.push("intent: no manager has been reached yet".to_owned()),
+        Some(node) if node.version != version::current() => {
+            waiting.push(format!("the managers: they still have this node at version {}", node.version));
+        }
+        Some(_) => {}
     }
     waiting.extend(waiting_for_managers(&member.manager.borrow()));
     waiting.extend(waiting_for_facts(&member.intent(), &member.snapshot(), &member.manager.borrow()));

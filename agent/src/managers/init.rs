@@ -2,7 +2,7 @@
 
 use overlay::hex;
 use overlay::intent::{Cluster, Command, GossipKeys, Secrets, State, apply};
-use overlay::model::{Node, Seconds};
+use overlay::model::{Level, Node, Seconds};
 
 use super::error::ClusterError;
 use super::raft::{create_log, remove_log};
@@ -55,6 +55,7 @@ pub fn init_cluster(
         ca_generation: node.ca_generation,
         gossip: GossipKeys { current: 0, keys: [(0, key)].into(), rotated_at: now, wanted: false },
         cert_lifetime,
+        level: Level::BASE,
     };
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),

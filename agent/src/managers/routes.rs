@@ -21,7 +21,7 @@ use super::admission;
 use super::permissions::{is_manager, may_propose};
 use super::raft::{CommandResult, ManagerRole, leader_routes, protocol_routes};
 use crate::cluster_api::access::{Requester, Routes};
-use crate::cluster_api::body::{HttpError, decode, encode};
+use crate::cluster_api::body::{HttpError, decode_exact, encode};
 use crate::cluster_api::server::Shutdown;
 use crate::cluster_api::wire::{MAX_QUERY, MAX_REQUEST, PROPOSE, ProposeResponse, READ, WATCH, WatchQuery};
 use crate::cluster_api::{ListenError, LocalAnswers, Server, peers};
@@ -119,7 +119,7 @@ async fn propose(
     Extension(requester): Extension<Requester>,
     body: Bytes,
 ) -> Result<Response, HttpError> {
-    let command: Command = decode(&body)?;
+    let command: Command = decode_exact(&body)?;
     let is_allowed = |certificate: &Arc<NodeCertificate>| {
         may_propose(&context.intent(), certificate, &command, &*context.endpoint_owner)
     };

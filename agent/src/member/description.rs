@@ -8,6 +8,7 @@ use overlay::model::{Availability, Labels, Node, NodeId};
 
 use crate::gossip::FactsKey;
 use crate::kernel::netlink::Netlink;
+use crate::version;
 
 /// The node's name for people: the configured one, or the machine's host name.
 pub fn hostname(config: &Config) -> String {
@@ -36,7 +37,7 @@ pub async fn describe_node(
         data_port: config.data_port,
         manager,
         underlay: netlink.interfaces().await?.subnets(config),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: version::current().to_owned(),
         facts_key: hex::encode(facts_key),
         availability: Availability::Active,
         drained_at: 0,

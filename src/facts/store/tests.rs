@@ -41,3 +41,20 @@ fn the_number_of_incomplete_generations_is_limited() {
     store.merge(Delta { from: 1, to: 2, head: 2, records: Vec::new(), ..first_delta(999) });
     assert_eq!(store.owners[&OWNER].generations.len(), 1);
 }
+
+/// Nodes of all versions compute these bytes to verify a signature, so even the names of the fields must stay.
+#[test]
+fn the_signed_statement_is_stable() {
+    let mut delta = first_delta(7);
+    delta.records[0].body = Some(vec![9]);
+    let (_, statement) = FactStore::new(HOLDER, 1).statement_after(&delta).unwrap();
+    let expected = [
+        &b"\x87\xa5owner\xc4\x10"[..],
+        &[1; 16],
+        b"\xaageneration\x07\xa4head\x01\xa5floor\x00\xa4from\x00\xa2to\x01",
+        b"\xa7records\x91\x83\xa3key\x82\xa4kind\x01\xa2id\xc4\x10",
+        &[0; 16],
+        b"\xa7version\x01\xa4body\xc4\x01\x09",
+    ];
+    assert_eq!(statement, expected.concat());
+}

@@ -6,7 +6,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 /// The difference between two maps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(super) struct MapDelta<K: Ord, V> {
     /// The new and the changed entries.
     #[serde(default = "BTreeMap::new", skip_serializing_if = "BTreeMap::is_empty")]
@@ -45,7 +44,6 @@ impl<K: Ord, V> MapDelta<K, V> {
 
 /// The difference between two sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(super) struct SetDelta<K: Ord> {
     /// The new items.
     #[serde(default = "BTreeSet::new", skip_serializing_if = "BTreeSet::is_empty")]

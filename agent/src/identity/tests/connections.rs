@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use overlay::intent::{Cluster, GossipKeys, Intent};
+use overlay::model::Level;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
@@ -52,6 +53,7 @@ fn intent_trusting(ca: &Authority, next: Option<&Authority>) -> Intent {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: HOUR,
+        level: Level::BASE,
     };
     Intent { cluster: Some(cluster), ..Intent::default() }
 }

@@ -210,3 +210,11 @@ fn malformed_streams_are_rejected_with_their_cause() {
     );
     assert!(matches!(follow(&vec![b' '; MAX_RESPONSE + 1]), StreamError::TooLarge));
 }
+
+#[test]
+fn an_intent_of_an_unsupported_level_is_refused() {
+    let mut intent = initial().intent;
+    intent.cluster.as_mut().unwrap().level.0 = u8::MAX;
+    let outcome = StreamReader::new(Arc::default()).receive(&LineRef::Whole(&intent).serialize_line());
+    assert!(matches!(outcome, Err(StreamError::Level(_))), "{outcome:?}");
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
-use overlay::intent::Command;
+use overlay::intent::{Command, Intent, Secrets, State};
 use overlay::model::NodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -151,6 +151,12 @@ impl RunningRaft {
     }
 
     async fn execute(&self, command: &Command, deadline: Instant) -> Result<CommandResult, RaftRequestError> {
+        if command.level() > self.intent.borrow().level() {
+            let rise = self.raise_level_for(command, deadline).await?;
+            if rise.outcome.is_err() {
+                return Ok(rise);
+            }
+        }
         let _removal = match leaving_manager(command) {
             None => None,
             Some(leaving) => {
@@ -165,6 +171,25 @@ impl RunningRaft {
             self.remove_from_group(*id, deadline).await?;
         }
         self.write(command, deadline).await
+    }
+
+    /// Raises the cluster to the level that a command needs.
+    async fn raise_level_for(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<CommandResult, RaftRequestError> {
+        // A new leader has not applied all entries before it has answered a read.
+        let me = self.raft.metrics().borrow().id;
+        let version = self.group_status(me, deadline).await?.version;
+        let state = State {
+            intent: Intent::clone(&self.intent.borrow()),
+            secrets: Secrets::clone(&self.secrets.borrow()),
+        };
+        match state.rise_for(command) {
+            Ok(rise) => self.write(&rise, deadline).await,
+            Err(refusal) => Ok(CommandResult { version, outcome: Err(refusal) }),
+        }
     }
 
     /// Demotes a manager before its node is removed from the cluster, and waits until the Raft group has removed it.

@@ -12,7 +12,7 @@ use overlay::model::NodeId;
 use serde::Serialize;
 
 use super::role::ManagerRole;
-use crate::cluster_api::body::{HttpError, decode, encode};
+use crate::cluster_api::body::{HttpError, decode, decode_exact, encode};
 use crate::cluster_api::wire::{
     MAX_RAFT_REQUEST, RAFT_APPEND, RAFT_PROPOSE, RAFT_READ, RAFT_SNAPSHOT, RAFT_VOTE,
 };
@@ -37,7 +37,7 @@ pub(in crate::managers) fn leader_routes(role: ManagerRole) -> Router {
 }
 
 async fn append_entries(State(role): State<ManagerRole>, body: Bytes) -> Result<Response, HttpError> {
-    respond(role.running()?.raft.append_entries(decode(&body)?).await)
+    respond(role.running()?.raft.append_entries(decode_exact(&body)?).await)
 }
 
 async fn vote(State(role): State<ManagerRole>, body: Bytes) -> Result<Response, HttpError> {
@@ -49,7 +49,7 @@ async fn install_snapshot(State(role): State<ManagerRole>, body: Bytes) -> Resul
 }
 
 async fn propose(State(role): State<ManagerRole>, body: Bytes) -> Result<Response, HttpError> {
-    let command: Command = decode(&body)?;
+    let command: Command = decode_exact(&body)?;
     encode(&role.propose_as_leader(&command).await?)
 }
 

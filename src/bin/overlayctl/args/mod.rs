@@ -13,9 +13,11 @@ mod status;
 mod tests;
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use overlay::config::Config;
+use overlay::model::Level;
 
 pub(crate) use cluster::{
     BackupArgs, CaCommand, ClusterCommand, InitArgs, JoinArgs, JoinTokenArgs, KeyCommand, LeaveArgs,
@@ -37,7 +39,7 @@ pub(crate) use status::{StatusArgs, StatusFormat};
 /// A network is available on every node of the cluster. Containers and other network namespaces that you attach to it
 /// can communicate with each other, on whichever nodes they run.
 #[derive(Debug, Parser)]
-#[command(name = "overlayctl", version, max_term_width = 100, after_help = FIRST_STEPS)]
+#[command(name = "overlayctl", version = VERSION.as_str(), max_term_width = 100, after_help = FIRST_STEPS)]
 pub(crate) struct Cli {
     /// Unix socket of the local agent, overlayd
     #[arg(
@@ -53,6 +55,8 @@ pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
 }
+
+static VERSION: LazyLock<String> = LazyLock::new(|| Level::version_of_build(build_id::build_id!()));
 
 const FIRST_STEPS: &str = "\
 First steps:

@@ -117,7 +117,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
     ];
     facts.extend(docker.map(|docker| ("Docker:", docker)));
     facts.extend([
-        ("Agent:", format!("overlayd {}", status.version)),
+        ("Agent:", agent(status)),
         ("Failures:", count(status.failures.len() as u64)),
         ("Drops:", count(status.drops.values().map(|drop| drop.packets).sum())),
     ]);
@@ -180,4 +180,9 @@ fn state(status: &Status) -> String {
 
 fn count(number: u64) -> String {
     if number == 0 { "none".to_owned() } else { number.to_string() }
+}
+
+fn agent(Status { version, level, .. }: &Status) -> String {
+    let cluster = level.map(|level| format!(", in a cluster of level {level}"));
+    format!("overlayd {version}{}", cluster.unwrap_or_default())
 }

@@ -263,6 +263,7 @@ fn status_of_a_ready_worker() -> Status {
         }),
         manager_role: None,
         intent_version: 12,
+        level: None,
         nodes_alive: 3,
         nodes_total: 3,
         networks: 2,

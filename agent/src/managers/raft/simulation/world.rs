@@ -9,7 +9,7 @@ use openraft::error::Fatal;
 use openraft::storage::RaftStateMachine;
 use openraft::{ChangeMembers, Config, EmptyNode, Raft, SnapshotPolicy};
 use overlay::intent::{Cluster, Command, GossipKeys, Secrets, State, apply};
-use overlay::model::{Node, NodeId};
+use overlay::model::{Level, Node, NodeId};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
@@ -217,6 +217,7 @@ fn initial() -> State {
         ca_generation: 1,
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
+        level: Level::BASE,
     };
     let node = |number: u8| {
         let (hostname, addr) = (format!("n{number}"), [192, 0, 2, number].into());

@@ -1,0 +1,17 @@
+//! The version of the running agent. Only the program's own crate knows the commit: see `build_id`.
+
+use std::sync::OnceLock;
+
+use overlay::model::Level;
+
+static VERSION: OnceLock<String> = OnceLock::new();
+
+/// Sets the version, unless it is set, and returns it.
+pub fn init(build_id: &str) -> &'static str {
+    VERSION.get_or_init(|| Level::version_of_build(build_id))
+}
+
+/// The version, like `0.1.0+98b5dfd.level2`.
+pub fn current() -> &'static str {
+    init("unknown")
+}

@@ -1,0 +1,161 @@
+//! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
+//! is an entry of the log, so the entries before it keep their meaning.
+
+use super::{Command, Intent, IntentError, State, apply};
+use crate::model::{Level, Node};
+
+impl Command {
+    /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
+    /// nodes would not know it.
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::RaiseLevel(level) => *level,
+            Self::InitCluster { .. }
+            | Self::Restore { .. }
+            | Self::ForceNewCluster { .. }
+            | Self::PutNode(_)
+            | Self::AdmitNode(_)
+            | Self::RemoveNode { .. }
+            | Self::SetRole { .. }
+            | Self::UpdateNode { .. }
+            | Self::SetCertificateIssuer { .. }
+            | Self::RotateToken { .. }
+            | Self::AddGossipKey { .. }
+            | Self::UseGossipKey { .. }
+            | Self::DropGossipKey { .. }
+            | Self::RequestGossipKeyRotation
+            | Self::AddCa(_)
+            | Self::UseCa { .. }
+            | Self::DropCa { .. }
+            | Self::CreateNetwork(_)
+            | Self::RemoveNetwork { .. }
+            | Self::GrantBlock(_)
+            | Self::ReleaseBlock(_)
+            | Self::CreateService(_)
+            | Self::UpdateService { .. }
+            | Self::RemoveService { .. }
+            | Self::DrainBackend { .. }
+            | Self::GrantMac(_) => Level::BASE,
+        }
+    }
+}
+
+impl Intent {
+    /// The cluster's level.
+    pub fn level(&self) -> Level {
+        self.cluster.as_ref().map_or(Level::BASE, |cluster| cluster.level)
+    }
+
+    /// Checks that the cluster has this level, or can rise to it.
+    ///
+    /// # Errors
+    /// [`IntentError::NodesNeedUpgrade`].
+    pub fn check_level(&self, level: Level) -> Result<(), IntentError> {
+        if level <= self.level() {
+            return Ok(());
+        }
+        let older = self.nodes.values().filter(|node| Level::of_version(&node.version) < level);
+        let mut hostnames: Vec<String> = older.map(|node| node.hostname.clone()).collect();
+        hostnames.sort_unstable();
+        if hostnames.is_empty() { Ok(()) } else { Err(IntentError::NodesNeedUpgrade { level, hostnames }) }
+    }
+}
+
+impl State {
+    /// The command that raises the cluster to the level of `command`.
+    ///
+    /// # Errors
+    /// Either of the two would be refused. A rise cannot be undone, so a mistyped command must not cause one.
+    pub fn rise_for(mut self, command: &Command) -> Result<Command, IntentError> {
+        let rise = Command::RaiseLevel(command.level());
+        apply(&mut self, &rise)?;
+        apply(&mut self, command)?;
+        Ok(rise)
+    }
+}
+
+pub(super) fn raise(intent: &mut Intent, level: Level) -> Result<bool, IntentError> {
+    intent.check_level(level)?;
+    let cluster = intent.cluster.as_mut().ok_or(IntentError::NotInitialized)?;
+    let rises = cluster.level < level;
+    cluster.level = cluster.level.max(level);
+    Ok(rises)
+}
+
+/// Checks that a node supports the cluster's level.
+pub(super) fn check_node(intent: &Intent, node: &Node) -> Result<(), IntentError> {
+    let level = intent.level();
+    if Level::of_version(&node.version) >= level {
+        return Ok(());
+    }
+    Err(IntentError::NodeTooOld { hostname: node.hostname.clone(), version: node.version.clone(), level })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{apply, cluster, create, network, node, node_id};
+    use crate::intent::{GrantBlock, Reply};
+
+    const NEXT: Level = Level(Level::SUPPORTED.0 + 1);
+
+    fn upgraded(n: u8) -> Command {
+        Command::PutNode(Node { version: format!("9.0.0+1a2b3c4.level{NEXT}"), ..node(n) })
+    }
+
+    fn at_first_level() -> Intent {
+        let mut intent = cluster(3);
+        intent.cluster.as_mut().unwrap().level = Level::FIRST;
+        intent
+    }
+
+    #[test]
+    fn a_rise_names_the_nodes_to_upgrade() {
+        let mut intent = cluster(3);
+        apply(&mut intent, &upgraded(2)).unwrap();
+        let error = apply(&mut intent, &Command::RaiseLevel(NEXT)).unwrap_err();
+        assert!(error.to_string().ends_with(": host-1, host-3"), "{error}");
+        assert_eq!(intent.level(), Level::BASE);
+    }
+
+    #[test]
+    fn a_node_can_go_back_until_the_level_has_risen() {
+        let mut intent = cluster(2);
+        for command in [upgraded(1), upgraded(2), Command::PutNode(node(2)), upgraded(2)] {
+            apply(&mut intent, &command).unwrap();
+            assert_eq!(intent.level(), Level::BASE);
+        }
+        for level in [NEXT, Level::BASE] {
+            apply(&mut intent, &Command::RaiseLevel(level)).unwrap();
+            assert_eq!(intent.level(), NEXT);
+        }
+        for older in [node(2), node(3)] {
+            let outcome = apply(&mut intent, &Command::PutNode(older));
+            assert!(matches!(outcome, Err(IntentError::NodeTooOld { .. })), "{outcome:?}");
+        }
+    }
+
+    #[test]
+    fn a_command_that_is_refused_causes_no_rise() {
+        let rise_for = |subnet| {
+            let command = Command::CreateNetwork(create(1, "net", &[subnet]));
+            State::without_secrets(at_first_level()).rise_for(&command)
+        };
+        assert_eq!(rise_for("10.1.0.0/24"), Ok(Command::RaiseLevel(Level::BASE)));
+        assert!(matches!(rise_for("192.0.2.0/24"), Err(IntentError::UnderlayOverlap { .. })));
+    }
+
+    #[test]
+    fn entries_before_a_rise_keep_their_meaning() {
+        let mut intent = at_first_level();
+        let network = network(&mut intent, create(1, "net", &["10.1.0.0/24"])).unwrap();
+        let (network, subnet) = (network.id, network.subnets[0].net);
+        let grant = Command::GrantBlock(GrantBlock { network, node: node_id(1), subnet, address: None });
+        let log = [&grant, &grant, &grant, &Command::RaiseLevel(Level::BASE), &grant];
+        let sizes = log.into_iter().filter_map(|command| match apply(&mut intent, command).unwrap() {
+            Reply::Block(block) => Some(block.count),
+            _ => None,
+        });
+        assert_eq!(sizes.collect::<Vec<_>>(), [4, 4, 4, 8]);
+    }
+}
