@@ -37,14 +37,7 @@ impl Attachments {
     /// # Errors
     /// The store or the mount table cannot be read.
     pub fn load(store: Store, has_interface: impl Fn(&Attachment) -> bool) -> anyhow::Result<Self> {
-        let mut stored: Vec<Attachment> = store.get(Key::Attachments)?.unwrap_or_default();
-        for Attachment { endpoint, .. } in &mut stored {
-            // Earlier builds gave endpoints ids that do not depend on the address. The names of their devices stay as
-            // they are.
-            if let Some(address) = endpoint.addresses().next() {
-                endpoint.id = EndpointId::new(*endpoint.id.as_bytes(), endpoint.network, address);
-            }
-        }
+        let stored: Vec<Attachment> = store.get(Key::Attachments)?.unwrap_or_default();
         // After a reboot, the process id may belong to another process, and the namespace's number to another
         // namespace. Only the endpoint's interface proves that the namespace is the same.
         let (mut kept, mut forgotten): (Vec<_>, Vec<_>) = stored

@@ -7,6 +7,7 @@ use overlay::intent::Intent;
 use overlay::model::{EndpointId, Seconds};
 
 use crate::clock;
+use crate::store::StoreError;
 
 /// An error that tells the user what to do about it. It travels in `anyhow` chains.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +37,8 @@ fn find_hint(error: &anyhow::Error) -> Option<String> {
         let hinted = cause.downcast_ref::<HintedError>().map(|error| error.hint.clone());
         let api = cause.downcast_ref::<ApiError>().and_then(|error| error.hint.clone());
         let config = cause.downcast_ref::<ConfigError>().and_then(|error| error.hint());
-        hinted.or(api).or(config)
+        let store = cause.downcast_ref::<StoreError>().map(|error| error.hint().to_owned());
+        hinted.or(api).or(config).or(store)
     })
 }
 

@@ -4,28 +4,38 @@
 //! Every write is on the disk when its call returns. The calls block, so asynchronous code makes them in
 //! `spawn_blocking`, except while the agent starts. This module does not know what the values mean.
 
+mod error;
 mod file;
+pub(crate) mod format;
+pub mod migration;
+#[cfg(test)]
+pub(crate) mod testing;
 
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use overlay::api::{ApiError, ErrorCode};
-use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableDefinition};
+use overlay::model::Level;
+use redb::{Database, ReadableDatabase as _, ReadableTable as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::file::{checked_database, open_private, redb_error, redb_open_error};
-
-/// The file's name in the state directory.
-pub const FILE: &str = "overlay.redb";
-
-const TABLE: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
+pub use self::error::{NEW_LOG_HINT, StoreError};
+pub(crate) use self::file::{
+    begin_write, checked_database, open_private, redb_error, redb_open_error, remove_if_exists,
+};
+pub use self::format::{FILE, LOG_FILE, NewerFormat};
+use self::format::{FORMAT_KEY, VALUES, WRITER_KEY};
+use crate::version;
 
 /// The key of a stored value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
+    /// The number of the format.
+    Format,
+    /// The version of the agent that last opened the file.
+    Writer,
     /// The node's id, certificate and private key.
     Identity,
     /// This node's replica of the intent that the managers hold.
@@ -50,6 +60,8 @@ impl Key {
     /// The key in the file. These names stay as they are: existing files contain them.
     const fn name(self) -> &'static str {
         match self {
+            Self::Format => FORMAT_KEY,
+            Self::Writer => WRITER_KEY,
             Self::Identity => "identity",
             Self::IntentReplica => "intent-copy",
             Self::IntentChanges => "intent-changes",
@@ -60,64 +72,6 @@ impl Key {
             Self::FactsSecret => "facts-secret",
             Self::RaftLog => "managers-log",
         }
-    }
-}
-
-/// Why the store could not be opened, read or written.
-#[derive(Debug, thiserror::Error)]
-pub enum StoreError {
-    /// Another process has the file open.
-    #[error("{} is in use by another agent", path.display())]
-    Busy {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The file, or a value in it, does not contain what was written.
-    #[error("{} is damaged: {cause}", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        cause: String,
-    },
-    /// The Raft log is missing, although this node had one.
-    #[error("{} is missing, and only this file records how this node has voted", path.display())]
-    Missing {
-        /// The file.
-        path: PathBuf,
-    },
-    /// The file system returned an error.
-    #[error("{}: {cause}", path.display())]
-    Io {
-        /// The file or the state directory.
-        path: PathBuf,
-        /// The file system's error.
-        cause: String,
-    },
-}
-
-/// What to do about a Raft log that is damaged or missing. The node must not go on with an older or an empty log: it
-/// could then vote a second time in the same term.
-pub const NEW_LOG_HINT: &str = "have another manager demote this node and promote it again, which starts a new log; if \
-                                there is no other manager, restore a backup of the cluster";
-
-impl StoreError {
-    /// What to do about the error.
-    pub const fn hint(&self) -> &'static str {
-        match self {
-            Self::Busy { .. } => "stop the other agent, or give this one its own state_dir",
-            Self::Damaged { .. } => {
-                "restore the file from a backup, or move it away and let this node join the cluster again"
-            }
-            Self::Missing { .. } => NEW_LOG_HINT,
-            Self::Io { .. } => "the state directory must be on a writable file system with space left",
-        }
-    }
-}
-
-impl From<StoreError> for ApiError {
-    fn from(error: StoreError) -> Self {
-        Self::new(ErrorCode::Internal, error.to_string()).hint(error.hint())
     }
 }
 
@@ -132,11 +86,12 @@ pub struct Store {
 
 impl Store {
     /// Opens the store in `state_dir`. The directory and the file are created if they are missing, and only their owner
-    /// may read them.
+    /// may read them. Files of an earlier format, the managers' log too, are migrated first.
     ///
     /// # Errors
     /// Every kind of [`StoreError`].
     pub fn open(state_dir: &Path) -> Result<Self, StoreError> {
+        migration::migrate(state_dir)?;
         let (dir, path) = (state_dir.to_owned(), state_dir.join(FILE));
         let (file, opened_before) = (path.clone(), AtomicBool::new(false));
         let open = move || {
@@ -155,8 +110,11 @@ impl Store {
     ) -> Result<Self, StoreError> {
         let database = Arc::new(RwLock::new(Some(open()?)));
         let store = Self { database, open: Arc::new(open), path: path.into() };
-        // A transaction without a change creates the table, so that readers always find it.
-        store.write(|_| Ok(()))?;
+        store.write(|batch| {
+            let format = batch.get(Key::Format)?.unwrap_or(Level::BASE.format());
+            batch.put(Key::Format, &format)?;
+            batch.put(Key::Writer, &version::current())
+        })?;
         Ok(store)
     }
 
@@ -192,7 +150,7 @@ impl Store {
     /// Every kind of [`StoreError`]; [`StoreError::Damaged`] also if the value cannot be decoded as a `T`.
     pub fn get<T: DeserializeOwned>(&self, key: Key) -> Result<Option<T>, StoreError> {
         let value = self.with_database(|database| {
-            let table = database.begin_read()?.open_table(TABLE)?;
+            let table = database.begin_read()?.open_table(VALUES)?;
             let value = table.get(key.name())?;
             Ok::<_, redb::Error>(value.map(|value| value.value().to_vec()))
         })?;
@@ -223,9 +181,9 @@ impl Store {
         &self,
         change: impl FnOnce(&mut WriteBatch<'_>) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let transaction = self.with_database(Database::begin_write)?;
+        let transaction = self.with_database(begin_write)?;
         let outcome = {
-            let table = transaction.open_table(TABLE).map_err(|error| self.error(error))?;
+            let table = transaction.open_table(VALUES).map_err(|error| self.error(error))?;
             change(&mut WriteBatch { store: self, table })?
         };
         transaction.commit().map_err(|error| self.error(error))?;

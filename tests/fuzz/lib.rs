@@ -18,13 +18,14 @@ use overlay::intent::{
     ReleaseBlock, ServiceChange, State, apply,
 };
 use overlay::model::{
-    Availability, Endpoint, EndpointId, Labels, MacAddr, NetworkId, NetworkOptions, Node, NodeId, PortRange,
-    Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
+    Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
+    PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
 };
 use overlay_packet::{Address, arp, ip, vxlan};
 use overlayd::gateway;
 use overlayd::gossip::fuzzing;
 use overlayd::kernel::too_big;
+use overlayd::store::migration::format1;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -32,13 +33,14 @@ use serde::de::DeserializeOwned;
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 7] = [
+pub const TARGETS: [(&str, Target); 8] = [
     ("api", api),
     ("command", command),
     ("config", config),
     ("dns", dns),
     ("exchange", exchange),
     ("facts", facts),
+    ("format1", format1),
     ("packet", packet),
 ];
 
@@ -59,7 +61,7 @@ pub fn api(bytes: &[u8]) {
 
 /// Decodes a command for the managers, and applies it to the state of a small cluster.
 pub fn command(bytes: &[u8]) {
-    let Ok(command) = codec::decode::<Command>(bytes) else { return };
+    let Ok(command) = codec::decode_exact::<Command>(bytes) else { return };
     let mut state = State::default();
     for seed in commands() {
         // Some of the seeds are invalid in this state. Their errors do not matter here.
@@ -103,6 +105,14 @@ pub fn facts(bytes: &[u8]) {
         store.digest(&alive);
         store.deltas(u64::MAX, &[], &alive);
         store.gaps().for_each(drop);
+    }
+}
+
+/// Converts a log entry or the state in a backup from format 1.
+pub fn format1(bytes: &[u8]) {
+    let _ = format1::log::convert_entry(bytes);
+    if let Ok(mut state) = serde_json::from_slice(bytes) {
+        format1::json::convert_backup(&mut state);
     }
 }
 
@@ -153,6 +163,16 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ("exchange", "responder".to_owned(), responder),
         ("facts", "delta".to_owned(), postcard::to_stdvec(&delta()).expect("a delta encodes")),
         ("facts", "pull".to_owned(), postcard::to_stdvec(&pull).expect("a pull encodes")),
+        (
+            "format1",
+            "drain".to_owned(),
+            [&b"\x01\x01n\x02\x01\x18\x01s\x20"[..], &[b'a'; 32], &[1, 7]].concat(),
+        ),
+        (
+            "format1",
+            "backup".to_owned(),
+            br#"{"intent":{"networks":{"n":{"mtu":1400}},"services":{"s":{"drained":{"e":1}}}}}"#.to_vec(),
+        ),
         ("packet", "arp".to_owned(), arp::reply(&request, [2; 6]).to_vec()),
         ("packet", "vxlan".to_owned(), vxlan),
         ("packet", "ip4".to_owned(), ip4()),
@@ -222,7 +242,7 @@ fn commands() -> Vec<Command> {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: overlay::intent::Cluster::CERT_LIFETIME,
-        level: overlay::model::Level::BASE,
+        level: Level::BASE,
     };
     let network = NetworkId::from_bytes([2; 16]);
     let create = CreateNetwork {
@@ -253,6 +273,7 @@ fn commands() -> Vec<Command> {
         Command::ForceNewCluster { node: id, epoch: 2 },
         Command::GrantMac(GrantMac { network, node: id, mac: MacAddr::locally_administered([9; 6]) }),
         Command::ReleaseBlock(ReleaseBlock { network, block }),
+        Command::RaiseLevel(Level(3)),
     ]
 }
 

@@ -39,6 +39,7 @@ mod stats;
 mod steps;
 mod underlay;
 mod unusual_packets;
+mod upgrades;
 mod vip;
 mod vpn;
 mod without_manager;

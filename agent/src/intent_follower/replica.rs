@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use overlay::intent::{Intent, IntentDelta, Revision};
+use overlay::model::Level;
 
 use crate::store::{Key, Store, StoreError, WriteBatch};
 
@@ -30,12 +31,14 @@ pub fn stored_intent(store: &Store) -> Result<Intent, StoreError> {
 
 /// Replaces the replica with `intent`.
 pub(crate) fn put(batch: &mut WriteBatch<'_>, intent: &Intent) -> Result<(), StoreError> {
+    batch.put(Key::Format, &intent.level().format())?;
     batch.put(Key::IntentReplica, intent)?;
     batch.remove(Key::IntentChanges)
 }
 
 /// Deletes the replica.
 pub(crate) fn remove(batch: &mut WriteBatch<'_>) -> Result<(), StoreError> {
+    batch.put(Key::Format, &Level::BASE.format())?;
     batch.remove(Key::IntentReplica)?;
     batch.remove(Key::IntentChanges)
 }
@@ -69,7 +72,7 @@ impl Replica {
         let size = self.changes_size.saturating_add(size);
         // If this write fails, the content of the disk is unknown, and the next write must replace all of it.
         self.changes_size = MAX_CHANGES_SIZE;
-        if size > MAX_CHANGES_SIZE {
+        if size > MAX_CHANGES_SIZE || intent.level() != self.intent.level() {
             self.store.write(|batch| put(batch, &intent))?;
             self.base = Revision::of(&intent);
             self.changes.clear();
@@ -121,6 +124,19 @@ mod tests {
         let intent = changed(&mut state, &network("another"));
         replica.write(intent).unwrap();
         assert_eq!(stored_intent(&store).unwrap(), state.intent);
+    }
+
+    #[test]
+    fn the_format_rises_with_the_level() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path()).unwrap();
+        let mut replica = Replica::new(store.clone(), Arc::default());
+        let mut intent = initial().intent;
+        for (level, format) in [(1, 2), (2, 2), (3, 3)] {
+            intent.cluster.as_mut().unwrap().level = Level(level);
+            replica.write(Arc::new(intent.clone())).unwrap();
+            assert_eq!(store.get(Key::Format).unwrap(), Some(format));
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use overlay::intent::IntentError;
 use overlay::model::NodeId;
 
 use crate::identity::IdentityError;
-use crate::store::StoreError;
+use crate::store::{NewerFormat, StoreError};
 
 /// Why a cluster could not be created or recovered.
 #[derive(Debug, thiserror::Error)]
@@ -62,16 +62,9 @@ impl From<ClusterError> for ApiError {
 /// Why a backup cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
-    /// The backup has a format that this version of the agent does not know.
-    #[error("the backup has format {format}; this agent, {version}, knows format {known}")]
-    Format {
-        /// The backup's format.
-        format: u32,
-        /// The agent's version.
-        version: &'static str,
-        /// The format that the agent knows.
-        known: u32,
-    },
+    /// A later version has written the backup.
+    #[error("the backup {0}")]
+    Newer(NewerFormat),
     /// The backup has changed since it was written, or is incomplete.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
@@ -81,7 +74,7 @@ impl BackupError {
     /// What the user can do about it.
     pub const fn hint(&self) -> &'static str {
         match self {
-            Self::Format { .. } => "restore it with the version of overlayd that wrote it, then upgrade",
+            Self::Newer(_) => NewerFormat::HINT,
             Self::Damaged(_) => "use another copy of it, or an older backup",
         }
     }

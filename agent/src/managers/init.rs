@@ -9,7 +9,7 @@ use super::raft::{create_log, remove_log};
 use crate::clock::unix_seconds;
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
 use crate::intent_follower::replica;
-use crate::store::{Key, Store, StoreError};
+use crate::store::{FILE, Key, Store, StoreError, migration};
 
 /// A new cluster, whose first state is on disk. [`super::ManagerRole::start`] finds its Raft log there, and
 /// [`crate::intent_follower::Follower::start`] its intent.
@@ -90,6 +90,7 @@ pub(super) fn store_cluster(store: &Store, identity: &Identity, state: State) ->
 /// The store cannot be written.
 pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
     remove_log(store.dir())?;
+    migration::remove_leftovers(&store.dir().join(FILE))?;
     store.write(|batch| {
         [Key::Identity, Key::ListenAddr, Key::RaftLog].into_iter().try_for_each(|key| batch.remove(key))?;
         replica::remove(batch)

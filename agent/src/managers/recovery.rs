@@ -3,7 +3,7 @@
 use overlay::api::Backup;
 use overlay::hex;
 use overlay::intent::{Cluster, Command, State, apply};
-use overlay::model::Node;
+use overlay::model::{Level, Node};
 use ring::digest::{SHA256, digest};
 
 use super::error::{BackupError, ClusterError};
@@ -12,7 +12,9 @@ use super::raft::{ManagerRole, RaftRequestError, create_log, read_state};
 use crate::clock::unix_seconds;
 use crate::identity::{Authority, CertificateRequest, Identity, Token};
 use crate::intent_follower::replica;
-use crate::store::{Key, Store};
+use crate::store::migration::format1;
+use crate::store::{Key, NewerFormat, Store};
+use crate::version;
 
 /// Makes a backup of the managers' whole state, as this manager knows it.
 ///
@@ -22,10 +24,12 @@ pub async fn backup(role: &ManagerRole) -> Result<Backup, RaftRequestError> {
     let state = role.state().await?;
     let text =
         serde_json::to_string(&state).map_err(|error| RaftRequestError::NotExecuted(error.to_string()))?;
+    let level = state.intent.level();
     let cluster = state.intent.cluster.map(|cluster| cluster.id).unwrap_or_default();
     Ok(Backup {
-        format: Backup::FORMAT,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        // Release 98b5dfd restores no backup with another number than its own.
+        format: if level <= Level::BASE { Backup::FORMAT } else { level.format().into() },
+        version: version::current().to_owned(),
         taken_at: unix_seconds(),
         cluster,
         sha256: checksum(&text),
@@ -38,15 +42,15 @@ fn checksum(text: &str) -> String {
 }
 
 /// Reads the managers' state from a backup.
-fn state_of(backup: &Backup) -> Result<State, BackupError> {
-    if backup.format != Backup::FORMAT {
-        let (format, version, known) = (backup.format, env!("CARGO_PKG_VERSION"), Backup::FORMAT);
-        return Err(BackupError::Format { format, version, known });
-    }
+pub(super) fn state_of(backup: &Backup) -> Result<State, BackupError> {
+    NewerFormat::check(backup.format, Some(backup.version.clone())).map_err(BackupError::Newer)?;
     if checksum(&backup.state) != backup.sha256 {
         return Err(BackupError::Damaged("its checksum is wrong".to_owned()));
     }
-    serde_json::from_str(&backup.state).map_err(|error| BackupError::Damaged(error.to_string()))
+    let damaged = |error: serde_json::Error| BackupError::Damaged(error.to_string());
+    let mut state = serde_json::from_str(&backup.state).map_err(damaged)?;
+    format1::json::convert_backup(&mut state);
+    serde_json::from_value(state).map_err(damaged)
 }
 
 /// Makes this node, which belongs to no cluster, the only manager of a backup's cluster. `node` describes this node.

@@ -6,9 +6,10 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 
-use redb::{Database, DatabaseError};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use redb::{Database, DatabaseError, TransactionError, WriteTransaction};
 
-use super::StoreError;
+use super::error::StoreError;
 
 /// Opens the file `path` in the directory `dir`, and with `create` makes what is missing. Only the owner may read either,
 /// since the file holds private keys.
@@ -22,7 +23,35 @@ pub(crate) fn open_private(dir: &Path, path: &Path, create: bool) -> io::Result<
     file.set_permissions(Permissions::from_mode(0o600))?;
     // A new file survives a power loss only once its directory is synced, too.
     File::open(dir)?.sync_all()?;
+    drop_cached_pages(&file)?;
     Ok(file)
+}
+
+/// Makes the next reads of a file come from the disk. After a failed fsync(2), Linux keeps the pages that it could not
+/// write as clean ones: reads find them, even in another process, and later syncs succeed without them. redb would build
+/// on a commit that is not on the disk. Without these pages, it returns to the previous commit, as after a power loss.
+pub(super) fn drop_cached_pages(file: &File) -> io::Result<()> {
+    // Only clean pages are dropped.
+    file.sync_data()?;
+    Ok(posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
+}
+
+/// Begins a transaction whose pages are synced before the header that leads to them. Otherwise the next opening after a
+/// failed fsync(2) would read the lost pages, and ext4 answers that with an error until they are written again.
+pub(crate) fn begin_write(database: &Database) -> Result<WriteTransaction, TransactionError> {
+    let mut transaction = database.begin_write()?;
+    transaction.set_two_phase_commit(true);
+    Ok(transaction)
+}
+
+/// Removes a file, if there is one.
+pub(crate) fn remove_if_exists(path: &Path) -> Result<(), StoreError> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(StoreError::Io { path: path.to_owned(), cause: error.to_string() })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Opens a database and verifies the checksums of all its pages, so that later reads meet sound pages only.

@@ -183,3 +183,31 @@ fn a_damaged_file_is_an_error_and_never_a_panic() {
         }
     }
 }
+
+#[test]
+fn a_file_that_is_opened_again_does_not_show_what_a_failed_sync_has_lost() {
+    let below = testing::Mount::tmpfs();
+    let disk = below.thin_disk();
+    let path = disk.path().join(FILE);
+    let file = open_private(disk.path(), &path, true).unwrap();
+    let filler = below.fill();
+    std::fs::write(&path, [7; 1 << 18]).unwrap();
+    file.sync_data().unwrap_err();
+    filler.set_len(0).unwrap();
+    open_private(disk.path(), &path, false).unwrap();
+    // Depending on the kernel, lost pages are zeros or cannot be read.
+    assert!(!std::fs::read(&path).is_ok_and(|bytes| bytes == [7; 1 << 18]));
+}
+
+#[test]
+fn the_store_opens_after_a_failed_sync() {
+    let below = testing::Mount::tmpfs();
+    let disk = below.thin_disk();
+    let store = Store::open(disk.path()).unwrap();
+    store.put(Key::Identity, &"before").unwrap();
+    let filler = below.fill();
+    store.put(Key::Identity, &"x".repeat(200_000)).unwrap_err();
+    drop(store);
+    filler.set_len(0).unwrap();
+    assert!(Store::open(disk.path()).unwrap().get::<String>(Key::Identity).unwrap().unwrap() == "before");
+}

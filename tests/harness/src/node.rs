@@ -344,7 +344,7 @@ impl Node {
     fn overlayd(&self, arguments: &[&str]) -> Result<Command> {
         let installed = self.program.lock().expect("no thread panics while it holds the lock").clone();
         let mut command = Command::new(installed.map_or_else(binaries::overlayd, Ok)?);
-        command.args(arguments).arg("--config").arg(self.config());
+        command.args(arguments).arg("--config").arg(self.config()).current_dir(&self.folder);
         Ok(command)
     }
 

@@ -324,7 +324,7 @@ fn open_journal(store: &Store) -> Result<Journal, StoreError> {
 fn describe(error: &StoreError) -> String {
     match error {
         StoreError::Damaged { .. } | StoreError::Missing { .. } => format!("{error}; {NEW_LOG_HINT}"),
-        StoreError::Busy { .. } | StoreError::Io { .. } => error.to_string(),
+        StoreError::Busy { .. } | StoreError::Newer { .. } | StoreError::Io { .. } => error.to_string(),
     }
 }
 

@@ -11,13 +11,16 @@
 //! | `watch_stream` | the stream that carries the intent to followers |
 //! | `timeouts` | managers that stop answering |
 //! | `peers` | queries between any two nodes |
+//! | `releases`, `mixed_versions` | what earlier releases have stored; nodes of a later version |
 //! | `fanout` | the time that a change takes to reach many followers |
 
 mod access;
 mod certificates;
 mod cluster;
 mod fanout;
+mod mixed_versions;
 pub(super) mod peers;
+mod releases;
 mod role_changes;
 mod several_managers;
 mod timeouts;

@@ -75,5 +75,6 @@ pub(in crate::managers) fn read_state(state_dir: &Path) -> Result<State, StoreEr
             drop(apply(&mut state, &command));
         }
     }
+    journal.check_format(state.intent.level().format().into())?;
     Ok(state)
 }

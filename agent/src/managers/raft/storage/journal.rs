@@ -16,19 +16,23 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use overlay::codec;
+use overlay::model::Level;
 use redb::backends::FileBackend;
 use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, StorageBackend};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::batch::{JournalBatch, LOG, VALUES};
+use self::batch::JournalBatch;
 pub(super) use self::key::JournalKey;
-use crate::store::{StoreError, checked_database, open_private, redb_error, redb_open_error};
+use crate::store::format::{LOG, VALUES};
+use crate::store::{
+    LOG_FILE, NewerFormat, StoreError, begin_write, checked_database, migration, open_private, redb_error,
+    redb_open_error, remove_if_exists,
+};
+use crate::version;
 
-/// The file's name in the state directory.
-const FILE: &str = "raft.redb";
-/// The version of the file's format. A file with another version is not read.
-const FORMAT: u32 = 2;
+/// The format of a new file. A later level shows in its snapshot or its entries.
+const FORMAT: u8 = Level::BASE.format();
 /// The size of redb's cache, in bytes. Little besides the end of the log is read more than once.
 const CACHE_SIZE: usize = 8 << 20;
 /// How long to wait until a Raft library that has just stopped closes the file, and how often to try.
@@ -101,18 +105,14 @@ impl Journal {
         Self::new(checked_database(name, open)?, name.to_owned())
     }
 
-    /// Deletes the file in `state_dir`, if there is one.
+    /// Deletes the file in `state_dir`, if there is one, and its copies.
     ///
     /// # Errors
     /// [`StoreError::Io`].
     pub(crate) fn remove(state_dir: &Path) -> Result<(), StoreError> {
         let path = Self::path(state_dir);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(StoreError::Io { path, cause: error.to_string() })
-            }
-            _ => Ok(()),
-        }
+        migration::remove_leftovers(&path)?;
+        remove_if_exists(&path)
     }
 
     /// Whether the file exists.
@@ -121,22 +121,31 @@ impl Journal {
     }
 
     fn path(state_dir: &Path) -> PathBuf {
-        state_dir.join(FILE)
+        state_dir.join(LOG_FILE)
     }
 
     fn new(database: Database, path: PathBuf) -> Result<Self, StoreError> {
         let journal = Self { database: Arc::new(database), path: path.into() };
-        journal.write(Durability::Immediate, |batch| batch.create_tables())?;
-        match journal.get(JournalKey::Format)? {
-            Some(FORMAT) => Ok(journal),
-            Some(other) => Err(journal.damaged(format!(
-                "it has format {other}, and this version of overlayd reads format {FORMAT}"
-            ))),
-            None => {
-                journal.put(JournalKey::Format, &FORMAT)?;
-                Ok(journal)
-            }
+        journal.write(Durability::None, |batch| batch.create_tables())?;
+        let format = journal.get(JournalKey::Format)?.unwrap_or(u32::from(FORMAT));
+        journal.check_format(format)?;
+        if format < FORMAT.into() {
+            return Err(journal.damaged(format!("its contents of format {format} could not be read")));
         }
+        journal.write(Durability::Immediate, |batch| {
+            batch.put(JournalKey::Format, &journal.encode("the format", &format)?)?;
+            batch.put(JournalKey::Writer, &journal.encode("the version", &version::current())?)
+        })?;
+        Ok(journal)
+    }
+
+    /// Checks that this build reads a format that was found in the file.
+    ///
+    /// # Errors
+    /// [`StoreError::Newer`].
+    pub(super) fn check_format(&self, format: u32) -> Result<(), StoreError> {
+        NewerFormat::check(format, self.get(JournalKey::Writer)?)
+            .map_err(|newer| StoreError::Newer { path: self.path.to_path_buf(), newer })
     }
 
     /// Reads a value. `None` if it was never written.
@@ -279,7 +288,7 @@ impl Journal {
         durability: Durability,
         change: impl FnOnce(&mut JournalBatch<'_>) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut transaction = self.database.begin_write().map_err(|error| self.failed(error))?;
+        let mut transaction = begin_write(&self.database).map_err(|error| self.failed(error))?;
         transaction.set_durability(durability).map_err(|error| self.failed(error))?;
         change(&mut JournalBatch { path: &self.path, transaction: &transaction })?;
         transaction.commit().map_err(|error| self.failed(error))

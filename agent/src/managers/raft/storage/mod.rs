@@ -6,12 +6,14 @@
 //! | `log_store` | the Raft library's log, in the journal |
 //! | `state_machine` | the state that the log's entries lead to, in memory |
 //! | `snapshot` | the format of a snapshot of that state |
+//! | `snapshot_store` | the last snapshot, in the journal |
 //! | `bootstrap` | creates a log from a state, reads the state from a log, removes a log |
 
 mod bootstrap;
 mod journal;
 mod log_store;
 mod snapshot;
+mod snapshot_store;
 mod state_machine;
 #[cfg(test)]
 mod tests;

@@ -5,11 +5,13 @@
 
 use openraft::{LogId, NodeId, SnapshotMeta, StoredMembership};
 use overlay::intent::State;
+use overlay::model::Level;
 use overlay::{codec, hex};
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
-const FORMAT: u8 = 2;
+/// The latest format that this build reads.
+const FORMAT: u8 = Level::SUPPORTED.format();
 
 /// The state, and the part of the log that it replaces.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +56,7 @@ impl<N: NodeId> SnapshotContents<N> {
     pub(super) fn encode(&self) -> Result<Vec<u8>, SnapshotError> {
         let contents = codec::encode(self).map_err(|error| SnapshotError::Malformed(error.to_string()))?;
         let mut bytes = Vec::with_capacity(1 + SHA256_OUTPUT_LEN + contents.len());
-        bytes.push(FORMAT);
+        bytes.push(self.state.intent.level().format());
         bytes.extend_from_slice(digest(&SHA256, &contents).as_ref());
         bytes.extend_from_slice(&contents);
         Ok(bytes)
@@ -62,7 +64,7 @@ impl<N: NodeId> SnapshotContents<N> {
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let (format, rest) = bytes.split_first().ok_or(SnapshotError::Truncated)?;
-        if *format != FORMAT {
+        if !(Level::BASE.format()..=FORMAT).contains(format) {
             return Err(SnapshotError::Format(*format));
         }
         let (checksum, contents) =

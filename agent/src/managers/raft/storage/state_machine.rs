@@ -12,12 +12,12 @@ use openraft::{
     StorageIOError, StoredMembership,
 };
 use overlay::intent::{Intent, Reply, Secrets, State, apply};
-use redb::Durability;
 use tokio::sync::watch;
 
-use super::journal::{Journal, JournalKey};
+use super::journal::Journal;
 use super::log_store::access_journal;
 use super::snapshot::SnapshotContents;
+use super::snapshot_store::{SnapshotWriter, read_snapshot};
 use crate::managers::raft::types::{CommandResult, IntentTypeConfig};
 use crate::store::StoreError;
 
@@ -27,6 +27,7 @@ type Meta<C> = SnapshotMeta<<C as openraft::RaftTypeConfig>::NodeId, openraft::E
 /// The state after the applied log entries.
 pub(crate) struct StateMachine<C: IntentTypeConfig> {
     journal: Journal,
+    snapshots: SnapshotWriter<C::NodeId>,
     applied: Option<LogId<C::NodeId>>,
     membership: Membership<C>,
     state: State,
@@ -40,16 +41,13 @@ impl<C: IntentTypeConfig> StateMachine<C> {
     /// # Errors
     /// The journal cannot be read, or the snapshot is damaged or of another version.
     pub(crate) fn open(journal: Journal) -> Result<Self, StoreError> {
-        let (applied, membership, state) = match journal.get_bytes(JournalKey::Snapshot)? {
+        let (applied, membership, state) = match read_snapshot(&journal)? {
             None => (None, StoredMembership::default(), State::default()),
-            Some(bytes) => {
-                let contents =
-                    SnapshotContents::decode(&bytes).map_err(|error| journal.damaged(error.to_string()))?;
-                (contents.last_log_id, contents.membership, contents.state)
-            }
+            Some((contents, _)) => (contents.last_log_id, contents.membership, contents.state),
         };
         Ok(Self {
             journal,
+            snapshots: SnapshotWriter::default(),
             applied,
             membership,
             intent: watch::Sender::new(Arc::new(state.intent.clone())),
@@ -123,6 +121,10 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
         let mut results = Vec::new();
         for entry in entries {
             results.push(self.apply_entry(entry.payload, &entry.log_id));
+            // The level may rise at the moment when this node goes back to an earlier version.
+            if let Err(error) = self.state.intent.level().check_supported() {
+                return Err(StorageIOError::apply(entry.log_id, AnyError::new(&error)).into());
+            }
             self.applied = Some(entry.log_id);
         }
         if self.state.intent.version != before {
@@ -137,7 +139,11 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
             membership: self.membership.clone(),
             state: self.state.clone(),
         };
-        SnapshotBuilder { journal: self.journal.clone(), contents: contents.into() }
+        SnapshotBuilder {
+            journal: self.journal.clone(),
+            snapshots: self.snapshots.clone(),
+            contents: contents.into(),
+        }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<C::NodeId>> {
@@ -153,9 +159,9 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
         let signature = Some(meta.signature());
         let contents = SnapshotContents::<C::NodeId>::decode(&bytes)
             .map_err(|error| StorageIOError::write_snapshot(signature.clone(), AnyError::new(&error)))?;
-        let stored = access_journal::<C, _>(&self.journal, move |journal| {
-            journal.put_bytes(JournalKey::Snapshot, &bytes, Durability::Immediate)
-        });
+        let (snapshots, last) = (self.snapshots.clone(), contents.last_log_id.clone());
+        let stored =
+            access_journal::<C, _>(&self.journal, move |journal| snapshots.write(journal, last, &bytes));
         stored.await.map_err(|error| StorageIOError::write_snapshot(signature, error))?;
         self.applied = contents.last_log_id;
         self.membership = contents.membership;
@@ -166,10 +172,7 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<C>>, StorageError<C::NodeId>> {
         let read = access_journal::<C, _>(&self.journal, |journal| {
-            let Some(bytes) = journal.get_bytes(JournalKey::Snapshot)? else { return Ok(None) };
-            let contents = SnapshotContents::<C::NodeId>::decode(&bytes)
-                .map_err(|error| journal.damaged(error.to_string()))?;
-            Ok(Some((contents.meta(&bytes), bytes)))
+            Ok(read_snapshot::<C::NodeId>(journal)?.map(|(contents, bytes)| (contents.meta(&bytes), bytes)))
         });
         let snapshot = read.await.map_err(|error| StorageIOError::read_snapshot(None, error))?;
         Ok(snapshot.map(|(meta, bytes)| Snapshot { meta, snapshot: Box::new(Cursor::new(bytes)) }))
@@ -179,15 +182,16 @@ impl<C: IntentTypeConfig> RaftStateMachine<C> for StateMachine<C> {
 /// Writes a snapshot of the state at one moment, while the state machine applies later entries.
 pub(crate) struct SnapshotBuilder<C: IntentTypeConfig> {
     journal: Journal,
+    snapshots: SnapshotWriter<C::NodeId>,
     contents: Arc<SnapshotContents<C::NodeId>>,
 }
 
 impl<C: IntentTypeConfig> RaftSnapshotBuilder<C> for SnapshotBuilder<C> {
     async fn build_snapshot(&mut self) -> Result<Snapshot<C>, StorageError<C::NodeId>> {
-        let contents = Arc::clone(&self.contents);
+        let (snapshots, contents) = (self.snapshots.clone(), Arc::clone(&self.contents));
         let built = access_journal::<C, _>(&self.journal, move |journal| {
             let bytes = contents.encode().map_err(|error| journal.damaged(error.to_string()))?;
-            journal.put_bytes(JournalKey::Snapshot, &bytes, Durability::Immediate)?;
+            snapshots.write(journal, contents.last_log_id.clone(), &bytes)?;
             Ok((contents.meta(&bytes), bytes))
         });
         let (meta, bytes) = built.await.map_err(|error| StorageIOError::write_snapshot(None, error))?;

@@ -1,17 +1,13 @@
-//! The journal's tables, and changes to them that take effect together or not at all.
+//! Changes to the journal's tables that take effect together or not at all.
 
 use std::ops::RangeBounds;
 use std::path::Path;
 
-use redb::{TableDefinition, WriteTransaction};
+use redb::WriteTransaction;
 
 use super::key::JournalKey;
+use crate::store::format::{LOG, VALUES};
 use crate::store::{StoreError, redb_error};
-
-/// The log's entries, by index.
-pub(super) const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
-/// The single values, by the name of their [`JournalKey`].
-pub(super) const VALUES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("values");
 
 /// Changes that take effect together.
 pub(super) struct JournalBatch<'a> {

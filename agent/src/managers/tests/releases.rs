@@ -1,0 +1,65 @@
+//! What earlier releases have stored means the same today.
+
+use overlay::api::Backup;
+use overlay::intent::State;
+use overlay::model::{HealthCheck, Level};
+
+use super::*;
+use crate::managers::raft::read_state;
+use crate::managers::recovery::state_of;
+use crate::managers::{delete_membership, restore};
+use crate::store::testing::{RELEASES, fixture};
+
+fn backup_of(fixture: &TempDir) -> Backup {
+    serde_json::from_slice(&std::fs::read(fixture.path().join("backup.json")).unwrap()).unwrap()
+}
+
+/// The backup has what the release's own `apply` made of the log. So this fails if a rule changes without a new level.
+#[test]
+fn logs_and_replicas_lead_to_the_state_in_the_backup() {
+    for release in RELEASES {
+        let fixture = fixture(release);
+        let expected = state_of(&backup_of(&fixture)).unwrap();
+        for (node, is_manager) in [("n1", true), ("n2", true), ("n4", false)] {
+            let store = Store::open(&fixture.path().join(node).join("state")).unwrap();
+            assert_eq!(stored_intent(&store).unwrap(), expected.intent, "{release} {node}");
+            if is_manager {
+                let mut state = read_state(store.dir()).unwrap();
+                state.intent.cluster.as_mut().unwrap().level = Level::BASE;
+                assert_eq!(state, expected, "{release} {node}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_backup_is_restored_with_all_options() {
+    for (release, health) in RELEASES.into_iter().zip([HealthCheck::None, HealthCheck::Ports]) {
+        let dir = tempfile::tempdir().unwrap();
+        restore(&Store::open(dir.path()).unwrap(), &backup_of(&fixture(release)), node()).unwrap();
+        let State { intent, .. } = read_state(dir.path()).unwrap();
+        let network = |name| &intent.network(name).unwrap().options;
+        assert_eq!(network("blue").mtu, Some(1400));
+        assert!(network("back").internal && network("twin").allow_overlap);
+        let [web, db, api] = ["web", "db", "api"].map(|name| &intent.service(name).unwrap().options);
+        assert_eq!((web.stop_grace_period.0, &web.health), (90, &health));
+        assert_eq!((db.endpoint_mode.as_str(), db.unavailable.as_str()), ("dnsrr", "drop"));
+        assert_eq!((api.source_ip.as_str(), api.affinity.seconds()), ("snat", 60));
+    }
+}
+
+#[test]
+fn a_backup_of_a_later_format_names_its_version() {
+    let backup = Backup { format: 99, version: "7.0.0".to_owned(), ..backup_of(&fixture("98b5dfd")) };
+    let error = state_of(&backup).unwrap_err().to_string();
+    assert!(error.starts_with("the backup has format 99 and needs overlayd 7.0.0"), "{error}");
+}
+
+#[test]
+fn a_node_that_leaves_keeps_no_copy_of_its_secrets() {
+    let fixture = fixture("3b8f79e");
+    let store = Store::open(&fixture.path().join("n1/state")).unwrap();
+    delete_membership(&store).unwrap();
+    let names = std::fs::read_dir(store.dir()).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(names.collect::<Vec<_>>(), ["overlay.redb"]);
+}

@@ -1,0 +1,108 @@
+//! Brings what earlier releases have stored to today's format, and keeps the agent away from later formats.
+//!
+//! No file is changed in place. Its copy `NAME.format-N`, and then its successor, are each written as `NAME.partial`,
+//! synced and renamed. So after a crash or with a full disk, each file is either the old one or the new one, and the next
+//! start does the rest.
+//!
+//! | module | is |
+//! |---|---|
+//! | `contents`, `copy_on_write` | read a file without changing it, and write a new one |
+//! | `format1` | the reader of format 1 |
+
+mod contents;
+mod copy_on_write;
+pub mod format1;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use overlay::codec;
+use tracing::{error, info};
+
+use self::contents::{Contents, Original};
+use super::error::StoreError;
+use super::file::{open_private, remove_if_exists};
+use super::format::{FILE, FORMAT_KEY, LOG_FILE, NewerFormat, WRITER_KEY};
+
+/// Migrates the files in `state_dir`. If one of them has a later format, none is changed.
+pub(super) fn migrate(state_dir: &Path) -> Result<(), StoreError> {
+    let store = Original::read(&state_dir.join(FILE))?;
+    // A log that cannot be read stops only the manager role, which reports it.
+    let log = Original::read(&state_dir.join(LOG_FILE)).ok().flatten();
+    if let Some(store) = &store {
+        check_format(store, |bytes| serde_json::from_slice(bytes).ok())?;
+    }
+    if let Some(log) = &log
+        && check_format(log, |bytes| codec::decode(bytes).ok())? == Some(format1::FORMAT.into())
+    {
+        match format1::log::convert(&log.contents) {
+            Ok(new) => replace(log, format1::FORMAT, &new)?,
+            Err(cause) => error!(cause = format!("{cause:#}"), "{} is damaged", log.path.display()),
+        }
+    }
+    if let Some(store) = &store
+        && let Some(new) = format1::json::convert_store(&store.contents)
+    {
+        replace(store, format1::FORMAT, &new)?;
+    }
+    Ok(())
+}
+
+/// Removes the copies of a file whose secrets this node must forget.
+pub(crate) fn remove_leftovers(file: &Path) -> Result<(), StoreError> {
+    [copy_of(file, format1::FORMAT), partial(file)].iter().try_for_each(|file| remove_if_exists(file))
+}
+
+/// Returns the number of a file's format, if it has one, and refuses a later format.
+fn check_format(
+    file: &Original,
+    decode: fn(&[u8]) -> Option<serde_json::Value>,
+) -> Result<Option<u32>, StoreError> {
+    let value = |key| decode(file.contents.values.get(key)?);
+    let format = value(FORMAT_KEY).and_then(|format| serde_json::from_value(format).ok());
+    let writer = value(WRITER_KEY).and_then(|writer| serde_json::from_value(writer).ok());
+    NewerFormat::check(format.unwrap_or_default(), writer)
+        .map_err(|newer| StoreError::Newer { path: file.path.clone(), newer })?;
+    Ok(format)
+}
+
+fn replace(old: &Original, format: u8, new: &Contents) -> Result<(), StoreError> {
+    let (path, copy, partial) = (&old.path, copy_of(&old.path, format), partial(&old.path));
+    remove_if_exists(&partial)?;
+    let replaced =
+        write_atomically(&copy, &partial, |mut file| io::copy(&mut File::open(path)?, &mut file).map(drop))
+            .and_then(|()| {
+                write_atomically(path, &partial, |file| new.write(file).map_err(io::Error::other))
+            });
+    if let Err(error) = replaced {
+        remove_if_exists(&partial)?;
+        let cause = format!("cannot migrate it from format {format}: {error}");
+        return Err(StoreError::Io { path: path.clone(), cause });
+    }
+    info!(file = %path.display(), copy = %copy.display(), "migrated a file of format {format}");
+    Ok(())
+}
+
+fn write_atomically(
+    path: &Path,
+    partial: &Path,
+    write: impl FnOnce(File) -> io::Result<()>,
+) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    let file = open_private(dir, partial, true)?;
+    write(file.try_clone()?)?;
+    file.sync_all()?;
+    fs::rename(partial, path)?;
+    File::open(dir)?.sync_all()
+}
+
+fn copy_of(file: &Path, format: u8) -> PathBuf {
+    file.with_added_extension(format!("format-{format}"))
+}
+
+fn partial(file: &Path) -> PathBuf {
+    file.with_added_extension("partial")
+}

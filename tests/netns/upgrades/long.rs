@@ -1,0 +1,122 @@
+//! Running clusters of earlier releases are upgraded. These tests build those releases from git.
+
+use std::process::{Child, Command, Stdio};
+
+use anyhow::ensure;
+use overlay::api::NodeRow;
+use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::{
+    EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, binaries, command, eventually, release,
+};
+
+use super::agreed_state;
+use crate::mesh::{TARGET_PORT, targets, wait_for_backends};
+use crate::steps::{attach_each, create_network, wait_for_ping};
+
+#[test]
+fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
+    Lab::run(Topology::of(4), |lab| {
+        let nodes @ [n1, n2, n3, worker] = lab.nodes();
+        let (old, new) = (release("98b5dfd")?.join("overlayd"), binaries::overlayd()?);
+        nodes.iter().for_each(|node| node.install(old.clone()));
+        lab.form_cluster()?;
+        n1.ctl(&["node", "promote", "n2", "n3"])?;
+        create_network(n1, "blue", &[], &nodes)?;
+        let endpoints = attach_each(lab, "blue", nodes)?;
+        let probes = ProbeMesh::start(&endpoints.each_ref())?;
+        let up = [worker, n1, n3, n2].map(|node| (node, &new));
+        let back = [n1, worker, n2, n3].map(|node| (node, &old));
+        for (step, (node, program)) in up.into_iter().chain(back).enumerate() {
+            node.stop()?;
+            node.install(program.clone());
+            node.start()?;
+            nodes.iter().try_for_each(|node| node.wait_ready(READY_TIMEOUT))?;
+            let name = format!("step{step}");
+            nodes[step % 3].ctl(&["service", "create", &name, "--network", "blue", "--source-ip", "snat"])?;
+            let added =
+                lab.attach(node, "blue", &format!("at-{name}"), &["--ip", &format!("10.77.0.1{step}")])?;
+            endpoints.iter().try_for_each(|other| wait_for_ping(other, &added))?;
+            ensure!(agreed_state(lab, &[n1, n2, n3])?.intent.services.len() == step + 1);
+            let version = node.status()?.version;
+            let rows: Vec<NodeRow> = n2.ctl_json(&["node", "ls"])?;
+            ensure!(rows.iter().any(|row| row.hostname == node.name() && row.version == version), "{rows:?}");
+        }
+        probes.stop_without_loss()
+    });
+}
+
+#[test]
+fn a_running_cluster_of_3b8f79e_is_upgraded_together_and_goes_back_by_the_copies() {
+    Lab::run(Topology::of(3), |lab| {
+        let nodes @ [n1, n2, n3] = lab.nodes();
+        let (old, external) = (release("3b8f79e")?, ExternalNetwork::of(lab)?);
+        let old_ctl = |node: &Node, arguments: &str| {
+            let mut ctl = Command::new(old.join("overlayctl"));
+            command::output(ctl.arg("--socket").arg(node.socket()).args(arguments.split_whitespace()))
+        };
+        let start_old = |node: &Node| {
+            let mut agent = Command::new(old.join("overlayd"));
+            agent.args(["--config", "/dev/null", "--hostname", node.name()]);
+            agent.arg("--state-dir").arg(node.state_dir()).arg("--bpf-dir").arg(node.bpf_dir());
+            let agent =
+                OldAgent(node.netns().start(agent.arg("--socket").arg(node.socket()).stderr(Stdio::null()))?);
+            eventually("the agent of 3b8f79e answers", READY_TIMEOUT, || old_ctl(node, "status"))?;
+            anyhow::Ok(agent)
+        };
+        let agents = [start_old(n1)?, start_old(n2)?, start_old(n3)?];
+        let token = old_ctl(n1, &format!("cluster init -q --advertise-addr {}", n1.addr()))?;
+        old_ctl(n1, "status --wait")?;
+        old_ctl(n1, "network create blue --subnet 10.77.0.0/24 --subnet fd77::/64")?;
+        old_ctl(n1, "service create web --network blue -p 8080:80 -p 8080:80/udp")?;
+        let mut containers = Vec::new();
+        for node in [n2, n3] {
+            let (name, netns) = (node.name(), lab.namespace(&format!("on-{}", node.name()))?);
+            old_ctl(node, &format!("cluster join --token {token} {}:2377", n1.addr()))?;
+            old_ctl(
+                node,
+                &format!(
+                    "endpoint attach --network blue --service web --name {name} --netns {}",
+                    netns.name()
+                ),
+            )?;
+            containers.push((
+                EchoServer::start(&netns, name, TARGET_PORT)?,
+                netns.ip("-o -4 address")?,
+                netns,
+            ));
+        }
+        old_ctl(n1, "node promote n2")?;
+        let serves = || wait_for_backends(&external, &targets(&nodes, 8080), &["n2", "n3"]);
+        serves()?;
+
+        drop(agents);
+        nodes.iter().try_for_each(|node| node.start())?;
+        nodes.iter().try_for_each(|node| node.wait_ready(READY_TIMEOUT))?;
+        serves()?;
+        agreed_state(lab, &[n1, n2])?;
+        for (_, interfaces, netns) in &containers {
+            ensure!(netns.ip("-o -4 address")? == *interfaces, "{} has another interface", netns.name());
+        }
+
+        for node in nodes {
+            node.stop()?;
+            let (succeeded, output) = node.run_agent(&["cleanup", "--keep-state"])?;
+            ensure!(succeeded, "{output}");
+            let restore = r#"for copy in *.format-1; do mv "$copy" "${copy%.format-1}"; done"#;
+            command::output(Command::new("sh").args(["-ec", restore]).current_dir(node.state_dir()))?;
+        }
+        let _agents = [start_old(n1)?, start_old(n2)?, start_old(n3)?];
+        nodes.iter().try_for_each(|node| old_ctl(node, "status --wait").map(drop))?;
+        serves()
+    });
+}
+
+/// An agent of 3b8f79e, which does not know the lab's settings. Dropping it kills it.
+struct OldAgent(Child);
+
+impl Drop for OldAgent {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
