@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
-const DATABASES: [&str; 2] = [crate::store::FILE, "raft.redb"];
+use crate::store::{FILE, LOG_FILE};
+
+const DATABASES: [&str; 2] = [FILE, LOG_FILE];
 
 /// Removes the agent's files, and then the directory if it is empty. Returns what is left, or `None` if the agent has no
 /// files there.
