@@ -30,8 +30,8 @@ pub(super) struct FormerMaps {
     folder: PathBuf,
     version: u32,
     layout: Layout,
-    /// By their former slots, the backends' present slots and those of their services.
-    slots: HashMap<u32, (u32, u32)>,
+    /// The present backends with their slots, by their former slots and generations.
+    backends: HashMap<(u32, u32), (u32, Backend)>,
     /// The digests of the flows that were copied, with the time of their latest packet then.
     copied: HashMap<u64, u64>,
 }
@@ -45,7 +45,7 @@ impl FormerMaps {
             (None, 10 | SET_ASIDE..) => releases::layout_10(),
             (None, _) => anyhow::bail!("no release has maps of version {version}"),
         };
-        Ok(Self { folder, version, layout, slots: HashMap::new(), copied: HashMap::new() })
+        Ok(Self { folder, version, layout, backends: HashMap::new(), copied: HashMap::new() })
     }
 
     /// Lets the former programs store new flows, or keeps them from it. Those of version 3 always do.
@@ -59,20 +59,24 @@ impl FormerMaps {
 
     /// Finds the slots that the backends have in the present maps.
     pub(super) fn match_backends(&mut self, ebpf: &Ebpf) -> Result<()> {
+        let identity = match self.version {
+            3 => releases::backend_identity_3,
+            _ => |backend: &Backend| (backend.endpoint, backend.generation),
+        };
         let present: Vec<Backend> = mmap::read(tables::data(tables::map(ebpf, BACKENDS)?)?)?;
         let present: HashMap<_, _> = (0..)
             .zip(present)
             .filter(|(_, backend)| tables::is_backend(backend))
-            .map(|(slot, backend)| ((backend.endpoint, backend.generation), (slot, backend.service)))
+            .map(|(slot, backend)| (identity(&backend), (slot, backend)))
             .collect();
         let read = self.layout.reader::<Backend>();
         let empty = vec![0; size_of::<Backend>()];
-        self.slots.clear();
+        self.backends.clear();
         batch::for_each_raw_entry(&self.map(BACKENDS)?, |slot, bytes| {
             if bytes != empty {
-                let Backend { endpoint, generation, .. } = read(bytes);
-                let slot = u32::from_ne_bytes(slot.try_into()?);
-                self.slots.extend(present.get(&(endpoint, generation)).map(|slots| (slot, *slots)));
+                let former = read(bytes);
+                let key = (u32::from_ne_bytes(slot.try_into()?), former.generation);
+                self.backends.extend(present.get(&identity(&former)).map(|present| (key, *present)));
             }
             Ok(())
         })
@@ -112,7 +116,9 @@ impl FormerMaps {
                 key.scope = scope;
             }
             // If the backend is gone, no slot has the flow's generation, and the client gets its reset.
-            flow.backend = self.slots.get(&flow.backend).map_or(flow.backend, |(slot, _)| *slot);
+            if let Some((slot, backend)) = self.backends.get(&(flow.backend, flow.generation)) {
+                (flow.backend, flow.generation) = (*slot, backend.generation);
+            }
             let is_live = decode_flow(&key, &flow, now).is_ok_and(|flow| flow.is_live(idle));
             if is_live
                 && self.copied.get(&digest(&key, &flow)).is_none_or(|seen| flow.seen > seen + SEEN_TOLERANCE)
@@ -127,10 +133,14 @@ impl FormerMaps {
     pub(super) fn copy_affinity(&self, ebpf: &mut Ebpf) -> Result<()> {
         let mut present = tables::hash_map::<AffinityKey, Affinity>(ebpf, AFFINITY)?;
         self.for_each(AFFINITY, |client: AffinityKey, affinity: Affinity| {
-            let Some(&(backend, service)) = self.slots.get(&affinity.backend) else { return Ok(()) };
+            let Some(&(backend, Backend { service, generation, .. })) =
+                self.backends.get(&(affinity.backend, affinity.generation))
+            else {
+                return Ok(());
+            };
             let client = AffinityKey { service, ..client };
             if !present.get(&client, 0).is_ok_and(|own| own.seen >= affinity.seen) {
-                present.insert(client, Affinity { backend, ..affinity }, 0)?;
+                present.insert(client, Affinity { backend, generation, ..affinity }, 0)?;
             }
             Ok(())
         })

@@ -1,7 +1,7 @@
 //! The layouts of the releases whose maps do not describe themselves: version 3 of 3b8f79e, and version 10 of 98b5dfd. Nothing
 //! here ever changes.
 
-use overlay_abi::services::scope;
+use overlay_abi::services::{Backend, scope};
 
 use super::layout::{Layout, Struct};
 
@@ -107,6 +107,14 @@ pub(super) const fn scope_3(number: u8) -> Option<u8> {
         7 => Some(scope::SNAT_REPLY),
         _ => None,
     }
+}
+
+/// What a backend of version 3 keeps of its endpoint's id and its generation. The migration of the stored data replaces the second
+/// half of the id, and the generation is a digest of the id.
+pub(super) fn backend_identity_3(backend: &Backend) -> ([u8; 16], u32) {
+    let mut endpoint = backend.endpoint;
+    endpoint[8..].fill(0);
+    (endpoint, 0)
 }
 
 #[cfg(test)]
