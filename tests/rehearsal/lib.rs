@@ -55,6 +55,7 @@ fn rehearse(lab: &Lab, steps: &[Step]) -> Result<()> {
         let counted = stage.load.finish_step(&stage.hosts).map(|tally| {
             let mut faults = step.may_lose.exceeded_by(&tally);
             faults.extend(done.is_err().then(|| "the step did not finish".to_owned()));
+            progress(&format!("  {}", if faults.is_empty() { "ok".to_owned() } else { faults.join("; ") }));
             rows.push(Row { step: step.name, tally, faults });
         });
         done.and(counted).with_context(|| format!("in the step {}", step.name))
