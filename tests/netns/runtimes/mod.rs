@@ -9,6 +9,7 @@ mod errors;
 mod machines;
 #[cfg(feature = "runtimes")]
 mod nomad;
+mod package_version;
 #[cfg(feature = "runtimes")]
 mod packages;
 #[cfg(feature = "runtimes")]
