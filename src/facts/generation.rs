@@ -15,7 +15,7 @@ pub(super) struct GenerationRecords {
     head: u64,
     /// The merged ranges `(from, to]` beyond the watermark. They are sorted, and there is a gap before each of them.
     ranges_ahead: Vec<(u64, u64)>,
-    /// Whether the watermark has ever reached the head.
+    /// Whether the watermark has ever reached the head, here or on the node that the floor comes from.
     is_complete: bool,
     records: BTreeMap<RecordKey, StoredRecord>,
 }
@@ -98,7 +98,9 @@ impl GenerationRecords {
             }
         }
         self.ranges_ahead = joined;
-        self.is_complete |= self.watermark > 0 && self.watermark == self.head;
+        // A floor comes from a node that had no gap, with all its records. Older generations must go now: the tombstones
+        // that would hide their records are gone.
+        self.is_complete |= self.floor > 0 || (self.watermark > 0 && self.watermark == self.head);
     }
 
     /// For the owner: replaces all records with `wanted`, and numbers each change. Returns whether anything changed.

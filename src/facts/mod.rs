@@ -33,8 +33,8 @@
 //!    `floor`. It deletes all its records that are older than this floor and not in the delta, and adopts the floor.
 //!
 //! Across generations, the record of the higher generation wins for each key. Records of a lower generation stay
-//! visible while the higher one has no record for their key. When the watermark reaches the head, the higher generation
-//! is **complete**, and the lower ones are deleted.
+//! visible while the higher one has no record for their key. When the watermark reaches the head, or a full state
+//! arrives, the higher generation is **complete**, and the lower ones are deleted.
 //!
 //! # Invariants
 //!

@@ -299,6 +299,23 @@ fn a_merge_reports_a_gap_and_the_reply_to_the_pull_fills_it() {
 }
 
 #[test]
+fn a_full_state_with_a_gap_replaces_older_generations() {
+    let [mut relay, mut late] = [0, 1].map(|index| FactStore::new(holder(index), 1));
+    let endpoints = [endpoint(1, 1), endpoint(2, 1)];
+    late.merge(FactStore::new(OWNER, 1).announce(&fact(), &endpoints).unwrap());
+    let mut owner = FactStore::new(OWNER, 2);
+    relay.merge(owner.announce(&fact(), &endpoints).unwrap());
+    relay.merge(owner.announce(&fact(), &endpoints[..1]).unwrap());
+    relay.expire(Duration::ZERO, &alive());
+    relay.expire(RETENTION, &alive());
+    let _lost = owner.announce(&fact(), &[endpoint(1, 2)]);
+    relay.merge(owner.announce(&fact(), &[endpoint(1, 3)]).unwrap());
+    exchange(&mut late, &mut relay);
+    assert_eq!(late.gaps().count(), 1);
+    assert_eq!(late.view(&alive()), owner.view(&alive()));
+}
+
+#[test]
 fn records_of_unknown_types_are_forwarded_but_not_shown() {
     let key = RecordKey { kind: 200, id: [3; 16] };
     let record = Record { key, version: 1, body: Some(vec![1, 2, 3]) };
