@@ -87,6 +87,7 @@ state_dir = "$dir/state"
 socket = "$dir/overlayd.sock"
 bpf_dir = "$dir/bpf"
 mesh_hook = "${MESH_HOOK:-auto}"
+max_flows = 60000
 TOML
     # Each of these becomes the next, so the process that is started here is the agent.
     nsenter --net="/run/netns/$(netns "$node")" -- setsid "$OVERLAY_BIN_DIR/overlayd" --config "$dir/overlayd.toml" \

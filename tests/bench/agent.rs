@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
-    let lab = Lab::new(Topology::of(3))?;
+    let lab = Lab::new(Topology::of(3).default_flow_table())?;
     progress("forming a cluster of three");
     lab.form_cluster()?;
     let [one, others @ ..] = lab.nodes::<3>();

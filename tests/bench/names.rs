@@ -30,7 +30,7 @@ impl Drop for Server {
 }
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
-    let lab = Lab::new(Topology::of(1).without_capture())?;
+    let lab = Lab::new(Topology::of(1).default_flow_table().without_capture())?;
     let [node] = lab.nodes();
     lab.form_cluster()?;
     node.ctl(&["network", "create", "bench"])?;

@@ -21,7 +21,7 @@ const MEASUREMENTS: [Measurement; 4] = [
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
     progress("making the lab");
-    let lab = Lab::new(Topology::of(1).without_capture())?;
+    let lab = Lab::new(Topology::of(1).default_flow_table().without_capture())?;
     let external = ExternalNetwork::of(&lab)?;
     let [node] = lab.nodes();
     lab.form_cluster()?;

@@ -20,10 +20,11 @@ fn the_seed_files_match_the_current_encoding() {
 fn no_target_panics() {
     let mut rng = SmallRng::seed_from_u64(7);
     for (name, target) in TARGETS {
-        let corpus: Vec<Vec<u8>> = std::fs::read_dir(folder(name))
+        let mut corpus: Vec<Vec<u8>> = std::fs::read_dir(folder(name))
             .unwrap()
             .map(|entry| std::fs::read(entry.unwrap().path()).unwrap())
             .collect();
+        corpus.sort();
         assert!(!corpus.is_empty(), "{name} has no seed");
         target(&[]);
         for seed in &corpus {

@@ -33,13 +33,15 @@ fn the_agent_restores_removed_devices_and_pins() {
         n1.netns().ip(&format!("link set {} down", local.host_ifname))?;
         wait_until_restored("the host end of a veth pair that was set down", n1, &a, &b, &expected)?;
 
-        for kind in ["map", "link"] {
-            let pins = pins_of(n1, kind);
-            ensure!(!pins.is_empty(), "no {kind} is pinned below {}", n1.bpf_dir().display());
-            for pin in pins {
-                std::fs::remove_file(&pin)?;
-                wait_until_restored(&format!("the pinned {kind} {}", pin.display()), n1, &a, &b, &expected)?;
-            }
+        let [maps, links] = ["map", "link"].map(|kind| pins_of(n1, kind));
+        ensure!(
+            !maps.is_empty() && !links.is_empty(),
+            "pinned are the maps {maps:?} and the links {links:?}"
+        );
+        // The agent looks at its pins only every five seconds, so most of the maps go together.
+        for pins in [&maps[..1], &maps[1..]].into_iter().chain(links.chunks(1)) {
+            pins.iter().try_for_each(std::fs::remove_file)?;
+            wait_until_restored(&format!("each of the pins {pins:?}"), n1, &a, &b, &expected)?;
         }
         // The restored pins refer to the maps and links in use, so a restarted agent continues with them.
         n1.kill()?;

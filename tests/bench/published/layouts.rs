@@ -119,7 +119,7 @@ impl LayoutLab {
         hook: Option<&'static str>,
         build: impl FnOnce(&Lab, Netns) -> Result<Vec<Layout>>,
     ) -> Result<Self> {
-        let lab = Lab::new(Topology::of(2).without_capture().config(config))?;
+        let lab = Lab::new(Topology::of(2).default_flow_table().without_capture().config(config))?;
         // The client is connected to the nodes' link.
         let client = ExternalNetwork::of(&lab)?.router().clone();
         // The client opens so many connections that it needs ports again which it has just used.

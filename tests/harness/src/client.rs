@@ -139,7 +139,8 @@ fn exchange_tcp(stream: &mut TcpStream, request: &[u8]) -> Result<Vec<u8>> {
 
 fn exchange_udp(socket: &UdpSocket, request: &[u8]) -> Result<Vec<u8>> {
     socket.send(request).context("sending")?;
-    let mut reply = vec![0; 2 * MAX_REQUEST_SIZE];
+    // The server's name and the client's address come before the echo.
+    let mut reply = vec![0; request.len() + 1024];
     let length = retry_on_eintr(socket, || socket.recv(&mut reply)).context("receiving")?;
     reply.truncate(length);
     Ok(reply)

@@ -12,7 +12,7 @@ use overlay::api::EndpointRow;
 
 use crate::capture::Recorder;
 use crate::netns::Netns;
-use crate::node::{Node, node_name};
+use crate::node::{Node, SMALL_FLOW_TABLE, node_name};
 use crate::sweep::{self, sweep};
 use crate::{evidence, underlay};
 
@@ -28,6 +28,7 @@ pub struct Topology {
     back_to_back: bool,
     captured: bool,
     for_xdp: bool,
+    small_flow_table: bool,
     config: &'static str,
 }
 
@@ -42,6 +43,7 @@ impl Topology {
             back_to_back: false,
             captured: true,
             for_xdp: false,
+            small_flow_table: true,
             config: "",
         }
     }
@@ -49,13 +51,19 @@ impl Topology {
     /// Two nodes connected directly by a veth pair, without a packet capture, so that a benchmark measures neither a
     /// bridge nor tcpdump.
     pub fn back_to_back() -> Self {
-        Self { back_to_back: true, ..Self::of(2) }
+        Self { back_to_back: true, ..Self::of(2).default_flow_table() }
     }
 
     /// Does not capture the packets at the switch, to save CPU time.
     #[must_use]
     pub fn without_capture(self) -> Self {
         Self { captured: false, ..self }
+    }
+
+    /// Leaves `max_flows` out of the configuration, so that the flow table is as large as on a real host.
+    #[must_use]
+    pub fn default_flow_table(self) -> Self {
+        Self { small_flow_table: false, ..self }
     }
 
     /// Gives the nodes IPv6 addresses only.
@@ -326,7 +334,9 @@ impl Lab {
             }
         }
         underlay::bring_up(&netns, &addresses)?;
-        self.nodes.push(Node::new(number, netns, advertised, &self.folder, self.topology.config)?);
+        let flows = if self.topology.small_flow_table { SMALL_FLOW_TABLE } else { "" };
+        let config = format!("{flows}{}", self.topology.config);
+        self.nodes.push(Node::new(number, netns, advertised, &self.folder, &config)?);
         Ok(())
     }
 }

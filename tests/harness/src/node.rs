@@ -24,6 +24,9 @@ const START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The default port of the manager API.
 const API_PORT: u16 = 2377;
 
+/// A small flow table saves each agent most of its memory, and the time to clear it.
+pub(crate) const SMALL_FLOW_TABLE: &str = "max_flows = 60000\n";
+
 /// The host name of the node with this number. The node's folder and its port at the switch have the same name.
 pub(crate) fn node_name(number: u8) -> String {
     format!("n{number}")
@@ -124,11 +127,15 @@ impl Node {
             .map(drop)
     }
 
-    /// Replaces the agent's binary. The next start runs the new one.
+    /// Replaces the agent's binary. The next start runs the new one. The lab's own `max_flows` is taken out of the
+    /// configuration, as earlier releases refuse this setting.
     ///
     /// # Panics
-    /// Another thread panicked in this method.
+    /// The configuration cannot be changed, or another thread panicked in this method.
     pub fn install(&self, program: PathBuf) {
+        std::fs::read_to_string(self.config())
+            .and_then(|config| std::fs::write(self.config(), config.replace(SMALL_FLOW_TABLE, "")))
+            .expect("the node has a configuration");
         *self.program.lock().expect("no thread panics while it holds the lock") = Some(program);
     }
 

@@ -4,15 +4,17 @@
 use std::collections::HashSet;
 use std::io::Write;
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpListener, UdpSocket};
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use nix::sys::socket::{MsgFlags, recv};
 
 use crate::netns::Netns;
-use crate::traffic::{Pattern, Responder, TIMEOUT, connect, connect_udp, read_full, run_before_others};
+use crate::traffic::{Pattern, Responder, TIMEOUT, connect, connect_udp, read_full};
 use crate::wait::eventually;
 
 /// How many bytes of a stream are written at a time.
@@ -29,8 +31,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct UdpProbe {
     done: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
-    sender: JoinHandle<Result<u64>>,
-    receiver: JoinHandle<Result<()>>,
+    thread: JoinHandle<Result<u64>>,
 }
 
 /// The result of a UDP probe.
@@ -49,22 +50,12 @@ impl UdpProbe {
     /// There is no reply.
     pub fn start(from: &Netns, address: IpAddr) -> Result<Self> {
         let socket = from.run(|| connect_udp(SocketAddr::new(address, Responder::PORT)))?;
-        socket.set_read_timeout(Some(Duration::from_millis(100)))?;
         let (done, answered) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let sent = Arc::new(OnceLock::new());
-        let receiver = {
-            let (socket, sent, answered) = (socket.try_clone()?, Arc::clone(&sent), Arc::clone(&answered));
-            std::thread::spawn(move || receive(&socket, &sent, &answered))
+        let thread = {
+            let (done, answered) = (Arc::clone(&done), Arc::clone(&answered));
+            std::thread::spawn(move || send_and_count(&socket, &done, &answered))
         };
-        let sender = {
-            let done = Arc::clone(&done);
-            std::thread::spawn(move || {
-                let all = send(&socket, &done);
-                let _ = sent.set(*all.as_ref().unwrap_or(&0));
-                all
-            })
-        };
-        let probe = Self { done, answered, sender, receiver };
+        let probe = Self { done, answered, thread };
         eventually("the probe's first reply", TIMEOUT, || {
             ensure!(probe.answered() > 0, "no reply yet");
             Ok(())
@@ -102,36 +93,30 @@ impl UdpProbe {
     /// The probe could not send, or a reply was too short.
     pub fn stop(self) -> Result<ProbeReport> {
         self.done.store(true, Ordering::Relaxed);
-        let sent = join(self.sender)?;
-        join(self.receiver)?;
+        let sent = join(self.thread)?;
         Ok(ProbeReport { sent, lost: sent.saturating_sub(self.answered.load(Ordering::Relaxed)) })
     }
 }
 
-fn send(socket: &UdpSocket, done: &AtomicBool) -> Result<u64> {
-    let mut sent = 0_u64;
-    while !done.load(Ordering::Relaxed) {
-        socket.send(&sent.to_be_bytes()).context("the probe cannot send")?;
-        sent += 1;
+/// Sends requests until `done`, and returns their number as soon as all replies have arrived, or after
+/// [`REPLY_TIMEOUT`] without one. It reads replies between requests: waking another thread costs more than the packet.
+fn send_and_count(socket: &UdpSocket, done: &AtomicBool, answered: &AtomicU64) -> Result<u64> {
+    let (mut sent, mut seen, mut last_reply, mut buffer) = (0_u64, HashSet::new(), Instant::now(), [0; 128]);
+    loop {
+        while let Ok(length) = recv(socket.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT) {
+            last_reply = Instant::now();
+            if seen.insert(*buffer[..length].last_chunk::<8>().context("a reply is too short")?) {
+                answered.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        if !done.load(Ordering::Relaxed) {
+            socket.send(&sent.to_be_bytes()).context("the probe cannot send")?;
+            sent += 1;
+        } else if seen.len() as u64 >= sent || last_reply.elapsed() >= REPLY_TIMEOUT {
+            return Ok(sent);
+        }
         std::thread::sleep(SEND_INTERVAL);
     }
-    Ok(sent)
-}
-
-/// Counts each reply once. `sent` is set when the probe stops; then this returns as soon as all replies have arrived,
-/// or after [`REPLY_TIMEOUT`] without one.
-fn receive(socket: &UdpSocket, sent: &OnceLock<u64>, answered: &AtomicU64) -> Result<()> {
-    run_before_others();
-    let (mut seen, mut last, mut buffer) = (HashSet::new(), Instant::now(), [0; 128]);
-    while sent.get().is_none_or(|sent| (seen.len() as u64) < *sent && last.elapsed() < REPLY_TIMEOUT) {
-        let Ok(length) = socket.recv(&mut buffer) else { continue };
-        last = Instant::now();
-        let number = buffer[..length].last_chunk::<8>().context("a reply is too short")?;
-        if seen.insert(u64::from_be_bytes(*number)) {
-            answered.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-    Ok(())
 }
 
 /// A TCP stream that runs until it is stopped, and compares every byte.

@@ -18,7 +18,7 @@ const PORT: u16 = 8080;
 
 #[test]
 fn no_request_fails_while_the_backends_of_a_service_change() {
-    Lab::run(Hook::Tc.three_nodes(), |lab| {
+    Lab::run(Hook::Tc.three_nodes().default_flow_table(), |lab| {
         let nodes: [&Node; 3] = lab.nodes();
         let external = cluster_with_client(lab)?;
         create_service(nodes[0], "web", PORT)?;

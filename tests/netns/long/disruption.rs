@@ -51,7 +51,7 @@ fn only_clients_of_a_removed_backend_are_disturbed_with_snat_in_xdp() {
 }
 
 fn only_clients_of_a_removed_backend_are_disturbed(hook: Hook, expected_source: ExpectedSource) {
-    Lab::run(hook.three_nodes(), |lab| {
+    Lab::run(hook.three_nodes().default_flow_table(), |lab| {
         let nodes: [&Node; 3] = lab.nodes();
         let [n1, n2, n3] = nodes;
         let external = cluster_with_client(lab)?;
@@ -175,7 +175,7 @@ fn new_connections_avoid_a_killed_backend_with_snat_in_xdp() {
 /// A backend's container dies without being detached. Its node notices that the network namespace is gone, and
 /// withdraws the endpoint.
 fn new_connections_avoid_a_killed_backend(hook: Hook, expected_source: ExpectedSource) {
-    Lab::run(hook.three_nodes(), |lab| {
+    Lab::run(hook.three_nodes().default_flow_table(), |lab| {
         let nodes: [&Node; 3] = lab.nodes();
         let [n1, n2, n3] = nodes;
         let external = cluster_with_client(lab)?;
@@ -232,7 +232,7 @@ fn new_connections_avoid_a_disconnected_node_with_snat_in_xdp() {
 /// A node with a backend loses its underlay link. When the other nodes have declared it dead, they send new connections
 /// to the remaining backend.
 fn new_connections_avoid_a_disconnected_node(hook: Hook, expected_source: ExpectedSource) {
-    Lab::run(hook.three_nodes(), |lab| {
+    Lab::run(hook.three_nodes().default_flow_table(), |lab| {
         let nodes: [&Node; 3] = lab.nodes();
         let [n1, n2, n3] = nodes;
         let external = cluster_with_client(lab)?;

@@ -58,7 +58,7 @@ fn a_syn_flood_does_not_disturb_another_service_with_snat_in_xdp() {
 
 /// Both services have their backends on the same node. The clients of the other service connect through all nodes.
 fn a_syn_flood_does_not_disturb_another_service(hook: Hook, expected_source: ExpectedSource) {
-    Lab::run(hook.three_nodes(), |lab| {
+    Lab::run(hook.three_nodes().default_flow_table(), |lab| {
         let nodes: [&Node; 3] = lab.nodes();
         let [n1, n2, n3] = nodes;
         let external = cluster_with_client(lab)?;

@@ -95,8 +95,11 @@ impl StorageBackend for MountedDisk {
     fn set_len(&self, length: u64) -> io::Result<()> {
         self.with(|content| {
             // The file's length is metadata, which the file system's journal protects.
-            content.current.resize(length as usize, 0);
-            content.synced.resize(length as usize, 0);
+            for bytes in [&mut content.current, &mut content.synced] {
+                // Unless it is optimized, `resize` writes byte by byte.
+                bytes.truncate(length as usize);
+                bytes.append(&mut vec![0; length as usize - bytes.len()]);
+            }
             content.unsynced.retain_mut(|(offset, written)| {
                 *written = (*written).min((length as usize).saturating_sub(*offset));
                 *written > 0
