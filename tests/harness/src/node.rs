@@ -19,7 +19,7 @@ use crate::wait::{eventually, patience};
 use crate::{binaries, command, underlay};
 
 /// How long an agent may take to answer after its start, or to exit.
-const START_STOP_TIMEOUT: Duration = Duration::from_secs(20);
+const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The default port of the manager API.
 const API_PORT: u16 = 2377;
