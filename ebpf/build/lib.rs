@@ -1,10 +1,13 @@
 //! For build scripts: builds a package of BPF programs. It knows which toolchain does that, and nothing of the programs.
+//!
+//! All build scripts share one target folder, `target/bpf`. `aya-build` gives each its own, and so compiles `core` again
+//! for every package, profile and set of features.
 
-use std::path::Path;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
-use aya_build::{Package, Toolchain};
+use anyhow::{Context as _, Result, bail, ensure};
 use object::build::elf::{Builder, SectionData};
 use object::elf::SHT_STRTAB;
 
@@ -19,25 +22,50 @@ pub fn build(package: &str, folder: &str, features: &[&str]) -> Result<()> {
     let Some(toolchain) = TOOLCHAINS.into_iter().find(|toolchain| has_rust_src(toolchain)) else {
         bail!("no Rust toolchain with rust-src builds the BPF programs; hint: run `make setup`");
     };
-    // The linked toolchain is a stable release; this opens build-std to it. aya-build reads the environment.
-    // SAFETY: a build script calls this, and has no other thread.
-    unsafe { std::env::set_var("RUSTC_BOOTSTRAP", "1") };
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).context("the workspace")?;
-    println!("cargo:rerun-if-changed={}", root.join("ebpf").display());
-    let folder = root.join(folder);
-    let root_dir = folder.to_str().context("the checkout's path is not UTF-8")?;
-    aya_build::build_ebpf(
-        [Package { name: package, root_dir, features, ..Package::default() }],
-        Toolchain::Custom(toolchain),
-    )?;
-    let object = Path::new(&std::env::var_os("OUT_DIR").context("OUT_DIR")?).join(package);
-    remove_debug_info(&object)
+    for source in [folder, "ebpf/abi", "ebpf/packet"] {
+        println!("cargo:rerun-if-changed={}", root.join(source).display());
+    }
+    let out_dir = PathBuf::from(std::env::var_os("OUT_DIR").context("OUT_DIR")?);
+    // OUT_DIR is TARGET/PROFILE/build/PACKAGE/out.
+    let target_dir = out_dir.ancestors().nth(4).context("OUT_DIR is not in a target folder")?.join("bpf");
+    std::fs::create_dir_all(&target_dir)?;
+    // Another build script may build the same package with other features before this one has read the object.
+    let lock = File::create(target_dir.join("lock"))?;
+    lock.lock()?;
+    let object = std::fs::read(compile(toolchain, package, features, &target_dir)?)?;
+    Ok(std::fs::write(out_dir.join(package), without_debug_info(&object)?)?)
+}
+
+/// Returns the path of the object.
+fn compile(toolchain: &str, package: &str, features: &[&str], target_dir: &Path) -> Result<PathBuf> {
+    let big_endian = std::env::var("CARGO_CFG_TARGET_ENDIAN")? == "big";
+    let target = if big_endian { "bpfeb-unknown-none" } else { "bpfel-unknown-none" };
+    let arch = format!("--cfg=bpf_target_arch=\"{}\"", std::env::var("CARGO_CFG_TARGET_ARCH")?);
+    let output = Command::new("rustup")
+        .args(["run", toolchain, "cargo", "build", "--quiet", "--release", "-Zbuild-std=core"])
+        .args(["--target", target, "--package", package, "--features", &features.join(",")])
+        .env("CARGO_TARGET_DIR", target_dir)
+        // The linker makes BTF from the debug info.
+        .env("CARGO_ENCODED_RUSTFLAGS", [&arch, "-Cdebuginfo=2", "-Clink-arg=--btf"].join("\x1f"))
+        // The linked toolchain is a stable release; this opens build-std to it.
+        .env("RUSTC_BOOTSTRAP", "1")
+        // These name programs of the toolchain that runs the build script.
+        .env_remove("RUSTC")
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        .output()
+        .context("cannot run rustup; hint: install it from https://rustup.rs")?;
+    let messages = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{package} does not build:\n{messages}");
+    for line in messages.lines() {
+        println!("cargo:warning={line}");
+    }
+    Ok(target_dir.join(target).join("release").join(package))
 }
 
 /// Makes the object four times smaller. The kernel and its verifier need only the BTF sections.
-fn remove_debug_info(object: &Path) -> Result<()> {
-    let before = std::fs::read(object)?;
-    let mut builder = Builder::read(before.as_slice())?;
+fn without_debug_info(object: &[u8]) -> Result<Vec<u8>> {
+    let mut builder = Builder::read(object)?;
     for section in &mut builder.sections {
         section.delete |=
             [b".debug".as_slice(), b".rel.debug"].iter().any(|name| section.name.starts_with(name));
@@ -48,7 +76,7 @@ fn remove_debug_info(object: &Path) -> Result<()> {
     (names.name, names.sh_type, names.data) = (".shstrtab".into(), SHT_STRTAB, SectionData::SectionString);
     let mut after = Vec::new();
     builder.write(&mut after)?;
-    Ok(std::fs::write(object, after)?)
+    Ok(after)
 }
 
 fn has_rust_src(toolchain: &str) -> bool {
