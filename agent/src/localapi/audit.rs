@@ -31,7 +31,7 @@ pub(super) struct Caller {
     /// The user's name, or the user id if the name is unknown.
     user: String,
     /// The process id, or 0 if the process is in another PID namespace that this process cannot see.
-    pid: i32,
+    pub(super) pid: i32,
     /// The process's command name, or an empty text if the process has ended.
     command: String,
 }

@@ -10,4 +10,4 @@ mod responses;
 mod tests;
 
 pub use requests::{FlowQueryBody, NetworkCreateBody, ProtocolFilter, ServiceCreateBody, ServiceUpdateBody};
-pub use responses::{NetworkBody, ServiceBody, adapt_services_for_overlayctl};
+pub use responses::{NetworkBody, ServiceBody, adapt_services_for_overlayctl, approximate_for_3b8f79e};

@@ -1,7 +1,7 @@
 //! Networks and services as responses show them.
 
 use serde::{Serialize, Serializer};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::model::{
     Affinity, EndpointMode, Network, NetworkOptions, Seconds, Service, ServiceOptions, SourceIp, Unavailable,
@@ -64,12 +64,39 @@ pub fn adapt_services_for_overlayctl(json: &mut Value) {
         return services.iter_mut().for_each(adapt_services_for_overlayctl);
     }
     // It refuses a published port with an unknown field, even if that is null.
-    let ports = json.get_mut("publish").and_then(Value::as_array_mut).into_iter().flatten();
-    for port in ports.filter_map(Value::as_object_mut) {
+    for port in objects(json, "publish") {
         port.retain(|_, value| !value.is_null());
     }
     // For it, this is the answer of a service without any backend, and `serve-anyway` rejects clients then.
     if json["unavailable"] == Unavailable::ServeAnyway.as_str() {
         json["unavailable"] = Unavailable::Reject.as_str().into();
     }
+}
+
+/// Replaces what the `overlayctl` of 3b8f79e cannot parse in services and flows with the nearest thing that it knows. This
+/// loses information, so no other client may get the result.
+pub fn approximate_for_3b8f79e(json: &mut Value) {
+    if let Value::Array(services) = json {
+        return services.iter_mut().for_each(approximate_for_3b8f79e);
+    }
+    for port in objects(json, "publish") {
+        port.remove("address");
+    }
+    for (list, field) in [("backends", "state"), ("flows", "scope")] {
+        for value in objects(json, list).filter_map(|object| object.get_mut(field)) {
+            *value = Value::from(match value.as_str() {
+                // These backends take no new flows, and keep those that they have.
+                Some("starting" | "unhealthy") => "draining",
+                Some("ingress" | "same-port") => "mesh",
+                Some("reply") => "return",
+                Some("vip-reply") => "vip-return",
+                Some("snat-reply") => "snat-return",
+                _ => continue,
+            });
+        }
+    }
+}
+
+fn objects<'a>(json: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut Map<String, Value>> {
+    json.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
 }

@@ -61,3 +61,17 @@ fn a_service_that_is_adapted_for_overlayctl_stays_the_same_service() {
     assert_eq!((&list[0]["publish"][0], &list[0]["unavailable"]), (&port, &json!("reject")));
     assert_eq!(from_value::<Vec<Service>>(list).unwrap(), [service]);
 }
+
+#[test]
+fn the_overlayctl_of_3b8f79e_gets_the_nearest_values_that_it_knows() {
+    let mut json = json!([
+        {"publish": [{"target": 80, "address": "192.0.2.1"}], "backends": [{"state": "unhealthy"}, {"state": "active"}]},
+        {"flows": [{"scope": "ingress"}, {"scope": "vip"}]},
+    ]);
+    approximate_for_3b8f79e(&mut json);
+    let expected = json!([
+        {"publish": [{"target": 80}], "backends": [{"state": "draining"}, {"state": "active"}]},
+        {"flows": [{"scope": "mesh"}, {"scope": "vip"}]},
+    ]);
+    assert_eq!(json, expected);
+}

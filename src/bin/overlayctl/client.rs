@@ -119,7 +119,7 @@ impl Client {
 
 fn encode(method: &str, path: &[&str], body: &[u8]) -> Vec<u8> {
     let mut request = format!(
-        "{method} {} HTTP/1.0\r\nHost: overlayd\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        "{method} {} HTTP/1.0\r\nHost: overlayd\r\nUser-Agent: overlayctl\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         target(path),
         body.len()
     )

@@ -116,11 +116,7 @@ impl Programs {
                 ],
             )?;
         }
-        if self.since_98b5dfd {
-            self.additions_of_98b5dfd(lab, n1)?;
-        } else {
-            self.expect(n1, &[("flow ls --protocol icmp -o json", "[]")])?;
-        }
+        self.additions_of_98b5dfd(lab, n1)?;
         self.run(n1, "flow flush --all")?.trim().parse::<usize>()?;
         self.expect(n1, &[("service drain web.web1 --wait", "web1"), ("service ps web", "Drain")])?;
         self.expect(n2, &[("endpoint detach web1", "web1")])?;
@@ -139,12 +135,28 @@ impl Programs {
             "service create db --network blue -p {}:5432:5432 --stop-grace-period 1s -o json",
             node.addr()
         );
-        self.expect(node, &[(&create, &format!(r#""address": "{}""#, node.addr()))])?;
+        if self.since_98b5dfd {
+            self.expect(node, &[(&create, &format!(r#""address": "{}""#, node.addr()))])?;
+        } else {
+            node.ctl(&Vec::from_iter(create.split(' ')))?;
+        }
         let client = lab.attach(node, "blue", "db1", &["--service", "db"])?;
         let vip = SocketAddr::new(inspect_service(node, "web")?.service.vips[0].address, 80);
         eventually("the service answers", TIMEOUT, || {
             client.netns.run(|| Conversation::open(Protocol::Tcp, vip, TIMEOUT)?.ask(b"hello"))
         })?;
+        if !self.since_98b5dfd {
+            return self.expect(
+                node,
+                &[
+                    ("flow ls --protocol icmp -o json", "[]"),
+                    ("flow ls --service web", "vip-return"),
+                    ("service ls", "5432"),
+                    ("service ps db", "Draining"),
+                    ("endpoint detach db1", "db1"),
+                ],
+            );
+        }
         self.expect(
             node,
             &[

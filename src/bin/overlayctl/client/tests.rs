@@ -84,6 +84,7 @@ fn a_post_request_and_its_response() {
     insta::assert_snapshot!(agent.requests().concat().replace('\r', ""), @r#"
     POST /v1/cluster/init HTTP/1.0
     Host: overlayd
+    User-Agent: overlayctl
     Connection: close
     Content-Type: application/json
     Content-Length: 94
