@@ -66,7 +66,7 @@ fn streams_adapt_to_a_smaller_path_mtu() {
     let [first, second] = &mut lab.nodes;
     for v6 in [false, true] {
         let mut set_path_mtu = |mtu| {
-            first.data_path.apply(&TableAction::PutVtep(second.vtep, VtepEntry { mtu, vpn: None })).unwrap()
+            first.data_path.apply(&TableAction::PutVtep(second.vtep, VtepEntry { mtu, vpn: None })).unwrap();
         };
         set_path_mtu(mtu);
         // A connection that starts after the change would already have a smaller MSS.
