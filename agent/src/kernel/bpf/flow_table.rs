@@ -60,9 +60,9 @@ pub(super) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
 
 /// Returns how many flows were evicted while they were in use, by their users.
 pub(super) fn evicted(shares: &MapData, endpoints: &MapData) -> Result<BTreeMap<FlowUser, u64>> {
-    let shares: Vec<FlowShare> =
+    let shares: BTreeMap<u32, FlowShare> =
         mmap::read(shares).with_context(|| format!("reading the BPF map {FLOW_SHARES}"))?;
-    let evicted = |index: u32| shares.get(index as usize).map_or(0, |share| share.evicted);
+    let evicted = |index: u32| shares.get(&index).map_or(0, |share| share.evicted);
     let mut by_user = BTreeMap::from([
         (FlowUser::Anybody, evicted(share::ANYBODY)),
         (FlowUser::Clients, evicted(share::CLIENTS)),

@@ -3,6 +3,7 @@
 //!
 //! Only arrays with the flag `BPF_F_MMAPABLE` can be mapped. Each mapping exists only for the duration of a copy.
 
+use std::collections::BTreeMap;
 use std::ffi::c_void;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
@@ -16,17 +17,31 @@ use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 /// Mappings begin at a multiple of this many bytes. It is a multiple of every page size that Linux uses.
 const ALIGNMENT: usize = 1 << 16;
 
-/// Reads all elements of an array. Each has its value at the moment when it is read.
-pub(super) fn read<V: Pod>(array: &MapData) -> Result<Vec<V>> {
+/// The arrays are mostly empty, so this many elements are compared with zeros at once.
+const BLOCK: usize = 128;
+
+/// Reads the elements of an array by index, but may leave out those that are all zeros. Each has its value at the moment
+/// when it is read.
+pub(super) fn read<V: Pod>(array: &MapData) -> Result<BTreeMap<u32, V>> {
     const { assert!(size_of::<V>().is_multiple_of(8), "the kernel keeps elements at multiples of 8 bytes") };
     let info = array.info()?;
     ensure!(info.value_size() as usize == size_of::<V>(), "the array's elements have another size");
     let length = info.max_entries() as usize;
     let mapping = Mapping::open(array, 0, length * size_of::<V>(), ProtFlags::PROT_READ)?;
     let first = mapping.start.cast::<V>();
-    // SAFETY: `length` elements of this size stay mapped until `mapping` is dropped. The start of a page is aligned for
-    // any `Pod`, and any bytes are a valid `Pod`. Only the agent writes them.
-    Ok((0..length).map(|index| unsafe { first.add(index).read_volatile() }).collect())
+    let zeros = vec![0_u8; BLOCK * size_of::<V>()];
+    let mut elements = BTreeMap::new();
+    for block in (0..length).step_by(BLOCK).map(|start| start..length.min(start + BLOCK)) {
+        let size = block.len() * size_of::<V>();
+        // SAFETY: `length` elements of this size stay mapped until `mapping` is dropped. The start of a page is aligned
+        // for any `Pod`, and any bytes are a valid `Pod`. `zeros` has at least `size` bytes.
+        unsafe {
+            if libc::memcmp(first.add(block.start).as_ptr().cast(), zeros.as_ptr().cast(), size) != 0 {
+                elements.extend(block.map(|index| (index as u32, first.add(index).read_volatile())));
+            }
+        }
+    }
+    Ok(elements)
 }
 
 /// Writes bytes at `offset`. A program that sees the agent's later writes to other maps also sees these bytes.

@@ -63,9 +63,9 @@ impl FormerMaps {
             3 => releases::backend_identity_3,
             _ => |backend: &Backend| (backend.endpoint, backend.generation),
         };
-        let present: Vec<Backend> = mmap::read(tables::data(tables::map(ebpf, BACKENDS)?)?)?;
-        let present: HashMap<_, _> = (0..)
-            .zip(present)
+        let present = mmap::read::<Backend>(tables::data(tables::map(ebpf, BACKENDS)?)?)?;
+        let present: HashMap<_, _> = present
+            .into_iter()
             .filter(|(_, backend)| tables::is_backend(backend))
             .map(|(slot, backend)| (identity(&backend), (slot, backend)))
             .collect();

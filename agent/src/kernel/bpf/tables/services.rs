@@ -167,9 +167,8 @@ pub(in crate::kernel::bpf) fn elements<I: Pod, K: Ord, V>(
     value: impl Fn(&I) -> Result<V>,
 ) -> Result<std::collections::BTreeMap<K, V>> {
     let read = || -> Result<_> {
-        let raw_elements: Vec<I> = mmap::read(array)?;
-        let used = (0..).zip(&raw_elements).filter(|(_, raw)| is_used(raw));
-        used.map(|(index, raw)| Ok((key(index)?, value(raw)?))).collect()
+        let used = mmap::read(array)?.into_iter().filter(|(_, raw)| is_used(raw));
+        used.map(|(index, raw)| Ok((key(index)?, value(&raw)?))).collect()
     };
     read().with_context(|| format!("reading the BPF map {name}"))
 }
