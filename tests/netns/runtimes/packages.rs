@@ -14,7 +14,7 @@ use crate::steps::TIMEOUT;
 
 /// Where the tests put the packages on a machine.
 const PACKAGE: &str = "/root/overlayd.deb";
-const IMAGE: &str = "/root/overlayd.tar";
+const IMAGE: &str = "/root/overlayd_0.1.0_image.tar";
 
 #[test]
 fn an_upgrade_of_the_debian_package_loses_no_packet() {
@@ -38,6 +38,14 @@ fn an_upgrade_of_the_debian_package_loses_no_packet() {
         traffic.expect_no_loss()
     });
 }
+
+/// Replaces the image's file by one whose agent differs in a byte.
+const NEXT_IMAGE: &str = r"
+    mkdir /root/next; cd /root/next
+    cp /usr/bin/overlayd .; echo >>overlayd
+    printf 'FROM overlayd\nCOPY overlayd /usr/bin/\n' >Dockerfile
+    docker build --tag overlayd .
+    docker save --output /root/overlayd_0.1.0_image.tar overlayd";
 
 /// People fetch it on each host.
 const MAX_IMAGE_BYTES: u64 = 30_000_000;
@@ -74,18 +82,24 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         wait_for_network(&machines, "mynet")?;
         n2.run("docker run --rm --network mynet busybox ping -c 1 -W 5 web")?;
 
+        let (upgrade, removal) =
+            QuickStart::read("docs/quickstart/container.md", "## Upgrade and remove")?.split("To remove")?;
         let traffic = Traffic::start(&client, &web, address(n1, "web")?)?;
         for machine in &machines {
             let before = machine.run("docker inspect --format '{{.Id}}' overlayd")?;
-            machine.run("cd /root; docker compose up --detach --force-recreate")?;
+            machine.run(NEXT_IMAGE)?;
+            upgrade.run(std::slice::from_ref(machine))?;
+            eventually("Docker's driver is the new program", TIMEOUT, || {
+                machine.run(
+                    "cmp /root/next/overlayd /proc/$(systemctl show --value -p MainPID overlayd-docker)/exe",
+                )
+            })?;
             ensure!(machine.run("docker inspect --format '{{.Id}}' overlayd")? != before);
-            wait_for_agent(machine)?;
-            machine.wait_ready()?;
             ensure!(machine.run("overlayctl status")?.contains("Failures:  none"));
         }
         traffic.expect_no_loss()?;
 
-        n1.run("cd /root; docker compose down; docker compose run --rm overlayd cleanup")?;
+        removal.run(&machines[..1])?;
         ensure!(web.interfaces()? == ["lo"], "the container has {:?}", web.interfaces()?);
         Ok(())
     });

@@ -24,6 +24,13 @@ impl QuickStart {
         Ok(Self(part[..end].to_owned()))
     }
 
+    /// The part before these words, and the part after them.
+    #[cfg(feature = "runtimes")]
+    pub(super) fn split(&self, words: &str) -> Result<(Self, Self)> {
+        let (before, after) = self.0.split_once(words).with_context(|| format!("no \"{words}\""))?;
+        Ok((Self(before.to_owned()), Self(after.to_owned())))
+    }
+
     /// The code blocks in this language.
     pub(super) fn blocks(&self, language: &str) -> Vec<&str> {
         let start = format!("```{language}\n");
