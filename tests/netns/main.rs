@@ -25,6 +25,7 @@ mod managers;
 mod membership;
 mod mesh;
 mod names;
+mod names_after_restart;
 mod namespaces;
 mod nodes;
 mod podman;

@@ -45,6 +45,8 @@ pub(super) struct Response {
     pub(super) docker: Option<NetnsRef>,
     /// The right to ask another resolver.
     pub(super) permit: Option<OwnedSemaphorePermit>,
+    /// Whether the agent has just started, and may not know the names on other nodes yet.
+    pub(super) lacks_facts: bool,
     /// The largest size that the client accepts over UDP.
     max_udp: u16,
 }
@@ -85,6 +87,7 @@ impl Zone {
             forward: None,
             docker: None,
             permit: None,
+            lacks_facts: false,
             max_udp: query.max_payload().min(MAX_UDP),
         };
         let code = match query.queries.as_slice() {
@@ -198,10 +201,23 @@ fn refuse_malformed(message: &[u8]) -> Option<Response> {
     let [high, low, flags, ..] = *message.first_chunk::<12>()?;
     let message = Message::error_msg(u16::from_be_bytes([high, low]), OpCode::Query, ResponseCode::FormErr);
     let is_query = flags & 0x80 == 0;
-    is_query.then_some(Response { message, forward: None, docker: None, permit: None, max_udp: MAX_UDP })
+    is_query.then_some(Response {
+        message,
+        forward: None,
+        docker: None,
+        permit: None,
+        lacks_facts: false,
+        max_udp: MAX_UDP,
+    })
 }
 
 impl Response {
+    /// Whether this denies a name that may exist. Such a response is not sent: a program gives up after a denial, but
+    /// asks again after silence.
+    pub(super) fn is_premature(&self) -> bool {
+        self.lacks_facts && self.message.response_code != ResponseCode::NoError
+    }
+
     /// The message as it is sent over UDP. It leaves out what does not fit, and the client asks again over TCP.
     pub(super) fn to_udp(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();

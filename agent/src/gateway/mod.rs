@@ -170,6 +170,9 @@ impl Gateway {
 }
 
 fn respond(request: &Request<'_>, response: &Response, tap: &Tap) {
+    if response.is_premature() {
+        return;
+    }
     if let Some(frame) = response.to_udp().and_then(|message| request.respond(&message)) {
         tap.send(&frame);
     }
@@ -200,6 +203,9 @@ async fn answer_next(vni: u32, port: u16, client: &mut Connection, resolver: &Re
     let query = query.await??;
     let mut response = resolver.respond(vni, client.mac, port, &query).ok_or(io::ErrorKind::InvalidData)?;
     resolver.complete(&mut response).await;
+    if response.is_premature() {
+        return Ok(());
+    }
     let message = response.message.to_vec().map_err(io::Error::other)?;
     let length = u16::try_from(message.len()).map_err(io::Error::other)?;
     client.write_all(&[&length.to_be_bytes(), &*message].concat()).await

@@ -85,6 +85,7 @@ impl Resolver {
         let has_docker_dns = port == gateway_port::DOCKER_DNS;
         let host = state.local.underlay.as_ref()?.vtep;
         let mut response = self.zone.respond(query, &Asker { networks, host, has_docker_dns }, directory)?;
+        response.lacks_facts = !facts.synced && !facts.settled;
         let is_internal = |id| intent.networks.get(id).is_none_or(|network| network.options.internal);
         if has_docker_dns {
             response.docker = Some(netns.clone());
