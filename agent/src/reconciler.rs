@@ -5,6 +5,8 @@
 //! before the services are written, because services send clients to the endpoint. A step that fails is stored, and the
 //! next pass tries it again.
 
+mod hooks;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -18,8 +20,8 @@ use overlay::intent::Intent;
 use overlay::model::{Attachment, EndpointId, NodeId};
 use overlay::reachability::ReachabilityReport;
 use overlay::reconcile::host_access::HostAccess;
-use overlay::reconcile::links::{HostDevice, Links, Underlay};
-use overlay::reconcile::mesh::{self, Mesh, XdpState};
+use overlay::reconcile::links::{Links, Underlay};
+use overlay::reconcile::mesh::Mesh;
 use overlay::reconcile::tables::{AddressEntry, Program, ServiceTables, Tables};
 use overlay::reconcile::{desired, plan};
 use tracing::{debug, info, warn};
@@ -259,33 +261,6 @@ impl Reconciler {
         Ok(complete)
     }
 
-    /// Brings the hooks up to date. Programs on former maps share no flows with this agent's, so all of them are replaced in
-    /// one pass, as soon as the new maps have all that the former ones have.
-    fn programs(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        observed: &OverlayDevices,
-        pass: &mut Pass,
-    ) -> anyhow::Result<()> {
-        if self.data_path.needs_handover() && (!input.complete || input.underlay_is_awaited()) {
-            return Ok(());
-        }
-        let is_resync = self.hooks.is_none();
-        self.data_path.begin_handover(&self.config.idle);
-        let earlier_programs_run = self.hooks(input, observed, pass);
-        self.data_path.finish_handover(&self.config.idle);
-        if earlier_programs_run? {
-            return Ok(());
-        }
-        if is_resync {
-            self.data_path.detach_former_programs()?;
-        }
-        for version in self.data_path.remove_other_versions()? {
-            info!(version, "removed the pinned maps of another version, which no program reads any more");
-        }
-        Ok(())
-    }
-
     async fn links(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<OverlayDevices> {
         self.interfaces().await?;
         let Some(interfaces) = &mut self.interfaces else { return Ok(OverlayDevices::default()) };
@@ -334,26 +309,6 @@ impl Reconciler {
         }
         self.tables = Some(now);
         Ok(complete)
-    }
-
-    /// Attaches the programs of new endpoints, so that these can answer before services send clients to them.
-    fn attach_new_endpoints(&mut self, input: &ReconcileInput<'_>, links: &Links, pass: &mut Pass) {
-        let desired =
-            desired::hooks(&input.host(&self.config, self.mark), links, &BTreeSet::new(), &self.mesh);
-        for (program, ifname) in desired {
-            if program != Program::TcEndpoint || self.veths.contains(&ifname) {
-                continue;
-            }
-            // After the agent's start, every endpoint seems new. The programs that an earlier run attached are replaced
-            // later, when all tables are complete.
-            if self.data_path.attached(program, &ifname).unwrap_or(true)
-                || self.data_path.runs_earlier_program(program, &ifname).unwrap_or(true)
-            {
-                continue;
-            }
-            info!(%program, ifname, "attach");
-            pass.record(&format!("attach {program} to {ifname}"), self.data_path.attach(program, &ifname));
-        }
     }
 
     /// Writes the service tables. Later entries refer to earlier ones, so the first failure ends the step, and the next
@@ -421,119 +376,6 @@ impl Reconciler {
         let applied = self.host_stack.apply(&access, &self.netlink, interfaces.names(), verify).await;
         pass.record(&"let endpoints reach the host and the outside", applied);
         Ok(())
-    }
-
-    /// Attaches and detaches programs. Returns whether some of an earlier agent may be left.
-    ///
-    /// A hook keeps the program of an earlier agent until the facts are complete: that program may read maps of another
-    /// layout, which already have the peers' entries while the new maps do not. While a member's underlay is unknown,
-    /// its programs stay attached, because the address may come back in a moment.
-    fn hooks(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        observed: &OverlayDevices,
-        pass: &mut Pass,
-    ) -> anyhow::Result<bool> {
-        let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty());
-        let ifindex = input.underlay.map(|underlay| underlay.ifindex);
-        let underlay_is_awaited = input.underlay_is_awaited();
-        let xdp_hook = input.underlay.map(|underlay| (Program::XdpUnderlay, underlay.device.clone()));
-        let xdp_runs = xdp_hook.as_ref().is_some_and(|hook @ (program, device)| match &self.hooks {
-            Some(hooks) => hooks.contains_key(hook),
-            None => {
-                self.data_path.attached(*program, device).unwrap_or(false)
-                    || self.data_path.runs_earlier_program(*program, device).unwrap_or(false)
-            }
-        });
-        if let (Some(ifindex), Some(losses)) = (ifindex, self.data_path.xdp_losses()?) {
-            warn!(losses, "published ports use tc instead of XDP from now on");
-            self.xdp_failure = Some((ifindex, losses));
-        }
-        if !underlay_is_awaited {
-            let nodes = &input.intent.nodes;
-            let is_turn = mesh::is_turn(nodes.range(..input.me).count(), nodes.len(), input.now);
-            let failure = self.xdp_failure.as_ref().filter(|(of, _)| Some(*of) == ifindex);
-            let xdp_error = failure.map(|(_, why)| &**why);
-            let xdp = XdpState { attached: xdp_runs, error: xdp_error, is_turn };
-            self.mesh = Mesh::decide(&self.config, published, input.underlay, xdp);
-        }
-        let others = self.interfaces.as_ref().map(|interfaces| interfaces.of_host(&self.config));
-        let mut others = others.unwrap_or_default();
-        if let Some(underlay) = input.underlay {
-            // These may have no addresses of their own.
-            let uplinks = underlay.others.iter();
-            others
-                .extend(uplinks.map(|uplink| HostDevice { name: uplink.device.clone(), has_ethernet: true }));
-            others.retain(|device| device.name != underlay.device);
-        }
-        let host = input.host(&self.config, self.mark);
-        let mut desired = desired::hooks(&host, &observed.links, &others, &self.mesh);
-        if self.mesh == Mesh::Idle && xdp_runs {
-            // Services come and go, and network cards may restart when the program does.
-            desired.extend(xdp_hook);
-        }
-        let (known, mut hooks) = (self.hooks.take(), BTreeMap::new());
-        let index_of = |ifname: &str| {
-            let ours = observed.ifindexes.get(ifname).copied();
-            ours.or_else(|| self.interfaces.as_ref()?.index_of(ifname))
-        };
-        let indexes: Vec<_> =
-            desired.iter().map(|(_, ifname)| index_of(ifname).unwrap_or_default()).collect();
-        let mut earlier_programs_run = false;
-        for (hook @ (program, ifname), index) in desired.iter().zip(indexes) {
-            if index != 0 && known.as_ref().is_some_and(|known| known.get(hook) == Some(&index))
-                || self.data_path.attached(*program, ifname).unwrap_or(false)
-            {
-                hooks.insert(hook.clone(), index);
-                continue;
-            }
-            if !input.complete && self.data_path.runs_earlier_program(*program, ifname).unwrap_or(false) {
-                earlier_programs_run = true;
-                continue;
-            }
-            info!(%program, ifname, "attach");
-            let attached = self.data_path.attach(*program, ifname);
-            if let (Program::XdpUnderlay, MeshHook::Auto, Some(ifindex), Err(error)) =
-                (program, self.config.mesh_hook, ifindex, &attached)
-            {
-                // The tc program still does the same work, so no traffic is lost. The next pass reports the reason.
-                info!(ifname, %error, "the device does not support native XDP");
-                self.xdp_failure = Some((ifindex, format!("does not support native XDP: {error:#}")));
-                continue;
-            }
-            if attached.is_ok() {
-                hooks.insert(hook.clone(), index);
-            }
-            earlier_programs_run |=
-                attached.is_err() && self.data_path.runs_earlier_program(*program, ifname).unwrap_or(true);
-            pass.record(&format!("attach {program} to {ifname}"), attached);
-        }
-        let pinned = match known {
-            Some(known) => known,
-            None => {
-                let links = self.data_path.links().context("cannot list the pinned links")?;
-                links.into_iter().map(|hook| (hook, 0)).collect()
-            }
-        };
-        for ((program, ifname), index) in pinned {
-            if desired.contains(&(program, ifname.clone())) {
-                continue;
-            }
-            if underlay_is_awaited
-                && !matches!(
-                    program,
-                    Program::TcEndpoint | Program::TcOverlay | Program::TcHost | Program::TcGateway
-                )
-            {
-                hooks.insert((program, ifname), index);
-                earlier_programs_run = true;
-                continue;
-            }
-            info!(%program, ifname, "detach");
-            pass.record(&format!("detach {program} from {ifname}"), self.data_path.detach(program, &ifname));
-        }
-        self.hooks = Some(hooks);
-        Ok(earlier_programs_run)
     }
 }
 
