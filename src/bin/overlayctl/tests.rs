@@ -337,10 +337,14 @@ fn a_backup_is_private_and_overwrites_no_file() {
         200,
         r#"{"node":"2b2b2b2b2b2b2b2b2b2b2b2b2b2b2b2b","join_token":"T","manager":"10.0.0.1:2377"}"#,
     );
-    let outcome = run(&format!("cluster restore {}", file.display()), vec![restored]);
-    outcome.result.unwrap();
-    let body: serde_json::Value = serde_json::from_str(&outcome.body).unwrap();
-    assert_eq!(body["backup"], serde_json::from_str::<serde_json::Value>(BACKUP).unwrap());
+    let written = std::fs::read_to_string(&file).unwrap();
+    for text in [format!("\u{feff}{}", written.replace('\n', "\r\n")), written] {
+        std::fs::write(&file, text).unwrap();
+        let outcome = run(&format!("cluster restore {}", file.display()), vec![restored.clone()]);
+        outcome.result.unwrap();
+        let body: serde_json::Value = serde_json::from_str(&outcome.body).unwrap();
+        assert_eq!(body["backup"], serde_json::from_str::<serde_json::Value>(BACKUP).unwrap());
+    }
 
     std::fs::write(&file, "{}").unwrap();
     let error = run(&format!("cluster restore {}", file.display()), vec![]).result.unwrap_err();

@@ -95,7 +95,8 @@ fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
 pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) -> Result<(), Error> {
     let file = &args.file;
     let text = std::fs::read(file).map_err(|source| Error::File { file: file.clone(), source })?;
-    let backup: Backup = serde_json::from_slice(&text)
+    // Editors on Windows add a byte order mark.
+    let backup: Backup = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
         .map_err(|error| Error::InvalidBackup { file: file.clone(), cause: error.to_string() })?;
     let request =
         ClusterRestore { backup, advertise_addr: args.advertise_addr, listen_addr: args.listen_addr };
