@@ -17,6 +17,8 @@ export CARGO_TARGET_$(HOST)_RUNNER := scripts/only-listed
 
 # The number of simulated schedules. A schedule that fails prints its seed.
 SCHEDULES ?= 3000
+# Property tests try the same cases in each run. Another seed tries others.
+export PROPTEST_RNG_SEED ?= 1
 # How long each fuzz target runs.
 FUZZ_SECONDS ?= 20
 
