@@ -196,6 +196,8 @@ fn router(context: Context) -> Router {
             get(services::inspect).post(services::update).delete(services::remove),
         )
         .route_layer(from_fn(earlier_clients::adapt));
+    let flow_routes =
+        Router::new().route("/v1/flows", post(flows::list)).route_layer(from_fn(earlier_clients::adapt));
     let intent_routes = Router::new()
         .route("/v1/cluster/ca", get(rotation::ca).post(rotation::rotate_ca))
         .route("/v1/cluster/key", get(rotation::key).post(rotation::rotate_key))
@@ -225,7 +227,7 @@ fn router(context: Context) -> Router {
         .route("/v1/confirm", post(services::confirm))
         .route("/v1/stats", get(stats::all))
         .route("/v1/stats/{reference}", get(stats::one))
-        .route("/v1/flows", post(flows::list).layer(from_fn(earlier_clients::adapt)))
+        .merge(flow_routes)
         .route("/v1/flows/flush", post(flows::flush))
         .merge(intent_routes)
         // The audit log reads the bodies first, and limits their size.
