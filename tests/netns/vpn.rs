@@ -62,6 +62,7 @@ fn endpoints_follow_the_routes(lab: &Lab) -> Result<()> {
         wait_for_mtu(nodes, 1500)?;
         tcp_transfer(&a.netns, &b.netns, b.ip4(), TRANSFER)?;
     }
+    ip_on_both(nodes, &["route add throw PEER table 52", TAILSCALE[2]])?;
     ip_on_both(nodes, PLAIN_ROUTE)?;
     wait_for_mtu(nodes, VPN_MTU)?;
     vpn.stop()?;
@@ -92,14 +93,18 @@ fn nothing_passes_a_vpn_by_that_comes_up_while_no_agent_runs() {
 
 #[test]
 fn a_node_whose_routes_lead_nowhere_sends_nothing_and_is_not_ready() {
-    for topology in [Topology::of(2), Topology::of(2).over_ipv6()] {
+    // Gossip goes on, so the nodes remain peers.
+    let by_route: &[&str] = &["route add blackhole PEER table 7", DATA_PORT_ONLY[1]];
+    let by_rule: &[&str] =
+        &["rule add priority 6 dport 7946 table main", "rule add priority 7 to PEER ipproto udp unreachable"];
+    let (ipv4, ipv6) = (Topology::of(2), Topology::of(2).over_ipv6());
+    for (topology, routes) in [(ipv4, by_route), (ipv6, by_route), (ipv6, by_rule)] {
         Lab::run(topology, |lab| {
             let nodes: [&Node; 2] = lab.nodes();
             lab.form_cluster()?;
             create_network(nodes[0], "blue", &[], &nodes)?;
             let [a, b] = attach_each(lab, "blue", nodes)?;
-            // Gossip goes on, so the nodes remain peers.
-            ip_on_both(nodes, &["route add blackhole PEER table 7", DATA_PORT_ONLY[1]])?;
+            ip_on_both(nodes, routes)?;
             eventually("the route is in effect", TIMEOUT, || Ping::to(b.ip4()).none_answered(&a.netns))?;
             without_vxlan_on_the_card(lab, nodes, || {
                 eventually("n1 is not ready", 2 * TIMEOUT, || {

@@ -2,8 +2,8 @@
 //! that is missing may be that of a VPN.
 
 use aya_ebpf::bindings::{
-    BPF_F_NO_PREALLOC, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_SUCCESS,
-    bpf_fib_lookup as Route,
+    BPF_F_NO_PREALLOC, BPF_FIB_LKUP_RET_FWD_DISABLED, BPF_FIB_LKUP_RET_NO_NEIGH, BPF_FIB_LKUP_RET_NOT_FWDED,
+    BPF_FIB_LKUP_RET_SUCCESS, BPF_FIB_LOOKUP_DIRECT, bpf_fib_lookup as Route,
 };
 use aya_ebpf::helpers::bpf_fib_lookup;
 use aya_ebpf::macros::map;
@@ -73,9 +73,14 @@ fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port:
     }
     // To rules, the host's own packets come from loopback. But the helper answers only for a device that forwards packets, and on
     // a host without endpoints, the VXLAN device may be the only one.
-    let mut result = ask_kernel(ctx, route, skb::LOOPBACK);
+    let mut result = ask_kernel(ctx, route, skb::LOOPBACK, 0);
     if result == BPF_FIB_LKUP_RET_FWD_DISABLED {
-        result = ask_kernel(ctx, route, node.vxlan_ifindex);
+        result = ask_kernel(ctx, route, node.vxlan_ifindex, 0);
+    }
+    // For IPv6, the helper stops at a `throw` route, by which Tailscale leaves subnets to the main table. A rule that forbids the
+    // packet has the same result, and still drops it when the kernel looks for the next hop.
+    if result == BPF_FIB_LKUP_RET_NOT_FWDED && route.family == AF_INET6 {
+        result = ask_kernel(ctx, route, node.vxlan_ifindex, BPF_FIB_LOOKUP_DIRECT);
     }
     if !matches!(result, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {
         return 0;
@@ -88,8 +93,8 @@ fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port:
 }
 
 #[inline(always)]
-fn ask_kernel(ctx: &TcContext, route: &mut Route, incoming_device: u32) -> u32 {
+fn ask_kernel(ctx: &TcContext, route: &mut Route, incoming_device: u32, flags: u32) -> u32 {
     route.ifindex = incoming_device;
     // SAFETY: the context is valid, and the parameters have the size that is passed.
-    unsafe { bpf_fib_lookup(ctx.skb.skb.cast(), route, size_of::<Route>() as i32, 0) as u32 }
+    unsafe { bpf_fib_lookup(ctx.skb.skb.cast(), route, size_of::<Route>() as i32, flags) as u32 }
 }
