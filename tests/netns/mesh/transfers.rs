@@ -15,6 +15,8 @@ use super::{
 };
 
 const PORT: u16 = 8080;
+/// More than the largest window of TCP.
+const BYTES: usize = 8 << 20;
 
 /// Offload settings of the underlay's devices: the defaults, GRO without segmentation offload, and none.
 const OFFLOADS: [&[&str]; 3] =
@@ -22,22 +24,22 @@ const OFFLOADS: [&[&str]; 3] =
 
 #[test]
 fn a_large_tcp_transfer_is_not_corrupted_in_tc() {
-    transfer(Hook::Tc, ExpectedSource::Client, &OFFLOADS, 64 << 20);
+    transfer(Hook::Tc, ExpectedSource::Client, &OFFLOADS, BYTES);
 }
 
 #[test]
 fn a_large_tcp_transfer_with_snat_is_not_corrupted_in_tc() {
-    transfer(Hook::Tc, ExpectedSource::Target, &OFFLOADS, 64 << 20);
+    transfer(Hook::Tc, ExpectedSource::Target, &OFFLOADS, BYTES);
 }
 
 #[test]
 fn a_large_tcp_transfer_with_snat_is_not_corrupted_in_xdp() {
-    transfer(Hook::Xdp, ExpectedSource::Target, &OFFLOADS, 64 << 20);
+    transfer(Hook::Xdp, ExpectedSource::Target, &OFFLOADS, BYTES);
 }
 
 #[test]
 fn a_large_tcp_transfer_is_not_corrupted_in_xdp() {
-    transfer(Hook::Xdp, ExpectedSource::Client, &OFFLOADS, 64 << 20);
+    transfer(Hook::Xdp, ExpectedSource::Client, &OFFLOADS, BYTES);
 }
 
 /// Transfers a gigabyte in each direction, over IPv4 and IPv6.

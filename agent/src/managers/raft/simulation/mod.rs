@@ -38,7 +38,7 @@ use self::runtime::run;
 use self::world::World;
 
 /// The number of simulated runs per test, unless `OVERLAY_SIM_SCHEDULES` sets another one.
-const RUNS: u64 = 200;
+const RUNS: u64 = 50;
 
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
