@@ -47,6 +47,9 @@ pub fn resolve_endpoint<'a>(
     if found.is_empty() {
         found = select(&identified);
     }
+    if found.is_empty() {
+        found = select(&|endpoint| had_id(endpoint, reference));
+    }
     match found.as_slice() {
         [only] => Ok(*only),
         [] => Err(AttachError::NoSuchEndpoint { reference: reference.to_owned() }),
@@ -89,6 +92,9 @@ pub fn resolve_backend<'a>(
     if found.is_empty() {
         found = select(&|endpoint, name| !name.is_empty() && endpoint.id.to_string().starts_with(name));
     }
+    if found.is_empty() {
+        found = select(&had_id);
+    }
     match found.as_slice() {
         [only] => Ok(*only),
         [] => Err(AttachError::NoSuchBackend { reference: reference.to_owned() }),
@@ -97,6 +103,11 @@ pub fn resolve_backend<'a>(
             candidates: several.iter().map(|(_, found)| full_name(intent, found.endpoint)).collect(),
         }),
     }
+}
+
+/// Whether this was the endpoint's id in format 1, whose migration keeps only the first half.
+fn had_id(endpoint: &Endpoint, reference: &str) -> bool {
+    reference.parse().is_ok_and(|id: EndpointId| id.random_half() == endpoint.id.random_half())
 }
 
 fn full_name(intent: &Intent, endpoint: &Endpoint) -> String {

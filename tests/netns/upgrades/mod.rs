@@ -64,7 +64,11 @@ fn comes_up_whole(lab: &Lab, release: &str) -> Result<()> {
     let db4 = db4.context("db4 has no address")?.into();
     eventually("db2 reaches db4", TIMEOUT, || Ping::to(db4).all_answered(&containers[0].1))?;
     wait_for_backends(&external, &targets(&[n3], 8080), &["web2", "web4"])?;
-    n2.ctl(&["service", "drain", "--undo", "web.old1"])?;
+    let former: Vec<Value> = serde_json::from_slice(&fs::read(lab.folder().join("endpoint.json"))?)?;
+    let id = former.iter().find(|row| row["name"] == "old1").and_then(|row| row["id"].as_str());
+    let id = id.context("the fixture has no endpoint old1")?;
+    n2.ctl(&["endpoint", "inspect", id])?;
+    n2.ctl(&["service", "drain", "--undo", &format!("web.{id}")])?;
     wait_for_backends(&external, &targets(&[n4], 8080), &["old1", "web2", "web4"])?;
 
     lab.attach(n3, "back", "new", &[])?;
