@@ -92,7 +92,9 @@ impl Error {
             Self::File { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
                 "a backup never overwrites a file: choose another name, or move the existing file away"
             }
-            Self::InvalidBackup { .. } => "use a file that `overlayctl cluster backup` wrote",
+            Self::InvalidBackup { .. } => {
+                "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
+            }
             Self::InvalidStack { .. } => "give the file that you have given to `docker stack deploy`",
             Self::Several(_) | Self::Output(_) | Self::File { .. } => return None,
         };
