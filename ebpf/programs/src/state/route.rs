@@ -33,7 +33,7 @@ static ROUTE: PerCpuArray<Route> = PerCpuArray::with_max_entries(1, 0);
 #[inline(always)]
 pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
     match vpn_to_peer(peer) {
-        0 => look_up(ctx, node, &node.vtep, peer, node.data_port),
+        0 => look_up::<true>(ctx, node, &node.vtep, peer, node.data_port),
         vpn => vpn,
     }
 }
@@ -41,7 +41,13 @@ pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
 /// The index of the device by which the host reaches the address `to` from the address `from`; 0 if there is none.
 #[inline(always)]
 pub fn device(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32 {
-    look_up(ctx, node, from, to, 0)
+    look_up::<true>(ctx, node, from, to, 0)
+}
+
+/// As [`device`], for an address `to` that may be the host's own. The main table alone would name a device for it.
+#[inline(always)]
+pub fn device_unless_local(ctx: &TcContext, node: &Node, from: &Address, to: &Address) -> u32 {
+    look_up::<false>(ctx, node, from, to, 0)
 }
 
 #[inline(never)]
@@ -52,7 +58,13 @@ fn vpn_to_peer(peer: &Address) -> u32 {
 
 /// `udp_port` is the destination port, for rules that select by it, or 0.
 #[inline(never)]
-fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port: u16) -> u32 {
+fn look_up<const IS_REMOTE: bool>(
+    ctx: &TcContext,
+    node: &Node,
+    from: &Address,
+    to: &Address,
+    udp_port: u16,
+) -> u32 {
     let Some(route) = ROUTE.get_ptr_mut(0) else { return 0 };
     // SAFETY: all zero is a valid value, and no other program runs on this CPU until this one ends.
     let route = unsafe {
@@ -79,7 +91,7 @@ fn look_up(ctx: &TcContext, node: &Node, from: &Address, to: &Address, udp_port:
     }
     // For IPv6, the helper stops at a `throw` route, by which Tailscale leaves subnets to the main table. A rule that forbids the
     // packet has the same result, and still drops it when the kernel looks for the next hop.
-    if result == BPF_FIB_LKUP_RET_NOT_FWDED && route.family == AF_INET6 {
+    if IS_REMOTE && result == BPF_FIB_LKUP_RET_NOT_FWDED && route.family == AF_INET6 {
         result = ask_kernel(ctx, route, node.vxlan_ifindex, BPF_FIB_LOOKUP_DIRECT);
     }
     if !matches!(result, BPF_FIB_LKUP_RET_SUCCESS | BPF_FIB_LKUP_RET_NO_NEIGH) {

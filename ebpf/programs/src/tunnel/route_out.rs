@@ -37,7 +37,7 @@ fn route(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> 
         packet.headers.ethernet.set_macs(&[0; 6]);
         packet.headers.write(ctx)?;
         // The reply must come in by the device that leads to its source: the host may check that (`rp_filter`).
-        let device = route::device(ctx, node, to, from);
+        let device = route::device_unless_local(ctx, node, to, from);
         if device != 0 && node.is_uplink(device) {
             skb::set_origin(ctx, skb::FROM_ENDPOINT);
             skb::redirect_to_ingress(device);
