@@ -14,8 +14,10 @@ impl Level {
     pub const FIRST: Self = Self(1);
     /// The level of release 98b5dfd, of new clusters, and of everything that names none.
     pub const BASE: Self = Self(2);
+    /// The level of commands that change several networks and services at once.
+    pub const THIRD: Self = Self(3);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self(2);
+    pub const SUPPORTED: Self = Self::THIRD;
 
     const IN_VERSION: &str = ".level";
 
