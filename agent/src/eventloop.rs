@@ -2,8 +2,11 @@
 //! of the reconciler. Then the loop announces this node's facts to the other nodes.
 
 mod endpoints;
+mod membership;
+mod pass;
+mod proposals;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,29 +14,23 @@ use std::time::Duration;
 use overlay::api::{ApiError, EndpointUpdate};
 use overlay::attach;
 use overlay::config::Config;
-use overlay::declared;
-use overlay::facts::{NodeFact, View};
+use overlay::facts::View;
 use overlay::intent::{Command, Intent};
-use overlay::model::{Attachment, Endpoint, EndpointId, Health, NetnsId, NetnsRef, NodeId};
-use overlay::reachability::{Peer, ReachabilityReport};
+use overlay::model::{Attachment, Endpoint, EndpointId, Health, NetnsId, NetnsRef};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
-use tracing::{debug, info, warn};
 
 use crate::attachments::Attachments;
-use crate::clock;
 use crate::cluster_api::NeedLookup;
-use crate::intent_follower::retry_until_accepted;
 use crate::kernel::docker_dns::DockerDns;
 use crate::kernel::netlink::NetlinkEvent;
-use crate::managers;
-use crate::member::{Member, node_fact};
+use crate::member::Member;
 use crate::reachability::Monitor;
-use crate::reconciler::{ReconcileInput, Reconciler};
+use crate::reconciler::Reconciler;
 use crate::resolv_conf::NetnsFiles;
-use crate::state::{AgentState, LocalState};
+use crate::state::AgentState;
 use crate::store::Store;
 use endpoints::EndpointChanges;
 
@@ -256,235 +253,6 @@ impl EventLoop {
             }
         }
         self.apply_changes(changes).await;
-    }
-
-    async fn join(&mut self, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
-        if let Some(member) = &self.member {
-            return Err(crate::error::already_member(&member.intent()));
-        }
-        let observer = self.reconciler.data_path().observer();
-        self.member =
-            Member::start(&self.config, &self.store, seeds, observer, Arc::clone(&self.need)).await?;
-        self.reconcile().await;
-        Ok(())
-    }
-
-    /// Starts the membership again, even if recovery fails.
-    async fn force_new_cluster(&mut self) -> Result<(), ApiError> {
-        if let Some(member) = self.member.take() {
-            member.stop(Duration::ZERO).await;
-        }
-        let store = self.store.clone();
-        let recovery = tokio::task::spawn_blocking(move || managers::force_new_cluster(&store)).await;
-        self.join(Vec::new()).await?;
-        Ok(recovery.map_err(crate::error::internal)??)
-    }
-
-    async fn leave(&mut self) -> Result<(), ApiError> {
-        if self.member.is_none() {
-            return Err(crate::error::not_member());
-        }
-        self.attachments.clear();
-        self.attachments.save()?;
-        self.reconcile().await;
-        if let Some(member) = self.member.take() {
-            member.gossip().wait_until_pushed().await;
-            member.stop(Duration::ZERO).await;
-        }
-        self.proposals.abort_all();
-        self.majority_check.abort_all();
-        self.reclaims.abort_all();
-        self.unused_grants = attach::UnusedGrants::default();
-        (self.underlay, self.underlay_error, self.grace_end) = (None, None, None);
-        self.monitor.set_peers(None, &BTreeMap::new());
-        managers::delete_membership(&self.store)?;
-        let empty = ReconcileInput {
-            me: NodeId::from_bytes([0; 16]),
-            intent: &Intent::default(),
-            view: &View::default(),
-            complete: true,
-            attachments: self.attachments.present(),
-            underlay: None,
-            reachability: &ReachabilityReport::default(),
-            now: clock::since_epoch(),
-        };
-        self.reconciler.run(&empty).await;
-        self.publish();
-        Ok(())
-    }
-
-    /// Finds granted addresses that no local endpoint has used for a while. They are left over if no manager was
-    /// reached when an endpoint was detached. Missing endpoints ask for their addresses again when they come back.
-    fn find_unused_grants(&mut self) {
-        if let Some(member) = &self.member {
-            self.unused_grants.scan(member.node(), &member.intent(), self.attachments.with_reserved());
-        }
-        self.check_majority();
-        while self.proposals.try_join_next().is_some() {}
-    }
-
-    /// Asks whether a majority of the managers answers, if there are addresses to return. A command that a manager
-    /// accepts without a majority may be applied much later, and until then nobody could use the addresses.
-    fn check_majority(&mut self) {
-        if let Some(member) =
-            self.member.as_ref().filter(|_| self.unused_grants.is_due() && self.majority_check.is_empty())
-        {
-            let log = member.handle().log;
-            self.majority_check.spawn(async move { log.read().await.is_ok() });
-        }
-    }
-
-    fn return_unused_grants(&mut self, has_majority: bool) {
-        if let Some(member) = self.member.as_ref().filter(|_| has_majority) {
-            let attachments = self.attachments.with_reserved();
-            let commands = self.unused_grants.take_commands(member.node(), &member.intent(), attachments);
-            self.propose(commands, Duration::ZERO);
-        }
-    }
-
-    /// Requests what local endpoints use, but the managers do not know about: grants for addresses, and the ports and networks
-    /// that containers declare. Each request is sent once, and the next pass repeats it if necessary.
-    fn reclaim(&mut self, intent: &Intent) {
-        while self.reclaims.try_join_next().is_some() {}
-        let Some(member) = self.member.as_ref().filter(|_| self.reclaims.is_empty()) else { return };
-        let present = self.attachments.present();
-        let declared = declared::missing(intent, present.values().map(|attachment| &attachment.endpoint));
-        for command in attach::reclaim(member.node(), intent, present).into_iter().chain(declared) {
-            let log = member.handle().log;
-            self.reclaims.spawn(async move {
-                let outcome = log.propose(command.clone()).await;
-                debug!(?command, ?outcome, "requested what a local endpoint already uses");
-            });
-        }
-    }
-
-    /// Proposes these commands after a delay, and repeats each one until a manager accepts or refuses it.
-    fn propose(&mut self, commands: Vec<Command>, delay: Duration) {
-        let Some(member) = &self.member else { return };
-        for command in commands {
-            let log = member.handle().log;
-            self.proposals.spawn(async move {
-                tokio::time::sleep(delay).await;
-                retry_until_accepted(log, command).await;
-            });
-        }
-    }
-
-    /// Withdraws endpoints whose namespace is gone, runs a pass, and publishes the new state.
-    async fn reconcile(&mut self) {
-        for withdrawn in self.attachments.withdraw() {
-            self.endpoint_withdrawn(&withdrawn.endpoint);
-        }
-        self.pass().await;
-        if self.restore_endpoints() {
-            self.pass().await;
-        }
-        self.update_resolvers();
-        self.publish();
-    }
-
-    /// Runs one pass of the reconciler, and announces this node's facts.
-    async fn pass(&mut self) {
-        self.find_underlay().await;
-        if let Some(member) = &self.member {
-            let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::since_epoch());
-            self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
-            self.unused_grants.forget_released(&intent);
-            self.attachments.choose_primaries(&intent);
-            let peers = self.peers(&snapshot.view);
-            // An endpoint remembers for ten minutes that a packet was too big. So the data path must not use an old MTU when
-            // the endpoints get a larger one.
-            self.monitor.set_mtus(&peers);
-            let input = ReconcileInput {
-                me: member.node(),
-                intent: &intent,
-                view: &snapshot.view,
-                complete: snapshot.settled,
-                attachments: self.attachments.present(),
-                underlay: self.underlay.as_ref(),
-                reachability: &self.monitor.report(),
-                now,
-            };
-            self.grace_end = intent.next_grace_end(now).and_then(|end| Instant::now().checked_add(end - now));
-            if self.reconciler.run(&input).await {
-                member.applied(intent.version);
-            }
-            self.monitor.set_peers(self.underlay.as_ref(), &peers);
-            self.reclaim(&intent);
-            self.announce(&intent);
-        }
-    }
-
-    /// Finds the device that has this node's address. A missing device is logged once, because after a boot the
-    /// agent may start before the address exists.
-    async fn find_underlay(&mut self) {
-        let Some(member) = &self.member else { return };
-        let snapshot = member.snapshot();
-        let vteps = snapshot.view.nodes().map(|(_, fact)| fact.vtep);
-        // The programs must stay on the devices that lead to nodes whose facts have yet to come.
-        let intent = member.intent();
-        let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
-        let vteps = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
-        let underlay = self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await;
-        let (underlay, error) = match underlay {
-            Ok(underlay) => (Some(underlay), None),
-            Err(error) => (None, Some(format!("{error:#}"))),
-        };
-        if error != self.underlay_error {
-            match &error {
-                Some(error) => warn!(%error, "waiting for the underlay device"),
-                None => info!(addr = %member.listen_addr(), "the underlay device is available"),
-            }
-        }
-        (self.underlay, self.underlay_error) = (underlay, error);
-    }
-
-    /// Returns the other live nodes. A node with this node's own VTEP is left out: it is this host before it joined the
-    /// cluster again.
-    fn peers(&self, view: &View) -> BTreeMap<NodeId, Peer> {
-        let Some(own) = &self.underlay else { return BTreeMap::new() };
-        let peer = |fact: &NodeFact| Peer { vtep: fact.vtep, mtu: fact.underlay_mtu.min(own.mtu) };
-        let peers = view.nodes().map(|(node, fact)| (node, peer(fact)));
-        peers.filter(|(_, peer)| peer.vtep != own.advertised).collect()
-    }
-
-    /// Returns whether the intent or the facts differ from those of the last pass. The snapshot also contains gossip's
-    /// counters, which change every second.
-    fn inputs_changed(&self) -> bool {
-        let (Some(member), Some((intent, view, settled))) = (&self.member, &self.last_input) else {
-            return true;
-        };
-        let snapshot = member.snapshot();
-        !Arc::ptr_eq(intent, &member.intent())
-            || !Arc::ptr_eq(view, &snapshot.view)
-            || *settled != snapshot.settled
-    }
-
-    /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
-    fn announce(&self, intent: &Intent) {
-        let (Some(member), Some(underlay)) = (&self.member, &self.underlay) else { return };
-        let endpoints = self.attachments.present().values().map(|attachment| attachment.endpoint.clone());
-        let endpoints =
-            endpoints.filter(|endpoint| intent.networks.contains_key(&endpoint.network)).collect();
-        member.gossip().announce(node_fact(underlay, self.monitor.unreached_since()), endpoints);
-    }
-
-    fn publish(&self) {
-        let drops = self.reconciler.data_path().drops().unwrap_or_default();
-        let state = AgentState {
-            member: self.member.as_ref().map(Member::handle),
-            attachments: Arc::clone(self.attachments.present()),
-            missing: Arc::clone(self.attachments.missing()),
-            local: LocalState {
-                underlay: self.underlay.clone(),
-                underlay_error: self.underlay_error.clone(),
-                failures: self.reconciler.failures(),
-                mesh: self.reconciler.mesh().clone(),
-                reachability: self.monitor.report(),
-                drops,
-            },
-        };
-        self.state.send_replace(Arc::new(state));
     }
 }
 

@@ -6,30 +6,32 @@
 //! next pass tries it again.
 
 mod hooks;
+mod host_stack;
+mod links;
+mod observation;
+mod tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use overlay::api::FailedAction;
-use overlay::config::{Config, MeshHook};
+use overlay::config::Config;
 use overlay::facts::View;
 use overlay::intent::Intent;
 use overlay::model::{Attachment, EndpointId, NodeId};
 use overlay::reachability::ReachabilityReport;
-use overlay::reconcile::host_access::HostAccess;
-use overlay::reconcile::links::{FarEnd, Links, Underlay};
+use overlay::reconcile::desired;
+use overlay::reconcile::links::{FarEnd, Underlay};
 use overlay::reconcile::mesh::Mesh;
-use overlay::reconcile::tables::{AddressEntry, Program, ServiceTables, Tables};
-use overlay::reconcile::{desired, plan};
-use tracing::{debug, info, warn};
+use overlay::reconcile::tables::{Program, ServiceTables, Tables};
+use tracing::warn;
 
+use self::observation::ToNodes;
 use crate::kernel::bpf::DataPath;
-use crate::kernel::host_access::{self, HostStack};
-use crate::kernel::ipsec;
-use crate::kernel::netlink::{Interfaces, Netlink, NetlinkEvent, OverlayDevices, RoutedDevices};
+use crate::kernel::host_access::HostStack;
+use crate::kernel::netlink::{Interfaces, Netlink};
 
 /// The input of one pass.
 pub struct ReconcileInput<'a> {
@@ -60,14 +62,6 @@ impl<'a> ReconcileInput<'a> {
         let path_mtus = &self.reachability.path_mtus;
         desired::Host { me: self.me, config, underlay: self.underlay, path_mtus, mark }
     }
-}
-
-/// The way to the other nodes.
-struct ToNodes {
-    /// The devices that lead there.
-    devices: RoutedDevices,
-    /// Whether a policy demands IPsec on the way.
-    ipsec: bool,
 }
 
 /// Brings the kernel to the desired state, and remembers what failed.
@@ -134,83 +128,6 @@ impl Reconciler {
         (self.tables, self.services, self.hooks) = Default::default();
     }
 
-    /// Reads the devices and addresses that may have changed, and returns whether they or the routes to other nodes
-    /// differ. Most events come from the agent's own changes, which are already known.
-    pub async fn handle_events(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
-        let outdated = self.to_nodes.take_if(|(vteps, to_nodes)| {
-            events.iter().any(|event| match event {
-                NetlinkEvent::Routes(Some(subnet)) => vteps.iter().any(|vtep| subnet.contains(vtep)),
-                // The kernel does not report the IPv4 routes that go with a device.
-                NetlinkEvent::Device(index) => to_nodes.devices.contains_key(index),
-                NetlinkEvent::Addresses => false,
-                NetlinkEvent::Routes(None) | NetlinkEvent::Everything => true,
-            })
-        });
-        let Some(interfaces) = &mut self.interfaces else { return true };
-        let differs = self.netlink.update(interfaces, events).await.unwrap_or_else(|error| {
-            warn!(error = format!("{error:#}"), "cannot read the changed devices");
-            self.interfaces = None;
-            true
-        });
-        differs || outdated.is_some()
-    }
-
-    /// Finds the device that has `address`, and the others that lead to these VTEPs. Other nodes know the address as
-    /// `advertised`.
-    ///
-    /// # Errors
-    /// No device has it, or the kernel fails.
-    pub async fn underlay(
-        &mut self,
-        address: IpAddr,
-        advertised: IpAddr,
-        vteps: BTreeSet<IpAddr>,
-    ) -> anyhow::Result<Underlay> {
-        let known = self.to_nodes.take();
-        self.interfaces().await?;
-        let Some(interfaces) = &self.interfaces else { anyhow::bail!("the interfaces are unknown") };
-        let to_nodes = match known {
-            Some((known, to_nodes)) if known == vteps => to_nodes,
-            _ => ToNodes {
-                devices: self
-                    .netlink
-                    .devices_towards(address, &vteps, Some(self.config.data_port), interfaces)
-                    .await?,
-                ipsec: ipsec::applies(address, &vteps, self.config.data_port)?,
-            },
-        };
-        let underlay = interfaces.underlay(address, advertised, &to_nodes.devices);
-        let ipsec = to_nodes.ipsec;
-        self.to_nodes = Some((vteps, to_nodes));
-        underlay.map(|underlay| if ipsec { underlay.with_ipsec() } else { underlay })
-    }
-
-    async fn interfaces(&mut self) -> anyhow::Result<&mut Interfaces> {
-        let interfaces = match self.interfaces.take() {
-            Some(interfaces) => interfaces,
-            None => self.netlink.interfaces().await?,
-        };
-        Ok(self.interfaces.insert(interfaces))
-    }
-
-    /// The addresses of the host's devices, and those that only have a local route.
-    async fn host_addresses(&mut self) -> anyhow::Result<BTreeMap<IpAddr, AddressEntry>> {
-        let interfaces = self.interfaces().await?;
-        let (of_devices, of_vpns) = (interfaces.addresses(), interfaces.ipv6_addresses_of_vpns());
-        let routed = match &mut self.local_addresses {
-            Some(addresses) => addresses,
-            missing => missing.insert(Netlink::local_addresses().await?),
-        };
-        let mut entries: BTreeMap<_, _> =
-            routed.union(&of_devices).map(|address| (*address, AddressEntry::default())).collect();
-        for (address, vpn) in of_vpns {
-            if self.netlink.devices_towards_outside(address).await?.contains_key(&vpn) {
-                entries.insert(address, AddressEntry { vpn: Some(vpn) });
-            }
-        }
-        Ok(entries)
-    }
-
     /// The failed steps, which the next pass tries again.
     pub fn failures(&self) -> Vec<FailedAction> {
         self.failures.values().cloned().collect()
@@ -262,132 +179,6 @@ impl Reconciler {
         self.host_stack(&observed.links, pass).await?;
         self.programs(input, &observed, pass)?;
         Ok(complete)
-    }
-
-    async fn links(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<OverlayDevices> {
-        self.interfaces().await?;
-        let Some(interfaces) = &mut self.interfaces else { return Ok(OverlayDevices::default()) };
-        let observed = interfaces.overlay_devices(&self.config)?;
-        let host = input.host(&self.config, self.mark);
-        let desired = desired::links(&host, input.intent, input.view, input.attachments);
-        let mut actions = plan::plan_links(&desired, &observed.links, input.complete);
-        actions.extend(plan::plan_far_ends(&desired, &observed.links, &self.far_ends));
-        self.far_ends.retain(|name, _| desired.veths.contains_key(name));
-        // An earlier run may have made the pair.
-        let waiting = desired.veths.iter().filter(|(_, spec)| spec.far_end.handover_ifname.is_some());
-        self.far_ends.extend(waiting.map(|(name, spec)| (name.clone(), spec.far_end.clone())));
-        if actions.is_empty() {
-            return Ok(observed);
-        }
-        for action in &actions {
-            info!(%action, "device");
-            let result = self.netlink.apply(action).await;
-            if let (Ok(()), Some(far_end)) = (&result, action.far_end()) {
-                self.far_ends.insert(action.device().to_owned(), far_end.clone());
-            }
-            pass.record(action, result);
-            self.netlink.update_named(interfaces, action.device()).await?;
-        }
-        interfaces.overlay_devices(&self.config)
-    }
-
-    fn tables(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        ifindexes: &BTreeMap<String, u32>,
-        pass: &mut Pass,
-    ) -> anyhow::Result<bool> {
-        let observed = match self.tables.take() {
-            Some(tables) => tables,
-            None => {
-                for pin in self.data_path.repair_pins()? {
-                    warn!(pin, "a pinned map was removed; pinned again");
-                }
-                self.data_path.observe().context("cannot read the data path's maps")?
-            }
-        };
-        let host = input.host(&self.config, self.mark);
-        let desired = self.desired.update(&host, input.intent, input.view, input.attachments, ifindexes);
-        let mut now = observed;
-        let mut complete = input.complete;
-        for action in plan::plan_tables(desired, &now, input.complete) {
-            debug!(%action, "table");
-            let result = self.data_path.apply(&action);
-            if result.is_ok() {
-                now.apply(&action);
-            }
-            complete &= result.is_ok();
-            pass.record(&action, result);
-        }
-        self.tables = Some(now);
-        Ok(complete)
-    }
-
-    /// Writes the service tables. Later entries refer to earlier ones, so the first failure ends the step, and the next
-    /// pass continues.
-    async fn services(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        ifindexes: &BTreeMap<String, u32>,
-        pass: &mut Pass,
-    ) -> anyhow::Result<bool> {
-        let mut now = match self.services.take() {
-            Some(services) => services,
-            None => self.data_path.observe_services().context("cannot read the data path's maps")?,
-        };
-        let addresses = self.host_addresses().await?;
-        let host = input.host(&self.config, self.mark);
-        let found = desired::ObservedHost {
-            ifindexes,
-            addresses: &addresses,
-            tables: &now,
-            direct: &input.reachability.direct,
-            now: input.now,
-        };
-        let ReconcileInput { intent, view, attachments, complete, .. } = *input;
-        let desired = desired::services(&host, intent, view, attachments, found, complete);
-        for shortage in &desired.shortages {
-            pass.record_failure(shortage.action(), &anyhow::Error::new(shortage.clone()));
-        }
-        if !desired.tables.ports.is_empty() {
-            // Verifying them takes a while, and a port should open on all hooks at once.
-            let xdp = (self.config.mesh_hook == MeshHook::Xdp).then_some(Program::XdpUnderlay);
-            for program in xdp.into_iter().chain([Program::TcClient]) {
-                pass.record(&format!("load {program}"), self.data_path.load_program(program));
-            }
-        }
-        let mut complete = true;
-        for action in plan::plan_services(&desired, &now) {
-            debug!(%action, "service");
-            let result = self.data_path.apply_service(&action);
-            complete = result.is_ok();
-            pass.record(&action, result);
-            if !complete {
-                break;
-            }
-            now.apply(&action);
-        }
-        self.services = Some(now);
-        Ok(complete)
-    }
-
-    /// Prepares the host's own network stack for endpoints.
-    async fn host_stack(&mut self, observed: &Links, pass: &mut Pass) -> anyhow::Result<()> {
-        let (Some(tables), Some(services), Some(vxlan)) = (&self.tables, &self.services, &observed.vxlan)
-        else {
-            return Ok(());
-        };
-        let allowed = host_access::allow_route_lookups(&vxlan.name);
-        pass.record(&"let the data path look up routes", allowed);
-        // Without an endpoint, what is there does no harm.
-        let Some(access) = HostAccess::new(&vxlan.name, tables, services) else { return Ok(()) };
-        // The kernel does not report it when others change these settings.
-        let verify = self.hooks.is_none();
-        self.interfaces().await?;
-        let Some(interfaces) = &self.interfaces else { return Ok(()) };
-        let applied = self.host_stack.apply(&access, &self.netlink, interfaces.names(), verify).await;
-        pass.record(&"let endpoints reach the host and the outside", applied);
-        Ok(())
     }
 }
 

@@ -1,0 +1,75 @@
+//! Starts and ends this node's membership in a cluster.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay::api::ApiError;
+use overlay::attach;
+use overlay::facts::View;
+use overlay::intent::Intent;
+use overlay::model::NodeId;
+use overlay::reachability::ReachabilityReport;
+
+use super::EventLoop;
+use crate::member::Member;
+use crate::reconciler::ReconcileInput;
+use crate::{clock, managers};
+
+impl EventLoop {
+    pub(super) async fn join(&mut self, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
+        if let Some(member) = &self.member {
+            return Err(crate::error::already_member(&member.intent()));
+        }
+        let observer = self.reconciler.data_path().observer();
+        self.member =
+            Member::start(&self.config, &self.store, seeds, observer, Arc::clone(&self.need)).await?;
+        self.reconcile().await;
+        Ok(())
+    }
+
+    /// Starts the membership again, even if recovery fails.
+    pub(super) async fn force_new_cluster(&mut self) -> Result<(), ApiError> {
+        if let Some(member) = self.member.take() {
+            member.stop(Duration::ZERO).await;
+        }
+        let store = self.store.clone();
+        let recovery = tokio::task::spawn_blocking(move || managers::force_new_cluster(&store)).await;
+        self.join(Vec::new()).await?;
+        Ok(recovery.map_err(crate::error::internal)??)
+    }
+
+    pub(super) async fn leave(&mut self) -> Result<(), ApiError> {
+        if self.member.is_none() {
+            return Err(crate::error::not_member());
+        }
+        self.attachments.clear();
+        self.attachments.save()?;
+        self.reconcile().await;
+        if let Some(member) = self.member.take() {
+            member.gossip().wait_until_pushed().await;
+            member.stop(Duration::ZERO).await;
+        }
+        self.proposals.abort_all();
+        self.majority_check.abort_all();
+        self.reclaims.abort_all();
+        self.unused_grants = attach::UnusedGrants::default();
+        (self.underlay, self.underlay_error, self.grace_end) = (None, None, None);
+        self.monitor.set_peers(None, &BTreeMap::new());
+        managers::delete_membership(&self.store)?;
+        let empty = ReconcileInput {
+            me: NodeId::from_bytes([0; 16]),
+            intent: &Intent::default(),
+            view: &View::default(),
+            complete: true,
+            attachments: self.attachments.present(),
+            underlay: None,
+            reachability: &ReachabilityReport::default(),
+            now: clock::since_epoch(),
+        };
+        self.reconciler.run(&empty).await;
+        self.publish();
+        Ok(())
+    }
+}

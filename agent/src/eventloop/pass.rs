@@ -1,0 +1,136 @@
+//! One pass: gathers the reconciler's input, runs it, and tells the other nodes and the rest of the agent the result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use overlay::facts::{NodeFact, View};
+use overlay::intent::Intent;
+use overlay::model::NodeId;
+use overlay::reachability::Peer;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::EventLoop;
+use crate::clock;
+use crate::member::{Member, node_fact};
+use crate::reconciler::ReconcileInput;
+use crate::state::{AgentState, LocalState};
+
+impl EventLoop {
+    /// Withdraws endpoints whose namespace is gone, runs a pass, and publishes the new state.
+    pub(super) async fn reconcile(&mut self) {
+        for withdrawn in self.attachments.withdraw() {
+            self.endpoint_withdrawn(&withdrawn.endpoint);
+        }
+        self.pass().await;
+        if self.restore_endpoints() {
+            self.pass().await;
+        }
+        self.update_resolvers();
+        self.publish();
+    }
+
+    /// Runs one pass of the reconciler, and announces this node's facts.
+    async fn pass(&mut self) {
+        self.find_underlay().await;
+        if let Some(member) = &self.member {
+            let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::since_epoch());
+            self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
+            self.unused_grants.forget_released(&intent);
+            self.attachments.choose_primaries(&intent);
+            let peers = self.peers(&snapshot.view);
+            // An endpoint remembers for ten minutes that a packet was too big. So the data path must not use an old MTU when
+            // the endpoints get a larger one.
+            self.monitor.set_mtus(&peers);
+            let input = ReconcileInput {
+                me: member.node(),
+                intent: &intent,
+                view: &snapshot.view,
+                complete: snapshot.settled,
+                attachments: self.attachments.present(),
+                underlay: self.underlay.as_ref(),
+                reachability: &self.monitor.report(),
+                now,
+            };
+            self.grace_end = intent.next_grace_end(now).and_then(|end| Instant::now().checked_add(end - now));
+            if self.reconciler.run(&input).await {
+                member.applied(intent.version);
+            }
+            self.monitor.set_peers(self.underlay.as_ref(), &peers);
+            self.reclaim(&intent);
+            self.announce(&intent);
+        }
+    }
+
+    /// Finds the device that has this node's address. A missing device is logged once, because after a boot the
+    /// agent may start before the address exists.
+    async fn find_underlay(&mut self) {
+        let Some(member) = &self.member else { return };
+        let snapshot = member.snapshot();
+        let vteps = snapshot.view.nodes().map(|(_, fact)| fact.vtep);
+        // The programs must stay on the devices that lead to nodes whose facts have yet to come.
+        let intent = member.intent();
+        let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
+        let vteps = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
+        let underlay = self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await;
+        let (underlay, error) = match underlay {
+            Ok(underlay) => (Some(underlay), None),
+            Err(error) => (None, Some(format!("{error:#}"))),
+        };
+        if error != self.underlay_error {
+            match &error {
+                Some(error) => warn!(%error, "waiting for the underlay device"),
+                None => info!(addr = %member.listen_addr(), "the underlay device is available"),
+            }
+        }
+        (self.underlay, self.underlay_error) = (underlay, error);
+    }
+
+    /// Returns the other live nodes. A node with this node's own VTEP is left out: it is this host before it joined the
+    /// cluster again.
+    fn peers(&self, view: &View) -> BTreeMap<NodeId, Peer> {
+        let Some(own) = &self.underlay else { return BTreeMap::new() };
+        let peer = |fact: &NodeFact| Peer { vtep: fact.vtep, mtu: fact.underlay_mtu.min(own.mtu) };
+        let peers = view.nodes().map(|(node, fact)| (node, peer(fact)));
+        peers.filter(|(_, peer)| peer.vtep != own.advertised).collect()
+    }
+
+    /// Returns whether the intent or the facts differ from those of the last pass. The snapshot also contains gossip's
+    /// counters, which change every second.
+    pub(super) fn inputs_changed(&self) -> bool {
+        let (Some(member), Some((intent, view, settled))) = (&self.member, &self.last_input) else {
+            return true;
+        };
+        let snapshot = member.snapshot();
+        !Arc::ptr_eq(intent, &member.intent())
+            || !Arc::ptr_eq(view, &snapshot.view)
+            || *settled != snapshot.settled
+    }
+
+    /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
+    fn announce(&self, intent: &Intent) {
+        let (Some(member), Some(underlay)) = (&self.member, &self.underlay) else { return };
+        let endpoints = self.attachments.present().values().map(|attachment| attachment.endpoint.clone());
+        let endpoints =
+            endpoints.filter(|endpoint| intent.networks.contains_key(&endpoint.network)).collect();
+        member.gossip().announce(node_fact(underlay, self.monitor.unreached_since()), endpoints);
+    }
+
+    pub(super) fn publish(&self) {
+        let drops = self.reconciler.data_path().drops().unwrap_or_default();
+        let state = AgentState {
+            member: self.member.as_ref().map(Member::handle),
+            attachments: Arc::clone(self.attachments.present()),
+            missing: Arc::clone(self.attachments.missing()),
+            local: LocalState {
+                underlay: self.underlay.clone(),
+                underlay_error: self.underlay_error.clone(),
+                failures: self.reconciler.failures(),
+                mesh: self.reconciler.mesh().clone(),
+                reachability: self.monitor.report(),
+                drops,
+            },
+        };
+        self.state.send_replace(Arc::new(state));
+    }
+}

@@ -1,0 +1,69 @@
+//! What the agent asks of the managers by itself: it returns unused addresses, and claims what its endpoints use.
+
+use std::time::Duration;
+
+use overlay::intent::{Command, Intent};
+use overlay::{attach, declared};
+use tracing::debug;
+
+use super::EventLoop;
+use crate::intent_follower::retry_until_accepted;
+
+impl EventLoop {
+    /// Finds granted addresses that no local endpoint has used for a while. They are left over if no manager was
+    /// reached when an endpoint was detached. Missing endpoints ask for their addresses again when they come back.
+    pub(super) fn find_unused_grants(&mut self) {
+        if let Some(member) = &self.member {
+            self.unused_grants.scan(member.node(), &member.intent(), self.attachments.with_reserved());
+        }
+        self.check_majority();
+        while self.proposals.try_join_next().is_some() {}
+    }
+
+    /// Asks whether a majority of the managers answers, if there are addresses to return. A command that a manager
+    /// accepts without a majority may be applied much later, and until then nobody could use the addresses.
+    pub(super) fn check_majority(&mut self) {
+        if let Some(member) =
+            self.member.as_ref().filter(|_| self.unused_grants.is_due() && self.majority_check.is_empty())
+        {
+            let log = member.handle().log;
+            self.majority_check.spawn(async move { log.read().await.is_ok() });
+        }
+    }
+
+    pub(super) fn return_unused_grants(&mut self, has_majority: bool) {
+        if let Some(member) = self.member.as_ref().filter(|_| has_majority) {
+            let attachments = self.attachments.with_reserved();
+            let commands = self.unused_grants.take_commands(member.node(), &member.intent(), attachments);
+            self.propose(commands, Duration::ZERO);
+        }
+    }
+
+    /// Requests what local endpoints use, but the managers do not know about: grants for addresses, and the ports and networks
+    /// that containers declare. Each request is sent once, and the next pass repeats it if necessary.
+    pub(super) fn reclaim(&mut self, intent: &Intent) {
+        while self.reclaims.try_join_next().is_some() {}
+        let Some(member) = self.member.as_ref().filter(|_| self.reclaims.is_empty()) else { return };
+        let present = self.attachments.present();
+        let declared = declared::missing(intent, present.values().map(|attachment| &attachment.endpoint));
+        for command in attach::reclaim(member.node(), intent, present).into_iter().chain(declared) {
+            let log = member.handle().log;
+            self.reclaims.spawn(async move {
+                let outcome = log.propose(command.clone()).await;
+                debug!(?command, ?outcome, "requested what a local endpoint already uses");
+            });
+        }
+    }
+
+    /// Proposes these commands after a delay, and repeats each one until a manager accepts or refuses it.
+    pub(super) fn propose(&mut self, commands: Vec<Command>, delay: Duration) {
+        let Some(member) = &self.member else { return };
+        for command in commands {
+            let log = member.handle().log;
+            self.proposals.spawn(async move {
+                tokio::time::sleep(delay).await;
+                retry_until_accepted(log, command).await;
+            });
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What the reconciler knows of the host: its devices, its addresses, and its routes to the other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use overlay::reconcile::links::Underlay;
+use overlay::reconcile::tables::AddressEntry;
+use tracing::warn;
+
+use super::Reconciler;
+use crate::kernel::ipsec;
+use crate::kernel::netlink::{Interfaces, Netlink, NetlinkEvent, RoutedDevices};
+
+/// The way to the other nodes.
+pub(super) struct ToNodes {
+    /// The devices that lead there.
+    devices: RoutedDevices,
+    /// Whether a policy demands IPsec on the way.
+    ipsec: bool,
+}
+
+impl Reconciler {
+    /// Reads the devices and addresses that may have changed, and returns whether they or the routes to other nodes
+    /// differ. Most events come from the agent's own changes, which are already known.
+    pub async fn handle_events(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
+        let outdated = self.to_nodes.take_if(|(vteps, to_nodes)| {
+            events.iter().any(|event| match event {
+                NetlinkEvent::Routes(Some(subnet)) => vteps.iter().any(|vtep| subnet.contains(vtep)),
+                // The kernel does not report the IPv4 routes that go with a device.
+                NetlinkEvent::Device(index) => to_nodes.devices.contains_key(index),
+                NetlinkEvent::Addresses => false,
+                NetlinkEvent::Routes(None) | NetlinkEvent::Everything => true,
+            })
+        });
+        let Some(interfaces) = &mut self.interfaces else { return true };
+        let differs = self.netlink.update(interfaces, events).await.unwrap_or_else(|error| {
+            warn!(error = format!("{error:#}"), "cannot read the changed devices");
+            self.interfaces = None;
+            true
+        });
+        differs || outdated.is_some()
+    }
+
+    /// Finds the device that has `address`, and the others that lead to these VTEPs. Other nodes know the address as
+    /// `advertised`.
+    ///
+    /// # Errors
+    /// No device has it, or the kernel fails.
+    pub async fn underlay(
+        &mut self,
+        address: IpAddr,
+        advertised: IpAddr,
+        vteps: BTreeSet<IpAddr>,
+    ) -> anyhow::Result<Underlay> {
+        let known = self.to_nodes.take();
+        self.interfaces().await?;
+        let Some(interfaces) = &self.interfaces else { anyhow::bail!("the interfaces are unknown") };
+        let to_nodes = match known {
+            Some((known, to_nodes)) if known == vteps => to_nodes,
+            _ => ToNodes {
+                devices: self
+                    .netlink
+                    .devices_towards(address, &vteps, Some(self.config.data_port), interfaces)
+                    .await?,
+                ipsec: ipsec::applies(address, &vteps, self.config.data_port)?,
+            },
+        };
+        let underlay = interfaces.underlay(address, advertised, &to_nodes.devices);
+        let ipsec = to_nodes.ipsec;
+        self.to_nodes = Some((vteps, to_nodes));
+        underlay.map(|underlay| if ipsec { underlay.with_ipsec() } else { underlay })
+    }
+
+    pub(super) async fn interfaces(&mut self) -> anyhow::Result<&mut Interfaces> {
+        let interfaces = match self.interfaces.take() {
+            Some(interfaces) => interfaces,
+            None => self.netlink.interfaces().await?,
+        };
+        Ok(self.interfaces.insert(interfaces))
+    }
+
+    /// The addresses of the host's devices, and those that only have a local route.
+    pub(super) async fn host_addresses(&mut self) -> anyhow::Result<BTreeMap<IpAddr, AddressEntry>> {
+        let interfaces = self.interfaces().await?;
+        let (of_devices, of_vpns) = (interfaces.addresses(), interfaces.ipv6_addresses_of_vpns());
+        let routed = match &mut self.local_addresses {
+            Some(addresses) => addresses,
+            missing => missing.insert(Netlink::local_addresses().await?),
+        };
+        let mut entries: BTreeMap<_, _> =
+            routed.union(&of_devices).map(|address| (*address, AddressEntry::default())).collect();
+        for (address, vpn) in of_vpns {
+            if self.netlink.devices_towards_outside(address).await?.contains_key(&vpn) {
+                entries.insert(address, AddressEntry { vpn: Some(vpn) });
+            }
+        }
+        Ok(entries)
+    }
+}
