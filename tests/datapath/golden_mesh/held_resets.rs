@@ -93,3 +93,21 @@ fn a_repeated_syn_leaves_a_backend_that_accepts_no_more() {
     set_accepting(&mut services, 1, false);
     assert_eq!(is_local(&mut services), [false; 2]);
 }
+
+#[test]
+fn a_handshake_ends_at_its_backend_although_the_table_has_changed() {
+    let mut services = services(false);
+    let is_local = |services: &mut TestServices, port, is_syn: bool| {
+        let segment = IpPacket::segment((client(false).0, port), (node_ip(1, false), PORT), b"", |header| {
+            (header.syn, header.ack) = (is_syn, !is_syn);
+        });
+        let case = case("segment", from_router(&segment), Expect::Pass);
+        services.node.run(Program::TcUnderlay, &case, &case.packet).packet[..6] == mac(1)
+    };
+    services.publish(SERVICE, &[1], PORT, TARGET_PORT);
+    assert!(is_local(&mut services, 50_000, true));
+    services.set_backend(SERVICE, 2);
+    services.publish(SERVICE, &[2], PORT, TARGET_PORT);
+    assert!(is_local(&mut services, 50_000, false));
+    assert!(!is_local(&mut services, 50_001, true));
+}

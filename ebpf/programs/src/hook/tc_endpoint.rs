@@ -63,16 +63,12 @@ pub fn run(ctx: &TcContext) -> Outcome {
     match destination.ifindex {
         0 => {
             let mtu = maps::vtep(destination.vtep).ok_or(DropReason::UnknownVtep)?.mtu;
-            if encap::fits(ctx, packet.ip(), u32::from(mtu)) {
-                mss::clamp(ctx, packet.ip(), mtu)?;
-                encap::send(ctx, packet, endpoint.vni, &destination.vtep)?;
-                Ok(Verdict::Redirect)
-            } else if encap::may_fragment(ctx, packet.ip()) {
-                encap::send_fragmented(ctx, packet, endpoint.vni, &destination.vtep)?;
-                Ok(Verdict::Redirect)
-            } else {
-                gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu)
-            }
+            let Some(passage) = encap::passage(ctx, packet.ip(), mtu) else {
+                return gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu);
+            };
+            mss::clamp(ctx, packet.ip(), mtu)?;
+            encap::send(ctx, packet, endpoint.vni, &destination.vtep, passage)?;
+            Ok(Verdict::Redirect)
         }
         // The kernel has already checked the size against the MTU of the host device, which is the network's.
         local => {

@@ -12,8 +12,10 @@ use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
 use crate::packet::transport::{Part, Transport};
 use crate::packet::{global, mss, rewrite};
+use crate::reply::gateway;
 use crate::state::{flow, flow_table, fragment};
-use crate::tunnel::{encap, route_out};
+use crate::tunnel::encap::{self, Passage};
+use crate::tunnel::route_out;
 
 /// How many ports are tried for a client that needs another one.
 const PORT_TRIES: u32 = 8;
@@ -143,10 +145,34 @@ fn find_flow(packet: &mut PacketContext, backend: &Backend, scope: u8, port: u16
             packet.flow.via = packet.via.copy_by_words();
             packet.flow.endpoint = packet.endpoint;
             packet.flow.resets_to_hold = resets_to_hold(backend, scope);
-            flow_table::put(&packet.key, &packet.flow);
+            packet.shares_port = !store_unless_taken(packet);
         }
     }
     Ok(())
+}
+
+/// Stores the flow of the replies. False if another CPU has just stored that of a connection to another node from the same port.
+#[inline(never)]
+fn store_unless_taken(packet: &PacketContext) -> bool {
+    if flow_table::claim(&packet.key, &packet.flow) {
+        return true;
+    }
+    let is_of_another = |flow: &mut Flow| {
+        is_open(flow) && !is_of_connection(flow, &(packet.flow.address, packet.flow.port), 0)
+    };
+    if packet.key.scope == scope::REPLY
+        && flow::find(&packet.key, packet.transport.now).is_some_and(is_of_another)
+    {
+        return false;
+    }
+    flow_table::overwrite(&packet.key, &packet.flow);
+    true
+}
+
+/// How a packet can travel to a backend; `None` if it is too big.
+#[inline(always)]
+pub fn passage(ctx: &TcContext, packet: &PacketContext, backend: &Backend) -> Option<Passage> {
+    if backend.ifindex != 0 { Some(Passage::Whole) } else { encap::passage(ctx, packet.ip(), backend.mtu) }
 }
 
 /// None are held unless another backend can take the client.
@@ -279,7 +305,10 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
     if !reverse(ctx, packet, endpoint)? {
         return Ok(Verdict::Pass);
     }
-    send(ctx, packet, endpoint.vni)?;
+    if !packet.flow.via.is_none() {
+        return send_through_ingress(ctx, packet, endpoint);
+    }
+    send_directly(ctx, packet, endpoint.vni)?;
     Ok(Verdict::Redirect)
 }
 
@@ -313,11 +342,8 @@ fn reverse(
 }
 
 #[inline(always)]
-fn send(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Result<(), DropReason> {
+fn send_directly(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Result<(), DropReason> {
     change_source(ctx, packet, vni)?;
-    if !packet.flow.via.is_none() {
-        return send_through_ingress(ctx, packet, vni);
-    }
     if snat::is_translated(packet) {
         return snat::forward_local_reply(ctx, packet);
     }
@@ -341,16 +367,31 @@ fn change_source(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Resul
     rewrite::apply(ctx, packet)
 }
 
-/// Returns the reply to the ingress node.
+/// Returns the reply to the ingress node. Its size is checked first: an ICMP error must quote it as the backend has sent it.
+#[inline(always)]
+fn send_through_ingress(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) -> Outcome {
+    let mtu = mtu_to_ingress(packet).ok_or(DropReason::UnknownVtep)?;
+    let Some(passage) = encap::passage(ctx, packet.ip(), mtu) else {
+        return gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu);
+    };
+    change_source(ctx, packet, endpoint.vni)?;
+    send_to_ingress(ctx, packet, endpoint.vni, passage)?;
+    Ok(Verdict::Redirect)
+}
+
+/// Not inlined, like the next one, so that their copies of the address do not stay on the stack.
 #[inline(never)]
-fn send_through_ingress(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Result<(), DropReason> {
+fn mtu_to_ingress(packet: &PacketContext) -> Option<u16> {
+    maps::vtep(packet.flow.via).map(|vtep| vtep.mtu)
+}
+
+#[inline(never)]
+fn send_to_ingress(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    vni: u32,
+    passage: Passage,
+) -> Result<(), DropReason> {
     let via = packet.flow.via;
-    let mtu = maps::vtep(via).ok_or(DropReason::UnknownVtep)?.mtu;
-    if encap::fits(ctx, packet.ip(), u32::from(mtu)) {
-        encap::send(ctx, packet, vni, &via)
-    } else if encap::may_fragment(ctx, packet.ip()) {
-        encap::send_fragmented(ctx, packet, vni, &via)
-    } else {
-        Err(DropReason::TooBig)
-    }
+    encap::send(ctx, packet, vni, &via, passage)
 }

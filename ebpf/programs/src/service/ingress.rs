@@ -55,20 +55,15 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
     let Some(backend) = select::backend(slot) else {
         return reject_without_backend(ctx, packet, port.service, slot);
     };
-    let fits = backend.ifindex != 0 || encap::fits(ctx, packet.ip(), u32::from(backend.mtu));
-    if !fits && !encap::may_fragment(ctx, packet.ip()) {
+    let Some(passage) = backend::passage(ctx, packet, backend) else {
         return reject::too_big_for_service(ctx, packet, backend.mtu);
-    }
+    };
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
     translate(ctx, packet, slot, backend)?;
     if backend.ifindex != 0 {
         return deliver(ctx, packet, port, backend);
     }
-    if fits {
-        encap::send(ctx, packet, backend.vni, &backend.vtep)
-    } else {
-        encap::send_fragmented(ctx, packet, backend.vni, &backend.vtep)
-    }
+    encap::send(ctx, packet, backend.vni, &backend.vtep, passage)
 }
 
 /// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.

@@ -11,7 +11,7 @@ use overlay_packet::transport::tcp;
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
-use crate::state::{affinity, flow, flow_table};
+use crate::state::{affinity, flow, flow_table, handshake};
 
 /// In place of a slot: the flow's backend is gone. No backend has this slot, so XDP leaves the packet to tc, which rejects it.
 pub const BACKEND_GONE: u32 = u32::MAX;
@@ -128,32 +128,44 @@ pub fn without_backend(transport: &Transport) -> u32 {
 /// found a port.
 #[inline(always)]
 pub fn new_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bool) -> u32 {
-    let slot = choose_backend(key, port);
-    // A SYN stores no flow, so that a SYN flood evicts none. Its flow is stored with the next packet, for which the table has the
-    // same backend.
+    // A SYN stores no flow, so that a SYN flood evicts none. The next packet does.
     let is_syn = transport.protocol == ip::protocol::TCP && transport.flags & tcp::SYN != 0;
+    let slot = choose_backend(key, port, is_syn && transport.part != Part::Quoted);
     if slot != 0 && transport.part != Part::Quoted && (snat || !is_syn) {
         store(key, transport, port, slot, snat);
     }
     slot
 }
 
-/// The slot of the backend that new flows with this key get; 0 if there is none.
+/// The slot of the backend for a packet without a flow; 0 if there is none. The rest of a handshake follows its SYN.
 #[inline(never)]
-fn choose_backend(key: &FlowKey, port: &Port) -> u32 {
+fn choose_backend(key: &FlowKey, port: &Port, is_syn: bool) -> u32 {
     let Some(service) = maps::service(port.tables()) else { return 0 };
+    let hash = flow::hash(key, service);
+    // With session affinity, a client has one hash for all ports.
+    let handshake = hash ^ u32::from(key.destination_port);
+    if !is_syn && key.protocol == ip::protocol::TCP {
+        let slot = handshake::backend(handshake);
+        if backend(slot).is_some_and(|backend| backend.service == port.service) {
+            return slot;
+        }
+    }
     let slot = match affinity::backend(&client(key, port)) {
         0 => {
             let table = Service::table(!key.source.is_v4(), is_local_only(port));
-            maps::maglev_slot(&service.tables[table & 3], flow::hash(key, service))
+            maps::maglev_slot(&service.tables[table & 3], hash)
         }
         slot => slot,
     };
     // The agent may be rewriting the table at this moment. Then the slot may belong to another service.
     match maps::backend(slot) {
-        Some(backend) if backend.service == port.service => slot,
-        _ => 0,
+        Some(backend) if backend.service == port.service => {}
+        _ => return 0,
     }
+    if is_syn {
+        handshake::store(handshake, slot);
+    }
+    slot
 }
 
 #[inline(always)]
@@ -214,7 +226,7 @@ pub fn is_reply_of_backend(packet: &mut PacketContext, vni: u32, peer: &Address)
         return is_from_backend(flow, vni, peer, mac);
     }
     let Some(port) = published(protocol, &packet.source()) else { return false };
-    is_backend(choose_backend(&packet.key, port), vni, peer, mac)
+    is_backend(choose_backend(&packet.key, port, false), vni, peer, mac)
 }
 
 /// The backend in a slot, if the slot is in use.

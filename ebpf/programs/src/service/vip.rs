@@ -16,7 +16,7 @@ use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{icmp_error, mss, rewrite};
 use crate::reply::gateway;
 use crate::state::{affinity, flow, flow_table, fragment};
-use crate::tunnel::encap;
+use crate::tunnel::encap::{self, Passage};
 
 /// Whether any network of this node has a virtual address.
 #[inline(always)]
@@ -56,11 +56,10 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
         return Ok(skb::redirect_to_endpoint(ctx, backend.ifindex));
     }
     // This comes before the destination changes: an ICMP error must quote the packet as the endpoint has sent it.
-    let fits = backend.ifindex != 0 || encap::fits(ctx, packet.ip(), u32::from(backend.mtu));
-    if !fits && !encap::may_fragment(ctx, packet.ip()) {
+    let Some(passage) = backend::passage(ctx, packet, backend) else {
         return gateway::reply_too_big(ctx, endpoint, packet.ip(), backend.mtu);
-    }
-    send_to_backend(ctx, packet, backend, fits)?;
+    };
+    send_to_backend(ctx, packet, backend, passage)?;
     Ok(Verdict::Redirect)
 }
 
@@ -127,18 +126,15 @@ fn send_to_backend(
     ctx: &TcContext,
     packet: &mut PacketContext,
     backend: &Backend,
-    fits: bool,
+    passage: Passage,
 ) -> Result<(), DropReason> {
     let port = packet.transport.destination_port;
     backend::prepare(packet, backend, scope::VIP_REPLY, port, &Address::NONE)?;
     rewrite::apply(ctx, packet)?;
     packet.headers.ethernet.destination = backend.mac;
-    if !fits {
-        return encap::send_fragmented(ctx, packet, backend.vni, &backend.vtep);
-    }
     if backend.ifindex == 0 {
         mss::clamp(ctx, packet.ip(), backend.mtu)?;
-        return encap::send(ctx, packet, backend.vni, &backend.vtep);
+        return encap::send(ctx, packet, backend.vni, &backend.vtep, passage);
     }
     packet.headers.write(ctx)?;
     skb::redirect_to_endpoint(ctx, backend.ifindex);

@@ -40,8 +40,14 @@ const FIRST_EVICTING: u32 = 64;
 #[inline(always)]
 pub fn put(key: &FlowKey, flow: &Flow) {
     if !claim(key, flow) {
-        maps::write_flow(key, flow, BPF_EXIST);
+        overwrite(key, flow);
     }
+}
+
+/// Stores a flow in the place of the one with its key, if there is one.
+#[inline(always)]
+pub fn overwrite(key: &FlowKey, flow: &Flow) {
+    maps::write_flow(key, flow, BPF_EXIST);
 }
 
 /// Stores a flow unless its key is taken. False if it was not stored.

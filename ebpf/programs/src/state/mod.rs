@@ -5,6 +5,7 @@
 //! | `flow` | flows, and how far each connection is |
 //! | `flow_table` | the flows' entries, and who may keep how many |
 //! | `fragment` | the ports of fragmented packets |
+//! | `handshake` | the backends of connections that have no flow yet |
 //! | `affinity` | the backend of each client with session affinity |
 //! | `nat` | the ports that NAT has given to flows |
 //! | `next_hop` | the MAC addresses of next hops |
@@ -14,6 +15,7 @@ pub mod affinity;
 pub mod flow;
 pub mod flow_table;
 pub mod fragment;
+pub mod handshake;
 pub mod nat;
 pub mod next_hop;
 pub mod route;

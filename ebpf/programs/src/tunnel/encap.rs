@@ -31,8 +31,17 @@ const FLAGS: u64 = BPF_F_ADJ_ROOM_ENCAP_L4_UDP as u64
 
 /// Encapsulates the packet with the headers in its context, and redirects it to a peer.
 #[inline(always)]
-pub fn send(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) -> Result<(), DropReason> {
-    global::from_number(send_to_peer(ctx.skb.skb, packet, vni, peer))
+pub fn send(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    vni: u32,
+    peer: &Address,
+    passage: Passage,
+) -> Result<(), DropReason> {
+    match passage {
+        Passage::Whole => global::from_number(send_to_peer(ctx.skb.skb, packet, vni, peer)),
+        Passage::Fragmented => send_by_device(ctx, packet, vni, peer, 0),
+    }
 }
 
 /// See [`global`].
@@ -121,23 +130,26 @@ fn make_room(ctx: &TcContext, by: usize, family: u64) -> Result<(), DropReason> 
     skb::adjust_room(ctx, by as i32, FLAGS | family, DropReason::EncapFailed)
 }
 
-/// Whether the outer packet of a packet that does not fit may be fragmented. The kernel fragments what it forwards over IPv4
-/// alone. No host sends smaller IPv6 packets than the minimum MTU, whatever it is told.
-#[inline(always)]
-pub fn may_fragment(ctx: &TcContext, header: &ip::Header) -> bool {
-    let may = !header.dont_fragment() || !header.is_v4() && fits(ctx, header, ip::V6_MIN_MTU);
-    may && maps::node().is_some_and(|node| node.vtep.is_v4())
+/// How a packet can travel to a peer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Passage {
+    Whole,
+    /// In several fragments of the outer packet.
+    Fragmented,
 }
 
-/// Sends a packet that does not fit in several fragments of the outer packet.
+/// How a packet can travel a path that carries `mtu` bytes; `None` if it is too big. The kernel fragments what it forwards over
+/// IPv4 alone. The sender of an IPv6 fragment has shown that it does not mind, and no host sends smaller IPv6 packets than the
+/// minimum MTU, whatever it is told.
 #[inline(always)]
-pub fn send_fragmented(
-    ctx: &TcContext,
-    packet: &PacketContext,
-    vni: u32,
-    peer: &Address,
-) -> Result<(), DropReason> {
-    send_by_device(ctx, packet, vni, peer, 0)
+pub fn passage(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Option<Passage> {
+    if fits(ctx, header, u32::from(mtu)) {
+        return Some(Passage::Whole);
+    }
+    let may_fragment = !header.dont_fragment()
+        || !header.is_v4()
+            && (header.protocol() == ip::protocol::FRAGMENT || fits(ctx, header, ip::V6_MIN_MTU));
+    (may_fragment && maps::node().is_some_and(|node| node.vtep.is_v4())).then_some(Passage::Fragmented)
 }
 
 /// Sends the packet through the VXLAN device, with these flags of the tunnel key. The device copies the ECN field itself.
@@ -182,7 +194,7 @@ fn send_by_device(
 
 /// Whether the packet fits `mtu` bytes, or, if the kernel has yet to cut it, each of its segments.
 #[inline(always)]
-pub fn fits(ctx: &TcContext, header: &ip::Header, mtu: u32) -> bool {
+fn fits(ctx: &TcContext, header: &ip::Header, mtu: u32) -> bool {
     let segment = skb::metadata(ctx).gso_size;
     if segment == 0 {
         return ctx.len() - ethernet::LEN as u32 <= mtu;
