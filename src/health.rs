@@ -65,8 +65,22 @@ pub fn before_checks(
     let starting = Health::starting(now.as_secs());
     match container.and_then(ContainerInfo::unready) {
         Some((state, reason)) => Some(Health { state, error: Some(reason.to_owned()), ..starting }),
-        None => Checks::of(service?, container).map(|_| starting),
+        None => {
+            let is_checked = Checks::of(service?, container).is_some()
+                || !awaited_udp_ports(service?, container).is_empty();
+            is_checked.then_some(starting)
+        }
     }
+}
+
+/// The UDP ports that a container should have opened before it gets clients. They are awaited once, and not checked.
+pub fn awaited_udp_ports(service: &Service, container: Option<&ContainerInfo>) -> BTreeSet<u16> {
+    let Some(container) = container.filter(|_| service.options.health == HealthCheck::Ports) else {
+        return BTreeSet::new();
+    };
+    let served = service.publish.iter().filter(|port| service.leads_to(port, container.declaration.as_ref()));
+    let targets = served.filter(|port| port.protocol() == Protocol::Udp).map(Publish::targets);
+    targets.filter(|targets| targets.first() == targets.last()).map(|targets| targets.first()).collect()
 }
 
 /// The backend's port that the check `ports` tries for a published port. Programs often open the ports of a range only when

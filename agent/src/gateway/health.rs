@@ -1,26 +1,34 @@
 //! Checks the backends on this node, from the address of their network's gateway.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use overlay::health::{Checks, Failure, Probe, Tracker};
-use overlay::model::{Attachment, ContainerInfo, EndpointId, MacAddr, NetnsId, Service};
+use overlay::health::{self, Checks, Failure, Probe, Tracker};
+use overlay::model::{Attachment, ContainerInfo, EndpointId, HealthState, MacAddr, NetnsRef, Service};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::stack::{Connection, Stack};
 use crate::clock;
 use crate::eventloop::Request;
+use crate::kernel::{netns, ports};
 use crate::state::AgentState;
 
 /// How much of an HTTP response is read, so that the backend can send it without an error.
 const MAX_RESPONSE: u64 = 1 << 20;
+
+/// How long a new container gets no clients because a UDP port is not open: after it has passed a check, and without checks. It
+/// may never open the port, or use a network stack of its own.
+const UDP_WAIT_AFTER_CHECK: Duration = Duration::from_secs(1);
+const UDP_WAIT: Duration = Duration::from_secs(10);
+const UDP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The checks of all backends on this node.
 pub(super) struct HealthChecks {
@@ -39,17 +47,18 @@ struct RunningChecks {
 #[derive(Clone)]
 struct Backend {
     endpoint: EndpointId,
-    netns: NetnsId,
+    netns: NetnsRef,
     address: IpAddr,
     mac: MacAddr,
     stack: Arc<Stack>,
     /// `None` if its service wants no checks.
     checks: Option<Checks>,
+    udp_ports: BTreeSet<u16>,
 }
 
 impl PartialEq for Backend {
     fn eq(&self, other: &Self) -> bool {
-        let identity = |backend: &Self| (backend.netns, backend.address, backend.mac);
+        let identity = |backend: &Self| (backend.netns.id, backend.address, backend.mac);
         identity(self) == identity(other)
             && Arc::ptr_eq(&self.stack, &other.stack)
             && self.checks == other.checks
@@ -85,7 +94,9 @@ impl HealthChecks {
             }
             let Some(stack) = stack_of(network.vni.get()) else { continue };
             let (id, mac, checks) = (endpoint.id, endpoint.mac, Checks::of(service, container));
-            let backend = Backend { endpoint: id, netns: netns.id, address, mac, stack, checks };
+            let udp_ports = health::awaited_udp_ports(service, container);
+            let backend =
+                Backend { endpoint: id, netns: netns.clone(), address, mac, stack, checks, udp_ports };
             let running = before.remove(&id).filter(|running| running.backend == backend);
             let running = running.unwrap_or_else(|| {
                 let mut task = JoinSet::new();
@@ -105,10 +116,14 @@ impl Backend {
             state.attachments.get(&self.endpoint)?.endpoint.service.as_ref()?.health.clone()
         };
         let report = async |health| {
-            let report = Request::Health { endpoint: self.endpoint, netns: self.netns, health };
+            let report = Request::Health { endpoint: self.endpoint, netns: self.netns.id, health };
             requests.send(report).await
         };
+        let is_starting = || published().is_some_and(|health| health.state == HealthState::Starting);
         let Some(checks) = &self.checks else {
+            if is_starting() {
+                self.await_udp_ports(UDP_WAIT).await;
+            }
             drop(report(None).await);
             return;
         };
@@ -116,11 +131,24 @@ impl Backend {
         loop {
             let start = Instant::now();
             let results = join_all(checks.probes.iter().map(|probe| self.check(probe, checks))).await;
+            if is_starting() && results.iter().any(Result::is_ok) {
+                self.await_udp_ports(UDP_WAIT_AFTER_CHECK).await;
+            }
             tracker.record(results, clock::since_epoch());
             if tracker.health() != published().as_ref() && report(tracker.health().cloned()).await.is_err() {
                 return;
             }
             sleep_until(start + tracker.delay()).await;
+        }
+    }
+
+    async fn await_udp_ports(&self, limit: Duration) {
+        let end = Instant::now() + limit;
+        while !self.udp_ports.is_empty() && Instant::now() < end {
+            match netns::run_in(&self.netns, || Ok(ports::bound_udp_ports())).await {
+                Ok(bound) if !bound.is_superset(&self.udp_ports) => sleep(UDP_POLL_INTERVAL).await,
+                _ => break,
+            }
         }
     }
 

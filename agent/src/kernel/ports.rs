@@ -41,6 +41,11 @@ pub fn lowest_ports_in_use(publish: &[Publish]) -> Vec<(Protocol, u16, PortHolde
     held.into_iter().map(|(protocol, socket)| (protocol, socket.port, holder(socket.inode))).collect()
 }
 
+/// The UDP ports that sockets are bound to.
+pub fn bound_udp_ports() -> BTreeSet<u16> {
+    sockets(Protocol::Udp).into_iter().map(|socket| socket.port).collect()
+}
+
 /// Describes a process for people.
 pub fn describe_process(process: i32) -> String {
     match fs::read_to_string(format!("/proc/{process}/comm")) {
