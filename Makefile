@@ -93,7 +93,7 @@ record-interface: build ## Records new commands, flags, settings, routes and JSO
 	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
-	cargo test --release -p overlayd --lib simulation::size::a_thousand_nodes -- --nocapture
+	cargo test --release -p overlayd --lib a_thousand_nodes -- --test-threads 1 --nocapture
 	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) \
 	  cargo test --release -p overlayd --lib managers_lose_nothing -- --nocapture
 

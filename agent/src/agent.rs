@@ -20,6 +20,7 @@ use crate::docker_api;
 use crate::error::with_hint;
 use crate::eventloop::EventLoop;
 use crate::gateway::Gateway;
+use crate::health_check;
 use crate::kernel::bpf::{self, DataPath};
 use crate::kernel::netlink::Netlink;
 use crate::kernel::preflight;
@@ -60,6 +61,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     preflight_checks(&config).await?;
     raise_file_limit()?;
     let store = Store::open(&config.state_dir)?;
+    let health_checks = config.health_listen.map(health_check::bind).transpose()?;
     bpf::ensure_bpffs(&config.bpf_dir)?;
     let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
     bpf::set_aside_other_size(&config.bpf_dir, flows)?;
@@ -99,6 +101,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tokio::spawn(Gateway::new(&config, state.clone(), containers, requests.clone())?.run());
     tokio::spawn(docker::attached::follow(requests.clone(), state.clone()));
     docker_api::start(&config, state.clone());
+    if let Some(listener) = health_checks {
+        tokio::spawn(health_check::serve(listener, state.clone()));
+    }
     info!(version = version::current(), socket = %config.socket.display(), "started");
 
     // Without systemd, nobody waits for it.

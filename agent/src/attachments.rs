@@ -48,6 +48,8 @@ impl Attachments {
             .partition(|attachment| attachment.netns.can_return() || has_interface(attachment));
         kept.extend(forgotten.extract_if(.., Attachment::reserve));
         forgotten.iter().for_each(log_forgotten);
+        // What a check has found before a reboot says nothing about the program that runs now.
+        kept.iter_mut().filter(|attachment| !has_interface(attachment)).for_each(restart_checks);
         let processes = kept.iter().filter_map(watch_process).collect();
         let present = kept.into_iter().map(|attachment| (attachment.endpoint.id, attachment)).collect();
         Ok(Self {
@@ -222,11 +224,9 @@ impl Attachments {
         !left.is_empty()
     }
 
-    /// Adds an endpoint without a namespace. It must pass a check before it gets clients again.
+    /// Adds an endpoint without a namespace.
     fn insert_missing(&mut self, mut attachment: Attachment) {
-        if let Some(ServiceMembership { health: Some(health), .. }) = &mut attachment.endpoint.service {
-            *health = Health::starting(clock::unix_seconds());
-        }
+        restart_checks(&mut attachment);
         Arc::make_mut(&mut self.missing).insert(attachment.endpoint.id, attachment);
     }
 
@@ -263,6 +263,13 @@ impl Attachments {
         if let Err(error) = self.save() {
             warn!(%error, "cannot store the endpoints");
         }
+    }
+}
+
+/// Makes a backend pass a check before it gets clients again.
+fn restart_checks(attachment: &mut Attachment) {
+    if let Some(ServiceMembership { health: Some(health), .. }) = &mut attachment.endpoint.service {
+        *health = Health::starting(clock::unix_seconds());
     }
 }
 

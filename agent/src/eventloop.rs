@@ -57,6 +57,8 @@ pub enum Request {
     Update(EndpointId, Box<EndpointUpdate>, Reply<AttachOutcome>),
     /// Detaches a local endpoint.
     Detach(EndpointId, Reply<Endpoint>),
+    /// Tells all nodes that this host is about to shut down.
+    PrepareShutdown(Reply<()>),
     /// Publishes the current state, with current counters.
     Refresh(Reply<()>),
     /// Docker has started a container that a user has attached by hand.
@@ -128,6 +130,9 @@ pub struct EventLoop {
     grace_end: Option<Instant>,
     /// The intent, the facts, and whether these were complete, in the last pass.
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
+    /// See [`crate::state::LocalState`], also for the next field.
+    is_serving: bool,
+    shuts_down: bool,
     state: watch::Sender<Arc<AgentState>>,
 }
 
@@ -145,6 +150,7 @@ impl EventLoop {
         let (state, receiver) = watch::channel(Arc::default());
         let (unused_grants, proposals, majority_check, reclaims) = Default::default();
         let (underlay, underlay_error, grace_end, last_input) = Default::default();
+        let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
         let this = Self {
             config,
             store,
@@ -163,6 +169,8 @@ impl EventLoop {
             underlay_error,
             grace_end,
             last_input,
+            is_serving,
+            shuts_down: false,
             state,
         };
         // Readers need the membership even before the first pass is done.
@@ -212,7 +220,8 @@ impl EventLoop {
             self.reconcile().await;
         }
         if let Some(member) = self.member.take() {
-            member.stop(Duration::from_secs(self.config.restart_hold.into())).await;
+            let hold = if self.shuts_down { 0 } else { self.config.restart_hold.into() };
+            member.stop(Duration::from_secs(hold)).await;
         }
     }
 
@@ -233,6 +242,11 @@ impl EventLoop {
                     if self.attachments.follow_container(&container, &netns) {
                         self.reconcile().await;
                     }
+                }
+                Request::PrepareShutdown(reply) => {
+                    self.shuts_down = true;
+                    self.reconcile().await;
+                    drop(reply.send(Ok(())));
                 }
                 Request::Refresh(reply) => {
                     self.publish();

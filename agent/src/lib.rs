@@ -7,6 +7,7 @@
 //! | [`eventloop`] | handles requests and events one after the other, and publishes the [`state`] |
 //! | [`localapi`] | serves the local API on a Unix socket |
 //! | [`docker_api`] | serves the read-only part of Docker's API for the whole cluster, to proxies |
+//! | `health_check` | answers the health checks of load balancers |
 //! | [`member`] | runs this node's membership in a cluster: identity, intent and gossip together |
 //! | [`identity`] | has the cluster's CA, the node's certificate, the join token and TLS settings |
 //! | [`cluster_api`] | the API between nodes: client, server and wire format |
@@ -40,6 +41,7 @@ pub mod eventloop;
 pub mod gateway;
 pub mod gossip;
 pub mod granted;
+mod health_check;
 pub mod identity;
 pub mod intent_follower;
 pub mod kernel;

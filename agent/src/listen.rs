@@ -15,6 +15,9 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
+/// The largest TCP segment between nodes. It fits every path that IPv6 can use: some drop larger packets in silence, and a node
+/// that joins has not measured any yet. A listening socket's limit holds for both directions.
+const MAX_SEGMENT: u32 = 1220;
 /// The pause after a connection could not be accepted.
 pub(crate) const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -26,6 +29,7 @@ pub fn tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket(addr, Type::STREAM)?;
     // Old connections of the previous agent process must not keep the port busy.
     socket.set_reuse_address(true)?;
+    socket.set_tcp_mss(MAX_SEGMENT)?;
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())

@@ -293,6 +293,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         underlay_mtu: underlay.mtu,
         version: version::current().to_owned(),
         unreached,
+        shuts_down: false,
     }
 }
 

@@ -17,11 +17,8 @@ use tracing::{info, warn};
 
 use crate::clock;
 use crate::kernel::bpf::EchoClient;
+use crate::kernel::path_mtus::PathMtus;
 use crate::kernel::too_big::{TooBig, TooBigSocket};
-
-/// The delay between sending requests and the first look for replies. Within a data centre, replies have arrived by
-/// then.
-const FIRST_POLL_DELAY: Duration = Duration::from_millis(10);
 
 /// The pause after each ICMP error. A flood of them must not keep the agent busy.
 const ICMP_ERROR_INTERVAL: Duration = Duration::from_millis(1);
@@ -52,6 +49,7 @@ struct State {
     /// The device that requests leave by. Without one, none are sent.
     underlay: Option<Underlay>,
     peers: Reachability,
+    kernel_mtus: PathMtus,
     /// The time of the host's boot, since the Unix epoch.
     boot_time: Duration,
 }
@@ -59,8 +57,8 @@ struct State {
 impl Monitor {
     /// Starts the monitor. It has no peers until [`Monitor::set_peers`] is called.
     pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> Self {
-        let (underlay, peers, boot_time) = Default::default();
-        let state = State { echo, mark, data_port, underlay, peers, boot_time };
+        let (underlay, peers, kernel_mtus, boot_time) = Default::default();
+        let state = State { echo, mark, data_port, underlay, peers, kernel_mtus, boot_time };
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
         let mut tasks = JoinSet::new();
@@ -184,24 +182,23 @@ impl State {
     fn poll(&mut self) -> (ReachabilityReport, Option<Duration>) {
         // Replies contain the time in milliseconds.
         let now = Duration::from_millis(clock::since_boot().as_millis() as u64);
-        for (node, vtep) in self.peers.awaited().collect::<Vec<_>>() {
+        for (node, vtep) in self.peers.awaited(now).collect::<Vec<_>>() {
             match self.echo.latest_replies(vtep) {
-                Ok(latest) => self.peers.replied(node, latest),
+                Ok(latest) => self.peers.replied(node, latest, now),
                 Err(error) => warn!(error = format!("{error:#}"), "cannot read replies"),
             }
         }
         let Some(underlay) = &self.underlay else { return (self.peers.reached(now), None) };
-        let due = self.peers.due(now);
-        for requests in &due {
+        for requests in &self.peers.due(now) {
             // A request that the kernel does not send gets no reply, and that is what users are told.
             if let Err(error) = self.echo.request(underlay, self.data_port, self.mark, requests, now) {
                 tracing::debug!(error = format!("{error:#}"), "cannot send an echo request");
             }
         }
-        let next = match due.is_empty() {
-            true => self.peers.next(now).map(|next| next.saturating_sub(now)),
-            false => Some(FIRST_POLL_DELAY),
-        };
-        (self.peers.reached(now), next)
+        let report = self.peers.reached(now);
+        if let Err(error) = self.kernel_mtus.update(underlay, &report.path_mtus, now) {
+            warn!(%error, "cannot tell the kernel the MTUs of paths; datagrams that exceed them may be lost");
+        }
+        (report, self.peers.next(now).map(|next| next.saturating_sub(now)))
     }
 }

@@ -92,6 +92,8 @@ pub struct Reconciler {
     veths: BTreeSet<String>,
     /// The endpoints' interfaces as this agent has left them, by the names of the host ends.
     far_ends: BTreeMap<String, FarEnd>,
+    /// How often their links had flapped when this agent last repaired them.
+    repaired: BTreeMap<String, u32>,
 }
 
 impl Reconciler {
@@ -99,7 +101,7 @@ impl Reconciler {
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
         let (desired, interfaces, to_nodes, local_addresses) = Default::default();
         let (tables, services, hooks) = Default::default();
-        let (failures, mesh, xdp_failure, host_stack, veths, far_ends) = Default::default();
+        let (failures, mesh, xdp_failure, host_stack, veths, far_ends, repaired) = Default::default();
         Self {
             config,
             netlink,
@@ -118,6 +120,7 @@ impl Reconciler {
             host_stack,
             veths,
             far_ends,
+            repaired,
         }
     }
 

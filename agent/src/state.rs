@@ -47,6 +47,10 @@ pub struct LocalState {
     pub reachability: ReachabilityReport,
     /// The number of dropped packets, by reason.
     pub drops: BTreeMap<DropReason, u64>,
+    /// Whether the data path has had all that it needs, at any time since the host's boot.
+    pub is_serving: bool,
+    /// Whether the host is about to shut down.
+    pub shuts_down: bool,
 }
 
 /// A handle to the running membership, for code that reads its state or proposes commands.

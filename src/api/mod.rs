@@ -18,6 +18,7 @@
 //! | `POST /v1/nodes/{host name or id}` | [`NodeUpdate`] | [`IntentVersion`] |
 //! | `POST /v1/nodes/{host name or id}/role` | [`NodeRole`] | [`IntentVersion`] |
 //! | `DELETE /v1/nodes/{host name or id}` | [`NodeRemove`] | [`NodeRow`] |
+//! | `POST /v1/local/prepare-shutdown` | | [`ShutdownPrepared`] |
 //! | `GET /v1/networks` | | `[`[`Network`]`]` |
 //! | `POST /v1/networks` | [`NetworkCreate`] | [`Network`] |
 //! | `GET /v1/networks/{name or id}` | | [`NetworkDetail`] |
@@ -74,7 +75,9 @@ pub use cluster::{
 };
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;
-pub use node::{ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate};
+pub use node::{
+    ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, ShutdownPrepared,
+};
 pub use service::{
     BackendEndpoint, BackendHealth, BackendRow, BackendState, BackendUpdate, ConfirmRequest, ConfirmResponse,
     IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,

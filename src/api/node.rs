@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Availability, Labels, NodeId, Role};
+use crate::model::{Availability, Labels, NodeId, Role, Seconds};
 
 /// A node, as `node ls` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,8 +16,14 @@ pub struct NodeRow {
     pub hostname: String,
     /// Whether this is the node that sent the response.
     pub this: bool,
-    /// Whether the node is alive.
+    /// Whether the node's agent is alive.
     pub status: NodeStatus,
+    /// Whether the node's data path answers the node that sent the response. Nothing if that is not known.
+    #[serde(default)]
+    pub answers: Option<bool>,
+    /// Whether the node has drained itself because its host shuts down.
+    #[serde(default)]
+    pub shuts_down: bool,
     /// Whether the node takes new endpoints and new flows.
     pub availability: Availability,
     /// The node's state as a manager; nothing for a worker.
@@ -38,10 +44,9 @@ pub struct NodeRow {
 pub enum NodeStatus {
     /// The node is alive.
     Ready,
-    /// The node's agent was stopped and will probably be back soon. The other nodes keep its endpoints, and its data
-    /// path goes on.
+    /// The node's agent was stopped and will probably be back soon.
     Restarting,
-    /// The node does not respond. The other nodes have removed its endpoints.
+    /// The node's agent does not respond. The other nodes keep its endpoints as long as its data path answers.
     Down,
 }
 
@@ -85,6 +90,13 @@ pub struct NodeUpdate {
     pub labels_rm: Vec<String>,
     /// Labels to add or replace.
     pub labels_add: Labels,
+}
+
+/// The node has begun to drain itself. That ends when its agent starts again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShutdownPrepared {
+    /// How long the host should stay up, so that open connections can end and load balancers notice.
+    pub wait: Seconds,
 }
 
 /// Changes the role of a node.

@@ -5,7 +5,7 @@ mod error;
 mod flow_timeouts;
 mod validate;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -61,9 +61,11 @@ pub struct Config {
     pub dns_ttl: u32,
     /// The file that names the resolvers for all other domains.
     pub resolv_conf: PathBuf,
-    /// For how many seconds the other nodes keep this node's endpoints after its agent was stopped properly. The data
-    /// path goes on without the agent. With 0, they keep them only as long as after a crash, about 5 seconds.
+    /// For how many seconds the other nodes show this one as restarting after its agent was stopped properly. Nodes of earlier
+    /// releases keep its endpoints only for this time.
     pub restart_hold: u16,
+    /// Where the agent answers the HTTP health checks of load balancers.
+    pub health_listen: Option<SocketAddr>,
     /// The hook at which the routing mesh runs. The mesh forwards clients' packets for published ports to backends.
     pub mesh_hook: MeshHook,
     /// The devices behind which clients cannot use published ports: names, or starts of names with a `*` at the end.
@@ -100,6 +102,7 @@ impl Default for Config {
             dns_ttl: 1,
             resolv_conf: "/etc/resolv.conf".into(),
             restart_hold: 120,
+            health_listen: None,
             mesh_hook: MeshHook::Auto,
             unpublished_devices: Vec::new(),
             log: "info".into(),
@@ -115,7 +118,7 @@ impl Config {
     pub const MAX_FLOWS_RANGE: RangeInclusive<u32> = 1024..=16_777_216;
 
     /// All keys that have an effect, sorted. A key inside of a table has the table's name and a dot in front.
-    pub const KEYS: [&'static str; 29] = [
+    pub const KEYS: [&'static str; 30] = [
         "advertise_addr",
         "api_port",
         "bpf_dir",
@@ -126,6 +129,7 @@ impl Config {
         "docker_api_socket",
         "gateway_device",
         "gossip_port",
+        "health_listen",
         "hostname",
         "idle.tcp_established",
         "idle.tcp_fin",

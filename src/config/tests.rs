@@ -41,6 +41,7 @@ fn the_list_of_keys_matches_the_struct() {
         hostname: Some("host".to_owned()),
         advertise_addr: Some("192.0.2.1".parse().unwrap()),
         max_flows: Some(4096),
+        health_listen: Some("0.0.0.0:7947".parse().unwrap()),
         socket_group: Some("overlay".to_owned()),
         docker_api_socket: Some("/run/proxy/docker.sock".into()),
         docker_api_group: Some("proxy".to_owned()),
@@ -92,7 +93,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
 fn the_error_for_an_unknown_key_suggests_a_similar_one() {
     insta::assert_snapshot!(refused("dataport = 1"), @r#"
     unknown key `dataport`; did you mean `data_port`?
-    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
+    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
     "#);
     assert!(refused("hello = 1").starts_with("unknown key `hello`\nhint: "));
     assert!(refused("veth-prefix = 1").contains("did you mean `veth_prefix`?"));

@@ -39,10 +39,15 @@ impl Config {
         let data = ("data_port", self.data_port);
         let gossip = ("gossip_port", self.gossip_port);
         let api = ("api_port", self.api_port);
-        if let Some((key, _)) = [data, gossip, api].into_iter().find(|(_, port)| *port == 0) {
+        let health = self.health_listen.map(|addr| ("health_listen", addr.port()));
+        if let Some((key, _)) = [data, gossip, api].into_iter().chain(health).find(|(_, port)| *port == 0) {
             return Err(ConfigError::PortZero { key });
         }
-        for (first, second, protocol) in [(data, gossip, "UDP"), (gossip, api, "TCP")] {
+        let with_health =
+            health.into_iter().flat_map(|health| [(gossip, health, "TCP"), (api, health, "TCP")]);
+        for (first, second, protocol) in
+            [(data, gossip, "UDP"), (gossip, api, "TCP")].into_iter().chain(with_health)
+        {
             if first.1 == second.1 {
                 return Err(ConfigError::SamePort {
                     first: first.0,

@@ -31,8 +31,6 @@ pub struct CatalogInput<'a> {
     pub view: &'a View,
     /// This node's endpoints.
     pub attachments: &'a BTreeMap<EndpointId, Attachment>,
-    /// The nodes that this node's packets do not reach.
-    pub unreached: &'a BTreeSet<NodeId>,
     /// Which labels of endpoints and networks are shown. For those of a container, its own node has chosen.
     pub prefixes: &'a LabelPrefixes,
 }
@@ -149,7 +147,7 @@ impl<'a> CatalogInput<'a> {
                     .is_none_or(|service| self.intent.is_active(service, endpoint.id, node))
         };
         self.intent.nodes.get(&node).is_some_and(|node| node.availability != Availability::Drain)
-            && !self.unreached.contains(&node)
+            && self.view.presence(node).stays()
             && endpoints.iter().all(takes_clients)
     }
 

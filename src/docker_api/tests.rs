@@ -1,21 +1,20 @@
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use super::*;
+use crate::facts::Presence;
 use crate::fixtures::{self, World, node_id};
 use crate::model::{
     Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, EndpointId, ExposedPort, Health,
-    HealthState, LabelPrefixes, Labels, NodeId, Protocol,
+    HealthState, LabelPrefixes, Labels, Protocol,
 };
 
 /// Node 1 has the plain endpoint c1, a backend of the service s1. Node 2 has Docker's container c2, which is also in the
 /// internal network `back`, as c3.
 struct Cluster {
     world: World,
-    unreached: BTreeSet<NodeId>,
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
@@ -49,7 +48,7 @@ impl Cluster {
             });
             world.add_remote(2, attachment);
         }
-        Self { world, unreached: BTreeSet::new() }
+        Self { world }
     }
 
     fn remote(&mut self, n: u8) -> &mut Endpoint {
@@ -63,8 +62,8 @@ impl Cluster {
 
     fn catalog_after(&self, previous: &Catalog) -> Catalog {
         let World { me, intent, view, attachments, .. } = &self.world;
-        let (unreached, prefixes) = (&self.unreached, &LabelPrefixes::default());
-        Catalog::new(&CatalogInput { me: *me, intent, view, attachments, unreached, prefixes }, previous)
+        let prefixes = &LabelPrefixes::default();
+        Catalog::new(&CatalogInput { me: *me, intent, view, attachments, prefixes }, previous)
     }
 
     fn catalog(&self) -> Catalog {
@@ -143,11 +142,12 @@ fn containers_of_cloned_hosts_get_different_ids() {
 
 #[test]
 fn a_container_that_must_get_no_clients_is_not_offered() {
-    let changes: [fn(&mut Cluster); 7] = [
+    let changes: [fn(&mut Cluster); 8] = [
         |cluster| cluster.info(2).state = ContainerState::Stopping,
         |cluster| cluster.info(3).state = ContainerState::Paused,
         |cluster| cluster.info(3).omitted_label_bytes = Some(20_000),
-        |cluster| cluster.unreached = [node_id(2)].into(),
+        |cluster| cluster.world.view.set_presence(node_id(2), Presence::Silent),
+        |cluster| cluster.world.view.node_view_mut(node_id(2)).fact.as_mut().unwrap().shuts_down = true,
         |cluster| drop(cluster.world.intent.nodes.remove(&node_id(2))),
         |cluster| cluster.world.intent.nodes.get_mut(&node_id(2)).unwrap().availability = Availability::Drain,
         |cluster| {

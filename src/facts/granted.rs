@@ -71,7 +71,7 @@ impl GrantedView {
         self.view = if self.nodes.values().all(|checked| checked.ungranted.is_none()) {
             Arc::clone(announced)
         } else {
-            let mut view = View::default();
+            let mut view = View::clone(announced);
             self.nodes.iter().for_each(|(node, checked)| view.insert(*node, Arc::clone(&checked.granted)));
             Arc::new(view)
         };

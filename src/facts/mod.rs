@@ -10,6 +10,7 @@
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
 //! | `view`, `granted` | the decoded facts, and the check of endpoints against the managers' grants |
+//! | `presence` | how far each node can be relied on |
 //!
 //! # The algorithm
 //!
@@ -56,6 +57,7 @@ mod endpoint;
 mod generation;
 mod granted;
 mod node;
+mod presence;
 mod record;
 mod restart;
 mod store;
@@ -66,6 +68,7 @@ mod view;
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
 pub use node::{MAX_UNREACHED, NodeFact};
+pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
 pub use store::{FactStore, MergeOutcome, RETENTION};
 pub use view::{NodeView, View};

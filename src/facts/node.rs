@@ -23,6 +23,8 @@ pub struct NodeFact {
     /// The peers whose data port does not reply to this node. Each value is the start of that condition, in seconds
     /// since the Unix epoch. Only the first [`MAX_UNREACHED`] entries are announced.
     pub unreached: BTreeMap<NodeId, u64>,
+    /// Whether the node's host is about to shut down.
+    pub shuts_down: bool,
 }
 
 /// The largest number of unreached peers that a node announces. A node that is cut off need not list 1,000 peers.
@@ -35,23 +37,26 @@ struct EncodedNode {
     version: String,
     #[serde(default)]
     unreached: Vec<([u8; 16], u64)>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    shuts_down: bool,
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
-    let NodeFact { vtep, underlay_mtu, version, unreached } = fact;
+    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     super::encode(&EncodedNode {
         vtep: *vtep,
         underlay_mtu: *underlay_mtu,
         version: version.clone(),
         unreached: unreached.take(MAX_UNREACHED).collect(),
+        shuts_down: *shuts_down,
     })
 }
 
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
-    let EncodedNode { vtep, underlay_mtu, version, unreached } = super::decode(body)?;
+    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down } = super::decode(body)?;
     let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
-    Some(NodeFact { vtep, underlay_mtu, version, unreached })
+    Some(NodeFact { vtep, underlay_mtu, version, unreached, shuts_down })
 }
 
 #[cfg(test)]
@@ -67,6 +72,7 @@ mod tests {
             underlay_mtu: 1500,
             version: "0.1.0".into(),
             unreached: BTreeMap::from([(NodeId::from_bytes([7; 16]), 300)]),
+            shuts_down: true,
         };
         let bytes = encode(&fact);
         assert_eq!(decode(&bytes), Some(fact));
@@ -84,7 +90,13 @@ mod tests {
         }
         let vtep = "2001:db8::1".parse().unwrap();
         let bytes = super::super::encode(&Other { vtep, underlay_mtu: 9000, version: "9", added_later: 1 });
-        let fact = NodeFact { vtep, underlay_mtu: 9000, version: "9".into(), unreached: BTreeMap::new() };
+        let fact = NodeFact {
+            vtep,
+            underlay_mtu: 9000,
+            version: "9".into(),
+            unreached: BTreeMap::new(),
+            shuts_down: false,
+        };
         assert_eq!(decode(&bytes), Some(fact));
     }
 }

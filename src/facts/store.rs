@@ -99,6 +99,11 @@ impl FactStore {
         self.owners.get(&owner)?.view().restart_hold
     }
 
+    /// What `owner` has last announced about itself.
+    pub fn node_fact(&self, owner: NodeId) -> Option<&NodeFact> {
+        self.owners.get(&owner)?.view().fact.as_ref()
+    }
+
     /// The number of this node's last change; 0 before its first announcement.
     pub fn head(&self) -> u64 {
         self.own().map_or(0, GenerationRecords::watermark)

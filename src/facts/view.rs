@@ -7,13 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{NodeFact, RecordKey, endpoint, node, restart};
+use super::{NodeFact, Presence, RecordKey, endpoint, node, restart};
 use crate::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 /// The facts of all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
     nodes: BTreeMap<NodeId, Arc<NodeView>>,
+    /// What this node has observed against some of them.
+    doubts: BTreeMap<NodeId, Presence>,
+    departed: BTreeMap<NodeId, NodeFact>,
 }
 
 /// The facts of one node.
@@ -60,6 +63,40 @@ impl View {
         self.nodes.get(&node).is_some_and(|node| node.restart_hold.is_some())
     }
 
+    /// How far this node can rely on `node`.
+    pub fn presence(&self, node: NodeId) -> Presence {
+        let observed = self.doubts.get(&node).copied().unwrap_or_default();
+        if self.node(node).is_some_and(|fact| fact.shuts_down) {
+            observed.min(Presence::ShuttingDown)
+        } else {
+            observed
+        }
+    }
+
+    /// Whether only the data path of `node` answers, and not its agent.
+    pub fn is_unattended(&self, node: NodeId) -> bool {
+        self.doubts.get(&node) == Some(&Presence::Unattended)
+    }
+
+    /// Records what this node has observed of `node`.
+    pub fn set_presence(&mut self, node: NodeId, presence: Presence) {
+        match presence {
+            Presence::Present => self.doubts.remove(&node),
+            doubt => self.doubts.insert(node, doubt),
+        };
+    }
+
+    /// The members that are taken for dead, with what they have last announced about themselves. They have no endpoints, but
+    /// echoes still pass between them and this node: a node may return without its agent.
+    pub fn departed(&self) -> impl Iterator<Item = (NodeId, &NodeFact)> {
+        self.departed.iter().map(|(node, fact)| (*node, fact))
+    }
+
+    /// Adds a node to [`View::departed`].
+    pub fn add_departed(&mut self, node: NodeId, fact: NodeFact) {
+        self.departed.insert(node, fact);
+    }
+
     /// All endpoints with their nodes, in the order of the nodes' ids and then the endpoints' ids.
     pub fn endpoints(&self) -> impl Iterator<Item = (NodeId, &Endpoint)> {
         self.nodes.iter().flat_map(|(owner, node)| node.endpoints.values().map(|endpoint| (*owner, endpoint)))
@@ -80,9 +117,11 @@ impl View {
         Arc::make_mut(self.nodes.entry(owner).or_default())
     }
 
-    /// Adds the facts of a node, unless they are empty.
+    /// Sets the facts of a node. One without any is left out.
     pub(super) fn insert(&mut self, owner: NodeId, node: Arc<NodeView>) {
-        if *node != NodeView::default() {
+        if *node == NodeView::default() {
+            self.nodes.remove(&owner);
+        } else {
             self.nodes.insert(owner, node);
         }
     }

@@ -1,10 +1,14 @@
 //! Drains. A backend that is drained, or whose node is drained, accepts no new flows. Its existing flows end when the
 //! service's grace period ends. Each node determines this time by its own clock.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Intent;
-use crate::model::{Availability, EndpointId, Node, NodeId, Service};
+use crate::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service};
+
+/// The shortest and the longest time for which a host drains before it shuts down. systemd waits 90 seconds for a unit.
+const SHUTDOWN_DRAIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
 
 /// Which flows a backend serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +44,18 @@ impl Intent {
     pub fn is_active(&self, service: &Service, backend: EndpointId, node: NodeId) -> bool {
         // A drain ends a backend's activity at once, so the time does not matter.
         self.drain_state(service, backend, Some(node), Duration::ZERO) == DrainState::Active
+    }
+
+    /// How long a host with these endpoints drains before it shuts down: the longest grace period of the services whose clients
+    /// may use it. That is no time at all if there is no such service, or no other node.
+    pub fn shutdown_drain<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint>) -> Duration {
+        let served = endpoints.filter_map(|endpoint| self.service_named(&endpoint.service.as_ref()?.service));
+        let is_published =
+            |service: &&Service| service.publish.iter().any(|port| port.mode() == PublishMode::Ingress);
+        let used = served.chain(self.services.values().filter(is_published));
+        let longest = used.map(|service| service.options.stop_grace_period.duration()).max();
+        let longest = longest.filter(|_| self.nodes.len() > 1);
+        longest.map_or(Duration::ZERO, |time| time.clamp(*SHUTDOWN_DRAIN.start(), *SHUTDOWN_DRAIN.end()))
     }
 
     /// The first end of a grace period after `now`. Both times count from the Unix epoch.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::facts::{NodeView, View};
+use crate::facts::{NodeView, Presence, View};
 use crate::intent::Intent;
 use crate::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service, ServiceId};
 
@@ -116,6 +116,10 @@ impl Directory {
     /// The backends of a service, in whatever state.
     pub(super) fn backends(&self, network: NetworkId, service: &Service) -> Vec<(NodeId, &Endpoint)> {
         self.holders(&self.by_service, network, &service.name)
+    }
+
+    pub(super) fn presence(&self, node: NodeId) -> Presence {
+        self.view.presence(node)
     }
 
     pub(super) fn service(&self, network: NetworkId, name: &str) -> Option<&Service> {

@@ -7,6 +7,7 @@ use ipnet::IpNet;
 
 use super::asker::{Asker, Scope, Source};
 use super::directory::Directory;
+use crate::facts::Presence;
 use crate::model::{ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Protocol, Service};
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
@@ -135,20 +136,36 @@ impl Directory {
         let meant = named
             .into_iter()
             .filter(|(node, endpoint)| *node == asker.node || !is_here || !is_namesake(endpoint));
-        Some(meant.map(|(_, endpoint)| endpoint).collect::<Vec<_>>()).filter(|meant| !meant.is_empty())
+        Some(self.most_present(meant.collect(), Presence::Unattended)).filter(|meant| !meant.is_empty())
     }
 
     /// Those of a group of endpoints that the asker gets to know. Clients get the healthy ones. The members of a database
     /// cluster become healthy only after they have found each other. So a member that is not healthy gets all, and
-    /// everybody does while none is healthy.
+    /// everybody does while none is healthy or answers.
     fn offered<'a>(&self, members: Vec<(NodeId, &'a Endpoint)>, asker: &Asker) -> Vec<&'a Endpoint> {
         let members = members.into_iter().filter(|(node, endpoint)| self.is_active(*node, endpoint));
-        let (mut healthy, unhealthy): (Vec<_>, Vec<_>) =
-            members.map(|(_, endpoint)| endpoint).partition(|endpoint| endpoint.is_healthy());
-        if healthy.is_empty() || unhealthy.iter().any(|endpoint| asker.has(endpoint)) {
-            healthy.extend(unhealthy);
+        let (mut fit, unfit): (Vec<_>, Vec<_>) =
+            members.partition(|(node, endpoint)| endpoint.is_healthy() && self.presence(*node).answers());
+        if fit.is_empty() || unfit.iter().any(|(_, endpoint)| !endpoint.is_healthy() && asker.has(endpoint)) {
+            fit.extend(unfit);
+            return self.most_present(fit, Presence::Unattended);
         }
-        healthy
+        self.most_present(fit, Presence::Present)
+    }
+
+    /// The endpoints on the nodes that can be relied on most. More presence than `enough` makes no difference.
+    fn most_present<'a>(
+        &self,
+        endpoints: Vec<(NodeId, &'a Endpoint)>,
+        enough: Presence,
+    ) -> Vec<&'a Endpoint> {
+        let presence = |node: NodeId| self.presence(node).min(enough);
+        let most = endpoints.iter().map(|(node, _)| presence(*node)).max();
+        endpoints
+            .into_iter()
+            .filter(|(node, _)| Some(presence(*node)) == most)
+            .map(|(_, endpoint)| endpoint)
+            .collect()
     }
 
     /// Whether the endpoint is neither drained, nor paused, nor about to stop.

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::facts::{NodeView, View};
+use crate::facts::{NodeView, Presence, View};
 use crate::fixtures::{
     World, apply, attachment, create, create_service, membership, network, node_id, publish, service,
 };
@@ -283,4 +283,27 @@ fn a_service_that_labels_have_left_behind_hides_no_container() {
     lookups.world.add_remote(2, attachment(5, &lookups.world.network("mynet"), [10, 1, 0, 5]));
     lookups.update();
     assert_eq!(lookups.addresses(&["mynet"], "c5").unwrap(), ["10.1.0.5"]);
+}
+
+#[test]
+fn a_node_that_does_not_answer_leaves_the_answers_unless_no_other_is_left() {
+    let mut world = World::new();
+    let mynet = world.network("mynet");
+    service(&mut world.intent, create_service(1, "s1", &[1], &[])).unwrap();
+    for n in [2, 3] {
+        let mut backend = attachment(n, &mynet, [10, 1, 0, 10 + n]);
+        (backend.endpoint.service, backend.endpoint.aliases) =
+            (membership(1, 1), vec!["web".parse().unwrap()]);
+        world.add_remote(n, backend);
+    }
+    let mut lookups = Lookups::new(world);
+    let mut after = |n, presence| {
+        lookups.world.view.set_presence(node_id(n), presence);
+        lookups.update();
+        ["tasks.s1", "web"].map(|name| lookups.addresses(&["mynet"], name))
+    };
+    let (both, third) = (some(&["10.1.0.12", "10.1.0.13"]), some(&["10.1.0.13"]));
+    assert_eq!(after(2, Presence::Unattended), [third.clone(), both.clone()]);
+    assert_eq!(after(2, Presence::Silent), [third.clone(), third]);
+    assert_eq!(after(3, Presence::Silent), [both.clone(), both]);
 }

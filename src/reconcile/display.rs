@@ -35,6 +35,7 @@ impl fmt::Display for LinkAction {
             Self::CompleteVeth(veth) => {
                 write!(f, "complete {} of {} in {}", veth.ifname, veth.host_ifname, veth.netns.path.display())
             }
+            Self::RepairVeth(veth) => write!(f, "repair veth {}", veth.host_ifname),
             Self::RouteUdpReplies(veth) => {
                 write!(
                     f,

@@ -45,6 +45,9 @@ pub struct Veth {
     pub mtu: u16,
     /// Whether the host end is up.
     pub up: bool,
+    /// How often the link has gone down and come up again. Each time, the kernel has removed the routes and the IPv6 addresses
+    /// of the endpoint's interface.
+    pub flaps: u32,
 }
 
 /// A device of the host with an address on which clients can reach the host.
@@ -104,6 +107,8 @@ pub enum LinkAction {
     CompleteVeth(VethSpec),
     /// Routes packets from [`FarEnd::udp_ports`] through the endpoint's interface.
     RouteUdpReplies(VethSpec),
+    /// Puts back what the kernel has removed while the endpoint's interface was down.
+    RepairVeth(VethSpec),
     /// Sets a device up.
     SetUp(String),
     /// Removes a device.
@@ -128,6 +133,7 @@ impl LinkAction {
             Self::CreateVeth(veth)
             | Self::SetMtu(veth)
             | Self::CompleteVeth(veth)
+            | Self::RepairVeth(veth)
             | Self::RouteUdpReplies(veth) => &veth.host_ifname,
             Self::CreateGateway(name) | Self::SetUp(name) | Self::Delete(name) => name,
         }

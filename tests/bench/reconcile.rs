@@ -118,6 +118,7 @@ impl ReconcileBench {
                 underlay_mtu: 1500,
                 version: text(),
                 unreached: BTreeMap::new(),
+                shuts_down: false,
             });
             node_view.endpoints =
                 (0..ENDPOINTS).map(|it| endpoint(number, it)).map(|it| (it.id, it)).collect();

@@ -91,6 +91,7 @@ impl ServiceCluster {
             underlay_mtu: 1500,
             version: String::new(),
             unreached: BTreeMap::new(),
+            shuts_down: false,
         });
         for number in 0..services {
             let service = service(number, network.id)?;

@@ -385,6 +385,7 @@ fn delta() -> Delta {
         underlay_mtu: 1500,
         version: "0.1.0".to_owned(),
         unreached: BTreeMap::new(),
+        shuts_down: false,
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")
 }

@@ -19,6 +19,7 @@ mod health;
 mod hostile;
 mod invalid_input;
 mod lab;
+mod liveness;
 mod local_api;
 #[cfg(feature = "long")]
 mod long;

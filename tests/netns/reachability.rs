@@ -60,9 +60,9 @@ fn every_node_shows_which_nodes_cannot_reach_each_others_data_port() {
     }
 }
 
-/// The data path replies to probes while the agent is stopped. A dead node is not probed.
+/// The data path replies to probes while the agent is stopped. A dead node keeps no other from being ready.
 #[test]
-fn a_node_with_a_stopped_agent_is_reachable_and_a_dead_node_is_not_probed() {
+fn a_node_with_a_stopped_agent_is_reachable_and_a_dead_node_is_not_missed() {
     Lab::run(Topology::of(3), |lab| {
         let [n1, n2, n3] = lab.nodes();
         lab.form_cluster()?;
@@ -75,7 +75,7 @@ fn a_node_with_a_stopped_agent_is_reachable_and_a_dead_node_is_not_probed() {
         ensure!((port.asked, port.reached) == (2, 2), "{port:?}");
         n3.kill()?;
         lab.disconnect(n3)?;
-        eventually("the dead node is not probed any more", TIMEOUT, || {
+        eventually("the dead node is not missed any more", TIMEOUT, || {
             let status = n1.status()?;
             ensure!(status.data_port.asked == 1 && status.ready, "{status:?}");
             Ok(())

@@ -33,6 +33,21 @@ fn the_agent_restores_removed_devices_and_pins() {
         n1.netns().ip(&format!("link set {} down", local.host_ifname))?;
         wait_until_restored("the host end of a veth pair that was set down", n1, &a, &b, &expected)?;
 
+        let routes = || {
+            Ok::<_, anyhow::Error>([
+                a.netns.ip("-4 route show table all")?,
+                a.netns.ip("-6 route show default table all")?,
+            ])
+        };
+        let before = routes()?;
+        a.netns.ip("link set eth0 down")?;
+        a.netns.ip("link set eth0 up")?;
+        eventually("the routes of an interface that was down are restored", TIMEOUT, || {
+            ensure!(routes()? == before, "before: {before:#?}\nnow: {:#?}", routes()?);
+            Ok(())
+        })?;
+        wait_for_ping(&b, &a)?;
+
         let [maps, links] = ["map", "link"].map(|kind| pins_of(n1, kind));
         ensure!(
             !maps.is_empty() && !links.is_empty(),

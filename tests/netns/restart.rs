@@ -21,8 +21,6 @@ fn no_packet_is_lost_when_agents_restart() {
         lab.form_cluster()?;
         let probes = start_probes(lab, nodes)?;
         for node in nodes {
-            // The others take the node for dead if its agent does not return within seconds, which may pass quickly on a busy
-            // machine.
             node.kill()?;
             node.start()?;
             node.wait_ready(READY_TIMEOUT)?;
@@ -61,8 +59,7 @@ fn no_packet_is_lost_when_all_agents_restart_at_once() {
     });
 }
 
-/// When an agent is stopped normally, for example for an upgrade, the other nodes keep its endpoints for a longer time
-/// than those of a dead agent.
+/// When an agent is stopped normally, for example for an upgrade, the other nodes show it as restarting.
 #[test]
 fn no_packet_is_lost_while_an_agent_is_stopped() {
     Lab::run(Topology::of(3), |lab| {

@@ -7,6 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use overlay::model::Protocol;
+use overlay_harness::client::Conversation;
 use overlay_harness::probe::TcpProbe;
 use overlay_harness::socket::retry_on_eintr;
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, who_answers};
@@ -133,7 +135,45 @@ fn a_jumbo_underlay_gives_networks_a_jumbo_mtu() {
 }
 
 #[test]
-fn networks_follow_the_smallest_underlay_mtu() {
+fn one_node_with_a_small_mtu_lowers_it_for_no_other_pair() {
+    Lab::run(Topology::of(3), |lab| {
+        let nodes: [&Node; 3] = lab.nodes();
+        let [n1, n2, small] = nodes;
+        small.netns().ip("link set eth0 mtu 1400")?;
+        let external = crate::mesh::cluster_with_client(lab)?;
+        let [a, b, c] = attach_each(lab, "blue", nodes)?;
+        expect_mtu(&[n1, n2], [&a, &b], 1500 - 50)?;
+        let _responder = Responder::start(&c.netns, "c")?;
+        for address in [c.ip4(), c.ip6()] {
+            eventually("a datagram that does not fit one packet arrives", TIMEOUT, || {
+                who_answers(&a.netns, address, 4000)
+            })?;
+            tcp_transfer(&b.netns, &c.netns, address, TRANSFER)?;
+        }
+
+        // The backend learns that its replies must fit the way back through the small node.
+        external.router().ip("link set eth0 mtu 1400")?;
+        n1.ctl(&[
+            "service",
+            "create",
+            "web",
+            "--network",
+            "blue",
+            "--publish",
+            "8080:80",
+            "--return",
+            "ingress",
+        ])?;
+        let _backend = crate::mesh::attach_backend(lab, n1, "web", "web", "1")?;
+        eventually("a large reply arrives", TIMEOUT, || {
+            let open = || Conversation::open(Protocol::Tcp, (small.addr(), 8080).into(), TIMEOUT / 2);
+            external.client().run(open)?.ask(&[7; 20_000]).map(drop)
+        })
+    });
+}
+
+#[test]
+fn networks_follow_the_mtu_of_the_underlay() {
     Lab::run(Topology::of(2).mtu(9000), |lab| {
         let nodes: [&Node; 2] = lab.nodes();
         let set_underlay_mtu = |mtu: u16| nodes[1].netns().ip(&format!("link set eth0 mtu {mtu}"));

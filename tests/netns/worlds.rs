@@ -62,6 +62,11 @@ fn routers_with_a_smaller_mtu_that_filter_icmp() {
 }
 
 #[test]
+fn a_switch_with_a_smaller_mtu_than_the_cards() {
+    check_all(World::NarrowSwitch);
+}
+
+#[test]
 fn two_uplinks_and_the_address_on_loopback() {
     check_all(World::TwoUplinks);
 }

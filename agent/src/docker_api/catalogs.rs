@@ -1,7 +1,6 @@
 //! Makes the catalog of the agent's state. This happens only when a client needs it, so a node without a proxy pays
 //! nothing, and only once for all clients.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +37,6 @@ struct Input {
     intent: Arc<Intent>,
     view: Arc<View>,
     attachments: Arc<Endpoints>,
-    unreached: BTreeSet<NodeId>,
 }
 
 impl Catalogs {
@@ -77,9 +75,8 @@ impl Catalogs {
 impl Cache {
     fn update(&mut self, input: Input) -> &Arc<Catalog> {
         if !input.is_same(&self.input) {
-            let Input { me, intent, view, attachments, unreached } = &input;
-            let parts =
-                CatalogInput { me: *me, intent, view, attachments, unreached, prefixes: &self.prefixes };
+            let Input { me, intent, view, attachments } = &input;
+            let parts = CatalogInput { me: *me, intent, view, attachments, prefixes: &self.prefixes };
             self.catalog = Arc::new(Catalog::new(&parts, &self.catalog));
             self.input = input;
         }
@@ -97,7 +94,6 @@ impl Input {
             intent: member.intent(),
             view: Arc::clone(&snapshot.view),
             attachments: Arc::clone(&state.attachments),
-            unreached: state.local.reachability.unreached.keys().copied().collect(),
         })
     }
 
@@ -105,6 +101,5 @@ impl Input {
         Arc::ptr_eq(&self.intent, &other.intent)
             && Arc::ptr_eq(&self.view, &other.view)
             && Arc::ptr_eq(&self.attachments, &other.attachments)
-            && self.unreached == other.unreached
     }
 }

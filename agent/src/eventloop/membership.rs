@@ -56,6 +56,7 @@ impl EventLoop {
         self.reclaims.abort_all();
         self.unused_grants = attach::UnusedGrants::default();
         (self.underlay, self.underlay_error, self.grace_end) = (None, None, None);
+        self.is_serving = false;
         self.monitor.set_peers(None, &BTreeMap::new());
         managers::delete_membership(&self.store)?;
         let empty = ReconcileInput {

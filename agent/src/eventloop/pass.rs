@@ -38,10 +38,16 @@ impl EventLoop {
             self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
             self.unused_grants.forget_released(&intent);
             self.attachments.choose_primaries(&intent);
-            let peers = self.peers(&snapshot.view);
+            let peers = self.peers(member.node(), &snapshot.view);
             // An endpoint remembers for ten minutes that a packet was too big. So the data path must not use an old MTU when
             // the endpoints get a larger one.
             self.monitor.set_mtus(&peers);
+            let reachability = self.monitor.report();
+            // Programs on former maps record the replies where this agent does not read them.
+            let was_deaf = self.reconciler.data_path().needs_handover();
+            if !was_deaf {
+                member.gossip().set_liveness(reachability.liveness.clone());
+            }
             let input = ReconcileInput {
                 me: member.node(),
                 intent: &intent,
@@ -49,12 +55,17 @@ impl EventLoop {
                 complete: snapshot.settled,
                 attachments: self.attachments.present(),
                 underlay: self.underlay.as_ref(),
-                reachability: &self.monitor.report(),
+                reachability: &reachability,
                 now,
             };
             self.grace_end = intent.next_grace_end(now).and_then(|end| Instant::now().checked_add(end - now));
             if self.reconciler.run(&input).await {
                 member.applied(intent.version);
+                self.is_serving |=
+                    reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
+            }
+            if was_deaf && !self.reconciler.data_path().needs_handover() {
+                self.monitor.set_peers(None, &BTreeMap::new());
             }
             self.monitor.set_peers(self.underlay.as_ref(), &peers);
             self.reclaim(&intent);
@@ -67,7 +78,7 @@ impl EventLoop {
     async fn find_underlay(&mut self) {
         let Some(member) = &self.member else { return };
         let snapshot = member.snapshot();
-        let vteps = snapshot.view.nodes().map(|(_, fact)| fact.vtep);
+        let vteps = snapshot.view.nodes().chain(snapshot.view.departed()).map(|(_, fact)| fact.vtep);
         // The programs must stay on the devices that lead to nodes whose facts have yet to come.
         let intent = member.intent();
         let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
@@ -86,13 +97,9 @@ impl EventLoop {
         (self.underlay, self.underlay_error) = (underlay, error);
     }
 
-    /// Returns the other live nodes. A node with this node's own VTEP is left out: it is this host before it joined the
-    /// cluster again.
-    fn peers(&self, view: &View) -> BTreeMap<NodeId, Peer> {
-        let Some(own) = &self.underlay else { return BTreeMap::new() };
-        let peer = |fact: &NodeFact| Peer { vtep: fact.vtep, mtu: fact.underlay_mtu.min(own.mtu) };
-        let peers = view.nodes().map(|(node, fact)| (node, peer(fact)));
-        peers.filter(|(_, peer)| peer.vtep != own.advertised).collect()
+    fn peers(&self, me: NodeId, view: &View) -> BTreeMap<NodeId, Peer> {
+        let own = self.underlay.as_ref();
+        own.map(|own| view.peers_to_check(me, own.advertised, own.mtu)).unwrap_or_default()
     }
 
     /// Returns whether the intent or the facts differ from those of the last pass. The snapshot also contains gossip's
@@ -113,7 +120,9 @@ impl EventLoop {
         let endpoints = self.attachments.present().values().map(|attachment| attachment.endpoint.clone());
         let endpoints =
             endpoints.filter(|endpoint| intent.networks.contains_key(&endpoint.network)).collect();
-        member.gossip().announce(node_fact(underlay, self.monitor.unreached_since()), endpoints);
+        let fact =
+            NodeFact { shuts_down: self.shuts_down, ..node_fact(underlay, self.monitor.unreached_since()) };
+        member.gossip().announce(fact, endpoints);
     }
 
     pub(super) fn publish(&self) {
@@ -129,6 +138,8 @@ impl EventLoop {
                 mesh: self.reconciler.mesh().clone(),
                 reachability: self.monitor.report(),
                 drops,
+                is_serving: self.is_serving,
+                shuts_down: self.shuts_down,
             },
         };
         self.state.send_replace(Arc::new(state));

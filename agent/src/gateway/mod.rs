@@ -35,6 +35,7 @@ use self::resolver::{Answer, Origin, Resolver};
 use self::stack::{Listener, Stack};
 use crate::eventloop;
 use crate::kernel::tap::Tap;
+use crate::kernel::watchdog::Watchdog;
 use crate::state::AgentState;
 
 /// The largest frame that an endpoint can send.
@@ -50,6 +51,8 @@ pub struct Gateway {
     resolver: Arc<Resolver>,
     state: watch::Receiver<Arc<AgentState>>,
     requests: mpsc::Sender<eventloop::Request>,
+    /// Fed with each new state, which the event loop publishes every few seconds. So it starves if either loop hangs.
+    watchdog: Watchdog,
 }
 
 /// The TCP/IP stacks of the networks that need one, by VNI.
@@ -75,7 +78,13 @@ impl Gateway {
         requests: mpsc::Sender<eventloop::Request>,
     ) -> anyhow::Result<Self> {
         let resolver = Arc::new(Resolver::new(config, state.clone(), docker)?);
-        Ok(Self { device: config.gateway_device.clone(), resolver, state, requests })
+        Ok(Self {
+            device: config.gateway_device.clone(),
+            resolver,
+            state,
+            requests,
+            watchdog: Watchdog::default(),
+        })
     }
 
     /// Serves while this node is in a cluster. Returns when the event loop has ended.
@@ -92,6 +101,7 @@ impl Gateway {
                         if changed.is_err() {
                             return;
                         }
+                        self.watchdog.feed();
                         checks.update(|vni| self.stack(&mut stacks, vni, &tap));
                         continue;
                     }
@@ -126,6 +136,7 @@ impl Gateway {
             }
             // Creating the device is one of the steps after which the event loop publishes its state.
             self.state.changed().await.ok()?;
+            self.watchdog.feed();
         }
     }
 

@@ -117,6 +117,7 @@ impl Driver {
                 command = self.commands.recv() => match command {
                     Some(Command::Announce(fact, endpoints)) => Input::Announce(fact, endpoints),
                     Some(Command::Leave(hold)) => Input::Leave(hold),
+                    Some(Command::Liveness(liveness)) => Input::Liveness(liveness),
                     Some(Command::ExchangeServed) => Input::ExchangeServed,
                     Some(Command::Exchange(request)) => {
                         let outputs = self.node.handle_exchange(request, self.started.elapsed());

@@ -1,9 +1,11 @@
 //! The messages to the task that owns the node's state, and the data that two nodes send each other in an exchange.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use overlay::facts::{Delta, NodeFact, Version};
-use overlay::model::Endpoint;
+use overlay::model::{Endpoint, NodeId};
+use overlay::reachability::Liveness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -16,6 +18,8 @@ pub(super) enum Command {
     Announce(NodeFact, Vec<Endpoint>),
     /// Announces that this node stops, and will be back within this time.
     Leave(Duration),
+    /// Tells whether the other nodes' data paths answer.
+    Liveness(BTreeMap<NodeId, Liveness>),
     /// A request from an exchange that is running.
     Exchange(ExchangeRequest),
     /// An exchange that another node started has succeeded.

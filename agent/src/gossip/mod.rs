@@ -79,12 +79,14 @@ mod tests;
 mod timers;
 mod wire;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::facts::NodeFact;
-use overlay::model::Endpoint;
+use overlay::model::{Endpoint, NodeId};
+use overlay::reachability::Liveness;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -136,13 +138,18 @@ impl Gossip {
         let _ = self.commands.send(Command::Announce(node, endpoints));
     }
 
+    /// Tells whether the other nodes' data paths answer. That decides whose facts are shown.
+    pub fn set_liveness(&self, liveness: BTreeMap<NodeId, Liveness>) {
+        let _ = self.commands.send(Command::Liveness(liveness));
+    }
+
     /// The newest snapshot, and a notification of each change.
     pub fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshot.clone()
     }
 
-    /// Asks the other nodes to keep this node's facts for the time `hold`, or until the node is back. Call this before
-    /// the agent restarts: its data path keeps running meanwhile. Nothing may be announced afterwards.
+    /// Tells the other nodes that this one will be back within the time `hold`. Call this before the agent restarts: its data
+    /// path keeps running meanwhile. Nothing may be announced afterwards.
     pub async fn leave(&self, hold: Duration) {
         let _ = self.commands.send(Command::Leave(hold));
         self.wait_until_pushed().await;
@@ -154,7 +161,7 @@ impl Gossip {
     }
 
     /// Stops all tasks and closes the sockets. The other nodes are not told: unless [`Gossip::leave`] asked them to
-    /// wait, they soon treat this node as failed.
+    /// wait, they soon treat this node's agent as failed.
     pub async fn stop(self) {
         drop(self.commands);
         if let Err(error) = self.task.await {

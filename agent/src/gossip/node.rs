@@ -18,6 +18,7 @@
 //! | `push_pull` | sends changes, and asks for missing ones |
 //! | `anti_entropy` | chooses the peers of exchanges, and decides what is sent in them |
 //! | `members` | follows which members are up, and contacts the others |
+//! | `presence` | decides whose facts are shown |
 //! | `signatures` | signs own facts, and accepts others' facts only with their owner's signature |
 //! | `snapshots` | publishes what the node knows |
 //! | `refused` | counts and logs refused data |
@@ -27,6 +28,7 @@
 mod anti_entropy;
 mod io;
 mod members;
+mod presence;
 pub(super) mod push_pull;
 mod refused;
 mod signatures;
@@ -40,6 +42,7 @@ use std::time::Duration;
 
 use overlay::facts::{FactStore, Version};
 use overlay::model::NodeId;
+use overlay::reachability::Liveness;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -125,8 +128,12 @@ pub(super) struct Node {
     unknown_owners: BTreeSet<NodeId>,
     /// The live members, including suspected ones.
     up: BTreeMap<NodeId, MemberIdentity>,
-    /// Members that are down, but whose facts are still shown until this time.
+    /// Members that are down, but count as alive until this time.
     held_until: BTreeMap<NodeId, Duration>,
+    /// Nodes that are not up and whose facts have just arrived. Their data paths have until this time to answer.
+    on_probation: BTreeMap<NodeId, Duration>,
+    /// Whether the other nodes' data paths answer.
+    liveness: BTreeMap<NodeId, Liveness>,
     /// The number of the last change that was pushed.
     pushed_head: u64,
     push_scheduled: bool,
@@ -189,6 +196,8 @@ impl Node {
             unknown_owners: BTreeSet::new(),
             up: BTreeMap::new(),
             held_until: BTreeMap::new(),
+            on_probation: BTreeMap::new(),
+            liveness: BTreeMap::new(),
             pushed_head: 0,
             push_scheduled: false,
             pull_scheduled: false,
@@ -247,6 +256,10 @@ impl Node {
                 self.store.announce_restart(hold);
                 self.sign_facts();
                 self.push_changes(now);
+            }
+            Input::Liveness(liveness) => {
+                self.snapshot_outdated |= liveness != self.liveness;
+                self.liveness = liveness;
             }
             Input::Peers(peers) => self.set_intent(peers),
             Input::Keys(keys) => {
@@ -320,10 +333,11 @@ impl Node {
             }
             Timer::EndHold => {
                 self.held_until.retain(|_, until| *until > now);
+                self.on_probation.retain(|_, until| *until > now);
                 self.snapshot_outdated = true;
             }
             Timer::Expire => {
-                self.store.expire(now, &self.up_or_held());
+                self.store.expire(now, &self.shown_nodes());
                 self.forget_signatures();
                 self.timers.set(now + EXPIRE_INTERVAL, Timer::Expire);
             }

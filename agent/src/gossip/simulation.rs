@@ -5,14 +5,17 @@
 //! |---|---|
 //! | `absence` | agents that restart and have asked the others to wait |
 //! | `joiner` | a node that joins a large cluster |
+//! | `liveness` | what the data path decides about hosts that fail and agents that are away |
 //! | `readiness` | when a node is synced |
 //! | `rotation` | the rotation of the gossip key |
 //! | `size` | large clusters |
 //!
-//! `world` is the simulated cluster that the tests use.
+//! `world` is the simulated cluster that the tests use, and `data_path` adds its echoes.
 
 mod absence;
+mod data_path;
 mod joiner;
+mod liveness;
 mod readiness;
 mod rotation;
 mod size;

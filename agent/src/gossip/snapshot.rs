@@ -9,10 +9,11 @@ use overlay::model::NodeId;
 /// What gossip knows at one moment.
 #[derive(Default, Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
-    /// The facts of all live nodes. If no fact has changed, this is the same `Arc` as in the previous snapshot.
+    /// The facts of all nodes whose agent or data path is alive. If nothing has changed, this is the same `Arc` as in the
+    /// previous snapshot.
     pub view: Arc<View>,
-    /// The live nodes that the intent lists, and this node. A node whose failure is only suspected counts as alive. So
-    /// does a node whose agent is restarting and has asked the others to wait for it.
+    /// The nodes with a live agent that the intent lists, and this node. A node whose failure is only suspected counts as
+    /// alive. So does a node whose agent is restarting, unless its data path is lost.
     pub alive: BTreeSet<NodeId>,
     /// The other nodes that the intent lists, but whose facts this node lacks.
     pub missing: BTreeSet<NodeId>,

@@ -13,6 +13,7 @@ pub mod netlink;
 pub mod netns;
 mod nft;
 mod nft_chains;
+pub mod path_mtus;
 pub mod ports;
 pub mod preflight;
 pub mod tap;
@@ -37,3 +38,4 @@ impl Problem {
         Self { cause: cause.into(), hint: hint.into() }
     }
 }
+pub(crate) mod watchdog;

@@ -228,6 +228,7 @@ fn router(context: Context) -> Router {
         .route("/v1/endpoints/{reference}/interface", get(endpoints::interface))
         .route("/v1/local/endpoints", get(endpoints::list_local))
         .route("/v1/local/networks", get(networks::list_local))
+        .route("/v1/local/prepare-shutdown", post(nodes::prepare_shutdown))
         .route("/v1/backends/{reference}", post(services::drain))
         .route("/v1/confirm", post(services::confirm))
         .route("/v1/stats", get(stats::all))

@@ -7,10 +7,11 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use overlay::api::{
     ApiError, ErrorCode, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus,
-    NodeUpdate,
+    NodeUpdate, ShutdownPrepared,
 };
-use overlay::intent::{Command, Intent, NodeChange};
-use overlay::model::{Node, NodeId, Role};
+use overlay::intent::{Command, Intent, IntentError, NodeChange};
+use overlay::model::{Node, NodeId, Role, Seconds};
+use overlay::reachability::Liveness;
 use tokio::time::{sleep, timeout};
 
 use super::consistency::RaftStatus;
@@ -18,6 +19,7 @@ use super::services::version_after;
 use super::{ApiResult, Body, Context, Json, consistency, parse};
 use crate::clock;
 use crate::cluster_api::RaftGroupStatus;
+use crate::eventloop::Request;
 use crate::gossip::Snapshot;
 use crate::state::{AgentState, LocalState, MemberHandle};
 
@@ -43,7 +45,7 @@ pub(super) async fn inspect(
 ) -> ApiResult<NodeDetail> {
     let member = context.member()?;
     let rows = Rows::of(&context, &member, raft_status);
-    let node = rows.intent.node(&reference)?;
+    let node = find(&rows.intent, &member, &reference)?;
     Ok(Json(NodeDetail {
         row: rows.row(node),
         labels: node.labels.clone(),
@@ -62,12 +64,20 @@ pub(super) async fn update(
     let NodeUpdate { availability, labels_rm, labels_add } = parse(&body)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let node = member.intent().node(&reference)?.id;
+    let node = find(&member.intent(), &member, &reference)?.id;
     let change = NodeChange { availability, labels_rm, labels_add };
     let at = clock::unix_seconds();
     member.log.propose(Command::UpdateNode { node, change: change.clone(), at }).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| change.is_applied_to(node));
     version_after(&member, is_applied).await
+}
+
+pub(super) async fn prepare_shutdown(State(context): State<Context>) -> ApiResult<ShutdownPrepared> {
+    context.ask(Request::PrepareShutdown).await?;
+    let state = context.state();
+    let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
+    let wait = intent.shutdown_drain(state.attachments.values().map(|attachment| &attachment.endpoint));
+    Ok(Json(ShutdownPrepared { wait: Seconds(wait.as_secs().try_into().unwrap_or_default()) }))
 }
 
 pub(super) async fn set_role(
@@ -78,7 +88,7 @@ pub(super) async fn set_role(
     let NodeRole { role } = parse(&body)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let (node, manager) = (member.intent().node(&reference)?.id, role == Role::Manager);
+    let (node, manager) = (find(&member.intent(), &member, &reference)?.id, role == Role::Manager);
     member.log.propose(Command::SetRole { node, manager }).await?;
     wait_for_role(&member, node, manager).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| node.manager == manager);
@@ -114,7 +124,7 @@ pub(super) async fn remove(
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let rows = Rows::of(&context, &member, None);
-    let row = rows.row(rows.intent.node(&reference)?);
+    let row = rows.row(find(&rows.intent, &member, &reference)?);
     if row.this {
         return Err(conflict("this node cannot remove itself")
             .hint("run `overlayctl cluster leave` to take it out of the cluster")
@@ -127,6 +137,13 @@ pub(super) async fn remove(
     }
     member.log.propose(Command::RemoveNode { id: row.id, force }).await?;
     Ok(Json(row))
+}
+
+/// `self` stands for this node, unless a host has that name.
+fn find<'a>(intent: &'a Intent, member: &MemberHandle, reference: &str) -> Result<&'a Node, IntentError> {
+    intent
+        .node(reference)
+        .or_else(|error| intent.nodes.get(&member.node).filter(|_| reference == "self").ok_or(error))
 }
 
 fn conflict(text: impl Into<String>) -> ApiError {
@@ -174,6 +191,13 @@ impl<'a> Rows<'a> {
         reachability.path_mtus.get(&vtep).copied()
     }
 
+    fn answers(&self, node: &Node) -> Option<bool> {
+        let liveness = self.state.local.reachability.liveness.get(&node.id);
+        liveness
+            .filter(|liveness| **liveness != Liveness::Unknown)
+            .map(|liveness| *liveness == Liveness::Answers)
+    }
+
     fn row(&self, node: &Node) -> NodeRow {
         let view = &self.snapshot.view;
         NodeRow {
@@ -185,6 +209,8 @@ impl<'a> Rows<'a> {
                 true => NodeStatus::Ready,
                 false => NodeStatus::Down,
             },
+            answers: self.answers(node),
+            shuts_down: view.node(node.id).is_some_and(|fact| fact.shuts_down),
             availability: node.availability,
             manager: node.manager.then(|| self.manager(node)),
             addr: node.addr,

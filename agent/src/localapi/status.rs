@@ -120,6 +120,9 @@ fn waiting_for(member: Option<&MemberHandle>, AgentState { missing, local, .. }:
     }
     waiting.extend(waiting_for_managers(&member.manager.borrow()));
     waiting.extend(waiting_for_facts(&member.intent(), &member.snapshot(), &member.manager.borrow()));
+    if local.shuts_down {
+        waiting.push("the host's shutdown; to call it off, restart the agent".to_owned());
+    }
     if local.underlay.is_none() {
         let cause = local.underlay_error.as_deref().unwrap_or("the agent has not looked for it yet");
         waiting.push(format!("the underlay: {cause}"));

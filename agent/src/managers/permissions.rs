@@ -25,6 +25,10 @@ pub(super) fn may_propose(
         Command::PutNode(node) => node.id == proposer && intent.nodes.contains_key(&proposer),
         // The node leaves the cluster.
         Command::RemoveNode { id, .. } => *id == proposer,
+        // The node drains itself, or ends that. Its labels are the operator's word about it.
+        Command::UpdateNode { node, change, .. } => {
+            *node == proposer && change.labels_rm.is_empty() && change.labels_add.is_empty()
+        }
         Command::GrantBlock(grant) => grant.node == proposer,
         Command::GrantMac(grant) => grant.node == proposer,
         // Labels of a container may name a service that does not exist yet, on any node.

@@ -1,5 +1,6 @@
 //! The reconciler's step that creates, changes and removes devices.
 
+use overlay::reconcile::links::LinkAction;
 use overlay::reconcile::{desired, plan};
 use tracing::info;
 
@@ -19,6 +20,8 @@ impl Reconciler {
         let desired = desired::links(&host, input.intent, input.view, input.attachments);
         let mut actions = plan::plan_links(&desired, &observed.links, input.complete);
         actions.extend(plan::plan_far_ends(&desired, &observed.links, &self.far_ends));
+        actions.extend(plan::plan_repairs(&desired, &observed.links, &self.repaired));
+        self.repaired.retain(|name, _| observed.links.veths.contains_key(name));
         self.far_ends.retain(|name, _| desired.veths.contains_key(name));
         // An earlier run may have made the pair.
         let waiting = desired.veths.iter().filter(|(_, spec)| spec.far_end.handover_ifname.is_some());
@@ -31,6 +34,10 @@ impl Reconciler {
             let result = self.netlink.apply(action).await;
             if let (Ok(()), Some(far_end)) = (&result, action.far_end()) {
                 self.far_ends.insert(action.device().to_owned(), far_end.clone());
+            }
+            if let (Ok(()), LinkAction::RepairVeth(spec)) = (&result, action) {
+                let name = &spec.host_ifname;
+                self.repaired.extend(observed.links.veths.get(name).map(|veth| (name.clone(), veth.flaps)));
             }
             pass.record(action, result);
             self.netlink.update_named(interfaces, action.device()).await?;

@@ -10,6 +10,7 @@ fn first_delta(generation: u64) -> Delta {
         underlay_mtu: 1500,
         version: String::new(),
         unreached: Default::default(),
+        shuts_down: false,
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")
 }

@@ -41,17 +41,14 @@ pub struct Host<'a> {
 /// The device on which a host's processes reach the host's own addresses.
 const LOOPBACK: &str = "lo";
 
-/// Returns the MTU of a network's endpoints in bytes. It is the MTU that the user set, or else the largest possible
-/// one. The smallest underlay MTU of all nodes that are alive limits it. It is never less than the minimum for a
-/// network.
+/// Returns the MTU of a network's endpoints on this node, in bytes. It is the MTU that the user set, or else the largest one
+/// with which they reach another node. The data path takes care of the nodes that need a smaller one. It is never less than the
+/// minimum for a network.
 pub fn effective_mtu(network: &Network, view: &View, own: Option<&Underlay>) -> u16 {
-    let underlays = view.nodes().map(|(_, fact)| (fact.vtep, fact.underlay_mtu));
-    let cap = own
-        .map(|own| (own.advertised, own.mtu))
-        .into_iter()
-        .chain(underlays)
-        .map(|(vtep, mtu)| mtu.saturating_sub(UnderlayFamily::of(vtep).overhead()))
-        .min();
+    let inner = |vtep, mtu: u16| mtu.saturating_sub(UnderlayFamily::of(vtep).overhead());
+    let others = view.nodes().filter(|(_, fact)| own.is_none_or(|own| own.advertised != fact.vtep));
+    let widest = others.map(|(_, fact)| inner(fact.vtep, fact.underlay_mtu)).max();
+    let cap = own.map(|own| inner(own.advertised, own.mtu)).into_iter().chain(widest).min();
     let mtu = match (network.options.mtu, cap) {
         (Some(fixed), Some(cap)) => fixed.min(cap),
         (Some(mtu), None) | (None, Some(mtu)) => mtu,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::claims::{Claimant, Claims};
 use super::{Host, effective_mtu};
-use crate::facts::{NodeView, View};
+use crate::facts::{NodeFact, NodeView, View};
 use crate::intent::Intent;
 use crate::model::{
     Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, UnderlayFamily, Vni,
@@ -102,11 +102,18 @@ impl DesiredTables {
         self.fdb.resolve(&mut self.tables.fdb);
         self.neighbours.resolve(&mut self.tables.neighbours);
         self.tables.node = node(host, ifindexes);
-        self.tables.networks = networks
-            .values()
-            .map(|network| (network.vni, network_entry(network, effective_mtu(network, view, host.underlay))))
-            .collect();
         self.tables.vteps = vteps(host, view, &peers);
+        // A client's packets may come through any node.
+        let narrowest = self.tables.vteps.values().map(|peer| peer.mtu).min().unwrap_or(u16::MAX);
+        let entry = |network: &Network| {
+            let mtu =
+                effective_mtu(network, view, host.underlay).min(narrowest).max(*network.mtu_range().start());
+            (network.vni, network_entry(network, mtu))
+        };
+        self.tables.networks = networks.values().copied().map(entry).collect();
+        for (_, fact) in view.departed().filter(|(_, fact)| is_reachable(host, fact.vtep)) {
+            self.tables.vteps.entry(fact.vtep).or_insert_with(|| vtep_entry(host, fact));
+        }
         self.tables.sources = local_endpoints.iter().filter_map(LocalEndpoint::source).collect();
         &self.tables
     }
@@ -256,20 +263,20 @@ fn network_entry(network: &Network, mtu: u16) -> NetworkEntry {
     }
 }
 
-/// Returns the other nodes that are alive and reachable through the underlay. A node with this host's own VTEP address
-/// is left out: it is this host's former membership, from before it joined the cluster again. Packets for it would come
-/// back to this host.
+/// Whether the underlay leads to another node with this VTEP. One with this host's own address is this host's former
+/// membership, from before it joined the cluster again. Packets for it would come back to this host.
+fn is_reachable(host: &Host<'_>, vtep: IpAddr) -> bool {
+    host.underlay
+        .is_none_or(|own| vtep != own.advertised && UnderlayFamily::of(vtep) == UnderlayFamily::of(own.vtep))
+}
+
+/// Returns the other nodes that are alive and reachable through the underlay.
 pub(super) fn peers(host: &Host<'_>, view: &View) -> BTreeMap<NodeId, Peer> {
-    let reachable = |vtep: IpAddr| {
-        host.underlay.is_none_or(|own| {
-            vtep != own.advertised && UnderlayFamily::of(vtep) == UnderlayFamily::of(own.vtep)
-        })
-    };
     view.node_views()
         .filter(|(node, _)| *node != host.me)
         .filter_map(|(node, node_view)| {
             let vtep = node_view.fact.as_ref()?.vtep;
-            reachable(vtep).then(|| (node, Peer { node_view: Arc::clone(node_view), vtep }))
+            is_reachable(host, vtep).then(|| (node, Peer { node_view: Arc::clone(node_view), vtep }))
         })
         .collect()
 }
@@ -279,18 +286,20 @@ pub(super) fn vteps(
     view: &View,
     peers: &BTreeMap<NodeId, Peer>,
 ) -> BTreeMap<IpAddr, VtepEntry> {
-    let own = host.underlay.map_or(u16::MAX, |underlay| underlay.mtu);
     let mut vteps: BTreeMap<IpAddr, VtepEntry> = BTreeMap::new();
-    for (node, peer) in peers {
-        let Some(fact) = view.node(*node) else { continue };
-        let path = host.path_mtus.get(&peer.vtep).copied().unwrap_or(u16::MAX);
-        let mtu =
-            own.min(fact.underlay_mtu).min(path).saturating_sub(UnderlayFamily::of(peer.vtep).overhead());
-        let vpn = host.underlay.and_then(|own| own.vpn_to(peer.vtep)).map(|vpn| vpn.ifindex);
+    for fact in peers.keys().filter_map(|node| view.node(*node)) {
+        let new = vtep_entry(host, fact);
         // When a host joins again as a new node, both nodes have the same address until the old one is known to be
         // dead.
-        let entry = vteps.entry(peer.vtep).or_insert(VtepEntry { mtu, vpn });
-        entry.mtu = entry.mtu.min(mtu);
+        let entry = vteps.entry(fact.vtep).or_insert(new);
+        entry.mtu = entry.mtu.min(new.mtu);
     }
     vteps
+}
+
+fn vtep_entry(host: &Host<'_>, peer: &NodeFact) -> VtepEntry {
+    let own = host.underlay.map_or(u16::MAX, |underlay| underlay.mtu);
+    let path = host.path_mtus.get(&peer.vtep).copied().unwrap_or(u16::MAX);
+    let mtu = own.min(peer.underlay_mtu).min(path).saturating_sub(UnderlayFamily::of(peer.vtep).overhead());
+    VtepEntry { mtu, vpn: host.underlay.and_then(|own| own.vpn_to(peer.vtep)).map(|vpn| vpn.ifindex) }
 }

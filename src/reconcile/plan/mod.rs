@@ -20,7 +20,7 @@ use super::tables::{Destination, TableAction, Tables};
 /// creation, so one that is down is incomplete.
 ///
 /// `complete` has the same meaning as for [`plan_tables`]. Until the facts are complete, no MTU changes, because a node
-/// that is not known yet may have the smallest one.
+/// that is not known yet may have the largest one.
 pub fn plan_links(desired: &DesiredLinks, observed: &Links, complete: bool) -> Vec<LinkAction> {
     let mut plan: Vec<LinkAction> = observed
         .veths
@@ -63,6 +63,26 @@ pub fn plan_far_ends(
         FarEnd { .. } => Some(LinkAction::RouteUdpReplies(spec.clone())),
     };
     existing.filter_map(step).collect()
+}
+
+/// Returns the steps for the interfaces whose link has gone down and up. `repaired` has [`super::links::Veth::flaps`] as of the
+/// last repair, by the names of the host ends.
+pub fn plan_repairs(
+    desired: &DesiredLinks,
+    observed: &Links,
+    repaired: &BTreeMap<String, u32>,
+) -> Vec<LinkAction> {
+    let has_flapped = |name: &String| {
+        observed
+            .veths
+            .get(name)
+            .is_some_and(|veth| veth.up && veth.flaps > repaired.get(name).copied().unwrap_or(0))
+    };
+    let flapped = desired
+        .veths
+        .iter()
+        .filter(|(name, spec)| spec.far_end.handover_ifname.is_none() && has_flapped(name));
+    flapped.map(|(_, spec)| LinkAction::RepairVeth(spec.clone())).collect()
 }
 
 fn plan_vxlan(desired: &DesiredLinks, observed: &Links, plan: &mut Vec<LinkAction>) {

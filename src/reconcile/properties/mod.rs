@@ -28,12 +28,12 @@ fn apply_links(links: &mut Links, action: LinkAction) {
         }
         LinkAction::CreateGateway(name) => links.gateway = Some(GatewayDevice { name, up: true }),
         LinkAction::CreateVeth(spec) => {
-            let veth = Veth { mtu: spec.mtu, up: true };
+            let veth = Veth { mtu: spec.mtu, up: true, flaps: 0 };
             let before = links.veths.insert(spec.host_ifname, veth);
             assert!(before.is_none_or(|before| !before.up), "it already exists");
         }
         LinkAction::SetMtu(spec) => links.veths.get_mut(&spec.host_ifname).unwrap().mtu = spec.mtu,
-        LinkAction::CompleteVeth(_) | LinkAction::RouteUdpReplies(_) => {}
+        LinkAction::CompleteVeth(_) | LinkAction::RepairVeth(_) | LinkAction::RouteUdpReplies(_) => {}
         LinkAction::SetUp(name) => match &mut links.vxlan {
             Some(vxlan) if vxlan.name == name => vxlan.up = true,
             _ => links.veths.get_mut(&name).unwrap().up = true,
@@ -70,7 +70,7 @@ fn vxlan() -> impl Strategy<Value = Vxlan> {
 }
 
 fn observed_links() -> impl Strategy<Value = Links> {
-    let veth = (1400u16..1402, any::<bool>()).prop_map(|(mtu, up)| Veth { mtu, up });
+    let veth = (1400u16..1402, any::<bool>()).prop_map(|(mtu, up)| Veth { mtu, up, flaps: 0 });
     let veths = prop::collection::btree_map((0u8..6).prop_map(|n| format!("ovl{n}")), veth, 0..6);
     let gateway = any::<bool>().prop_map(|up| GatewayDevice { name: "overlay-gw".to_owned(), up });
     (prop::option::of(vxlan()), prop::option::of(gateway), veths).prop_map(|(vxlan, gateway, veths)| Links {
@@ -280,7 +280,7 @@ proptest! {
         let wanted: BTreeMap<String, Veth> = desired
             .veths
             .iter()
-            .map(|(name, spec)| (name.clone(), Veth { mtu: spec.mtu, up: true }))
+            .map(|(name, spec)| (name.clone(), Veth { mtu: spec.mtu, up: true, flaps: 0 }))
             .collect();
         prop_assert_eq!(&links.veths, &wanted);
         prop_assert_eq!(plan_links(&desired, &links, true), []);

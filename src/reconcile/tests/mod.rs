@@ -141,20 +141,28 @@ fn an_endpoint_of_an_internal_network_has_no_default_route() {
 }
 
 #[test]
-fn the_mtu_follows_the_smallest_underlay() {
+fn the_mtu_is_the_largest_with_which_another_node_is_reached() {
     let mut world = World::new();
     let mut mynet = world.network("mynet");
     assert_eq!(effective_mtu(&mynet, &world.view, None), 1450);
     let own = underlay(9000);
     assert_eq!(effective_mtu(&mynet, &world.view, Some(&own)), 8950);
+    world.view.node_view_mut(node_id(1)).fact = Some(fact(1, 9000));
     world.view.node_view_mut(node_id(2)).fact = Some(fact(2, 1400));
     assert_eq!(effective_mtu(&mynet, &world.view, Some(&own)), 1350);
+    world.view.node_view_mut(node_id(3)).fact = Some(fact(3, 9000));
+    assert_eq!(
+        effective_mtu(&mynet, &world.view, Some(&own)),
+        8950,
+        "one small node lowers it for no other pair"
+    );
+    world.view.node_view_mut(node_id(3)).fact = Some(fact(3, 0));
     mynet.options.mtu = Some(1300);
     assert_eq!(effective_mtu(&mynet, &world.view, Some(&own)), 1300);
     mynet.options.mtu = Some(9000);
     assert_eq!(effective_mtu(&mynet, &world.view, Some(&own)), 1350);
     // A peer can't make a network unusable by announcing a small MTU.
-    world.view.node_view_mut(node_id(3)).fact = Some(fact(3, 0));
+    world.view.node_view_mut(node_id(2)).fact = Some(fact(2, 0));
     assert_eq!(effective_mtu(&mynet, &world.view, Some(&own)), 576);
 
     let vtep = "2001:db8::1".parse().unwrap();
@@ -256,7 +264,7 @@ fn programs_are_attached_to_existing_devices() {
     let observed = Links {
         vxlan: Some(Vxlan { name: "overlay0".to_owned(), port: 4789, up: true }),
         gateway: Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true }),
-        veths: BTreeMap::from([("ovl1".to_owned(), Veth { mtu: 1450, up: true })]),
+        veths: BTreeMap::from([("ovl1".to_owned(), Veth { mtu: 1450, up: true, flaps: 0 })]),
     };
     let on = |underlay, observed: &Links| -> Vec<String> {
         let host = Host { me: node_id(1), config: &config, underlay, path_mtus: &BTreeMap::new(), mark: 7 };
@@ -316,7 +324,7 @@ fn the_steps_for_devices_are_readable() {
     let observed = Links {
         vxlan: Some(Vxlan { port: 4789, ..wanted.clone() }),
         gateway: None,
-        veths: BTreeMap::from([("ovl00000000000".to_owned(), Veth { mtu: 1450, up: true })]),
+        veths: BTreeMap::from([("ovl00000000000".to_owned(), Veth { mtu: 1450, up: true, flaps: 0 })]),
     };
     let gateway = Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true });
     let desired = crate::reconcile::desired::DesiredLinks { vxlan: Some(wanted), gateway, veths };

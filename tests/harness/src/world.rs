@@ -47,6 +47,8 @@ pub enum World {
     SmallMtu,
     /// As before, but the routers report nothing. They only lower the MSS of TCP connections between the hosts.
     SmallMtuInSilence,
+    /// As [`World::TwoCards`], but the private switch carries smaller packets than the cards say, and reports nothing.
+    NarrowSwitch,
     /// The nodes have two equal uplinks, and their address on loopback, as where hosts speak BGP.
     TwoUplinks,
     /// A router before each node translates the node's public address to a private one.
@@ -79,6 +81,7 @@ impl World {
             Self::Firewalld => "firewalld",
             Self::SmallMtu => "routers with a smaller MTU",
             Self::SmallMtuInSilence => "routers with a smaller MTU, ICMP filtered",
+            Self::NarrowSwitch => "a switch with a smaller MTU than the cards",
             Self::TwoUplinks => "two uplinks (ECMP), the address on loopback",
             Self::Translated => "public addresses translated to private ones",
             Self::PriorityTags => "a switch that adds priority tags",
@@ -93,7 +96,7 @@ impl World {
     /// The address under which a client outside reaches the node.
     pub fn public_address(self, node: &Node, ipv6: bool) -> IpAddr {
         match self {
-            Self::TwoCards => underlay::second_address(node.number(), ipv6),
+            Self::TwoCards | Self::NarrowSwitch => underlay::second_address(node.number(), ipv6),
             Self::Vpn | Self::ExitNode => vpn_address(node.number(), ipv6),
             _ => node.address(ipv6),
         }
@@ -126,6 +129,19 @@ impl World {
                 }
             }
             Self::TwoCards => external.move_to_second_cards(lab)?,
+            Self::NarrowSwitch => {
+                external.move_to_second_cards(lab)?;
+                for node in nodes {
+                    lab.switch()?.ip(&format!("link set {} mtu {SMALL_MTU}", node.name()))?;
+                    // Nobody checks the size of segments that the kernel has yet to cut.
+                    node.netns().output(Command::new("ethtool").args([
+                        "-K",
+                        underlay::DEVICE,
+                        "tx",
+                        "off",
+                    ]))?;
+                }
+            }
             Self::Bridge => nodes.iter().try_for_each(move_to_bridge)?,
             Self::Docker => nodes.iter().try_for_each(|node| prepare_docker(lab, node))?,
             Self::Firewalld => {

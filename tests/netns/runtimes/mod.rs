@@ -30,6 +30,10 @@ mod removal;
 #[cfg(feature = "runtimes")]
 mod stacks;
 #[cfg(feature = "runtimes")]
+mod udp_start;
+#[cfg(feature = "runtimes")]
 mod voting;
+#[cfg(feature = "runtimes")]
+mod watchdog;
 #[cfg(feature = "runtimes")]
 mod way_out;

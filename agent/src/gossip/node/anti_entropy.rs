@@ -71,14 +71,14 @@ impl Node {
     /// The hashes with which an exchange starts.
     pub(in crate::gossip) fn digest(&self) -> StateDigest {
         let members = postcard::to_stdvec(&self.membership.active_members()).unwrap_or_default();
-        StateDigest { buckets: self.store.digest(&self.up_or_held()), members: fnv1a(&members) }
+        StateDigest { buckets: self.store.digest(&self.shown_nodes()), members: fnv1a(&members) }
     }
 
     /// Compares a peer's hashes with this node's, and returns what this node has where they differ.
     pub(in crate::gossip) fn compare(&self, theirs: &StateDigest) -> Comparison {
         let mine = self.digest();
         let buckets = differing_buckets(&mine.buckets, &theirs.buckets);
-        let versions = self.store.versions(buckets, &self.up_or_held());
+        let versions = self.store.versions(buckets, &self.shown_nodes());
         let members = (mine.members != theirs.members).then(|| self.membership.member_states());
         Comparison { buckets, versions, members }
     }
@@ -86,7 +86,7 @@ impl Node {
     /// Answers a peer's comparison with the same comparison of this node's state, and with the facts that the peer
     /// lacks.
     pub(in crate::gossip) fn offer(&self, theirs: &Comparison) -> (Comparison, Offer) {
-        let alive = self.up_or_held();
+        let alive = self.shown_nodes();
         let versions = self.store.versions(theirs.buckets, &alive);
         let members = theirs.members.is_some().then(|| self.membership.member_states());
         let deltas = self.store.deltas(theirs.buckets, &theirs.versions, &alive).into_iter();

@@ -1,11 +1,13 @@
 //! What goes into the node's state machine, what comes out of it, and why it refuses something.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::facts::NodeFact;
 use overlay::model::{Endpoint, NodeId};
+use overlay::reachability::Liveness;
 
 use crate::gossip::config::GossipPeer;
 use crate::gossip::keys::Keys;
@@ -22,6 +24,8 @@ pub(in crate::gossip) enum Input {
     Announce(NodeFact, Vec<Endpoint>),
     /// This node's agent stops, but its data path keeps running. The agent will be back within this time.
     Leave(Duration),
+    /// Whether the other nodes' data paths answer.
+    Liveness(BTreeMap<NodeId, Liveness>),
     /// The nodes that the intent lists.
     Peers(Vec<GossipPeer>),
     /// The cluster's gossip keys.

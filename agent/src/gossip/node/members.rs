@@ -1,11 +1,9 @@
 //! Follows which members are up, and contacts the nodes that are not.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use foca::OwnedNotification;
-use overlay::model::NodeId;
 use rand::seq::IteratorRandom as _;
 
 use super::{Node, PULL_INTERVAL, Timer};
@@ -18,7 +16,7 @@ const REJOIN_FANOUT: usize = 3;
 /// How long after a member came up this node starts an exchange with it, in milliseconds. If several members come up in
 /// this time, only the first one gets an exchange.
 const SYNC_AFTER_UP_MS: Range<u64> = 100..300;
-/// How long the facts of a failed member are still shown, unless the member has asked for more.
+/// How long a failed member still counts as alive, unless it has asked for more.
 const MIN_HOLD: Duration = Duration::from_secs(1);
 
 impl Node {
@@ -70,6 +68,7 @@ impl Node {
         let node = member.node();
         tracing::info!(%node, addr = %member.addr, generation = member.generation, "member is up");
         self.held_until.remove(&node);
+        self.on_probation.remove(&node);
         self.up.insert(node, member);
         self.snapshot_outdated = true;
         let head = self.store.head();
@@ -89,28 +88,8 @@ impl Node {
         let node = member.node();
         tracing::info!(%node, "member is down");
         if self.up.remove(&node).is_some() {
+            self.snapshot_outdated = true;
             self.hold(node, self.store.restart_hold(node).unwrap_or_default().max(MIN_HOLD), now);
         }
-    }
-
-    /// Keeps showing the facts of a node whose agent restarts, if this node learns of it only while the other one is
-    /// already down. This happens if another node delivers the news, or if this node has just started itself.
-    pub(super) fn hold_restarting(&mut self, node: NodeId, now: Duration) {
-        if !self.up.contains_key(&node)
-            && let Some(hold) = self.store.restart_hold(node)
-        {
-            self.hold(node, hold, now);
-        }
-    }
-
-    /// Keeps showing the facts of a node that is down, for the time `hold`.
-    fn hold(&mut self, node: NodeId, hold: Duration, now: Duration) {
-        self.held_until.insert(node, now + hold);
-        self.timers.set(now + hold, Timer::EndHold);
-    }
-
-    /// The members that are up, and those that are down but whose facts are still shown.
-    pub(super) fn up_or_held(&self) -> BTreeSet<NodeId> {
-        self.up.keys().chain(self.held_until.keys()).copied().collect()
     }
 }

@@ -40,7 +40,7 @@ impl Node {
         let outcome = self.store.merge(delta);
         if outcome.changed {
             self.snapshot_outdated = true;
-            self.hold_restarting(owner, now);
+            self.facts_arrived(owner, now);
         }
         if outcome.pull.is_some() {
             self.schedule_pull(now + PULL_DELAY);

@@ -1,10 +1,7 @@
 //! Decides when a snapshot is published, and what it contains.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-
-use overlay::model::NodeId;
 
 use super::io::Output;
 use super::{MIN_PUBLISH_INTERVAL, Node, Timer};
@@ -33,14 +30,6 @@ impl Node {
         }
     }
 
-    /// The nodes that count as alive in a snapshot: those of the intent that are up or held, and this node.
-    fn alive_nodes(&self) -> BTreeSet<NodeId> {
-        let mut alive = self.up_or_held();
-        alive.retain(|node| self.intent.contains_key(node));
-        alive.insert(self.me);
-        alive
-    }
-
     /// Publishes a snapshot, unless it equals the last one.
     pub(super) fn publish(&mut self, now: Duration) {
         self.publish_at = None;
@@ -50,7 +39,7 @@ impl Node {
             missing = self.missing();
             self.update_synced(&missing);
             alive = self.alive_nodes();
-            let newest = self.store.view(&alive);
+            let newest = self.view();
             if newest != *view {
                 view = Arc::new(newest);
                 let endpoints = u32::try_from(view.endpoint_count()).unwrap_or(u32::MAX);

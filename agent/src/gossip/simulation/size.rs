@@ -8,7 +8,7 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use overlay::facts::{FactStore, View};
+use overlay::facts::{FactStore, NodeFact, View};
 use overlay::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId};
 
 use super::world::{World, id};
@@ -97,11 +97,19 @@ fn memory() -> f64 {
 
 /// The facts of all nodes in a cluster of this size, and their signatures.
 pub(super) fn all_facts(size: usize) -> (FactStore, SignatureMap) {
+    signed_facts(size, |owner| (fact(owner as u8), endpoints(owner).collect()))
+}
+
+/// The same, if the nodes announce something else.
+pub(super) fn signed_facts(
+    size: usize,
+    announced: impl Fn(usize) -> (NodeFact, Vec<Endpoint>),
+) -> (FactStore, SignatureMap) {
     let (mut facts, mut signatures) = (FactStore::new(id(size), 1), SignatureMap::new());
     for owner in 0..size {
         let mut store = FactStore::new(id(owner), 1);
-        let endpoints: Vec<_> = endpoints(owner).collect();
-        facts.merge(store.announce(&fact(owner as u8), &endpoints).unwrap());
+        let (fact, endpoints) = announced(owner);
+        facts.merge(store.announce(&fact, &endpoints).unwrap());
         signatures.insert(id(owner), signature(id(owner), &store));
     }
     (facts, signatures)

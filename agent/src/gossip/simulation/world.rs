@@ -195,7 +195,7 @@ impl World {
     }
 
     /// Passes an input to a node, and executes its outputs.
-    fn input(&mut self, index: usize, input: Input) {
+    pub(super) fn input(&mut self, index: usize, input: Input) {
         let running = self.nodes[index].as_mut().unwrap();
         let outputs = running.node.handle(input, self.now - running.started);
         let boot = running.boot;
@@ -271,7 +271,7 @@ pub(super) fn addr(index: usize) -> SocketAddr {
     (Ipv4Addr::from_bits(NETWORK + index as u32), 7946).into()
 }
 
-fn index_of(addr: SocketAddr) -> usize {
+pub(super) fn index_of(addr: SocketAddr) -> usize {
     match addr {
         SocketAddr::V4(addr) => (addr.ip().to_bits() - NETWORK) as usize,
         SocketAddr::V6(addr) => panic!("no node has the address {addr}"),

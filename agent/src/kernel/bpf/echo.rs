@@ -49,7 +49,7 @@ impl EchoClient {
         Ok(Self { socket, replies: open(ECHO_REPLIES)?, direct_replies: open(DIRECT_REPLIES)? })
     }
 
-    /// Sends requests to the data port of a peer, and a direct request of the smallest size. `mark` is the mark of the data
+    /// Sends requests to the data port of a peer, and a direct request of the smallest size if one is due. `mark` is the mark of the data
     /// path's own packets. Nothing is sent to a peer whose address is of another family than the underlay's, because no
     /// packet can reach it.
     ///
@@ -60,7 +60,7 @@ impl EchoClient {
         underlay: &Underlay,
         data_port: u16,
         mark: u32,
-        &Requests { vtep: peer, ref sizes }: &Requests,
+        &Requests { vtep: peer, ref sizes, direct }: &Requests,
         sent_at: Duration,
     ) -> Result<()> {
         if peer.is_ipv4() != underlay.vtep.is_ipv4() {
@@ -74,7 +74,7 @@ impl EchoClient {
             }
         }
         setsockopt(&self.socket, sockopt::Mark, &mark_to_route(mark)).context("marking a packet socket")?;
-        let direct = sizes.first().map(|smallest| (EchoKind::DirectRequest, *smallest));
+        let direct = sizes.first().filter(|_| direct).map(|smallest| (EchoKind::DirectRequest, *smallest));
         for (kind, size) in sizes.iter().map(|size| (EchoKind::Request, *size)).chain(direct) {
             let id = request_id(Reply { sent_at, size });
             let packet = packet(kind, underlay.vtep.encode(), key.address, data_port, id, size);

@@ -14,6 +14,8 @@ pub(in crate::kernel) struct Device {
     pub(in crate::kernel) up: bool,
     /// Whether the device and its link are up, so that the kernel sends packets through it.
     pub(in crate::kernel) operational: bool,
+    /// How often its link has come up.
+    pub(in crate::kernel) carrier_ups: u32,
     pub(in crate::kernel) loopback: bool,
     /// The MTU in bytes.
     pub(in crate::kernel) mtu: u32,
@@ -104,6 +106,7 @@ impl From<LinkMessage> for Device {
                 LinkAttribute::Mtu(mtu) => device.mtu = mtu,
                 LinkAttribute::Address(mac) => device.mac = mac,
                 LinkAttribute::OperState(state) => device.operational = state == State::Up,
+                LinkAttribute::CarrierUpCount(count) => device.carrier_ups = count,
                 LinkAttribute::Link(index) => device.peer = Some(index),
                 LinkAttribute::LinkInfo(infos) => device.read_info(infos),
                 _ => {}

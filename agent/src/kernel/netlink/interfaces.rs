@@ -101,7 +101,9 @@ impl Interfaces {
                 device.check_gateway()?;
                 observed.links.gateway = Some(GatewayDevice { name: device.name.clone(), up: device.up });
             } else if device.is_veth() && Attachment::is_host_ifname(&device.name, &config.veth_prefix) {
-                observed.links.veths.insert(device.name.clone(), Veth { mtu: device.mtu16(), up: device.up });
+                let veth =
+                    Veth { mtu: device.mtu16(), up: device.up, flaps: device.carrier_ups.saturating_sub(1) };
+                observed.links.veths.insert(device.name.clone(), veth);
             } else {
                 continue;
             }

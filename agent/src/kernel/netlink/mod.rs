@@ -121,6 +121,9 @@ impl Netlink {
             LinkAction::CompleteVeth(spec) => {
                 self.complete_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
             }
+            LinkAction::RepairVeth(spec) => {
+                self.repair_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
+            }
             LinkAction::RouteUdpReplies(spec) => {
                 self.update_udp_replies(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
             }

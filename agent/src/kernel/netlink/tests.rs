@@ -131,7 +131,7 @@ fn a_veth_pair_is_created_found_and_removed() {
             let links = overlay_links(&netlink).await;
             assert_eq!(
                 links.veths,
-                BTreeMap::from([("ovl00000000001".into(), Veth { mtu: 1450, up: true })])
+                BTreeMap::from([("ovl00000000001".into(), Veth { mtu: 1450, up: true, flaps: 0 })])
             );
         }
         assert!(ip("-details link show ovl00000000001").contains("addrgenmode none"));

@@ -69,6 +69,17 @@ impl Netlink {
         inside.wait_operational(spec, &far.name).await
     }
 
+    /// Gives a far end its addresses and routes again, unless it is down. No runtime puts its default route back, so it gets ours.
+    pub(super) async fn repair_veth(&self, spec: &VethSpec) -> Result<()> {
+        let (inside, _, far) = self.both_ends(spec).await?;
+        if !far.up {
+            return Ok(());
+        }
+        inside.add_addresses(spec, &far).await?;
+        inside.add_default_routes(spec, far.index).await?;
+        inside.route_replies(spec, far.index).await
+    }
+
     pub(super) async fn update_udp_replies(&self, spec: &VethSpec) -> Result<()> {
         let (inside, _, far) = self.both_ends(spec).await?;
         inside.route_udp_replies(spec, far.index).await

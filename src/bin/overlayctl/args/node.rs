@@ -11,7 +11,8 @@ use super::{ListArgs, parse};
 pub(crate) enum NodeCommand {
     /// List nodes
     ///
-    /// The local node is marked with "*". A node is "Down" if it does not respond to the other nodes.
+    /// The local node is marked with "*". A node is "Down" if its agent does not respond to the other nodes. It keeps its
+    /// endpoints while it still forwards packets.
     #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
     Ls(ListArgs),
     /// Show the details of nodes, as a JSON array
@@ -20,9 +21,16 @@ pub(crate) enum NodeCommand {
     /// Change the availability and the labels of a node
     ///
     /// An active node accepts new endpoints. A paused node does not. A drained node does not either, and its backends
-    /// get no new flows. Existing flows continue for the grace period of their service, and then end.
+    /// get no new flows. Existing flows continue for the grace period of their service, and then end. A worker can change
+    /// only its own availability.
     #[command(after_help = UPDATE_EXAMPLES)]
     Update(NodeUpdateArgs),
+    /// Drain this node because its host is about to shut down, and wait until that is safe
+    ///
+    /// The package runs this at each shutdown and reboot. It needs no manager. Other backends get the new clients, and the
+    /// health check for load balancers fails, until the agent starts again.
+    #[command(after_help = PREPARE_SHUTDOWN_EXAMPLES)]
+    PrepareShutdown,
     /// Promote workers to managers
     ///
     /// A cluster should have 1, 3 or 5 managers. It works as long as more than half of them are available.
@@ -46,7 +54,7 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct NodesArgs {
-    /// Node: a host name, an id, or an id prefix
+    /// Node: a host name, an id, an id prefix, or "self"
     #[arg(required = true, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) nodes: Vec<String>,
 }
@@ -57,7 +65,7 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeUpdateArgs {
-    /// Node: a host name, an id, or an id prefix
+    /// Node: a host name, an id, an id prefix, or "self"
     #[arg(value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) node: String,
     #[command(flatten)]
@@ -83,8 +91,12 @@ pub(crate) struct NodeChangeArgs {
 const UPDATE_EXAMPLES: &str = "\
 Examples:
   overlayctl node update web-2 --availability drain --wait
-  overlayctl node update web-2 --availability active
+  overlayctl node update self --availability active
   overlayctl node update web-2 --label-add rack=b4";
+
+const PREPARE_SHUTDOWN_EXAMPLES: &str = "\
+Examples:
+  overlayctl node prepare-shutdown && poweroff";
 
 const PROMOTE_EXAMPLES: &str = "\
 Examples:

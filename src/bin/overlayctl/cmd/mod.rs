@@ -59,6 +59,7 @@ fn dispatch(
         Command::Node(NodeCommand::Ls(args)) => node::ls(client, *args, out),
         Command::Node(NodeCommand::Inspect(args)) => node::inspect(client, args, out),
         Command::Node(NodeCommand::Update(args)) => node::update(client, args, out, progress),
+        Command::Node(NodeCommand::PrepareShutdown) => node::prepare_shutdown(client, out, progress),
         Command::Node(NodeCommand::Promote(args)) => node::set_role(client, args, Role::Manager, out),
         Command::Node(NodeCommand::Demote(args)) => node::set_role(client, args, Role::Worker, out),
         Command::Node(NodeCommand::Rm(args)) => node::rm(client, args, out),

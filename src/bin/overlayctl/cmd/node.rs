@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use overlay::api::{IntentVersion, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeUpdate};
+use overlay::api::{IntentVersion, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeUpdate, ShutdownPrepared};
 use overlay::model::Role;
 
 use super::{confirm, for_each};
@@ -36,6 +36,19 @@ pub(super) fn update(
     let changed: IntentVersion = client.post(&["nodes", &args.node], &request)?;
     confirm::wait(client, changed, args.wait, progress)?;
     Ok(writeln!(out, "{}", args.node)?)
+}
+
+pub(super) fn prepare_shutdown(
+    client: &Client,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let ShutdownPrepared { wait } = client.post(&["local", "prepare-shutdown"], &serde_json::Map::new())?;
+    if wait.0 > 0 {
+        writeln!(progress, "waiting {} s for open connections and load balancers", wait.0)?;
+    }
+    std::thread::sleep(wait.duration());
+    Ok(writeln!(out, "This host can shut down now.")?)
 }
 
 /// Promotes or demotes nodes.

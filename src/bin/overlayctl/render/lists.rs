@@ -22,6 +22,8 @@ pub(crate) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
         |node, id| {
             let mark = if node.this { " *" } else { "" };
             let status = match node.status {
+                NodeStatus::Ready if node.answers == Some(false) => "Ready (no packets pass)",
+                NodeStatus::Down if node.answers == Some(true) => "Down (still forwards)",
                 NodeStatus::Ready => "Ready",
                 NodeStatus::Restarting => "Restarting",
                 NodeStatus::Down => "Down",
@@ -37,7 +39,7 @@ pub(crate) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
                 node.hostname.clone(),
                 node.addr.to_string(),
                 status.to_owned(),
-                availability(node.availability).to_owned(),
+                if node.shuts_down { "Drain (shutdown)" } else { availability(node.availability) }.to_owned(),
                 manager.to_owned(),
                 node.mtu.map_or_else(|| "unknown".to_owned(), |mtu| mtu.to_string()),
                 node.version.clone(),

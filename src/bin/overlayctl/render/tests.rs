@@ -35,6 +35,8 @@ fn node_rows() -> Vec<NodeRow> {
         hostname: hostname.into(),
         this: false,
         status: NodeStatus::Ready,
+        answers: None,
+        shuts_down: false,
         availability: Availability::Active,
         manager: None,
         addr: addr.parse().unwrap(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::backends::{self, Fitness};
-use crate::facts::View;
+use crate::facts::{Presence, View};
 use crate::intent::{DrainState, Intent};
 use crate::lb::{Generation, ServiceSlot};
 use crate::model::{Attachment, Endpoint, EndpointId, Name, Publish, ReturnPath, Service, ServiceId};
@@ -24,6 +24,8 @@ pub(super) struct Candidate<'a> {
     is_active: bool,
     /// Whether published ports may lead to it.
     is_published: bool,
+    /// That of its node.
+    pub(super) presence: Presence,
 }
 
 impl Candidate<'_> {
@@ -79,8 +81,9 @@ pub(super) fn known_backends<'a>(
             return;
         }
         let is_active = drain_state == DrainState::Active;
-        let (accepts, is_published) =
-            (is_active && endpoint.is_healthy(), backends::is_published(intent, service, endpoint));
+        let (presence, is_published) =
+            (view.presence(node), backends::is_published(intent, service, endpoint));
+        let accepts = is_active && endpoint.is_healthy() && presence.stays();
         let location = match (location, service.options.return_path) {
             (BackendLocation::Remote { vtep, mtu, .. }, ReturnPath::Direct) => {
                 BackendLocation::Remote { vtep, mtu, returns: false }
@@ -103,7 +106,7 @@ pub(super) fn known_backends<'a>(
             accepts,
             vip_only: accepts && !is_published,
         };
-        let candidate = Candidate { entry, endpoint: Some(endpoint), is_active, is_published };
+        let candidate = Candidate { entry, endpoint: Some(endpoint), is_active, is_published, presence };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
     };
     for attachment in attachments.values() {
@@ -123,7 +126,15 @@ pub(super) fn known_backends<'a>(
             add(owner, endpoint, BackendLocation::Remote { vtep: peer.vtep, mtu: entry.mtu, returns });
         }
     }
+    backends.values_mut().for_each(give_up_lost);
     backends
+}
+
+/// Removes the backends on lost nodes if another one can take their clients. These get a reset then, and can connect again.
+fn give_up_lost(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
+    let serving: BTreeSet<_> =
+        backends.values().map(|it| &it.entry).filter(|it| it.accepts).map(|it| it.vni).collect();
+    backends.retain(|_, backend| backend.presence != Presence::Lost || !serving.contains(&backend.entry.vni));
 }
 
 /// Adds the remote backends that are in the observed tables but not known yet, because the facts are incomplete.
@@ -152,7 +163,8 @@ pub(super) fn keep_observed_backends(
             let accepts = entry.accepts && is_active;
             let entry =
                 BackendEntry { service: *slot, accepts, vip_only: accepts && !is_published, ..*entry };
-            let kept = Candidate { entry, endpoint: None, is_active, is_published };
+            let kept =
+                Candidate { entry, endpoint: None, is_active, is_published, presence: Presence::Present };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);
         }
     }

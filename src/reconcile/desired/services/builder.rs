@@ -135,14 +135,19 @@ impl ServiceBuilder<'_> {
         })
     }
 
-    /// The backends with the highest rank, if they may get flows at all.
-    fn fittest<T: Ord>(&self, rank: impl Fn(&Candidate<'_>) -> (Fitness, T)) -> MaglevBackends {
+    /// The best of the backends that may get flows at all. One on a node that does not answer is the last choice, and among
+    /// equals, the presence of their nodes decides.
+    fn fittest<T: Ord>(&self, fitness: impl Fn(&Candidate<'_>) -> (Fitness, T)) -> MaglevBackends {
         let least = match self.service.options.unavailable {
             Unavailable::ServeAnyway => Fitness::Unhealthy,
             Unavailable::Reject | Unavailable::Drop => Fitness::LastResort,
         };
-        let best = self.backends.values().map(&rank).max().filter(|(fitness, _)| *fitness >= least);
-        let fittest = self.backends.iter().filter(|(_, backend)| Some(rank(backend)) == best);
+        let rank = |backend: &Candidate<'_>| {
+            let fitness = Some(fitness(backend)).filter(|(fitness, _)| *fitness >= least)?;
+            Some((backend.presence.answers(), fitness, backend.presence))
+        };
+        let best = self.backends.values().filter_map(rank).max();
+        let fittest = self.backends.iter().filter(|(_, backend)| best.is_some() && rank(backend) == best);
         let entry =
             |slot, backend: &BackendEntry| (backend.endpoint, MaglevBackend { slot, weight: backend.weight });
         fittest.map(|(slot, backend)| entry(*slot, &backend.entry)).collect()

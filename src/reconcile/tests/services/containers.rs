@@ -14,11 +14,11 @@ fn backends_of(desired: &DesiredServices, protocol: Protocol, port: u16) -> Opti
     Some(numbers(desired, desired.tables.services[&entry.own_tables.unwrap_or(entry.service)].all.v4))
 }
 
-fn numbers(desired: &DesiredServices, table: Option<MaglevTable>) -> Vec<u8> {
+pub(super) fn numbers(desired: &DesiredServices, table: Option<MaglevTable>) -> Vec<u8> {
     backends_in(desired, table).iter().map(|id| id.as_bytes()[0]).collect()
 }
 
-fn tcp_backends(world: &World, port: u16) -> Option<Vec<u8>> {
+pub(super) fn tcp_backends(world: &World, port: u16) -> Option<Vec<u8>> {
     backends_of(&desired(world, &ServiceTables::default(), true), Protocol::Tcp, port)
 }
 
@@ -30,7 +30,7 @@ fn change(world: &mut World, n: u8, change: impl FnOnce(&mut Endpoint)) {
     }
 }
 
-fn set_health(world: &mut World, n: u8, state: HealthState, closed: &[u16]) {
+pub(super) fn set_health(world: &mut World, n: u8, state: HealthState, closed: &[u16]) {
     let health = Health { state, closed_ports: closed.iter().copied().collect(), ..Health::starting(0) };
     change(world, n, |endpoint| endpoint.service.as_mut().unwrap().health = Some(health));
 }

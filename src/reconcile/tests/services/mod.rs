@@ -1,5 +1,6 @@
 mod containers;
 mod full_arrays;
+mod presence;
 mod stability;
 
 use std::collections::BTreeMap;

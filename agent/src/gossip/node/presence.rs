@@ -1,0 +1,79 @@
+//! Decides whose facts are shown. The data path has the last word: a node keeps its endpoints while it answers echoes, whether
+//! its agent is there or not.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use overlay::facts::{Presence, View};
+use overlay::model::NodeId;
+use overlay::reachability::Liveness;
+
+use super::{Node, Timer};
+
+/// How long the facts of a node that is not up are shown before its data path has answered.
+const PROBATION: Duration = Duration::from_secs(3);
+
+impl Node {
+    /// Handles new facts of a node that may be down. Another node has delivered them then, for example because this one has
+    /// just started.
+    pub(super) fn facts_arrived(&mut self, node: NodeId, now: Duration) {
+        if self.up.contains_key(&node) {
+            return;
+        }
+        if let Some(hold) = self.store.restart_hold(node) {
+            self.hold(node, hold, now);
+        } else if self.on_probation.insert(node, now + PROBATION) != Some(now + PROBATION) {
+            self.timers.set(now + PROBATION, Timer::EndHold);
+        }
+    }
+
+    /// Lets a node that is down count as alive for the time `hold`.
+    pub(super) fn hold(&mut self, node: NodeId, hold: Duration, now: Duration) {
+        self.held_until.insert(node, now + hold);
+        self.timers.set(now + hold, Timer::EndHold);
+    }
+
+    /// See [`Snapshot::alive`](crate::gossip::Snapshot::alive).
+    pub(super) fn alive_nodes(&self) -> BTreeSet<NodeId> {
+        let held = self.held_until.keys().filter(|node| self.liveness_of(node) != Liveness::Lost);
+        let listed = self.up.keys().chain(held).filter(|node| self.intent.contains_key(node));
+        listed.copied().chain([self.me]).collect()
+    }
+
+    /// The other nodes whose facts hold.
+    pub(super) fn shown_nodes(&self) -> BTreeSet<NodeId> {
+        let answering = self.liveness.iter().filter(|(_, liveness)| **liveness != Liveness::Unknown);
+        let absent =
+            answering.map(|(node, _)| node).chain(self.held_until.keys()).chain(self.on_probation.keys());
+        let absent = absent.filter(|node| self.liveness_of(node) != Liveness::Lost);
+        self.up.keys().chain(absent).copied().collect()
+    }
+
+    /// The facts of the nodes that the intent lists, and how far each can be relied on.
+    pub(super) fn view(&self) -> View {
+        let mut shown = self.shown_nodes();
+        shown.retain(|node| self.intent.contains_key(node));
+        let mut view = self.store.view(&shown);
+        for node in self.intent.keys() {
+            if shown.contains(node) {
+                view.set_presence(*node, self.presence(node));
+            } else if let Some(fact) = self.store.node_fact(*node) {
+                view.add_departed(*node, fact.clone());
+            }
+        }
+        view
+    }
+
+    fn presence(&self, node: &NodeId) -> Presence {
+        match self.liveness_of(node) {
+            Liveness::Lost => Presence::Lost,
+            Liveness::Silent => Presence::Silent,
+            _ if self.up.contains_key(node) || self.on_probation.contains_key(node) => Presence::Present,
+            _ => Presence::Unattended,
+        }
+    }
+
+    fn liveness_of(&self, node: &NodeId) -> Liveness {
+        self.liveness.get(node).copied().unwrap_or_default()
+    }
+}

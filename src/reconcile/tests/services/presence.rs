@@ -1,0 +1,59 @@
+//! Who gets clients when a node fails, shuts down or loses its agent.
+
+use super::containers::{numbers, set_health, tcp_backends};
+use super::*;
+use crate::facts::Presence;
+use crate::model::HealthState;
+
+/// The backends that get the new clients of the published port. They must get those of the virtual address, too.
+fn chosen(world: &World) -> Vec<u8> {
+    let wanted = desired(world, &ServiceTables::default(), true);
+    let of_vip = numbers(&wanted, only(wanted.tables.vips.values()).table);
+    assert_eq!(tcp_backends(world, 8080).unwrap(), of_vip);
+    of_vip
+}
+
+/// The backends whose flows go on.
+fn kept(world: &World) -> Vec<u8> {
+    let backends = desired(world, &ServiceTables::default(), true).tables.backends;
+    backends.values().map(|backend| backend.endpoint.as_bytes()[0]).collect()
+}
+
+#[test]
+fn a_node_in_doubt_gets_clients_only_if_no_better_one_is_left() {
+    let mut world = world();
+    world.add_remote(3, backend(13, &world.network("mynet"), 1, 1));
+    assert_eq!(chosen(&world), [11, 12, 13]);
+    world.view.set_presence(node_id(2), Presence::Unattended);
+    world.view.set_presence(node_id(3), Presence::Silent);
+    assert_eq!(chosen(&world), [11]);
+    set_health(&mut world, 11, HealthState::Unhealthy, &[80]);
+    assert_eq!(chosen(&world), [12]);
+    world.view.node_view_mut(node_id(2)).fact.as_mut().unwrap().shuts_down = true;
+    assert_eq!(chosen(&world), [12]);
+    world.view.set_presence(node_id(2), Presence::Lost);
+    assert_eq!(chosen(&world), [13]);
+    world.view.set_presence(node_id(3), Presence::Lost);
+    assert_eq!(chosen(&world), [12, 13]);
+}
+
+#[test]
+fn a_host_that_shuts_down_gives_its_own_clients_to_others() {
+    let mut world = world();
+    let own = crate::facts::NodeFact { shuts_down: true, ..crate::fixtures::fact(1, 1500) };
+    world.view.node_view_mut(world.me).fact = Some(own);
+    assert_eq!((chosen(&world), kept(&world)), (vec![12], vec![11, 12]));
+}
+
+#[test]
+fn flows_end_only_when_their_node_is_lost_and_another_backend_can_take_them() {
+    let mut world = world();
+    for (presence, expected) in
+        [(Presence::Unattended, &[11, 12][..]), (Presence::Silent, &[11, 12]), (Presence::Lost, &[11])]
+    {
+        world.view.set_presence(node_id(2), presence);
+        assert_eq!(kept(&world), expected, "{presence:?}");
+    }
+    set_health(&mut world, 11, HealthState::Unhealthy, &[80]);
+    assert_eq!(kept(&world), [11, 12]);
+}
