@@ -14,6 +14,7 @@ pub(crate) struct Budget {
     pub(crate) cut_requests: usize,
     pub(crate) longest_wait: Duration,
     pub(crate) longest_wait_at_stop: Duration,
+    pub(crate) outage: Duration,
     pub(crate) unanswered_datagrams: usize,
     pub(crate) broken_connections: usize,
     pub(crate) ended_connections: usize,
@@ -27,6 +28,7 @@ impl Budget {
         cut_requests: 0,
         longest_wait: Duration::from_secs(1),
         longest_wait_at_stop: Duration::from_secs(1),
+        outage: Duration::ZERO,
         unanswered_datagrams: 0,
         broken_connections: 0,
         ended_connections: 0,
@@ -40,6 +42,21 @@ impl Budget {
         longest_wait_at_stop: Duration::from_millis(3500),
         ended_connections: usize::MAX,
         ..Self::NOTHING
+    };
+
+    /// What a host costs that shuts down: its long connections, and the rows that need its database or its writer.
+    pub(crate) const REBOOT: Self =
+        Self { broken_connections: usize::MAX, lost_rows: usize::MAX, ..Self::NOTHING };
+
+    /// The writer on a host without an agent finds no names.
+    pub(crate) const NO_NAMES: Self = Self { lost_rows: usize::MAX, ..Self::NOTHING };
+
+    /// What a sudden failure costs besides: the requests that were under way, and repeated SYNs until the other nodes know.
+    pub(crate) const FAILURE: Self = Self {
+        failed_requests: 5,
+        longest_wait: Duration::from_millis(5500),
+        outage: Duration::from_millis(1500),
+        ..Self::REBOOT
     };
 
     /// The reasons for which a step with this tally fails.
@@ -61,6 +78,7 @@ impl Budget {
         for (what, wait, allowed) in [
             ("longest wait", tally.longest_wait, self.longest_wait),
             ("longest wait at a stop", tally.longest_wait_at_stop, self.longest_wait_at_stop),
+            ("outage", tally.outage.unwrap_or_default(), self.outage),
         ] {
             if wait > allowed {
                 faults.push(format!("{what}: {wait:.2?}, allowed {allowed:?}"));

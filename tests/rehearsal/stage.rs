@@ -8,8 +8,8 @@ use anyhow::{Context as _, Result};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, eventually};
 
 use crate::application::{self, Application, BLOG, CHAT, SHOP};
-use crate::load::Load;
 use crate::load::requests::ask_for_page;
+use crate::load::{HEALTH_PORT, Load};
 use crate::package::Build;
 use crate::progress;
 
@@ -71,6 +71,13 @@ impl<'a> Stage<'a> {
         Ok(Self { lab, load, hosts, outside, changes: 0 })
     }
 
+    /// Waits until all agents are ready, and each host knows all containers of `shop` as backends.
+    pub(crate) fn wait_until_whole(&self) -> Result<()> {
+        self.hosts.iter().try_for_each(Machine::wait_ready)?;
+        SHOP.wait_for_servers(&self.hosts, SHOP.webs.len())?;
+        SHOP.wait_for_database(&self.hosts)
+    }
+
     /// Waits until a client outside succeeds with `attempt` at this port of each host.
     pub(crate) fn wait_for_port<T: Send>(
         &self,
@@ -83,6 +90,9 @@ impl<'a> Stage<'a> {
 
 fn prepare(host: &Machine, build: Build) -> Result<()> {
     build.install(host)?;
+    if matches!(build, Build::Current) {
+        host.run(&format!(r#"echo 'health_listen = "[::]:{HEALTH_PORT}"' >>/etc/overlay/overlayd.toml"#))?;
+    }
     host.run(&format!("echo '{OWN_SETTING}' >>/etc/overlay/overlayd.toml; systemctl restart overlayd"))?;
     application::import_image(host)
 }

@@ -20,6 +20,7 @@ const COLUMNS: &[Column] = &[
     ("cut", |row| row.tally.cut_requests.len().to_string()),
     ("longest wait", |row| format!("{} ms", row.tally.longest_wait.as_millis())),
     ("at a stop", |row| format!("{} ms", row.tally.longest_wait_at_stop.as_millis())),
+    ("outage", |row| row.tally.outage.map_or("-".to_owned(), |time| format!("{} ms", time.as_millis()))),
     ("UDP", |row| row.tally.datagrams.to_string()),
     ("unanswered", |row| row.tally.unanswered_datagrams.len().to_string()),
     ("broken", |row| row.tally.broken_connections.len().to_string()),
@@ -63,6 +64,7 @@ mod tests {
             longest_wait: Duration::from_millis(40),
             cut_requests: vec![String::new(); 4],
             longest_wait_at_stop: Duration::from_millis(1010),
+            outage: Some(Duration::from_millis(800)),
             datagrams: 450,
             unanswered_datagrams: vec![String::new(); 5],
             wrong_answers: vec![String::new(); 7],
@@ -75,9 +77,9 @@ mod tests {
         assert_eq!(
             render(&[Row { step: "backup", tally, faults: vec!["too much".into()] }]),
             "\
-| step   | time | rate | requests | failed | cut | longest wait | at a stop | UDP | unanswered | broken | ended | rows | lost | longest write | wrong | result |
-| ------ | ---- | ---- | -------- | ------ | --- | ------------ | --------- | --- | ---------- | ------ | ----- | ---- | ---- | ------------- | ----- | ------ |
-| backup | 10 s | 60/s | 1800     | 3      | 4   | 40 ms        | 1010 ms   | 450 | 5          | 2      | 6     | 150  | 1    | 70 ms         | 7     | FAILED |
+| step   | time | rate | requests | failed | cut | longest wait | at a stop | outage | UDP | unanswered | broken | ended | rows | lost | longest write | wrong | result |
+| ------ | ---- | ---- | -------- | ------ | --- | ------------ | --------- | ------ | --- | ---------- | ------ | ----- | ---- | ---- | ------------- | ----- | ------ |
+| backup | 10 s | 60/s | 1800     | 3      | 4   | 40 ms        | 1010 ms   | 800 ms | 450 | 5          | 2      | 6     | 150  | 1    | 70 ms         | 7     | FAILED |
 
 backup: too much"
         );

@@ -16,6 +16,8 @@ pub(crate) struct Tally {
     pub(crate) longest_wait: Duration,
     /// The same for the requests during which a server of their application stopped.
     pub(crate) longest_wait_at_stop: Duration,
+    /// From a sudden failure to the start of the last request that has suffered from it.
+    pub(crate) outage: Option<Duration>,
     pub(crate) datagrams: usize,
     pub(crate) unanswered_datagrams: Vec<String>,
     /// Pages and datagrams from another application, and rows in another application's database.

@@ -225,6 +225,21 @@ impl Machine {
         self.switch_on()
     }
 
+    /// Runs `reboot`, and waits until the machine has shut down. [`Machine::switch_on`] starts it again.
+    ///
+    /// # Errors
+    /// It does not shut down in time.
+    pub fn shut_down_for_reboot(&mut self) -> Result<()> {
+        self.save_log()?;
+        self.run("reboot")?;
+        let first_process = self.first_process.as_mut().context("the machine is off")?;
+        eventually("the machine has shut down", 2 * BOOT_TIMEOUT, || {
+            first_process.try_wait()?.context("it still runs")
+        })?;
+        self.first_process = None;
+        Ok(std::fs::remove_file(self.folder.join("pid"))?)
+    }
+
     /// Creates a cluster of machines on which agents run. The first one is its manager. Waits until all are ready.
     ///
     /// # Errors
@@ -250,7 +265,11 @@ impl Machine {
         self.run(&format!("overlayctl status --wait --timeout {}", READY_TIMEOUT.as_secs())).map(drop)
     }
 
-    fn switch_on(&mut self) -> Result<()> {
+    /// Starts the machine, and waits until it can start containers.
+    ///
+    /// # Errors
+    /// It does not start.
+    pub fn switch_on(&mut self) -> Result<()> {
         let (folder, part) = self.system.source();
         let shared = binaries::target()?.join("machines").join(folder);
         ensure!(shared.exists(), "{} does not exist\nhint: run `scripts/setup {part}`", shared.display());
@@ -272,7 +291,8 @@ impl Machine {
         started.flatten().with_context(log).map(drop)
     }
 
-    fn switch_off(&mut self) {
+    /// Kills everything that runs on the machine, as a power failure does.
+    pub fn switch_off(&mut self) {
         let Some(mut first_process) = self.first_process.take() else { return };
         match self.pid() {
             // The kernel ends all other processes of the machine before the first one.

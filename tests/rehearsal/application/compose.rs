@@ -30,10 +30,15 @@ impl Application {
         start("web", self.webs)?;
         start("proxy", self.proxies)?;
         start("db", &[self.db])?;
-        eventually("the database has started", TIMEOUT, || self.stored_rows(hosts))?;
-        wait_for_backends(hosts, self.db_service, 1)?;
+        self.wait_for_database(hosts)?;
         self.wait_for_servers(hosts, self.webs.len())?;
         start("writer", self.writers)
+    }
+
+    /// Waits until the database answers, and each host knows it as a backend.
+    pub(crate) fn wait_for_database(&self, hosts: &[Machine]) -> Result<()> {
+        eventually("the database has started", TIMEOUT, || self.stored_rows(hosts))?;
+        wait_for_backends(hosts, self.db_service, 1)
     }
 
     /// Removes the containers, first on the writers' hosts.

@@ -3,10 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `requests`, `connections` | the clients outside, which use `http` and `answer`, and report to `shared` |
+//! | `balancer` | asks a host whether it wants clients |
 //! | `outcome`, `stops` | count their losses, and apart those that a stopping server has caused |
 //! | `rows` | counts the writers' losses |
 
 mod answer;
+mod balancer;
 mod connections;
 pub(crate) mod http;
 mod outcome;
@@ -17,6 +19,7 @@ mod stops;
 
 use std::mem::{replace, take};
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant, SystemTime};
@@ -24,6 +27,9 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Result, ensure};
 use overlay_harness::{Machine, Netns, eventually};
 
+use self::balancer::Balancer;
+pub(crate) use self::balancer::HEALTH_PORT;
+use self::outcome::Outcome;
 use self::rows::Ledger;
 use self::shared::Shared;
 use crate::application::Application;
@@ -40,6 +46,8 @@ pub(crate) struct Load {
     threads: Vec<JoinHandle<Result<()>>>,
     ledger: Ledger,
     step_start: SystemTime,
+    /// When a sudden failure has lasted in this step.
+    failure: Option<Range<SystemTime>>,
 }
 
 impl Load {
@@ -55,6 +63,7 @@ impl Load {
             threads: Vec::new(),
             ledger: Ledger::default(),
             step_start: SystemTime::now(),
+            failure: None,
         };
         hosts.iter().try_for_each(|host| load.set_host_up(host, true))?;
         applications.iter().try_for_each(|application| load.set_port(application, Some(application.port)))?;
@@ -66,10 +75,30 @@ impl Load {
 
     /// Tells the client whether a host is up, as a load balancer would. Only such hosts get new connections.
     pub(crate) fn set_host_up(&self, host: &Machine, is_up: bool) -> Result<()> {
+        self.shared.lock().set_host_up(host.address().parse()?, is_up);
+        Ok(())
+    }
+
+    /// Lets the health check of a host decide whether it is up, until the result is dropped.
+    pub(crate) fn follow_health_check(&self, client: &Netns, host: &Machine) -> Result<Balancer> {
+        Ok(Balancer::start(client, &self.shared, host.address().parse()?))
+    }
+
+    /// Waits until the host is up.
+    pub(crate) fn wait_for_host(&self, host: &Machine) -> Result<()> {
         let address: IpAddr = host.address().parse()?;
-        let hosts = &mut self.shared.lock().hosts;
-        hosts.retain(|other| *other != address);
-        hosts.extend(is_up.then_some(address));
+        eventually("the host passes its health check", TIMEOUT, || {
+            ensure!(self.shared.lock().hosts.contains(&address), "it does not");
+            Ok(())
+        })
+    }
+
+    /// Causes a failure and lets it last, so that the step has an outage.
+    pub(crate) fn suffer(&mut self, time: Duration, cause: impl FnOnce() -> Result<()>) -> Result<()> {
+        let start = SystemTime::now();
+        cause()?;
+        std::thread::sleep(time);
+        self.failure = Some(start..SystemTime::now());
         Ok(())
     }
 
@@ -111,6 +140,15 @@ impl Load {
         let mut state = self.shared.lock();
         tally.rounds = take(&mut state.rounds);
         tally.duration = replace(&mut self.step_start, SystemTime::now()).elapsed()?;
+        tally.outage = self.failure.take().map(|failure| {
+            let last = state
+                .outcomes
+                .iter()
+                .filter_map(Outcome::suffered_at)
+                .filter(|due| failure.contains(due))
+                .max();
+            last.and_then(|last| last.duration_since(failure.start).ok()).unwrap_or_default()
+        });
         take(&mut state.outcomes).iter().for_each(|outcome| outcome.count(&stops, &mut tally));
         Ok(tally)
     }

@@ -27,7 +27,18 @@ pub(super) enum Client {
     Connection(Vec<Server>),
 }
 
+/// A request that takes this long has repeated a packet.
+const SLOW: Duration = Duration::from_millis(900);
+
 impl Outcome {
+    /// When it was due, if it is a request that has failed or was slow.
+    pub(super) fn suffered_at(&self) -> Option<SystemTime> {
+        match self.client {
+            Client::Request { due, wait } if self.error.is_some() || wait >= SLOW => Some(due),
+            _ => None,
+        }
+    }
+
     /// A loss counts apart only if the other side has closed the connection, and one of these stops explains that.
     pub(super) fn count(&self, stops: &[Stop], tally: &mut Tally) {
         let Self { application, address, client, error } = self;

@@ -41,6 +41,11 @@ impl Shared {
 }
 
 impl State {
+    pub(super) fn set_host_up(&mut self, host: IpAddr, is_up: bool) {
+        self.hosts.retain(|other| *other != host);
+        self.hosts.extend(is_up.then_some(host));
+    }
+
     /// The application's TCP port, if it is up.
     pub(super) fn port(&self, application: &Application) -> Option<u16> {
         self.applications.iter().find(|(other, _)| other.name == application.name).map(|(_, port)| *port)

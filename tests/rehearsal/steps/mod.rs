@@ -2,6 +2,7 @@
 
 mod backup;
 mod changes;
+mod maintenance;
 mod outage;
 mod redeploy;
 mod upgrade;
@@ -28,8 +29,11 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 2] =
-    [Act { name: "upgrades", steps: UPGRADES }, Act { name: "applications", steps: APPLICATIONS }];
+static ACTS: [Act; 3] = [
+    Act { name: "upgrades", steps: UPGRADES },
+    Act { name: "applications", steps: APPLICATIONS },
+    Act { name: "hosts", steps: HOSTS },
+];
 
 static UPGRADES: &[Step] = &[
     step("install", &FORMER, Budget::NOTHING, upgrade::installed),
@@ -50,6 +54,13 @@ static APPLICATIONS: &[Step] = &[
     step("port-chat", &SIDE_BY_SIDE, Budget::STOPS, |stage| redeploy::new_port(stage, &CHAT)),
     step("down-up-blog", &SIDE_BY_SIDE, Budget::NOTHING, |stage| redeploy::down_and_up(stage, &BLOG)),
     step("down-up-chat", &SIDE_BY_SIDE, Budget::NOTHING, |stage| redeploy::down_and_up(stage, &CHAT)),
+];
+
+static HOSTS: &[Step] = &[
+    step("reboot", &UPGRADED, Budget::REBOOT, maintenance::reboot_each),
+    step("agent-away", &UPGRADED, Budget::NO_NAMES, maintenance::agent_away),
+    step("power-off", &UPGRADED, Budget::FAILURE, outage::power_off),
+    step("blocked-port", &UPGRADED, Budget::FAILURE, outage::block_data_port),
 ];
 
 /// Shows that the rehearsal notices losses. It runs only by its name.
