@@ -3,7 +3,7 @@
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels fresh test-long setup-runtimes test-runtimes \
+.PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
   rehearsal sim fuzz check bench clean record-interface
 
 # Debug builds: the demo and the tests start seconds after a change.
@@ -23,7 +23,7 @@ export PROPTEST_RNG_SEED ?= 1
 FUZZ_SECONDS ?= 20
 
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
-  scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/worlds-table examples/voting/run examples/etcd/run \
+  scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
   scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version tests/rehearsal/application/*.sh \
   tests/fixtures/make
 
@@ -41,8 +41,9 @@ build: ## Builds overlayd and overlayctl
 	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 5 minutes on two cores; later ones take seconds."
 	cargo build --bin overlayd --bin overlayctl --examples
 
-package: setup ## Builds a Debian package and a container image in target/package
+package: setup ## Builds a Debian package and a container image in target/package (ARCH=arm64: for that architecture)
 	@scripts/setup package
+	@[ "$(ARCH)" != arm64 ] || [ "$$(dpkg --print-architecture)" = arm64 ] || scripts/setup arm64
 	@packaging/build
 
 demo: build ## Shows three nodes on this machine, one network, and traffic between them
@@ -63,10 +64,15 @@ test: build ## Runs all tests, with labs of network namespaces (needs root; ONLY
 	cargo test --no-fail-fast -- $(ONLY)
 
 worlds: setup build ## Prints what works on which kinds of hosts and networks (needs root)
-	@cargo test --quiet --lib worlds:: -- --show-output | scripts/worlds-table
+	@cargo test --quiet --lib --features overlay-netns/long worlds:: -- --show-output | scripts/worlds-table
 
 kernels: build ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (needs root)
 	@scripts/kernels
+
+arm64: setup ## Builds a package for arm64 without optimization, and lets containers ping in a virtual machine that has it
+	@scripts/setup arm64
+	@ARCH=arm64 packaging/build debug
+	@scripts/arm64
 
 fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as on a new machine (needs root)
 	@scripts/fresh

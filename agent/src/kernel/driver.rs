@@ -1,6 +1,6 @@
 //! Asks for the drivers of network cards.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, c_char};
 use std::net::{Ipv4Addr, UdpSocket};
 use std::os::fd::AsRawFd as _;
 
@@ -32,7 +32,8 @@ pub(super) fn driver(device: &str) -> Option<String> {
         return None;
     }
     for (to, from) in request.ifr_name.iter_mut().zip(device.bytes()) {
-        *to = from.cast_signed();
+        // It is signed on x86-64, and unsigned on arm64.
+        *to = c_char::from_ne_bytes([from]);
     }
     request.ifr_ifru.ifru_data = (&raw mut info).cast();
     // SAFETY: the request names a device and points to memory of the size that the kernel writes.
