@@ -324,8 +324,9 @@ fn load(ebpf: &mut Ebpf, name: &str) -> Result<()> {
         match loaded {
             Err(ProgramError::LoadError { io_error, .. })
                 if io_error.kind() == ErrorKind::WouldBlock && attempts < MAX_LOAD_ATTEMPTS => {}
-            result => result
-                .with_context(|| format!("loading the BPF program {name}; hint: Linux 6.1 is needed"))?,
+            result => result.with_context(|| {
+                format!("loading the BPF program {name}; hint: it needs the verifier of Linux 6.1 or later")
+            })?,
         }
     }
     Ok(())

@@ -3,10 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use super::Problem;
-
-/// The oldest release whose verifier accepts the data path's programs: major, minor.
-const MIN_KERNEL: (u32, u32) = (6, 1);
+use super::{Problem, features};
 
 const BTF: &str = "/sys/kernel/btf/vmlinux";
 
@@ -20,7 +17,7 @@ pub(super) fn check() -> Vec<Problem> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     [
         check_capabilities(&read("/proc/thread-self/status")),
-        check_release(&read("/proc/sys/kernel/osrelease")),
+        features::check(fs::read(BTF).ok().as_deref()),
         check_btf(Path::new(BTF)),
         check_bpffs(&read("/proc/filesystems")),
     ]
@@ -51,20 +48,6 @@ fn check_capabilities(status: &str) -> Option<Problem> {
         format!("overlayd lacks {}", lacking.join(", ")),
         "run it as root, or in a container with --privileged --network host --pid host",
     ))
-}
-
-fn check_release(release: &str) -> Option<Problem> {
-    let mut numbers = release.split(|character: char| !character.is_ascii_digit()).map(str::parse);
-    let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
-        return None;
-    };
-    let (min_major, min_minor) = MIN_KERNEL;
-    ((major, minor) < MIN_KERNEL).then(|| {
-        Problem::new(
-            format!("Linux {major}.{minor} is too old: its BPF verifier refuses Overlay's programs"),
-            format!("use a kernel of {min_major}.{min_minor} or later"),
-        )
-    })
 }
 
 fn check_btf(path: &Path) -> Option<Problem> {
@@ -103,17 +86,6 @@ mod tests {
         assert_eq!(of("0000000000201000"), "");
         assert_eq!(of("0000000000000000"), "overlayd lacks CAP_NET_ADMIN, CAP_SYS_ADMIN, CAP_BPF");
         assert_eq!(of("0000008000200000"), "overlayd lacks CAP_NET_ADMIN");
-    }
-
-    #[test]
-    fn kernels_that_refuse_the_programs_are_too_old() {
-        assert_eq!(cause(check_release("6.1.0-49-amd64")), "");
-        assert_eq!(cause(check_release("6.18.44-generic\n")), "");
-        assert_eq!(cause(check_release("10.0")), "");
-        assert_eq!(
-            cause(check_release("5.15.0-105-generic")),
-            "Linux 5.15 is too old: its BPF verifier refuses Overlay's programs"
-        );
     }
 
     #[test]

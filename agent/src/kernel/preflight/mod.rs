@@ -3,6 +3,7 @@
 //!
 //! The checks change nothing. Devices and maps that an earlier run of the agent left are not problems.
 
+mod features;
 mod machine;
 
 use std::os::unix::net::UnixStream;
