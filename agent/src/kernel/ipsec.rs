@@ -6,19 +6,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_XFRM;
 
-/// Types of messages.
-const DONE: u16 = 3;
-const NEW_POLICY: u16 = 0x13;
+use super::netlink::exchange::{self, Exchange};
+
+/// The type of message that asks for policies.
 const GET_POLICY: u16 = 0x15;
-
-/// `NLM_F_REQUEST | NLM_F_DUMP`.
-const DUMP: u16 = 0x301;
-
-/// The length of a message's header.
-const HEADER: usize = 16;
 
 /// The length of `struct xfrm_userpolicy_info`. Attributes follow.
 const POLICY: usize = 168;
@@ -82,7 +75,7 @@ impl Policy {
             };
             IpNet::new(address, info[length]).ok()
         };
-        let attributes = attribute_types(attributes);
+        let attributes = exchange::attributes(attributes).map(|(kind, _)| kind).collect::<Vec<_>>();
         if info[160] != OUT || attributes.iter().any(|attribute| SELECTIVE.contains(attribute)) {
             return None;
         }
@@ -97,40 +90,10 @@ impl Policy {
     }
 }
 
-fn attribute_types(mut bytes: &[u8]) -> Vec<u16> {
-    let mut types = Vec::new();
-    while let [a, b, c, d, ..] = *bytes {
-        types.push(u16::from_ne_bytes([c, d]));
-        let length = usize::from(u16::from_ne_bytes([a, b])).max(4).next_multiple_of(4);
-        bytes = bytes.get(length..).unwrap_or_default();
-    }
-    types
-}
-
 /// The policies for outgoing packets. A kernel without IPsec has none.
 fn policies() -> io::Result<Vec<Policy>> {
-    let Ok(socket) = Socket::new(NETLINK_XFRM) else { return Ok(Vec::new()) };
-    let mut request = [0; HEADER];
-    request[0] = HEADER as u8;
-    request[4..6].copy_from_slice(&GET_POLICY.to_ne_bytes());
-    request[6..8].copy_from_slice(&DUMP.to_ne_bytes());
-    socket.send(&request, 0)?;
-    let mut policies = Vec::new();
-    loop {
-        let (answer, _) = socket.recv_from_full()?;
-        let mut rest = &*answer;
-        while let [a, b, c, d, e, f, ..] = *rest {
-            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-            let message = rest.get(HEADER..length).ok_or(io::ErrorKind::InvalidData)?;
-            match u16::from_ne_bytes([e, f]) {
-                NEW_POLICY => policies.extend(Policy::parse(message)),
-                DONE => return Ok(policies),
-                // The kernel answers with an error, for example because the agent may not read them.
-                _ => return Err(io::ErrorKind::PermissionDenied.into()),
-            }
-            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        }
-    }
+    let Ok(exchange) = Exchange::open(NETLINK_XFRM) else { return Ok(Vec::new()) };
+    Ok(exchange.dump(GET_POLICY, &[])?.iter().filter_map(|message| Policy::parse(message.body())).collect())
 }
 
 #[cfg(test)]

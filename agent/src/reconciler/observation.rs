@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::Reconciler;
 use crate::kernel::ipsec;
-use crate::kernel::netlink::{Interfaces, Netlink, NetlinkEvent, RoutedDevices};
+use crate::kernel::netlink::{Interfaces, NetlinkEvent, RoutedDevices};
 
 /// The way to the other nodes.
 pub(super) struct ToNodes {
@@ -85,7 +85,7 @@ impl Reconciler {
         let (of_devices, of_vpns) = (interfaces.addresses(), interfaces.ipv6_addresses_of_vpns());
         let routed = match &mut self.local_addresses {
             Some(addresses) => addresses,
-            missing => missing.insert(Netlink::local_addresses().await?),
+            missing => missing.insert(self.netlink.local_addresses()?),
         };
         let mut entries: BTreeMap<_, _> =
             routed.union(&of_devices).map(|address| (*address, AddressEntry::default())).collect();

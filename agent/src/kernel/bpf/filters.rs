@@ -5,20 +5,20 @@
 
 use std::mem::ManuallyDrop;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use aya::programs::tc::{
     NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle, qdisc_add_clsact, qdisc_detach_program,
 };
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::util::KernelVersion;
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcMessage, TcOption};
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
-use nix::net::if_::{if_nameindex, if_nametoindex};
+use netlink_sys::protocols::NETLINK_ROUTE;
+use nix::net::if_::if_nametoindex;
 use overlay::reconcile::tables::Program;
 
 use super::{ALL_PROGRAMS, program_name};
+use crate::kernel::netlink::exchange::{self, Exchange};
 
 /// The priorities of the filters. A filter with a lower one runs first.
 const FIRST: u16 = 1;
@@ -79,13 +79,12 @@ pub(super) fn attached(
     direction: impl Fn(Program) -> Option<TcAttachType>,
 ) -> Result<Vec<(Program, String)>> {
     let mut attached = Vec::new();
-    for device in &if_nameindex().context("listing the devices")? {
-        let Ok(ifname) = device.name().to_str() else { continue };
+    for ifname in &exchange::device_names().context("listing the devices")? {
         for program in ALL_PROGRAMS {
             if let Some(direction) = direction(program)
                 && !running(program, ifname, direction)?.is_empty()
             {
-                attached.push((program, ifname.to_owned()));
+                attached.push((program, ifname.clone()));
             }
         }
     }
@@ -108,35 +107,12 @@ fn list(ifname: &str, direction: TcAttachType) -> Result<Vec<Filter>> {
     let mut request = TcMessage::default();
     request.header.index = if_nametoindex(ifname)?.try_into()?;
     request.header.parent = if direction == TcAttachType::Ingress { INGRESS } else { EGRESS }.into();
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetTrafficFilter(request));
-    request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
-
-    let mut socket = Socket::new(NETLINK_ROUTE)?;
-    socket.bind_auto()?;
-    socket.connect(&SocketAddr::new(0, 0))?;
-    socket.send(&bytes, 0)?;
-    let mut filters = Vec::new();
-    loop {
-        let (replies, _) = socket.recv_from_full()?;
-        let mut rest = &replies[..];
-        while !rest.is_empty() {
-            let reply = NetlinkMessage::<RouteNetlinkMessage>::deserialize(rest)?;
-            match reply.payload {
-                NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewTrafficFilter(filter)) => {
-                    filters.extend(read(filter));
-                }
-                NetlinkPayload::Done(_) => return Ok(filters),
-                NetlinkPayload::Error(error) => bail!("{error}"),
-                _ => {}
-            }
-            // Each message starts at a multiple of four bytes.
-            let length = (reply.header.length as usize).next_multiple_of(4);
-            rest = rest.get(length..).unwrap_or_default();
-        }
-    }
+    let messages = Exchange::open(NETLINK_ROUTE)?.list(RouteNetlinkMessage::GetTrafficFilter(request))?;
+    let filters = messages.into_iter().filter_map(|message| match message {
+        RouteNetlinkMessage::NewTrafficFilter(filter) => read(filter),
+        _ => None,
+    });
+    Ok(filters.collect())
 }
 
 /// Reads the filter from a message; `None` if it is none with a program.

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
-use futures_util::TryStreamExt as _;
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressAttribute;
@@ -68,12 +67,10 @@ impl Netlink {
     async fn demote_runtime_routes(&self, ours: IpAddr, udp_ports: &[u16]) -> Result<()> {
         let udp_ports: BTreeSet<_> =
             udp_ports.iter().filter_map(|port| PortRange::new(*port, *port).ok()).collect();
-        let mut all = RouteMessage::default();
-        all.header.address_family = if ours.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-        let routes = self.handle.route().get(all).execute();
-        for route in routes.try_collect::<Vec<_>>().await? {
+        let family = if ours.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        for route in self.dump_routes(family, None)? {
             let Some((index, gateway)) = next_hop_before_ours(&route) else { continue };
-            if self.route_sources(self.addresses_of(index).await?, index, gateway).await? {
+            if self.route_sources(self.addresses_of(index)?, index, gateway).await? {
                 self.route_udp_ports(&udp_ports, Publisher::Runtime, gateway, index).await?;
                 self.add_default_route(index, gateway, DEMOTED_METRIC, None).await?;
                 self.handle.route().del(route).execute().await?;
@@ -98,9 +95,9 @@ impl Netlink {
         self.add_default_route(index, gateway, METRIC, Some(table_of(index))).await.map(|()| true)
     }
 
-    async fn addresses_of(&self, index: u32) -> Result<Vec<IpAddr>> {
-        let messages: Vec<_> =
-            self.handle.address().get().set_link_index_filter(index).execute().try_collect().await?;
+    fn addresses_of(&self, index: u32) -> Result<Vec<IpAddr>> {
+        let mut messages = self.dump_addresses()?;
+        messages.retain(|message| message.header.index == index);
         let address =
             |attribute| if let AddressAttribute::Address(address) = attribute { Some(address) } else { None };
         Ok(messages.into_iter().flat_map(|message| message.attributes).filter_map(address).collect())

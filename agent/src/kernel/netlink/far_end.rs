@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
-use futures_util::TryStreamExt as _;
+use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
 use overlay::api::EndpointInterface;
 use overlay::model::{Attachment, MacAddr};
 
-use super::{Netlink, to_io_error};
+use super::Netlink;
 
 impl Netlink {
     /// Reads the interface of an endpoint, if its namespace has one of that name.
@@ -19,8 +19,7 @@ impl Netlink {
         let inside = Self::open_in(&attachment.netns).await?;
         let Some(device) = inside.find(&attachment.ifname).await? else { return Ok(None) };
         let addresses = inside.addresses().await?.into_iter().filter(|address| address.index == device.index);
-        let routes = inside.handle.route().get(RouteMessage::default()).execute().try_collect();
-        let routes: Vec<_> = routes.await.map_err(to_io_error).context("listing the routes")?;
+        let routes = inside.dump_routes(AddressFamily::Unspec, None).context("listing the routes")?;
         Ok(Some(EndpointInterface {
             up: device.up,
             mac: device.mac.try_into().ok().and_then(|bytes| MacAddr::new(bytes).ok()),

@@ -6,6 +6,8 @@
 //! | module | does |
 //! |---|---|
 //! | `device` | reads the kernel's description of a device |
+//! | `dumps` | lists devices, addresses, routes and rules |
+//! | `exchange` | reads a dump, and repeats one that was interrupted |
 //! | `vxlan` | creates the VXLAN device |
 //! | `veth` | creates and configures endpoints' veth pairs |
 //! | `far_end` | reads an endpoint's interface inside its namespace |
@@ -18,6 +20,8 @@
 
 mod default_routes;
 mod device;
+mod dumps;
+pub(super) mod exchange;
 mod far_end;
 mod gateway;
 mod host_routes;
@@ -33,10 +37,12 @@ mod vxlan;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Mutex;
 
 use anyhow::{Context as _, Result};
 use futures_util::TryStreamExt as _;
 use netlink_packet_route::link::{AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute, LinkMessage};
+use netlink_sys::protocols::NETLINK_ROUTE;
 use overlay::config::Config;
 use overlay::model::NetnsRef;
 use overlay::reconcile::links::{LinkAction, Underlay};
@@ -44,6 +50,7 @@ use rtnetlink::{Handle, LinkGetRequest, LinkUnspec};
 
 use super::netns;
 pub(super) use device::Device;
+use exchange::Exchange;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
 pub use routes::RoutedDevices;
@@ -51,6 +58,8 @@ pub use routes::RoutedDevices;
 /// A netlink client in one network namespace. It stays in that namespace.
 pub struct Netlink {
     handle: Handle,
+    /// Dumps do not use `handle`: see [`exchange`].
+    dumps: Mutex<Exchange>,
 }
 
 impl Netlink {
@@ -62,7 +71,9 @@ impl Netlink {
         let (connection, handle, _) = rtnetlink::new_connection().context("cannot open a netlink socket")?;
         // The task ends when the last handle is dropped.
         tokio::spawn(connection);
-        Ok(Self { handle })
+        let dumps = Exchange::open(NETLINK_ROUTE).context("cannot open a netlink socket")?;
+        dumps.filter_in_kernel()?;
+        Ok(Self { handle, dumps: Mutex::new(dumps) })
     }
 
     /// Opens a client in another namespace.
@@ -137,15 +148,7 @@ impl Netlink {
 
     /// Lists all devices of the namespace.
     pub(super) async fn devices(&self) -> Result<Vec<Device>> {
-        self.handle
-            .link()
-            .get()
-            .execute()
-            .map_ok(Device::from)
-            .try_collect()
-            .await
-            .map_err(to_io_error)
-            .context("listing the devices")
+        Ok(self.dump_links().context("listing the devices")?.into_iter().map(Device::from).collect())
     }
 
     /// Finds a device by its name.

@@ -9,8 +9,8 @@ use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType};
+use nix::net::if_::if_indextoname;
 use rtnetlink::RouteMessageBuilder;
-use rtnetlink::sys::AsyncSocket as _;
 
 use super::{Interfaces, Netlink, to_io_error};
 
@@ -77,6 +77,21 @@ impl Netlink {
         self.devices_of_routes(source, &OUTSIDE.into(), None).await
     }
 
+    /// Returns the devices of the default routes, for IPv4 and for IPv6.
+    pub async fn default_devices(&self) -> [Option<String>; 2] {
+        let mut names = [None, None];
+        for (name, target) in names.iter_mut().zip(OUTSIDE) {
+            // The kernel answers with an error if there is no route.
+            let attributes =
+                self.route_to(target).await.into_iter().flatten().flat_map(|route| route.attributes);
+            let index = attributes
+                .filter_map(|it| if let RouteAttribute::Oif(index) = it { Some(index) } else { None })
+                .next();
+            *name = index.and_then(|index| if_indextoname(index).ok()?.into_string().ok());
+        }
+        names
+    }
+
     async fn devices_of_routes(
         &self,
         source: IpAddr,
@@ -113,18 +128,11 @@ impl Netlink {
     ///
     /// # Errors
     /// The kernel fails.
-    pub async fn local_addresses() -> Result<BTreeSet<IpAddr>> {
-        let (mut connection, handle, _) =
-            rtnetlink::new_connection().context("cannot open a netlink socket")?;
-        // Without this, the kernel would return the routes of all tables, which may be a million.
-        connection.socket_mut().socket_mut().set_netlink_get_strict_chk(true)?;
-        tokio::spawn(connection);
+    pub fn local_addresses(&self) -> Result<BTreeSet<IpAddr>> {
         let mut addresses = BTreeSet::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut query = RouteMessage::default();
-            (query.header.address_family, query.header.table) = (family, libc::RT_TABLE_LOCAL);
-            let routes: Vec<RouteMessage> =
-                handle.route().get(query).execute().try_collect().await.map_err(to_io_error)?;
+            let routes =
+                self.dump_routes(family, Some(libc::RT_TABLE_LOCAL)).context("listing the local routes")?;
             for RouteMessage { header, attributes, .. } in routes {
                 let length = if family == AddressFamily::Inet { 32 } else { 128 };
                 if header.kind != RouteType::Local || header.destination_prefix_length != length {
@@ -162,15 +170,7 @@ impl Netlink {
     /// Reads all local addresses. Those that the kernel would not choose as a source address, and temporary ones (RFC
     /// 8981), come last.
     pub(super) async fn addresses(&self) -> Result<Vec<Address>> {
-        let mut messages: Vec<AddressMessage> = self
-            .handle
-            .address()
-            .get()
-            .execute()
-            .try_collect()
-            .await
-            .map_err(to_io_error)
-            .context("listing the addresses")?;
+        let mut messages = self.dump_addresses().context("listing the addresses")?;
         messages.sort_by_key(|message| message.header.flags.contains(AddressHeaderFlags::Secondary));
         Ok(messages.iter().filter_map(Address::read).collect())
     }

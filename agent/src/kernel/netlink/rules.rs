@@ -8,12 +8,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use futures_util::TryStreamExt as _;
 use netlink_packet_route::route::RouteHeader;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use netlink_packet_route::{AddressFamily, IpProtocol};
 use overlay::model::PortRange;
-use rtnetlink::IpVersion;
 
 use super::{Netlink, is_errno, to_io_error};
 
@@ -72,8 +70,8 @@ impl Netlink {
             rule.attributes.push(ports.clone());
             self.add_rule(rule).await?;
         }
-        let version = if gateway.is_ipv4() { IpVersion::V4 } else { IpVersion::V6 };
-        let rules: Vec<_> = self.handle.rule().get(version).execute().try_collect().await.unwrap_or_default();
+        let family = if gateway.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        let rules = self.dump_rules(family).unwrap_or_default();
         for rule in rules {
             let has = |attribute: &RuleAttribute| rule.attributes.contains(attribute);
             if has(&priority) && has(&RuleAttribute::Table(table)) && !wanted.iter().any(has) {

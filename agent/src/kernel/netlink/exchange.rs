@@ -1,0 +1,181 @@
+//! Sends a request to the kernel and collects the whole answer, for any netlink protocol. All dumps go through here.
+//!
+//! The kernel sends a long dump in parts. If what it lists changes between two parts, entries may be left out, and it sets
+//! `NLM_F_DUMP_INTR` on one message, which may be the last. rtnetlink's client shows neither the flag nor that message.
+
+use std::io::{self, ErrorKind};
+
+use netlink_packet_core::{
+    NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkMessage,
+};
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::link::LinkMessage;
+use netlink_sys::Socket;
+use netlink_sys::protocols::NETLINK_ROUTE;
+
+use super::device::Device;
+
+/// The length of a message's header.
+const HEADER: usize = 16;
+/// The size of the buffer for one part. The kernel's parts have at most 32 KiB, unless one message is longer.
+const PART: usize = 1 << 16;
+/// How often a dump is tried.
+const MAX_ATTEMPTS: usize = 32;
+
+/// A netlink socket. It stays in the network namespace where it was opened.
+pub(in crate::kernel) struct Exchange(Socket);
+
+/// One message of an answer, with its header.
+pub(in crate::kernel) struct Message(Vec<u8>);
+
+impl Message {
+    /// What follows the header.
+    pub(in crate::kernel) fn body(&self) -> &[u8] {
+        &self.0[HEADER..]
+    }
+}
+
+impl Exchange {
+    pub(in crate::kernel) fn open(protocol: isize) -> io::Result<Self> {
+        Socket::new(protocol).map(Self)
+    }
+
+    /// Makes the kernel apply the filters in a request for a dump.
+    pub(super) fn filter_in_kernel(&self) -> io::Result<()> {
+        self.0.set_netlink_get_strict_chk(true)
+    }
+
+    /// Asks for one thing.
+    pub(in crate::kernel) fn get(&self, kind: u16, body: &[u8]) -> io::Result<Message> {
+        self.send(kind, 0, body)?;
+        let answer = self.receive(false)?.and_then(|mut messages| messages.pop());
+        answer.ok_or_else(|| ErrorKind::InvalidData.into())
+    }
+
+    /// Asks for a list.
+    pub(in crate::kernel) fn dump(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
+        self.repeat(|| self.send(kind, NLM_F_DUMP, body))
+    }
+
+    /// Asks rtnetlink for a list.
+    pub(in crate::kernel) fn list(
+        &self,
+        request: RouteNetlinkMessage,
+    ) -> io::Result<Vec<RouteNetlinkMessage>> {
+        let mut request = NetlinkMessage::from(request);
+        request.finalize();
+        let mut bytes = vec![0; request.buffer_len()];
+        request.serialize(&mut bytes);
+        let decode = |message: Message| match NetlinkMessage::deserialize(&message.0).map(|it| it.payload) {
+            Ok(netlink_packet_core::NetlinkPayload::InnerMessage(message)) => Some(message),
+            Ok(_) => None,
+            // One device of a kind that is newer than the library must not hide all others.
+            Err(error) => {
+                tracing::warn!(%error, "cannot decode a message of the kernel");
+                None
+            }
+        };
+        Ok(self.dump(request.header.message_type, &bytes[HEADER..])?.into_iter().filter_map(decode).collect())
+    }
+
+    fn repeat(&self, mut send: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Message>> {
+        for _ in 0..MAX_ATTEMPTS {
+            send()?;
+            if let Some(messages) = self.receive(true)? {
+                return Ok(messages);
+            }
+        }
+        Err(io::Error::other(format!("the kernel's list changed {MAX_ATTEMPTS} times while it was read")))
+    }
+
+    fn send(&self, kind: u16, flags: u16, body: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(HEADER + body.len()).map_err(io::Error::other)?;
+        let flags = NLM_F_REQUEST | flags;
+        let request = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body];
+        self.0.send(&request.concat(), 0).map(drop)
+    }
+
+    /// Reads an answer to its end. `None` if it was interrupted.
+    fn receive(&self, is_dump: bool) -> io::Result<Option<Vec<Message>>> {
+        let (mut messages, mut interrupted) = (Vec::new(), false);
+        let mut part = Vec::with_capacity(PART);
+        loop {
+            part.clear();
+            match self.0.recv(&mut part, 0) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                result => result?,
+            };
+            let mut rest = &*part;
+            while let [a, b, c, d, e, f, g, h, ..] = *rest {
+                let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+                let body = rest.get(HEADER..length).ok_or(ErrorKind::InvalidData)?;
+                interrupted |= u16::from_ne_bytes([g, h]) & NLM_F_DUMP_INTR != 0;
+                let kind = u16::from_ne_bytes([e, f]);
+                if [NLMSG_DONE, NLMSG_ERROR].contains(&kind) {
+                    let errno =
+                        body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code).saturating_neg());
+                    // A routing table exists only from its first route on.
+                    if errno > 0 && (kind, errno) != (NLMSG_DONE, libc::ENOENT) {
+                        return Err(io::Error::from_raw_os_error(errno));
+                    }
+                    return Ok((!interrupted).then_some(messages));
+                }
+                messages.push(Message(rest[..length].to_vec()));
+                if !is_dump {
+                    return Ok(Some(messages));
+                }
+                rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+            }
+        }
+    }
+}
+
+/// The names of the devices in the calling thread's namespace.
+pub(in crate::kernel) fn device_names() -> io::Result<Vec<String>> {
+    let messages =
+        Exchange::open(NETLINK_ROUTE)?.list(RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
+    let name = |message| match message {
+        RouteNetlinkMessage::NewLink(link) => Some(Device::from(link).name),
+        _ => None,
+    };
+    Ok(messages.into_iter().filter_map(name).collect())
+}
+
+/// The attributes in these bytes, each with its type.
+pub(in crate::kernel) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+    std::iter::from_fn(move || {
+        let [a, b, c, d, ..] = *bytes else { return None };
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = bytes.get(4..length)?;
+        bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
+        Some((u16::from_ne_bytes([c, d]) & libc::NLA_TYPE_MASK as u16, value))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+    use crate::kernel::testing::{in_own_netns, ip};
+
+    /// The kernel fills the first part when it gets the request. It continues by counting, so it would skip an address.
+    #[test]
+    fn a_dump_is_repeated_if_the_list_changes_meanwhile() {
+        in_own_netns(async || {
+            let add = "for n in $(seq 250); do echo address add 192.0.2.$n/32 dev lo; done | ip -batch -";
+            assert!(Command::new("sh").args(["-c", add]).status().unwrap().success());
+            let (exchange, mut attempts) = (Exchange::open(NETLINK_ROUTE).unwrap(), 0);
+            let messages = exchange.repeat(|| {
+                exchange.send(libc::RTM_GETADDR, NLM_F_DUMP, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0])?;
+                attempts += 1;
+                if attempts == 1 {
+                    ip("address delete 192.0.2.1/32 dev lo");
+                }
+                Ok(())
+            });
+            // With 127.0.0.1.
+            assert_eq!((messages.unwrap().len(), attempts), (250, 2));
+        });
+    }
+}
