@@ -16,6 +16,7 @@
 //! | [`docker_api`] | the containers of all nodes, as Docker's API shows them to proxies |
 //! | [`error`] | the error that a user sees |
 //! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
+//! | [`firewall`] | what the host's firewall does to endpoints' packets, and where the agent's rules belong |
 //! | [`flows`] | the entries of a node's flow table: their backends, and filters |
 //! | [`health`] | whether a backend is able to serve clients |
 //! | [`hex`] | hexadecimal text |
@@ -37,6 +38,7 @@ pub mod declared;
 pub mod docker_api;
 pub mod error;
 pub mod facts;
+pub mod firewall;
 pub mod flows;
 pub mod health;
 pub mod hex;

@@ -14,6 +14,7 @@ use overlay::codec;
 use overlay::config::Config;
 use overlay::docker_api::{Catalog, Request};
 use overlay::facts::{Delta, FactStore, NodeFact, Pull};
+use overlay::firewall::{Route, iptables, nftables};
 use overlay::intent::{
     AdmitNode, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
     ReleaseBlock, ServiceChange, State, apply,
@@ -36,7 +37,7 @@ use serde::de::DeserializeOwned;
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 11] = [
+pub const TARGETS: [(&str, Target); 12] = [
     ("api", api),
     ("command", command),
     ("config", config),
@@ -44,11 +45,22 @@ pub const TARGETS: [(&str, Target); 11] = [
     ("docker_api", docker_api),
     ("exchange", exchange),
     ("facts", facts),
+    ("firewall", firewall),
     ("format1", format1),
     ("packet", packet),
     ("resolv_conf", resolv_conf),
     ("stack", stack),
 ];
+
+/// Rules of a firewall, as its programs list them.
+const IPTABLES: &[u8] = br#"-P FORWARD DROP
+-N A
+-A FORWARD ! -s 10.0.0.0/8 -i e+ -m comment --comment "a b" -j LOG
+-A FORWARD -m state --state NEW -g A
+-A A -p tcp -j REJECT
+"#;
+const NFTABLES: &[u8] = br#"{"nftables":[{"chain":{"name":"f","type":"filter","hook":"forward"}},
+{"rule":{"chain":"f","handle":2,"expr":[{"vmap":{"key":{"ct":{"key":"state"}},"data":{"set":[["new",{"drop":null}]]}}}]}}]}"#;
 
 /// A stack file that uses each small grammar of the format.
 const STACK: &[u8] = br#"x-a: &a {hostname: "{{.Task.Slot}}", ports: ["${P:-80-81}:80/udp"]}
@@ -114,6 +126,17 @@ pub fn docker_api(bytes: &[u8]) {
     let (path, parameters) = url.split_once('?').unwrap_or((&url, ""));
     if let Ok(Request::Query(query)) = Request::parse("GET", path, parameters) {
         let _ = query.answer(&Catalog::default()).map(Iterator::count);
+    }
+}
+
+/// Reads the rules of a host's firewall, and judges them.
+pub fn firewall(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let inside = "240.0.0.0/8".parse().expect("a subnet");
+    let routes = [Route { device: "overlay0".to_owned(), inside, outside: Some("eth0".to_owned()) }];
+    let listed = nftables::parse(&text).unwrap_or_default().into_values().map(|listed| listed.table);
+    for table in listed.chain([iptables::parse(&text, "overlay0")]) {
+        table.blockers(&routes[0], &table.places(&routes));
     }
 }
 
@@ -222,6 +245,8 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             "host".to_owned(),
             b"nameserver 0x7f.1\nnameserver fe80::1%2\nsearch .lan\noptions ndots:2\n".to_vec(),
         ),
+        ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
+        ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
         ("stack", "web".to_owned(), STACK.to_vec()),
         (
             "docker_api",

@@ -1,0 +1,128 @@
+//! Reads a table as `iptables -S` prints it, and writes the changes for `iptables-restore`.
+
+use super::{Action, Hook, Match, OwnRule, Place, Rule, RuleId, Table, Test, address_range};
+
+/// Reads a table. `device` is the one that the agent's rules name. What is not understood may match any packet.
+pub fn parse(listing: &str, device: &str) -> Table {
+    let mut table = Table::default();
+    let mut lines = listing.lines().peekable();
+    while let Some(line) = lines.next() {
+        let words = words(line);
+        let [command, name, rest @ ..] = &words[..] else { continue };
+        if !["-P", "-N", "-A"].contains(command) {
+            continue;
+        }
+        // Chains are printed before the first rule.
+        let action = action(rest, &table);
+        let chain = table.chains.entry((*name).to_owned()).or_default();
+        if *command == "-P" {
+            chain.policy_drops = rest == ["DROP"];
+            chain.hook = match *name {
+                "FORWARD" => Some(Hook::Forward),
+                "PREROUTING" => Some(Hook::Prerouting),
+                _ => None,
+            };
+        } else if *command == "-A" {
+            // One of the two rules alone is somebody else's.
+            let own = own_rules(device).map(|rule| format!("-A {name} {rule}"));
+            if line == own[0] && lines.next_if_eq(&own[1].as_str()).is_some() {
+                let place = Place { chain: (*name).to_owned(), index: chain.rules.len() };
+                table.own.extend(own.map(|line| OwnRule { place: place.clone(), id: RuleId::Line(line) }));
+            } else {
+                chain.rules.push(Rule { id: RuleId::Line(line.to_owned()), matches: matches(rest), action });
+            }
+        }
+    }
+    table
+}
+
+/// The input for `iptables-restore --noflush` that moves the agent's rules to these places, in one step.
+pub fn script(name: &str, table: &Table, device: &str, places: &[Place]) -> String {
+    let mut script = format!("*{name}\n");
+    for rule in &table.own {
+        if let RuleId::Line(line) = &rule.id {
+            script += &format!("{}\n", line.replacen("-A", "-D", 1));
+        }
+    }
+    for Place { chain, index } in places {
+        for (number, rule) in (index + 1..).zip(own_rules(device)) {
+            script += &format!("-I {chain} {number} {rule}\n");
+        }
+    }
+    script + "COMMIT\n"
+}
+
+fn own_rules(device: &str) -> [String; 2] {
+    [
+        format!("-i {device} -j ACCEPT"),
+        format!("-o {device} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
+    ]
+}
+
+/// Splits a line at the spaces outside of quotes.
+fn words(line: &str) -> Vec<&str> {
+    let (mut quoted, mut escaped) = (false, false);
+    let is_space = |character| {
+        quoted ^= character == '"' && !escaped;
+        escaped = character == '\\' && !escaped;
+        character == ' ' && !quoted
+    };
+    line.split(is_space).filter(|word| !word.is_empty()).collect()
+}
+
+/// Splits a rule before its target. A comment of one word has no quotes, also if it is `-j`.
+fn split_at_target<'a, 'b>(words: &'a [&'b str]) -> (&'a [&'b str], &'a [&'b str]) {
+    let is_target =
+        |at: &usize| ["-j", "-g"].contains(&words[*at]) && words[..*at].last() != Some(&"--comment");
+    words.split_at((0..words.len()).find(is_target).unwrap_or(words.len()))
+}
+
+fn action(words: &[&str], table: &Table) -> Action {
+    match *split_at_target(words).1 {
+        [] => Action::Count,
+        ["-g", chain, ..] => Action::Goto(chain.to_owned()),
+        [_, "ACCEPT", ..] => Action::Accept,
+        [_, "DROP", ..] => Action::Drop,
+        [_, "REJECT", ..] => Action::Reject,
+        [_, "RETURN", ..] => Action::Return,
+        [_, "LOG" | "NFLOG" | "AUDIT", ..] => Action::Log,
+        [_, chain, ..] if table.has_chain(chain) => Action::Jump(chain.to_owned()),
+        _ => Action::Other,
+    }
+}
+
+fn matches(words: &[&str]) -> Vec<Match> {
+    let mut matches = Vec::new();
+    let mut words = split_at_target(words).0.iter().copied().peekable();
+    while let Some(mut option) = words.next() {
+        let negated = option == "!";
+        if negated {
+            option = words.next().unwrap_or_default();
+        }
+        let value = words.next_if(|word| option == "--comment" || !(word.starts_with('-') || *word == "!"));
+        matches.extend(test(option, value.unwrap_or_default()).map(|test| Match { test, negated }));
+    }
+    matches
+}
+
+/// `None` if the option says nothing about packets.
+fn test(option: &str, value: &str) -> Option<Test> {
+    let device =
+        || vec![value.strip_suffix('+').map_or_else(|| value.to_owned(), |start| format!("{start}*"))];
+    let addresses =
+        |test: fn(_) -> Test| address_range(value).map_or(Test::Unknown, |range| test(vec![range]));
+    Some(match (option, value) {
+        ("-m", "comment" | "state" | "conntrack" | "limit" | "pkttype" | "addrtype" | "tcp" | "udp")
+        | ("--comment" | "--limit-burst", _) => return None,
+        ("-i", _) => Test::Input(device()),
+        ("-o", _) => Test::Output(device()),
+        ("-s", _) => addresses(Test::Source),
+        ("-d", _) => addresses(Test::Destination),
+        ("-p", _) => Test::Protocol,
+        ("--state" | "--ctstate", _) => Test::State(value.split(',').map(str::to_lowercase).collect()),
+        ("--limit", _) => Test::Limit,
+        ("--pkt-type", _) => Test::Unicast(value == "unicast"),
+        ("--src-type" | "--dst-type", "BROADCAST" | "MULTICAST" | "ANYCAST") => Test::Unicast(false),
+        _ => Test::Unknown,
+    })
+}

@@ -1,0 +1,170 @@
+//! What the host's firewall does to the packets between endpoints and the outside.
+//!
+//! Most firewalls end with "drop everything else", and no rule in another table can override that. Such a *catch-all* was not
+//! written with endpoints in mind, so the agent accepts their packets directly before it. Every other rule keeps its effect. If
+//! one of those drops nearly all packets, it is reported.
+//!
+//! | module | does |
+//! |---|---|
+//! | [`iptables`] | reads the output of `iptables -S` |
+//! | [`nftables`] | reads the output of `nft --json` |
+//! | `packet` | decides whether a rule matches a kind of packets |
+//! | `walk` | follows these packets through the chains |
+//! | `placement` | finds the place for the agent's rules |
+
+pub mod iptables;
+pub mod nftables;
+mod packet;
+mod placement;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+pub use packet::{Family, Route};
+pub use walk::Blocker;
+
+/// One table of iptables or nftables.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Table {
+    chains: BTreeMap<String, Chain>,
+    /// The agent's rules. The chains are without them.
+    own: Vec<OwnRule>,
+}
+
+/// The place before a rule, or the end of a chain.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Place {
+    /// The chain's name.
+    pub chain: String,
+    /// The number of rules before it, without those of the agent.
+    pub index: usize,
+}
+
+/// A rule that the agent has added.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct OwnRule {
+    place: Place,
+    id: RuleId,
+}
+
+/// How a rule is found again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RuleId {
+    /// The line that `iptables -S` prints.
+    Line(String),
+    /// Its handle in nftables.
+    Handle(u64),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Chain {
+    /// Where the kernel calls the chain, if it matters here.
+    hook: Option<Hook>,
+    policy_drops: bool,
+    rules: Vec<Rule>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hook {
+    Prerouting,
+    Forward,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Rule {
+    id: RuleId,
+    matches: Vec<Match>,
+    action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Match {
+    test: Test,
+    negated: bool,
+}
+
+/// What a rule asks of a packet. One value of a list is enough.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Test {
+    /// Names of devices. A `*` at the end stands for any text.
+    Input(Vec<String>),
+    Output(Vec<String>),
+    Source(Vec<RangeInclusive<IpAddr>>),
+    Destination(Vec<RangeInclusive<IpAddr>>),
+    /// States of connections, in lower case.
+    State(Vec<String>),
+    Family(Family),
+    /// Whether the packet is unicast.
+    Unicast(bool),
+    Protocol,
+    /// A rate that the packets stay below.
+    Limit,
+    /// Anything else, such as ports, marks and named sets.
+    Unknown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Action {
+    /// The rule only counts.
+    Count,
+    Log,
+    Accept,
+    Drop,
+    Reject,
+    Return,
+    Jump(String),
+    Goto(String),
+    /// Anything else, such as a change of the packet or a queue.
+    Other,
+}
+
+impl Table {
+    /// Whether the table has a chain of this name.
+    pub fn has_chain(&self, name: &str) -> bool {
+        self.chains.contains_key(name)
+    }
+
+    /// Whether a rule leads what arrives from exactly this device to a chain whose name ends with `suffix`.
+    pub fn leads_to(&self, device: &str, suffix: &str) -> bool {
+        let from_device = Match { test: Test::Input(vec![device.to_owned()]), negated: false };
+        self.rules().any(|rule| {
+            rule.action.target().is_some_and(|name| name.ends_with(suffix))
+                && rule.matches.contains(&from_device)
+        })
+    }
+
+    /// Whether the agent's two rules are at each of these places, and nowhere else.
+    pub fn has_own_rules_at(&self, places: &[Place]) -> bool {
+        let mut own: Vec<&Place> = self.own.iter().map(|rule| &rule.place).collect();
+        own.sort_unstable();
+        own.into_iter().eq(places.iter().flat_map(|place| [place, place]))
+    }
+
+    fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.chains.values().flat_map(|chain| &chain.rules)
+    }
+
+    fn rule_at(&self, place: &Place) -> Option<&Rule> {
+        self.chains.get(&place.chain)?.rules.get(place.index)
+    }
+}
+
+impl Action {
+    /// The chain that the packet continues in.
+    fn target(&self) -> Option<&str> {
+        match self {
+            Self::Jump(chain) | Self::Goto(chain) => Some(chain),
+            _ => None,
+        }
+    }
+}
+
+/// Reads an address, or a subnet with its length.
+fn address_range(text: &str) -> Option<RangeInclusive<IpAddr>> {
+    let net = text.parse::<ipnet::IpNet>().or_else(|_| text.parse::<IpAddr>().map(Into::into)).ok()?;
+    Some(net.network()..=net.broadcast())
+}

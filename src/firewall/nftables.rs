@@ -1,0 +1,235 @@
+//! Reads tables as `nft --json` prints them (libnftables-json(5)), and writes the changes for `nft -f`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Display};
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use serde_json::Value;
+
+use super::{Action, Family, Hook, Match, OwnRule, Place, Rule, RuleId, Table, Test, address_range};
+
+/// The comment of the agent's rules.
+const COMMENT: &str = "overlayd";
+
+/// The name of a table.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TableName {
+    /// `ip`, `ip6` or `inet`, for example.
+    pub family: String,
+    /// The name within the family.
+    pub name: String,
+}
+
+/// A table of nftables.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Listed {
+    /// Its chains.
+    pub table: Table,
+    /// Whether only the program that made it can change it.
+    pub is_owned: bool,
+    /// Whether it has rules that only iptables makes.
+    pub has_xtables: bool,
+}
+
+impl Display for TableName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {}", self.family, self.name)
+    }
+}
+
+impl Listed {
+    /// The names of the chains that the kernel calls for packets between endpoints and the outside.
+    pub fn base_chains(&self) -> BTreeSet<&str> {
+        self.table.base_chains().map(|(name, _)| name).collect()
+    }
+
+    /// Leaves these base chains to another reader.
+    pub fn ignore(&mut self, names: &[&str]) {
+        for name in names {
+            self.table.chains.remove(*name);
+        }
+    }
+}
+
+/// Reads a list of chains, or a whole ruleset. Tables that are switched off are left out. What is not understood may match any
+/// packet.
+///
+/// # Errors
+/// The text is no JSON.
+pub fn parse(json: &str) -> Result<BTreeMap<TableName, Listed>, serde_json::Error> {
+    let (mut tables, mut dormant) = (BTreeMap::<TableName, Listed>::new(), BTreeSet::new());
+    let listing: Value = serde_json::from_str(json)?;
+    for (kind, object) in items(&listing["nftables"]).iter().filter_map(tagged) {
+        let field = |key: &str| text(&object[key]).to_owned();
+        let name = TableName {
+            family: field("family"),
+            name: field(if kind == "table" { "name" } else { "table" }),
+        };
+        match kind {
+            "table" => {
+                let has_flag = |flag| items(&object["flags"]).iter().any(|value| value == flag);
+                dormant.extend(has_flag("dormant").then(|| name.clone()));
+                tables.entry(name).or_default().is_owned = has_flag("owner");
+            }
+            "chain" => {
+                let chain = tables.entry(name).or_default().table.chains.entry(field("name")).or_default();
+                chain.policy_drops = object["policy"] == "drop";
+                chain.hook = match (text(&object["type"]), text(&object["hook"])) {
+                    ("filter", "forward") => Some(Hook::Forward),
+                    ("filter", "prerouting") => Some(Hook::Prerouting),
+                    _ => None,
+                };
+            }
+            "rule" => add_rule(tables.entry(name).or_default(), object),
+            _ => {}
+        }
+    }
+    tables.retain(|name, _| !dormant.contains(name));
+    Ok(tables)
+}
+
+/// The script that moves the agent's rules to these places.
+pub fn script(name: &TableName, table: &Table, device: &str, places: &[Place]) -> String {
+    let mut script = String::new();
+    for OwnRule { place, id } in &table.own {
+        if let RuleId::Handle(handle) = id {
+            script += &format!("delete rule {name} {} handle {handle}\n", place.chain);
+        }
+    }
+    for place in places {
+        let command = match table.rule_at(place).map(|rule| &rule.id) {
+            Some(RuleId::Handle(handle)) => format!("insert rule {name} {} position {handle}", place.chain),
+            _ => format!("add rule {name} {}", place.chain),
+        };
+        script += &format!("{command} iifname \"{device}\" accept comment \"{COMMENT}\"\n");
+        script += &format!(
+            "{command} oifname \"{device}\" ct state established,related accept comment \"{COMMENT}\"\n"
+        );
+    }
+    script
+}
+
+/// Finds a rule in the output of `nft --handle list ruleset`.
+pub fn rule_text<'a>(ruleset: &'a str, name: &TableName, handle: u64) -> Option<&'a str> {
+    let (start, end) = (format!("table {name} {{"), format!(" # handle {handle}"));
+    let table = ruleset.lines().skip_while(|line| !line.starts_with(&start)).skip(1);
+    table.take_while(|line| *line != "}").find_map(|line| line.trim().strip_suffix(&end))
+}
+
+fn add_rule(listed: &mut Listed, rule: &Value) {
+    let (name, id) = (text(&rule["chain"]), RuleId::Handle(rule["handle"].as_u64().unwrap_or_default()));
+    let rules = &mut listed.table.chains.entry(name.to_owned()).or_default().rules;
+    if rule["comment"] == COMMENT {
+        listed.table.own.push(OwnRule { place: Place { chain: name.to_owned(), index: rules.len() }, id });
+        return;
+    }
+    let (mut matches, mut last, mut may_end) = (Vec::new(), Action::Count, false);
+    for statement in items(&rule["expr"]) {
+        let (kind, value) = tagged(statement).unwrap_or(("", statement));
+        listed.has_xtables |= kind == "xt";
+        match (kind, text(&value["type"]), text(&value["name"])) {
+            ("counter", ..) | ("xt", "match", "comment") => {}
+            ("match", ..) => {
+                let (operator, left, right) = (text(&value["op"]), &value["left"], &value["right"]);
+                let is_known = ["==", "!=", "in", "!"].contains(&operator);
+                let test = if is_known { test(left, right) } else { Test::Unknown };
+                matches.push(Match { test, negated: operator.starts_with('!') });
+            }
+            ("limit", ..) => matches.push(Match { test: Test::Limit, negated: value["inv"] == true }),
+            // Each element of a map of verdicts is like a rule.
+            ("vmap", ..) if value["data"]["set"].is_array() => {
+                for element in items(&value["data"]["set"]) {
+                    let key = Match { test: test(&value["key"], &element[0]), negated: false };
+                    let matches = matches.iter().cloned().chain([key]).collect();
+                    rules.push(Rule { id: id.clone(), matches, action: action(&element[1]) });
+                }
+                return;
+            }
+            _ => {
+                let next = action(statement);
+                // A statement such as a quota ends the rule for some packets.
+                if may_end {
+                    matches.push(Match { test: Test::Unknown, negated: false });
+                }
+                may_end = next == Action::Other && kind != "mangle";
+                if last != Action::Other || next != Action::Log {
+                    last = next;
+                }
+            }
+        }
+    }
+    rules.push(Rule { id, matches, action: last });
+}
+
+fn action(statement: &Value) -> Action {
+    let Some((kind, value)) = tagged(statement) else { return Action::Other };
+    match (kind, text(&value["name"])) {
+        ("accept", _) => Action::Accept,
+        ("drop", _) => Action::Drop,
+        ("reject", _) | ("xt", "REJECT") => Action::Reject,
+        ("return", _) => Action::Return,
+        ("continue", _) => Action::Count,
+        ("log", _) | ("xt", "LOG" | "NFLOG") => Action::Log,
+        ("jump", _) => Action::Jump(text(&value["target"]).to_owned()),
+        ("goto", _) => Action::Goto(text(&value["target"]).to_owned()),
+        _ => Action::Other,
+    }
+}
+
+fn test(left: &Value, right: &Value) -> Test {
+    let values = items(right.get("set").unwrap_or(right));
+    // An element with a comment or a counter is wrapped.
+    let values = || values.iter().map(|value| value.get("elem").map_or(value, |element| &element["val"]));
+    // The elements of a named set are never read: there may be a million.
+    let name = |value: &Value| value.as_str().filter(|name| !name.starts_with('@')).map(str::to_owned);
+    let names = || values().map(name).collect::<Option<Vec<_>>>();
+    let ranges = || values().map(range).collect::<Option<Vec<_>>>();
+    let Some((kind, what)) = tagged(left) else { return Test::Unknown };
+    let test = match (kind, text(&what["protocol"]), text(what.get("key").unwrap_or(&what["field"]))) {
+        ("meta", _, "iif" | "iifname") => names().map(Test::Input),
+        ("meta", _, "oif" | "oifname") => names().map(Test::Output),
+        ("meta", _, "nfproto" | "protocol") => match text(right) {
+            "ipv4" | "ip" => Some(Test::Family(Family::V4)),
+            "ipv6" | "ip6" => Some(Test::Family(Family::V6)),
+            _ => None,
+        },
+        ("meta", _, "pkttype") => {
+            names().map(|types| Test::Unicast(types.iter().any(|name| name == "host" || name == "unicast")))
+        }
+        ("meta", _, "l4proto") | ("payload", "ip", "protocol") | ("payload", "ip6", "nexthdr") => {
+            Some(Test::Protocol)
+        }
+        ("ct", _, "state") => names().map(Test::State),
+        ("payload", "ip" | "ip6", "saddr") => ranges().map(Test::Source),
+        ("payload", "ip" | "ip6", "daddr") => ranges().map(Test::Destination),
+        _ => None,
+    };
+    test.unwrap_or(Test::Unknown)
+}
+
+fn range(value: &Value) -> Option<RangeInclusive<IpAddr>> {
+    match tagged(value) {
+        Some(("prefix", prefix)) => address_range(&format!("{}/{}", text(&prefix["addr"]), prefix["len"])),
+        Some(("range", ends)) => Some(text(&ends[0]).parse().ok()?..=text(&ends[1]).parse().ok()?),
+        _ => address_range(text(value)),
+    }
+}
+
+/// The key and the value of an object that has one key.
+fn tagged(value: &Value) -> Option<(&str, &Value)> {
+    value.as_object()?.iter().next().map(|(key, value)| (key.as_str(), value))
+}
+
+/// nft prints a list of one value as that value.
+fn items(value: &Value) -> &[Value] {
+    match value {
+        Value::Array(values) => values,
+        Value::Null => &[],
+        value => std::slice::from_ref(value),
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
