@@ -11,7 +11,7 @@ use overlay::reconcile::links::LinkAction;
 
 use crate::error::with_hint;
 use crate::kernel::netlink::Netlink;
-use crate::kernel::{bpf, docker_dns, host_access, netns};
+use crate::kernel::{bpf, docker_dns, firewall, netns};
 use crate::member::Member;
 use crate::store::{self, Key, Store, StoreError};
 use crate::{docker_api, listen, resolv_conf};
@@ -63,7 +63,7 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     let interfaces = netlink.interfaces().await?;
     report.step(
         "the rules for endpoints' access to the host",
-        host_access::remove(&config.vxlan_device, interfaces.names()),
+        firewall::remove(&config.vxlan_device, interfaces.names()),
     );
     if let Some(store) = store {
         report.step("the DNS settings of network namespaces", remove_dns_settings(&store).await);

@@ -211,6 +211,7 @@ impl EventLoop {
                 }
                 () = self.monitor.changed() => {}
                 () = self.attachments.changed() => {}
+                () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.grace_end) => {}
                 _ = tick.tick() => {
                     self.reconciler.forget();

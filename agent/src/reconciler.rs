@@ -30,7 +30,7 @@ use tracing::warn;
 
 use self::observation::ToNodes;
 use crate::kernel::bpf::DataPath;
-use crate::kernel::host_access::HostStack;
+use crate::kernel::firewall::Firewall;
 use crate::kernel::netlink::{Interfaces, Netlink};
 
 /// The input of one pass.
@@ -87,7 +87,7 @@ pub struct Reconciler {
     mesh: Mesh,
     /// The index of an underlay device on which XDP does not work, and the reason.
     xdp_failure: Option<(u32, String)>,
-    host_stack: HostStack,
+    firewall: Firewall,
     /// The host ends of veth pairs that existed at the end of the last pass.
     veths: BTreeSet<String>,
     /// The endpoints' interfaces as this agent has left them, by the names of the host ends.
@@ -101,7 +101,7 @@ impl Reconciler {
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
         let (desired, interfaces, to_nodes, local_addresses) = Default::default();
         let (tables, services, hooks) = Default::default();
-        let (failures, mesh, xdp_failure, host_stack, veths, far_ends, repaired) = Default::default();
+        let (failures, mesh, xdp_failure, firewall, veths, far_ends, repaired) = Default::default();
         Self {
             config,
             netlink,
@@ -117,7 +117,7 @@ impl Reconciler {
             failures,
             mesh,
             xdp_failure,
-            host_stack,
+            firewall,
             veths,
             far_ends,
             repaired,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use overlay::api::FailedAction;
+use overlay::api::{FailedAction, FirewallProblem};
 use overlay::intent::Intent;
 use overlay::model::NodeId;
 use overlay::reachability::ReachabilityReport;
@@ -41,6 +41,8 @@ pub struct LocalState {
     pub underlay_error: Option<String>,
     /// The failed steps that the reconciler retries.
     pub failures: Vec<FailedAction>,
+    /// The rules of the host's firewall that keep endpoints from the outside.
+    pub firewall: Vec<FirewallProblem>,
     /// The hook where the mesh program runs.
     pub mesh: Mesh,
     /// The peers whose data ports reply.

@@ -85,9 +85,9 @@ pub use service::{
 };
 pub use stats::{BackendStats, ServiceStats, Stats};
 pub use status::{
-    DataPortStatus, DockerStatus, DropCount, EvictedFlows, FailedAction, GossipStatus, IgnoredLabels,
-    Majority, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints, RoleStatus, SharedName, Status,
-    UnderlayStatus, UnreachablePair,
+    DataPortStatus, DockerStatus, DropCount, EvictedFlows, FailedAction, FirewallProblem, GossipStatus,
+    IgnoredLabels, Majority, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints, RoleStatus,
+    SharedName, Status, UnderlayStatus, UnreachablePair,
 };
 
 // The names of 3b8f79e.

@@ -69,6 +69,10 @@ pub struct Status {
     /// The endpoints on all nodes whose containers have too many labels. Proxies do not get them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted_labels: Vec<OmittedLabels>,
+    /// The rules of this host's firewall that keep endpoints from the outside. They may be intended, so the node is ready all the
+    /// same.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub firewall: Vec<FirewallProblem>,
     /// The flows in use that this node had to forget since the data path was first loaded, because its flow table was
     /// full.
     #[serde(default)]
@@ -131,6 +135,15 @@ pub struct SharedName {
     pub name: String,
     /// The host names of the endpoints' nodes.
     pub hostnames: Vec<String>,
+}
+
+/// A rule of the host's firewall that keeps endpoints from the outside.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirewallProblem {
+    /// The table, the chain and the rule, and what it drops.
+    pub cause: String,
+    /// What to do.
+    pub hint: String,
 }
 
 /// An endpoint whose container's labels are too large to travel between the nodes.

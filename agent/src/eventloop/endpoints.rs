@@ -191,8 +191,10 @@ impl EventLoop {
                 failed = true;
             }
             let has_names = self.docker_dns.wait_for(attachment.netns.id);
+            let has_egress = self.reconciler.firewall_prepared();
             tokio::spawn(async move {
                 has_names.await;
+                has_egress.await;
                 drop(reply.send(result.map(|()| AttachOutcome::Attached(Box::new(attachment)))));
             });
         }

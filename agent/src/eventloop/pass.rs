@@ -135,6 +135,7 @@ impl EventLoop {
                 underlay: self.underlay.clone(),
                 underlay_error: self.underlay_error.clone(),
                 failures: self.reconciler.failures(),
+                firewall: self.reconciler.firewall_problems(),
                 mesh: self.reconciler.mesh().clone(),
                 reachability: self.monitor.report(),
                 drops,

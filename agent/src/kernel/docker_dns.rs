@@ -13,7 +13,8 @@ use overlay_abi::gateway_port;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{netns, nft};
+use super::firewall::nft;
+use super::netns;
 
 /// The address of Docker's resolver.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);

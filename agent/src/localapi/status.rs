@@ -27,7 +27,7 @@ use crate::error::internal;
 use crate::eventloop::Request;
 use crate::gossip::{Counters, Snapshot};
 use crate::intent_follower::ManagerLink;
-use crate::kernel::{host_access, netns};
+use crate::kernel::{firewall, netns};
 use crate::member::description::hostname;
 use crate::state::{AgentState, LocalState, MemberHandle};
 use crate::version;
@@ -53,7 +53,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
     let own_name = member.map(|member| intent.hostname(member.node));
     waiting_for.extend(data_port::waiting_for(&data_port, own_name.as_deref()));
     let evicted = flows::run_blocking(&context, |observer| observer.evicted_flows()).await?;
-    let too_many = tokio::task::spawn_blocking(host_access::refused_connections).await.map_err(internal)?;
+    let too_many = tokio::task::spawn_blocking(firewall::refused_connections).await.map_err(internal)?;
     let remote =
         snapshot.view.endpoints().filter(|(node, _)| Some(*node) != member.map(|member| member.node));
     Ok(Json(Status {
@@ -92,6 +92,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
             .unwrap_or_default(),
         ignored_labels: declared::ignored(&intent, &state.attachments),
         omitted_labels: omitted_labels(&intent, &snapshot),
+        firewall: state.local.firewall.clone(),
         evicted_flows: evicted_flows(evicted, &state.attachments, &intent),
         gossip: gossip(&snapshot.counters),
     }))

@@ -1,10 +1,15 @@
 //! The reconciler's step that lets endpoints reach the host and the outside.
 
+use overlay::api::FirewallProblem;
 use overlay::reconcile::host_access::HostAccess;
 use overlay::reconcile::links::Links;
 
 use super::{Pass, Reconciler};
-use crate::kernel::host_access;
+use crate::kernel::firewall::Wanted;
+use crate::kernel::{Problem, host_access};
+
+/// The name of the step.
+const STEP: &str = "let endpoints reach the host and the outside";
 
 impl Reconciler {
     /// Prepares the host's own network stack for endpoints.
@@ -15,14 +20,39 @@ impl Reconciler {
         };
         let allowed = host_access::allow_route_lookups(&vxlan.name);
         pass.record(&"let the data path look up routes", allowed);
-        // Without an endpoint, what is there does no harm.
-        let Some(access) = HostAccess::new(&vxlan.name, tables, services) else { return Ok(()) };
-        // The kernel does not report it when others change these settings.
-        let verify = self.hooks.is_none();
-        self.interfaces().await?;
-        let Some(interfaces) = &self.interfaces else { return Ok(()) };
-        let applied = self.host_stack.apply(&access, &self.netlink, interfaces.names(), verify).await;
-        pass.record(&"let endpoints reach the host and the outside", applied);
+        let Some(access) = HostAccess::new(&vxlan.name, tables, services) else {
+            // Without an endpoint, what is there does no harm.
+            return self.firewall.want(None, std::iter::empty());
+        };
+        // The routes are set again whenever the hooks are read again.
+        let is_known =
+            self.hooks.is_some() && self.firewall.wanted().is_some_and(|wanted| wanted.access == access);
+        if !is_known || pass.previous.contains_key(STEP) {
+            pass.record(&STEP, self.netlink.add_host_routes(&access.device, access.mtu).await);
+            let wanted = Wanted { access, outside: self.netlink.default_devices().await };
+            let devices: Vec<String> = self.interfaces().await?.names().collect();
+            pass.record(&STEP, self.firewall.want(Some(wanted), devices.into_iter()));
+        }
+        pass.record(&STEP, self.firewall.result());
         Ok(())
+    }
+
+    /// Waits until the node's endpoints can open connections to the outside, or that has failed.
+    pub fn firewall_prepared(&self) -> impl Future<Output = ()> + use<> {
+        self.firewall.prepared()
+    }
+
+    /// Waits until there is news about the host's firewall.
+    pub async fn firewall_changed(&mut self) {
+        self.firewall.changed().await;
+    }
+
+    /// The rules of the host's firewall that keep endpoints from the outside.
+    pub fn firewall_problems(&self) -> Vec<FirewallProblem> {
+        self.firewall
+            .problems()
+            .into_iter()
+            .map(|Problem { cause, hint }| FirewallProblem { cause, hint })
+            .collect()
     }
 }

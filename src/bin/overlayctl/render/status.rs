@@ -47,6 +47,12 @@ pub(crate) fn status(status: &Status) -> String {
             status.shared_names.iter().map(|shared| [shared.name.clone(), shared.hostnames.join(", ")]);
         text.push_str(&table(["NAME", "NODES"], rows));
     }
+    if !status.firewall.is_empty() {
+        text.push_str("\nThis host's firewall keeps containers from the outside:\n");
+        text.extend(
+            status.firewall.iter().map(|problem| format!("{}\nhint: {}\n", problem.cause, problem.hint)),
+        );
+    }
     text.push_str(&omitted_labels(status));
     if !status.ignored_labels.is_empty() {
         text.push_str("\nContainers on this node whose service is not as their labels say:\n");

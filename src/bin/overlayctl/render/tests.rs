@@ -288,6 +288,7 @@ fn status_of_a_ready_worker() -> Status {
         refused: vec![],
         shared_names: vec![],
         omitted_labels: vec![],
+        firewall: vec![],
         evicted_flows: vec![],
         gossip: GossipStatus { pushes_sent: 5, syncs: 7, ..GossipStatus::default() },
         ignored_labels: Vec::new(),

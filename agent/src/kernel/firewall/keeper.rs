@@ -1,0 +1,138 @@
+//! The thread that keeps the rules in place. While nothing changes, it starts no program.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::own_table::{self, OwnTable};
+use super::{Wanted, legacy, nfnetlink, ruleset};
+use crate::kernel::Problem;
+
+/// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
+/// firewall rule by rule.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval for what costs more or changes rarely: iptables-legacy, the settings for forwarding, and failed attempts. No change
+/// waits longer.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// On a host whose rules change all the time, the thread works for one part in so many between those intervals.
+const SHARE_OF_TIME: u32 = 50;
+/// How much of that it can save up.
+const BURST: Duration = Duration::from_secs(5);
+
+/// What the event loop asks for.
+pub(super) struct Request {
+    pub(super) number: u64,
+    pub(super) wanted: Wanted,
+    /// All devices of the host.
+    pub(super) devices: BTreeSet<String>,
+}
+
+/// The outcome of an attempt.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Report {
+    /// The number of the request.
+    pub(super) number: u64,
+    pub(super) error: Option<String>,
+    pub(super) problems: Vec<Problem>,
+}
+
+/// Equal versions stand for equal rules.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Version {
+    nftables: Option<u32>,
+    legacy: u64,
+}
+
+struct Keeper {
+    own_table: OwnTable,
+    reports: watch::Sender<Report>,
+    /// What the latest attempt was about, unless it has to be repeated.
+    done: Option<(Wanted, Version)>,
+    /// What the latest poll has found.
+    seen: Version,
+    next_resync: Instant,
+    /// The time that the thread may still spend, and when that was counted.
+    credit: (Duration, Instant),
+}
+
+/// Starts the thread in the caller's network namespace.
+pub(super) fn start() -> io::Result<(mpsc::Sender<Option<Request>>, watch::Receiver<Report>)> {
+    let ((requests, inbox), (reports, outbox)) = (mpsc::channel(), watch::channel(Report::default()));
+    let keeper = Keeper {
+        own_table: OwnTable::default(),
+        reports,
+        done: None,
+        seen: Version { nftables: None, legacy: 0 },
+        next_resync: Instant::now(),
+        credit: (BURST, Instant::now()),
+    };
+    thread::Builder::new().name("firewall".to_owned()).spawn(move || keeper.run(&inbox))?;
+    Ok((requests, outbox))
+}
+
+impl Version {
+    fn read() -> Self {
+        Self { nftables: nfnetlink::generation(), legacy: legacy::fingerprint() }
+    }
+}
+
+impl Keeper {
+    fn run(mut self, inbox: &mpsc::Receiver<Option<Request>>) {
+        let mut request = None;
+        loop {
+            match inbox.recv_timeout(if request.is_some() { POLL_INTERVAL } else { Duration::MAX }) {
+                Ok(new) => {
+                    request = inbox.try_iter().last().unwrap_or(new);
+                    self.next_resync = Instant::now();
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            let Some(request) = &request else { continue };
+            let mut report =
+                if self.is_outdated(request) { self.repair(request) } else { self.reports.borrow().clone() };
+            report.number = request.number;
+            self.reports.send_if_modified(|old| std::mem::replace(old, report.clone()) != report);
+        }
+    }
+
+    fn is_outdated(&mut self, request: &Request) -> bool {
+        let (now, before) = (Instant::now(), self.seen);
+        self.credit = ((self.credit.0 + (now - self.credit.1) / SHARE_OF_TIME).min(BURST), now);
+        let is_resync = now >= self.next_resync;
+        if is_resync {
+            (self.seen, self.next_resync) = (Version::read(), now + RESYNC_INTERVAL);
+        } else {
+            self.seen.nftables = nfnetlink::generation();
+        }
+        let Some((wanted, version)) = &self.done else { return is_resync };
+        let has_changed = *wanted != request.wanted || *version != self.seen;
+        if is_resync {
+            has_changed || version.nftables.is_none() || own_table::forwarding_is_off()
+        } else {
+            has_changed && self.seen == before && self.credit.0 > POLL_INTERVAL
+        }
+    }
+
+    fn repair(&mut self, Request { number, wanted, devices }: &Request) -> Report {
+        let (start, version) = (Instant::now(), Version::read());
+        let mut problems = Vec::new();
+        let result = self
+            .own_table
+            .apply(&wanted.access, devices)
+            .and_then(|()| ruleset::accept(wanted, &mut problems));
+        // If anything has changed meanwhile, also by the attempt itself, another one follows.
+        self.seen = Version::read();
+        self.done = result.is_ok().then(|| (wanted.clone(), version));
+        self.credit.0 = self.credit.0.saturating_sub(start.elapsed());
+        for problem in problems.iter().filter(|problem| !self.reports.borrow().problems.contains(problem)) {
+            warn!(cause = problem.cause, hint = problem.hint, "the host's firewall is in the way");
+        }
+        Report { number: *number, error: result.err().map(|error| format!("{error:#}")), problems }
+    }
+}

@@ -1,0 +1,52 @@
+//! Runs the program `nft`, in the calling thread's network namespace.
+//!
+//! Most of its commands that list anything first read the elements of all sets, also with `--terse`. That takes seconds on a host
+//! with a block list. The commands here do not.
+
+use std::io::{self, ErrorKind};
+
+use anyhow::{Result, ensure};
+
+use crate::error::with_hint;
+use crate::kernel::host_program;
+
+/// Returns the text of all tables of a family, with handles and without the values of counters.
+pub(super) fn ruleset(family: &str) -> Result<String> {
+    run(&["--terse", "--stateless", "--handle", "list", "ruleset", family], "")
+}
+
+/// Returns the same as JSON.
+pub(super) fn ruleset_json(family: &str) -> Result<String> {
+    run(&["--terse", "--json", "list", "ruleset", family], "")
+}
+
+/// Lists all chains as JSON, without their rules.
+pub(super) fn chains_json() -> Result<String> {
+    run(&["--terse", "--json", "list", "chains"], "")
+}
+
+/// Returns the text of one set of a table of the family `inet`, with its elements.
+pub(super) fn set(table: &str, name: &str) -> Result<String> {
+    run(&["list", "set", "inet", table, name], "")
+}
+
+/// Applies a script: either all of it, or nothing.
+///
+/// # Errors
+/// `nft` is not installed, or refuses the script.
+pub(in crate::kernel) fn apply(script: &str) -> Result<()> {
+    run(&["-f", "-"], script).map(drop)
+}
+
+fn run(arguments: &[&str], input: &str) -> Result<String> {
+    let output = host_program::run("nft", arguments, input).map_err(explain)?;
+    ensure!(output.status.success(), "nft: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+fn explain(error: io::Error) -> anyhow::Error {
+    if error.kind() == ErrorKind::NotFound {
+        return with_hint("nft is not installed", "install the package nftables");
+    }
+    anyhow::Error::new(error).context("nft")
+}

@@ -1,0 +1,248 @@
+//! The agent's own table, which masquerades and limits endpoints' connections, and the settings that let the host forward them.
+//!
+//! The host sees each endpoint under a node-local address (see [`overlay_abi::node_local`]), which never leaves it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use anyhow::{Context as _, Result};
+use ipnet::IpNet;
+use overlay::reconcile::host_access::HostAccess;
+use overlay_abi::node_local;
+
+use super::{nfnetlink, nft};
+
+/// The node-local addresses.
+pub(super) const INSIDE: [IpNet; 2] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(node_local::V4_PREFIX, 0, 0, 0)), 8),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::from_octets(node_local::V6_PREFIX.0)), 96),
+];
+
+/// Whether the host forwards packets.
+const FORWARD4: &str = "/proc/sys/net/ipv4/ip_forward";
+const FORWARD6: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
+
+/// The folder with the IPv6 settings of each device.
+const DEVICES6: &str = "/proc/sys/net/ipv6/conf";
+
+/// The name of the table with the rules.
+pub(super) const TABLE: &str = "overlay";
+/// The sets of devices of which the host forwards nothing, for IPv4 and for IPv6.
+const CLOSED: [&str; 2] = ["closed4", "closed6"];
+/// The set of devices whose `accept_ra` the agent has raised. No rule uses it: `remove` does.
+const RAISED: &str = "accept_ra";
+/// The part of the host's connection table that the open connections of one endpoint can fill.
+const SHARE: u32 = 4;
+/// The part that its closed TCP connections can fill.
+const CLOSED_SHARE: u32 = 2;
+/// The size of the connection table if the kernel does not tell.
+const DEFAULT_CONNECTIONS: u32 = 65_536;
+/// How long the kernel remembers a closed TCP connection, in seconds, if it does not tell.
+const DEFAULT_TIME_WAIT: u32 = 120;
+/// The counter of the connections that were refused because an endpoint had too many.
+const REFUSED: &str = "refused";
+
+/// The settings of the host's network stack that the agent has made.
+#[derive(Debug, Default)]
+pub(super) struct OwnTable {
+    /// The parameters of the table, and its text as the kernel had it then.
+    applied: Option<(HostAccess, Option<String>)>,
+    /// The devices of which the host forwarded nothing before, for IPv4 and for IPv6. The host must not become a router
+    /// for what lies behind them.
+    closed: [BTreeSet<String>; 2],
+    /// The devices that accept router advertisements although the host forwards packets now. Otherwise it would lose the
+    /// routes that it has learnt from them (`accept_ra`, Documentation/networking/ip-sysctl.rst).
+    raised: BTreeSet<String>,
+}
+
+impl OwnTable {
+    /// Makes the settings that the kernel does not have. `devices` are all that the host has.
+    ///
+    /// # Errors
+    /// The kernel refuses a setting, or `nft` is not installed.
+    pub(super) fn apply(&mut self, access: &HostAccess, devices: &BTreeSet<String>) -> Result<()> {
+        let rules = list()?;
+        if let (None, Some(rules)) = (&self.applied, &rules) {
+            self.closed = [elements(rules, CLOSED[0])?, elements(rules, CLOSED[1])?];
+            self.raised = elements(rules, RAISED)?;
+        }
+        // If somebody switches forwarding off later, the host may have other containers by then.
+        let is_new = self.applied.is_none() && rules.is_none();
+        let others = devices.iter().filter(|device| is_new && **device != access.device).cloned().collect();
+        let to_enable = self.close(&others);
+        let to_raise =
+            if to_enable.contains(&FORWARD6) { devices_with_accept_ra("1")? } else { BTreeSet::new() };
+        self.raised.extend(to_raise.iter().cloned());
+        // A reload of the firewall may bring back the table as it was when somebody saved the rules.
+        if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
+            nft::apply(&self.rules(access))?;
+            let rules = list()?.context("another program has removed the agent's table at once")?;
+            self.applied = Some((access.clone(), Some(rules)));
+        }
+        to_raise.iter().try_for_each(|device| set_accept_ra(device, "2"))?;
+        for setting in to_enable {
+            fs::write(setting, "1").with_context(|| format!("writing {setting}"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the settings that still keep the host from forwarding packets between endpoints and the outside. The
+    /// rules must keep it from forwarding anything for these devices, once the settings are enabled.
+    fn close(&mut self, devices: &BTreeSet<String>) -> Vec<&'static str> {
+        let mut to_enable = Vec::new();
+        for (setting, closed) in [FORWARD4, FORWARD6].into_iter().zip(&mut self.closed) {
+            if is_off(setting) {
+                closed.extend(devices.iter().cloned());
+                to_enable.push(setting);
+            }
+        }
+        to_enable
+    }
+
+    /// The count of connections leaves out those that are closed, which also take a place in the host's table for a while. So
+    /// an endpoint may open only as many at once, and then as many as the kernel forgets.
+    fn rules(&self, access: &HostAccess) -> String {
+        let HostAccess { device, tcp_ports, udp_ports, .. } = access;
+        let [inside4, inside6] = INSIDE.map(|net| net.to_string());
+        let connections = conntrack_setting("max").unwrap_or(DEFAULT_CONNECTIONS);
+        let (limit, burst) = (connections / SHARE, connections / CLOSED_SHARE);
+        let time_wait = conntrack_setting("tcp_timeout_time_wait").unwrap_or(DEFAULT_TIME_WAIT);
+        let rate = (burst / time_wait.max(1)).max(1);
+        let [closed4, closed6, raised] = [&self.closed[0], &self.closed[1], &self.raised].map(|devices| {
+            let names: Vec<String> = devices.iter().map(|device| format!("\"{device}\"")).collect();
+            if names.is_empty() { String::new() } else { format!("elements = {{ {} }}", names.join(", ")) }
+        });
+        let masquerade = |family: &str, inside: &str| {
+            format!(
+                "{family} saddr {inside} oifname != \"{device}\" meta l4proto tcp masquerade to :{tcp_ports}
+                {family} saddr {inside} oifname != \"{device}\" meta l4proto udp masquerade to :{udp_ports}
+                {family} saddr {inside} oifname != \"{device}\" masquerade"
+            )
+        };
+        format!(
+            "table inet {TABLE}
+            delete table inet {TABLE}
+            table inet {TABLE} {{
+                comment \"Overlay's endpoints and this host; overlayd replaces this table\"
+                set closed4 {{ type ifname; {closed4}; }}
+                set closed6 {{ type ifname; {closed6}; }}
+                set {RAISED} {{ type ifname; {raised}; }}
+                set connections4 {{ type ipv4_addr; size 65535; flags dynamic; }}
+                set connections6 {{ type ipv6_addr; size 65535; flags dynamic; }}
+                set opened4 {{ type ipv4_addr; size 65535; flags dynamic,timeout; timeout 10m; }}
+                set opened6 {{ type ipv6_addr; size 65535; flags dynamic,timeout; timeout 10m; }}
+                counter {REFUSED} {{ comment \"connections of endpoints that had too many\"; }}
+                chain from_endpoints {{
+                    type filter hook prerouting priority mangle
+                    iifname != \"{device}\" accept
+                    ct state invalid drop
+                    ct state != new accept
+                    add @connections4 {{ ip saddr ct count over {limit} }} counter name {REFUSED} drop
+                    add @connections6 {{ ip6 saddr ct count over {limit} }} counter name {REFUSED} drop
+                    meta l4proto != tcp accept
+                    update @opened4 {{ ip saddr limit rate over {rate}/second burst {burst} packets }} \
+                        counter name {REFUSED} drop
+                    update @opened6 {{ ip6 saddr limit rate over {rate}/second burst {burst} packets }} \
+                        counter name {REFUSED} drop
+                }}
+                chain forward {{
+                    type filter hook forward priority filter - 5
+                    ct status dnat accept
+                    oifname \"{device}\" ct direction original drop
+                    iifname \"{device}\" accept
+                    ct state established,related accept
+                    meta nfproto ipv4 iifname @closed4 drop
+                    meta nfproto ipv6 iifname @closed6 drop
+                }}
+                chain source_nat {{
+                    type nat hook postrouting priority srcnat
+                    {masquerade4}
+                    {masquerade6}
+                }}
+                chain after_nat {{
+                    type filter hook postrouting priority srcnat + 1
+                    oifname \"{device}\" accept
+                    ip saddr {inside4} drop
+                    ip6 saddr {inside6} drop
+                }}
+            }}",
+            masquerade4 = masquerade("ip", &inside4),
+            masquerade6 = masquerade("ip6", &inside6),
+        )
+    }
+}
+
+/// Whether somebody has switched forwarding off.
+pub(super) fn forwarding_is_off() -> bool {
+    [FORWARD4, FORWARD6].into_iter().any(is_off)
+}
+
+/// A kernel without IPv6 has no setting for it.
+fn is_off(setting: &str) -> bool {
+    fs::read_to_string(setting).is_ok_and(|value| value.trim() == "0")
+}
+
+/// See [`super::remove`].
+pub(super) fn remove(devices: &BTreeSet<String>) -> Result<()> {
+    let Some(rules) = list()? else { return Ok(()) };
+    for (setting, set) in [FORWARD4, FORWARD6].into_iter().zip(CLOSED) {
+        let closed = elements(&rules, set)?;
+        if !closed.is_empty() && devices.is_subset(&closed) {
+            fs::write(setting, "0").with_context(|| format!("writing {setting}"))?;
+            if setting == FORWARD6 {
+                let raised = &elements(&rules, RAISED)? & &devices_with_accept_ra("2")?;
+                raised.iter().try_for_each(|device| set_accept_ra(device, "1"))?;
+            }
+        }
+    }
+    nft::apply(&format!("delete table inet {TABLE}"))
+}
+
+fn devices_with_accept_ra(wanted: &str) -> Result<BTreeSet<String>> {
+    let mut devices = BTreeSet::new();
+    for device in fs::read_dir(DEVICES6)? {
+        let device = device?;
+        if fs::read_to_string(device.path().join("accept_ra")).is_ok_and(|value| value.trim() == wanted) {
+            devices.extend(device.file_name().into_string());
+        }
+    }
+    Ok(devices)
+}
+
+/// A device that is gone meanwhile needs no setting.
+fn set_accept_ra(device: &str, value: &str) -> Result<()> {
+    let setting = format!("{DEVICES6}/{device}/accept_ra");
+    match fs::write(&setting, value) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        result => result.with_context(|| format!("writing {setting}")),
+    }
+}
+
+fn conntrack_setting(name: &str) -> Option<u32> {
+    fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok()
+}
+
+/// The number of connections to the host and the outside that were refused since the rules were last changed, because an endpoint
+/// had too many.
+pub fn refused_connections() -> u64 {
+    nfnetlink::counted_packets(TABLE, REFUSED).unwrap_or_default()
+}
+
+/// The lines of the table that have a handle, if it exists. Others may change by themselves, such as the number of elements of a set.
+fn list() -> Result<Option<String>> {
+    let (ruleset, start) = (nft::ruleset("inet")?, format!("table inet {TABLE} {{"));
+    let lines = ruleset.lines().skip_while(|line| !line.starts_with(&start)).take_while(|line| *line != "}");
+    Ok(Some(lines.filter(|line| line.contains("# handle ")).collect::<String>())
+        .filter(|text| !text.is_empty()))
+}
+
+/// The names in a set, if the table with this text has it.
+fn elements(table: &str, set: &str) -> Result<BTreeSet<String>> {
+    if !table.contains(&format!("set {set} {{")) {
+        return Ok(BTreeSet::new());
+    }
+    let text = nft::set(TABLE, set)?;
+    let elements = text.split_once("elements = {").map_or("", |(_, names)| names);
+    Ok(elements.split('"').skip(1).step_by(2).map(str::to_owned).collect())
+}
