@@ -4,6 +4,7 @@ mod churn;
 mod deploys;
 mod disruption;
 mod earlier_programs;
+mod firewalls;
 mod names;
 mod partition;
 mod syn_flood;

@@ -11,6 +11,7 @@ mod docker_api;
 mod egress;
 mod errors;
 mod excluded_nodes;
+mod firewalls;
 mod flows;
 mod former_api;
 mod forwarding_endpoints;

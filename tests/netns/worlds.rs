@@ -111,6 +111,47 @@ fn network_cards() {
     check_all(World::Cards);
 }
 
+/// Together, these would make `make test` too slow.
+#[cfg(feature = "long")]
+mod long_hosts {
+    use super::{World, check_all};
+
+    #[test]
+    fn firewalld_with_iptables() {
+        check_all(World::FirewalldWithIptables);
+    }
+
+    #[test]
+    fn iptables_as_puppet_writes_it() {
+        check_all(World::Puppet);
+    }
+
+    #[test]
+    fn iptables_legacy() {
+        check_all(World::IptablesLegacy);
+    }
+
+    #[test]
+    fn nftables_with_a_last_rule_that_rejects() {
+        check_all(World::Nftables);
+    }
+
+    #[test]
+    fn ufw() {
+        check_all(World::Ufw);
+    }
+
+    #[test]
+    fn a_block_list() {
+        check_all(World::BlockList);
+    }
+
+    #[test]
+    fn the_version_number_of_rhel_9() {
+        check_all(World::RedHatVersion);
+    }
+}
+
 /// A cluster of three nodes with an endpoint on each, and a client outside.
 struct Cluster<'a> {
     lab: &'a Lab,
@@ -178,6 +219,13 @@ fn containers_reach_the_outside(cluster: &Cluster<'_>) -> Result<()> {
             })?;
             tcp_transfer(&endpoint.netns, client, address, TRANSFER)?;
         }
+    }
+    for node in cluster.nodes {
+        eventually("status has no complaint about the firewall", TIMEOUT, || {
+            let problems = node.status()?.firewall;
+            ensure!(problems.is_empty(), "{problems:?}");
+            Ok(())
+        })?;
     }
     Ok(())
 }

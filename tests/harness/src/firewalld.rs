@@ -25,13 +25,14 @@ const ZONE: &str = "<zone><port protocol=\"udp\" port=\"4789\"/><port protocol=\
 pub(crate) struct Firewalld(Vec<Child>);
 
 impl Firewalld {
-    /// Starts firewalld with its usual rules, and makes the node's agent find it.
+    /// Starts firewalld with its usual rules, and makes the node's agent find it. `backend` is `nftables` or `iptables`.
     ///
     /// # Errors
     /// A program cannot be started, or does not answer.
-    pub(crate) fn start(node: &Node, folder: &Path) -> Result<Self> {
+    pub(crate) fn start(node: &Node, folder: &Path, backend: &str) -> Result<Self> {
         fs::create_dir_all(folder.join("zones"))?;
         fs::write(folder.join("zones/public.xml"), ZONE)?;
+        fs::write(folder.join("firewalld.conf"), format!("FirewallBackend={backend}\n"))?;
         let (bus, config, agent) = (folder.join("bus"), folder.join("bus.conf"), folder.join("overlayd"));
         fs::write(&config, BUS.replace("%s", &bus.to_string_lossy()))?;
         let address = format!("unix:path={}", bus.display());

@@ -9,11 +9,10 @@ use tun_tap::Mode;
 use crate::cable::Cable;
 use crate::external::ExternalNetwork;
 use crate::firewalld::Firewalld;
-use crate::ipsec;
 use crate::lab::Lab;
 use crate::netns::Netns;
 use crate::node::Node;
-use crate::underlay;
+use crate::{firewall, ipsec, kernel_release, underlay};
 
 /// The MTU of the links in worlds with a small one, in bytes.
 const SMALL_MTU: u16 = 1400;
@@ -43,6 +42,20 @@ pub enum World {
     Docker,
     /// The hosts run firewalld, as many distributions do. It rejects what they forward, and closes most ports.
     Firewalld,
+    /// The same with its older backend.
+    FirewalldWithIptables,
+    /// The last rule of iptables has a comment and drops everything, as Puppet writes it.
+    Puppet,
+    /// The same rules in iptables-legacy, while the program `iptables` shows others.
+    IptablesLegacy,
+    /// The last rule of a chain of nftables jumps to one that logs and rejects.
+    Nftables,
+    /// The hosts run ufw, and it rejects what they forward.
+    Ufw,
+    /// The firewall has a list of 100,000 addresses.
+    BlockList,
+    /// The kernel has the version number of RHEL 9. It is still this machine's.
+    RedHatVersion,
     /// The way to one node has a smaller MTU. The routers there report packets that are too big.
     SmallMtu,
     /// As before, but the routers report nothing. They only lower the MSS of TCP connections between the hosts.
@@ -79,6 +92,13 @@ impl World {
             Self::Bridge => "the address on a bridge",
             Self::Docker => "Docker and kube-proxy, with their firewall rules",
             Self::Firewalld => "firewalld",
+            Self::FirewalldWithIptables => "firewalld with its backend iptables",
+            Self::Puppet => "iptables with a last rule that drops, as Puppet writes it",
+            Self::IptablesLegacy => "iptables-legacy",
+            Self::Nftables => "nftables with a last rule that logs and rejects",
+            Self::Ufw => "ufw",
+            Self::BlockList => "a block list of 100,000 addresses",
+            Self::RedHatVersion => "a recent kernel that calls itself 5.14, as that of RHEL 9",
             Self::SmallMtu => "routers with a smaller MTU",
             Self::SmallMtuInSilence => "routers with a smaller MTU, ICMP filtered",
             Self::NarrowSwitch => "a switch with a smaller MTU than the cards",
@@ -144,10 +164,28 @@ impl World {
             }
             Self::Bridge => nodes.iter().try_for_each(move_to_bridge)?,
             Self::Docker => nodes.iter().try_for_each(|node| prepare_docker(lab, node))?,
-            Self::Firewalld => {
+            Self::Firewalld | Self::FirewalldWithIptables => {
+                let backend = if self == Self::Firewalld { "nftables" } else { "iptables" };
                 for node in nodes {
                     let folder = lab.folder().join(format!("{}-firewalld", node.name()));
-                    external.keep(Firewalld::start(node, &folder)?);
+                    external.keep(Firewalld::start(node, &folder, backend)?);
+                }
+            }
+            Self::Puppet | Self::IptablesLegacy => {
+                let backend = if self == Self::Puppet { "nft" } else { "legacy" };
+                nodes
+                    .iter()
+                    .try_for_each(|node| firewall::load_iptables(lab, node, backend, firewall::PUPPET))?;
+            }
+            Self::Nftables => {
+                nodes.iter().try_for_each(|node| firewall::load_nftables(lab, node, firewall::NFTABLES))?
+            }
+            Self::Ufw => nodes.iter().try_for_each(|node| firewall::enable_ufw(lab, node))?,
+            Self::BlockList => nodes.iter().try_for_each(|node| firewall::load_block_list(lab, node))?,
+            Self::RedHatVersion => {
+                for node in nodes {
+                    let folder = lab.folder().join(format!("{}-release", node.name()));
+                    kernel_release::pretend(node, &folder, "5.14.0-570.12.1.el9_6.x86_64")?;
                 }
             }
             Self::TwoUplinks => add_uplinks(lab, external.router())?,
