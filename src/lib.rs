@@ -27,6 +27,7 @@
 //! | [`removal`] | whether a network may be removed |
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
 //! | [`traffic`] | the traffic counters of services |
+//! | [`yaml`] | YAML for stack files and manifests, and its limits |
 #![forbid(unsafe_code)]
 
 pub mod api;
@@ -51,6 +52,7 @@ pub mod reconcile;
 pub mod removal;
 pub mod stack;
 pub mod traffic;
+pub mod yaml;
 
 #[cfg(test)]
 mod fixtures;

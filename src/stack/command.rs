@@ -4,7 +4,7 @@
 use std::mem::take;
 
 use super::variables::{self, Part};
-use super::yaml::Value;
+use crate::yaml::Value;
 
 /// The characters that Swarm and Compose treat differently.
 const DISPUTED: [char; 10] = [';', '&', '|', '<', '>', '(', ')', '`', '#', '\\'];

@@ -2,6 +2,11 @@
 
 use std::fmt::Display;
 
+use crate::yaml::YamlError;
+
+const SAME_FILE: &str =
+    "give the file that you have given to `docker stack deploy`, with the same environment variables";
+
 /// A stack cannot be converted. `Display` prints the cause without the hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}")]
@@ -17,14 +22,17 @@ impl StackError {
 
     /// Something at `place`, a line or a setting, that Swarm does not accept either.
     pub(super) fn invalid(place: impl Display, cause: impl Display) -> Self {
-        Self::new(
-            format!("{place}: {cause}"),
-            "give the file that you have given to `docker stack deploy`, with the same environment variables",
-        )
+        Self::new(format!("{place}: {cause}"), SAME_FILE)
     }
 
     /// What the user can do about the error.
     pub fn hint(&self) -> &str {
         &self.hint
+    }
+}
+
+impl From<YamlError> for StackError {
+    fn from(YamlError { cause, hint }: YamlError) -> Self {
+        Self::new(cause, hint.unwrap_or(SAME_FILE))
     }
 }

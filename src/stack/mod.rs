@@ -20,7 +20,6 @@ mod templates;
 mod tests;
 mod traefik;
 mod variables;
-mod yaml;
 
 use std::fmt;
 
@@ -29,10 +28,9 @@ pub use conversion::Environment;
 pub use error::StackError;
 use networks::Networks;
 pub use networks::RESERVED_NETWORKS;
-pub use yaml::MAX_FILE_BYTES;
-use yaml::{Map, Value};
 
 use crate::model::Name;
+use crate::yaml::{self, Map, Value};
 
 /// What `docker stack deploy` knew besides the file.
 #[derive(Debug, Default)]

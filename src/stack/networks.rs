@@ -4,9 +4,9 @@ use indexmap::IndexMap;
 
 use super::conversion::Conversion;
 use super::error::StackError;
-use super::yaml::{Map, Value, map};
 use super::{network_options, storage, variables};
 use crate::model::Name;
+use crate::yaml::{Map, Value, map};
 
 /// The names that Docker keeps for itself. It creates no network with one of them.
 pub const RESERVED_NETWORKS: [&str; 4] = ["bridge", "default", "host", "none"];

@@ -6,9 +6,9 @@ use indexmap::IndexSet;
 use super::conversion::Conversion;
 use super::error::StackError;
 use super::variables;
-use super::yaml::Value;
 use crate::intent::MAX_PUBLISHED;
 use crate::model::{PortRange, Protocol, Publish};
+use crate::yaml::Value;
 
 /// The ports of a service.
 #[derive(Default)]

@@ -5,9 +5,9 @@ use super::error::StackError;
 use super::networks::Networks;
 use super::ports::Ports;
 use super::templates::{self, Place};
-use super::yaml::{Map, Value, map};
 use super::{command, deploy, pairs, ports, storage, traefik, variables};
 use crate::model::{Name, Publish};
+use crate::yaml::{Map, Value, map};
 
 /// Makes a container a backend of a service.
 const SERVICE: &str = "overlay.service";

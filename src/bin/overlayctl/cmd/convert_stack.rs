@@ -4,7 +4,8 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use overlay::stack::{self, Deployment, MAX_FILE_BYTES};
+use overlay::stack::{self, Deployment};
+use overlay::yaml::MAX_FILE_BYTES;
 
 use crate::args::ConvertStackArgs;
 use crate::error::Error;

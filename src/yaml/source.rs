@@ -2,18 +2,18 @@
 
 use granit_parser::{ErrorKind, ScanError};
 
-use crate::stack::error::StackError;
+use super::error::YamlError;
 
-/// The size of the largest stack file.
+/// The size of the largest file.
 pub const MAX_FILE_BYTES: usize = 2 << 20;
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes.
-pub(super) fn decode(file: &[u8]) -> Result<String, StackError> {
+pub(crate) fn decode(file: &[u8]) -> Result<String, YamlError> {
     if file.len() > MAX_FILE_BYTES {
         let cause = format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
-        return Err(StackError::new(cause, "split the stack into several"));
+        return Err(YamlError::new(cause, "split it into several"));
     }
-    let invalid = |cause: String| StackError::new(cause, "save the file as UTF-8");
+    let invalid = |cause: String| YamlError::new(cause, "save the file as UTF-8");
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
         let text: Option<String> =

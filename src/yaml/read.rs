@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 
+use super::error::YamlError;
+use super::lines::Lines;
 use super::source;
 use super::value::{Map, Value};
-use crate::stack::error::StackError;
 
 /// The limits of a document, after its aliases are expanded.
 const MAX_DEPTH: usize = 64;
@@ -18,29 +19,46 @@ const MAX_KEY_BYTES: usize = 1024;
 /// After each repair, the file is read again. This is how many bytes are read in all.
 const MAX_REREAD_BYTES: usize = 16 << 20;
 
-pub(crate) fn read(file: &[u8]) -> Result<Value, StackError> {
+/// Reads as Docker does, which ignores all that follows the first document.
+pub(crate) fn read(file: &[u8]) -> Result<Value, YamlError> {
+    read_as(file, Dialect::Docker).map(|(value, _)| value)
+}
+
+/// Reads a file that has one document. Each single value is the text that stands in the file, so `1.10` stays `1.10`.
+pub(crate) fn read_verbatim(file: &[u8]) -> Result<(Value, Lines), YamlError> {
+    read_as(file, Dialect::Verbatim)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Dialect {
+    Docker,
+    Verbatim,
+}
+
+fn read_as(file: &[u8], dialect: Dialect) -> Result<(Value, Lines), YamlError> {
     let mut text = source::decode(file)?;
     let mut reread = 0;
     loop {
-        let error = match Reader::new(&text).document() {
+        let error = match Reader::new(&text, dialect).document() {
             Ok(value) => return Ok(value),
             Err(Failure::Content(error)) => return Err(error),
             Err(Failure::Syntax(error)) => error,
         };
         reread += text.len();
         if reread > MAX_REREAD_BYTES || !source::repair(&mut text, &error) {
-            return Err(StackError::invalid(format!("line {}", error.marker().line()), error.info()));
+            return Err(YamlError::syntax(error.marker().line(), error.info()));
         }
     }
 }
 
 enum Failure {
     Syntax(ScanError),
-    Content(StackError),
+    Content(YamlError),
 }
 
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
+    dialect: Dialect,
     /// The line of the latest event.
     line: usize,
     anchors: BTreeMap<usize, Value>,
@@ -50,18 +68,38 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(text: &'a str) -> Self {
+    fn new(text: &'a str, dialect: Dialect) -> Self {
         let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
         let parser = Parser::new_from_str_with_options(text, options);
-        Self { parser, line: 1, anchors: BTreeMap::new(), values: 0, bytes: 0 }
+        Self { parser, dialect, line: 1, anchors: BTreeMap::new(), values: 0, bytes: 0 }
     }
 
-    fn document(mut self) -> Result<Value, Failure> {
+    fn document(mut self) -> Result<(Value, Lines), Failure> {
+        let mut lines = Lines::default();
+        let Some(event) = self.next_document()? else { return Ok((Value::Null, lines)) };
+        let value = self.value(event, 0, &mut lines)?;
+        while self.dialect == Dialect::Verbatim
+            && let Some(event) = self.next_document()?
+        {
+            let line = self.line;
+            if self.value(event, 0, &mut Lines::default())? != Value::Null {
+                let cause = format!("line {line}: the file has a second document");
+                return Err(Failure::Content(YamlError::new(
+                    cause,
+                    "merge the documents, or give each a file",
+                )));
+            }
+        }
+        Ok((value, lines))
+    }
+
+    /// Returns the first event of the next document's value.
+    fn next_document(&mut self) -> Result<Option<Event<'a>>, Failure> {
         loop {
             match self.next()? {
-                Event::StreamStart { .. } | Event::DocumentStart { .. } => {}
-                Event::StreamEnd { .. } => return Ok(Value::Null),
-                event => return self.value(event, 0),
+                Event::StreamStart { .. } | Event::DocumentStart { .. } | Event::DocumentEnd { .. } => {}
+                Event::StreamEnd { .. } => return Ok(None),
+                event => return Ok(Some(event)),
             }
         }
     }
@@ -78,13 +116,18 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the value that starts with `event`, inside of `depth` lists and mappings.
-    fn value(&mut self, event: Event<'a>, depth: usize) -> Result<Value, Failure> {
+    fn value(&mut self, event: Event<'a>, depth: usize, lines: &mut Lines) -> Result<Value, Failure> {
         self.count(event.scalar().map_or(0, |(text, _)| text.len()), depth)?;
         let anchor = event.anchor_id();
         let value = match event {
-            Event::Scalar { value, style, tag, .. } => scalar(&value, style, tag.as_deref()),
-            Event::SequenceStart { .. } => Value::List(self.list(depth + 1)?),
-            Event::MappingStart { .. } => Value::Map(self.mapping(depth + 1)?),
+            Event::Scalar { value, style, tag, .. } => match scalar(&value, style, tag.as_deref()) {
+                Value::Literal(_) | Value::Text(_) if self.dialect == Dialect::Verbatim => {
+                    Value::from(&*value)
+                }
+                meaning => meaning,
+            },
+            Event::SequenceStart { .. } => Value::List(self.list(depth + 1, lines)?),
+            Event::MappingStart { .. } => Value::Map(self.mapping(depth + 1, lines)?),
             Event::Alias { anchor_id, .. } => {
                 let value = self.anchors.remove(&anchor_id);
                 let value = value.ok_or_else(|| self.invalid("an alias is inside of its own anchor"))?;
@@ -99,17 +142,20 @@ impl<'a> Reader<'a> {
         Ok(value)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Vec<Value>, Failure> {
+    fn list(&mut self, depth: usize, lines: &mut Lines) -> Result<Vec<Value>, Failure> {
         let mut items = Vec::new();
         loop {
             match self.next()? {
                 Event::SequenceEnd { .. } => return Ok(items),
-                event => items.push(self.value(event, depth)?),
+                event => {
+                    let lines = lines.add(items.len().to_string(), self.line);
+                    items.push(self.value(event, depth, lines)?);
+                }
             }
         }
     }
 
-    fn mapping(&mut self, depth: usize) -> Result<Map, Failure> {
+    fn mapping(&mut self, depth: usize, lines: &mut Lines) -> Result<Map, Failure> {
         let (mut map, mut merged) = (Map::new(), Map::new());
         loop {
             let event = self.next()?;
@@ -118,7 +164,7 @@ impl<'a> Reader<'a> {
             }
             if matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. }))) {
                 let event = self.next()?;
-                let sources = self.value(event, depth)?;
+                let sources = self.value(event, depth, &mut Lines::default())?;
                 self.merge(sources, &mut merged)?;
                 continue;
             }
@@ -126,8 +172,9 @@ impl<'a> Reader<'a> {
             if map.contains_key(&key) {
                 return Err(self.invalid(&format!("the key {key:?} is there twice")));
             }
+            let lines = lines.add(key.clone(), self.line);
             let event = self.next()?;
-            map.insert(key, self.value(event, depth)?);
+            map.insert(key, self.value(event, depth, lines)?);
         }
         // The mapping's own entries win, also if they stand before the merge key.
         merged.extend(map);
@@ -135,7 +182,7 @@ impl<'a> Reader<'a> {
     }
 
     fn key(&mut self, event: Event<'a>, depth: usize) -> Result<String, Failure> {
-        match self.value(event, depth)? {
+        match self.value(event, depth, &mut Lines::default())? {
             Value::Text(key) | Value::Literal(key) if key.len() <= MAX_KEY_BYTES => Ok(key),
             _ => Err(self.invalid(&format!("a key must be a text of at most {MAX_KEY_BYTES} bytes"))),
         }
@@ -200,12 +247,12 @@ impl<'a> Reader<'a> {
     fn too_much(&self, limit: &str) -> Failure {
         let cause = format!("line {}: the file has more than {limit}", self.line);
         let hint =
-            "an alias counts with all that it stands for; remove what the stack does not need, or split it";
-        Failure::Content(StackError::new(cause, hint))
+            "an alias counts with all that it stands for; remove what is not needed, or split the file";
+        Failure::Content(YamlError::new(cause, hint))
     }
 
     fn invalid(&self, cause: &str) -> Failure {
-        Failure::Content(StackError::invalid(format!("line {}", self.line), cause))
+        Failure::Content(YamlError::syntax(self.line, cause))
     }
 }
 

@@ -1,0 +1,24 @@
+//! Where the values of a document stand, for error messages.
+
+use std::collections::BTreeMap;
+
+/// The line of a value, and those of its entries. The key of a list's item is its position, from 0.
+#[derive(Debug, Default)]
+pub(crate) struct Lines {
+    line: usize,
+    inner: BTreeMap<String, Lines>,
+}
+
+impl Lines {
+    /// Records the line of an entry.
+    pub(super) fn add(&mut self, key: String, line: usize) -> &mut Self {
+        self.inner.entry(key).or_insert(Self { line, inner: BTreeMap::new() })
+    }
+
+    /// The line of the value that these keys lead to. For one that is missing or that an alias has brought, it is the line
+    /// of the nearest value around it.
+    pub(crate) fn of(&self, keys: &[&str]) -> usize {
+        let inner = keys.split_first().and_then(|(key, rest)| Some(self.inner.get(*key)?.of(rest)));
+        inner.unwrap_or(self.line.max(1))
+    }
+}

@@ -1,0 +1,21 @@
+//! Reads and writes YAML, for stack files and for manifests. Both have the same limits.
+//!
+//! The syntax is Docker's. Docker and Compose use the same parser, so a value of a stack file keeps its meaning if it keeps
+//! its spelling: `2024_01` is a number for both, and `"2024_01"` is a text.
+
+mod error;
+mod lines;
+mod read;
+mod source;
+#[cfg(test)]
+mod tests;
+mod value;
+mod write;
+
+pub(crate) use error::YamlError;
+pub(crate) use lines::Lines;
+pub(crate) use read::{read, read_verbatim};
+pub use source::MAX_FILE_BYTES;
+pub(crate) use source::decode;
+pub(crate) use value::{Map, Value, map};
+pub(crate) use write::{is_printable, write};
