@@ -21,6 +21,7 @@
 //! | [`health`] | whether a backend is able to serve clients |
 //! | [`hex`] | hexadecimal text |
 //! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
+//! | [`manifest`] | files that describe networks and services: reading, planning the changes, export |
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`reconcile`] | the desired state of the kernel, and the steps from the observed state to it |
@@ -45,6 +46,7 @@ pub mod health;
 pub mod hex;
 pub mod intent;
 pub mod lb;
+pub mod manifest;
 pub mod model;
 pub mod names;
 pub mod reachability;

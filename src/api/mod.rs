@@ -37,6 +37,7 @@
 //! | `GET /v1/services/{name or id}` | | [`ServiceDetail`] |
 //! | `POST /v1/services/{name or id}` | [`ServiceUpdate`] | [`ServiceChanged`] |
 //! | `DELETE /v1/services/{name or id}` | | [`Service`](crate::model::Service) |
+//! | `POST /v1/apply` | [`Apply`] | [`Applied`] |
 //! | `POST /v1/backends/{service.endpoint}` | [`BackendUpdate`] | [`IntentVersion`] |
 //! | `POST /v1/confirm` | [`ConfirmRequest`] | [`ConfirmResponse`] |
 //! | `GET /v1/stats`, `GET /v1/stats/{service's name or id}` | | [`Stats`] |
@@ -52,6 +53,7 @@ mod cluster;
 mod flow;
 pub mod former;
 mod interface;
+mod manifest;
 mod node;
 mod service;
 mod stats;
@@ -75,6 +77,7 @@ pub use cluster::{
 };
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;
+pub use manifest::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};
 pub use node::{
     ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, ShutdownPrepared,
 };

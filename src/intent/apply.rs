@@ -3,17 +3,9 @@
 //! Managers of other versions apply the same log, and each applies its old entries again when it starts. So a rule never
 //! changes within a level: a new rule asks for [`Intent::level`].
 
-use std::collections::BTreeSet;
-
-use super::{
-    Command, CreateNetwork, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, ServiceError,
-    State,
-};
-use super::{levels, members, services, subnets, trust};
-use crate::model::{Network, NetworkId, NodeId, Vni};
-
-/// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
-const FIRST_VNI: u32 = 4097;
+use super::{Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State};
+use super::{batch, levels, members, networks, services, trust};
+use crate::model::{Network, NetworkId, NodeId};
 
 /// Applies a command to the managers' state.
 ///
@@ -26,8 +18,9 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
     }
     let State { intent, secrets } = state;
     let changed = match command {
-        Command::CreateNetwork(request) => return create_network(intent, request),
-        Command::RemoveNetwork { id } => return remove_network(intent, *id),
+        Command::CreateNetwork(request) => return networks::create(intent, request),
+        Command::RemoveNetwork { id } => return networks::remove(intent, *id),
+        Command::Batch(request) => return batch::execute(intent, request).map(|()| Reply::Done),
         Command::GrantBlock(request) => return grant_block(intent, request),
         Command::GrantMac(request) => return grant_mac(intent, request),
         Command::ReleaseBlock(request) => return Ok(release_block(intent, request)),
@@ -77,46 +70,6 @@ impl State {
         apply(&mut self, command)?;
         Ok(rise)
     }
-}
-
-fn create_network(intent: &mut Intent, request: &CreateNetwork) -> Result<Reply, IntentError> {
-    if let Some(network) = intent.networks.get(&request.id) {
-        // Ids are random, so this is the same command again: the proposer did not get the first reply and retried.
-        return Ok(Reply::Network(network.clone()));
-    }
-    if intent.network_named(&request.name).is_some() {
-        return Err(IntentError::NetworkExists { name: request.name.clone() });
-    }
-    let network = Network {
-        id: request.id,
-        name: request.name.clone(),
-        vni: free_vni(intent)?,
-        subnets: subnets::of_new_network(intent, request)?,
-        options: request.options.clone(),
-        labels: request.labels.clone(),
-    };
-    if let Some(mtu) = network.options.mtu.filter(|mtu| !network.mtu_range().contains(mtu)) {
-        let (lowest, highest) = network.mtu_range().into_inner();
-        return Err(IntentError::MtuOutOfRange { mtu, lowest, highest });
-    }
-    subnets::check_overlap(intent, &network)?;
-    intent.networks.insert(network.id, network.clone());
-    intent.version += 1;
-    Ok(Reply::Network(network))
-}
-
-fn remove_network(intent: &mut Intent, id: NetworkId) -> Result<Reply, IntentError> {
-    let Some(network) = intent.networks.get(&id) else {
-        return Err(IntentError::NoSuchNetwork { reference: id.to_string() });
-    };
-    if let Some(service) = intent.services.values().find(|service| service.networks.contains(&id)) {
-        let (network, service) = (network.name.clone(), service.name.clone());
-        return Err(ServiceError::NetworkInUse { network, service }.into());
-    }
-    intent.networks.remove(&id);
-    intent.grants.remove(&id);
-    intent.version += 1;
-    Ok(Reply::Done)
 }
 
 fn grant_block(intent: &mut Intent, request: &GrantBlock) -> Result<Reply, IntentError> {
@@ -173,12 +126,4 @@ fn release_block(intent: &mut Intent, request: &ReleaseBlock) -> Reply {
         intent.version += 1;
     }
     Reply::Done
-}
-
-fn free_vni(intent: &Intent) -> Result<Vni, IntentError> {
-    let taken: BTreeSet<Vni> = intent.networks.values().map(|network| network.vni).collect();
-    (FIRST_VNI..=Vni::MAX)
-        .filter_map(|value| Vni::new(value).ok())
-        .find(|vni| !taken.contains(vni))
-        .ok_or(IntentError::VnisExhausted { first: FIRST_VNI, last: Vni::MAX })
 }

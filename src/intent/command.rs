@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Block, CaKeys, Cluster, SecretString, Secrets, State};
+use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, State};
 use crate::model::{
     Availability, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions, Node, NodeId,
     PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
@@ -155,6 +155,8 @@ pub enum Command {
     GrantMac(GrantMac),
     /// Raises the cluster's level, if all nodes support it. The leader writes this before the first command that needs it.
     RaiseLevel(Level),
+    /// Changes several networks and services: all of them, or none.
+    Batch(Batch),
 }
 
 /// The arguments of [`Command::AdmitNode`].

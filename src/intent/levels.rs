@@ -10,6 +10,7 @@ impl Command {
     pub const fn level(&self) -> Level {
         match self {
             Self::RaiseLevel(level) => *level,
+            Self::Batch(_) => Level::THIRD,
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }

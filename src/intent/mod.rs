@@ -7,7 +7,8 @@
 //! |---|---|
 //! | `state`, `cluster` | the managers' state: the intent, the cluster's keys and certificates, the secrets |
 //! | `command` | the commands and their arguments |
-//! | `apply`, `members`, `services`, `trust` | the execution of the commands |
+//! | `apply`, `members`, `networks`, `services`, `trust` | the execution of the commands |
+//! | `batch` | several changes in one command |
 //! | `subnets` | the subnets of networks, and whether they overlap |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
 //! | `drains` | which flows a drained backend serves |
@@ -15,6 +16,7 @@
 //! | `delta` | the difference between two intents |
 
 mod apply;
+mod batch;
 mod blocks;
 mod claims;
 mod cluster;
@@ -24,6 +26,7 @@ mod drains;
 mod error;
 mod levels;
 mod members;
+mod networks;
 mod service_error;
 mod services;
 mod state;
@@ -39,6 +42,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Name, Network, NetworkId, Node, NodeId, Service, ServiceId, Subnet};
 
 pub use apply::apply;
+pub use batch::{Batch, BatchPart, UpdateNetwork};
 pub use blocks::{Block, Grants};
 pub use claims::Claim;
 pub use cluster::{Cluster, GossipKeys};

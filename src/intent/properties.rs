@@ -44,6 +44,7 @@ pub(super) fn command() -> impl Strategy<Value = Command> {
         4 => update_service(),
         1 => service_id().prop_map(|id| Command::RemoveService { id }),
         1 => drain(),
+        4 => batch(),
         1 => (1u8..5, prop::option::of(availability()), any::<bool>(), any::<u64>()).prop_map(|(n, availability, on, at)| {
             let labels_add = on.then(|| ("rack".to_owned(), n.to_string())).into_iter().collect();
             let change = NodeChange { availability, labels_rm: vec!["rack".to_owned()], labels_add };
@@ -62,6 +63,34 @@ fn command_in_a_small_network() -> impl Strategy<Value = Command> {
         2 => (0u8..6).prop_map(|n| Command::CreateService(create_service(n, &format!("s{n}"), &[1], &[]))),
         1 => service_id().prop_map(|id| Command::RemoveService { id }),
     ]
+}
+
+fn batch() -> impl Strategy<Value = Command> {
+    let part = prop_oneof![
+        create_network(),
+        create_service_command(),
+        service_id().prop_map(|id| Command::RemoveService { id }),
+        (0u8..6).prop_map(|n| Command::RemoveNetwork { id: NetworkId::from_bytes([n; 16]) }),
+    ];
+    (prop::collection::vec((part, any::<bool>()), 0..4)).prop_map(|parts| {
+        let mut batch = Batch::default();
+        for part in parts {
+            match part {
+                (Command::CreateNetwork(CreateNetwork { id, options, labels, .. }), true) => {
+                    batch.update_networks.push(UpdateNetwork { id, options, labels });
+                }
+                (Command::CreateNetwork(request), _) => batch.create_networks.push(request),
+                (Command::CreateService(request), _) => batch.put_services.push(request),
+                (Command::RemoveService { id }, _) => batch.remove_services.push(id),
+                (Command::RemoveNetwork { id }, _) => batch.remove_networks.push(id),
+                _ => {}
+            }
+        }
+        // Ids are random, so a new object never has that of a removed one.
+        batch.create_networks.retain(|request| !batch.remove_networks.contains(&request.id));
+        batch.put_services.retain(|request| !batch.remove_services.contains(&request.id));
+        Command::Batch(batch)
+    })
 }
 
 fn admit() -> impl Strategy<Value = Command> {

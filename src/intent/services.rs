@@ -35,6 +35,19 @@ pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Rep
     check_and_store(intent, service)
 }
 
+/// Creates a service, or replaces the settings of the one that has its id.
+pub(super) fn put(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
+    let Some(before) = intent.services.get(&request.id) else { return create(intent, request) };
+    let service = Service {
+        networks: deduplicated(&request.networks),
+        publish: request.publish.clone(),
+        options: request.options.clone(),
+        labels: request.labels.clone(),
+        ..before.clone()
+    };
+    check_and_store(intent, service)
+}
+
 pub(super) fn update(
     intent: &mut Intent,
     id: ServiceId,

@@ -57,7 +57,7 @@ fn free_subnet_from_pool(intent: &Intent) -> Result<IpNet, IntentError> {
         .ok_or(exhausted)
 }
 
-/// Checks that a new network overlaps neither the nodes' own subnets nor, unless it may, another network.
+/// Checks that a network overlaps neither the nodes' own subnets nor, unless it may, another network.
 pub(super) fn check_overlap(intent: &Intent, network: &Network) -> Result<(), IntentError> {
     for node in intent.nodes.values() {
         if let Some((subnet, underlay)) = underlay_overlap(&network.subnets, node) {
@@ -67,7 +67,7 @@ pub(super) fn check_overlap(intent: &Intent, network: &Network) -> Result<(), In
     if network.options.allow_overlap {
         return Ok(());
     }
-    for other in intent.networks.values() {
+    for other in intent.networks.values().filter(|other| other.id != network.id) {
         for (mine, theirs) in pairs(&network.subnets, &other.subnets) {
             if mine.overlaps(&theirs.net) {
                 return Err(IntentError::NetworkOverlap {

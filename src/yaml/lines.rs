@@ -15,6 +15,17 @@ impl Lines {
         self.inner.entry(key).or_insert(Self { line, inner: BTreeMap::new() })
     }
 
+    /// Renames the keys that have `depth` keys before them.
+    pub(crate) fn respell(&mut self, depth: usize, rename: &impl Fn(&str) -> String) {
+        match depth.checked_sub(1) {
+            Some(depth) => self.inner.values_mut().for_each(|inner| inner.respell(depth, rename)),
+            None => {
+                self.inner =
+                    std::mem::take(&mut self.inner).into_iter().map(|(key, it)| (rename(&key), it)).collect()
+            }
+        }
+    }
+
     /// The line of the value that these keys lead to. For one that is missing or that an alias has brought, it is the line
     /// of the nearest value around it.
     pub(crate) fn of(&self, keys: &[&str]) -> usize {

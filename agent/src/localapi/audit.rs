@@ -18,8 +18,8 @@ use super::ErrorResponse;
 
 /// The maximum size of a request's body, in bytes.
 const BODY_LIMIT: usize = 1 << 20;
-/// The maximum size for a request that carries a backup, in bytes.
-const BACKUP_LIMIT: usize = 64 << 20;
+/// The maximum size for a request that carries a backup or a manifest, in bytes.
+const FILE_LIMIT: usize = 64 << 20;
 /// The maximum size of the part of a body that is logged, in bytes.
 const LOGGED_LIMIT: usize = 512;
 /// The replacement for secrets and for cut text in the log.
@@ -56,7 +56,8 @@ fn user_name(uid: u32) -> String {
 pub(super) async fn log(ConnectInfo(caller): ConnectInfo<Caller>, request: Request, next: Next) -> Response {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let (parts, body) = request.into_parts();
-    let limit = if path == "/v1/cluster/restore" { BACKUP_LIMIT } else { BODY_LIMIT };
+    let limit =
+        if matches!(path.as_str(), "/v1/cluster/restore" | "/v1/apply") { FILE_LIMIT } else { BODY_LIMIT };
     let body = match to_bytes(body, limit).await {
         Ok(body) => body,
         Err(error) => {
@@ -107,9 +108,9 @@ fn loggable(body: &[u8]) -> String {
     text
 }
 
-/// Replaces join tokens, backups, and the labels of containers, which may have passwords.
+/// Replaces join tokens, backups, manifests, and the labels of containers, which may have passwords.
 fn redact(value: &mut Value) {
-    for secret in ["/token", "/backup", "/container_info/labels"] {
+    for secret in ["/token", "/backup", "/content", "/container_info/labels"] {
         if let Some(secret) = value.pointer_mut(secret) {
             *secret = REDACTED.into();
         }

@@ -10,6 +10,7 @@ mod earlier_clients;
 mod endpoints;
 mod flows;
 mod managers;
+mod manifests;
 mod networks;
 mod nodes;
 mod ports;
@@ -229,6 +230,7 @@ fn router(context: Context) -> Router {
         .route("/v1/local/endpoints", get(endpoints::list_local))
         .route("/v1/local/networks", get(networks::list_local))
         .route("/v1/local/prepare-shutdown", post(nodes::prepare_shutdown))
+        .route("/v1/apply", post(manifests::apply))
         .route("/v1/backends/{reference}", post(services::drain))
         .route("/v1/confirm", post(services::confirm))
         .route("/v1/stats", get(stats::all))

@@ -76,11 +76,7 @@ pub(super) async fn remove_unused(
 async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> ApiResult<NetworkBody> {
     let member = context.member()?;
     let network = consistency::find_latest(&member, |intent| intent.network(reference).cloned()).await?;
-    let rows = rows_of(context, &member, &network);
-    if let Some(first) = rows.first() {
-        return Err(in_use(&network, first, rows.len()).into());
-    }
-    removal::check(&network.name, needs_of_nodes(context, &member, &network).await, keep)?;
+    check_unused(keep, context, &member, &network).await?;
     let intent = member.intent();
     // The managers refuse a worker's removal, and its services must not be gone by then.
     let commands = match intent.is_manager(member.node) {
@@ -92,6 +88,20 @@ async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> ApiRes
     }
     consistency::wait_for_intent(&member, |intent| !intent.networks.contains_key(&network.id)).await;
     Ok(Json(network.into()))
+}
+
+/// Checks that a network has no endpoints, and that no node needs it.
+pub(super) async fn check_unused(
+    keep: Keep,
+    context: &Context,
+    member: &MemberHandle,
+    network: &Network,
+) -> Result<(), ApiError> {
+    let rows = rows_of(context, member, network);
+    if let Some(first) = rows.first() {
+        return Err(in_use(network, first, rows.len()));
+    }
+    removal::check(&network.name, needs_of_nodes(context, member, network).await, keep)
 }
 
 /// Asks all nodes whether they need the network. Returns the needs with the nodes' host names.

@@ -93,6 +93,7 @@ impl Error {
             Self::File { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
                 "a backup never overwrites a file: choose another name, or move the existing file away"
             }
+            Self::File { source, .. } if source.kind() == io::ErrorKind::NotFound => "check the path",
             Self::InvalidBackup { .. } => {
                 "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
             }

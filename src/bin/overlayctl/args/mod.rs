@@ -4,6 +4,7 @@
 mod cluster;
 mod endpoint;
 mod flow;
+mod manifest;
 mod network;
 mod node;
 mod parse;
@@ -25,6 +26,7 @@ pub(crate) use cluster::{
 };
 pub(crate) use endpoint::{AttachArgs, DetachArgs, EndpointCommand, EndpointInspectArgs, EndpointLsArgs};
 pub(crate) use flow::{FlowCommand, FlowFlushArgs, FlowLsArgs};
+pub(crate) use manifest::{ApplyArgs, ExportArgs};
 pub(crate) use network::{CreateArgs, NetworkCommand, NetworkInspectArgs, RmArgs};
 pub(crate) use node::{NodeCommand, NodeRmArgs, NodeUpdateArgs, NodesArgs};
 pub(crate) use parse::NetworkOption;
@@ -89,6 +91,15 @@ pub(crate) enum Command {
     Flow(FlowCommand),
     /// Show the state of this node and its problems
     Status(StatusArgs),
+    /// Make networks and services as a file says
+    ///
+    /// Run this on a manager. It makes all changes or none, and prints for each network and service whether it was
+    /// created, changed or unchanged. A setting that the file leaves out gets its default.
+    Apply(ApplyArgs),
+    /// Print the networks and services as a file for "apply"
+    ///
+    /// Services that the labels of containers describe completely are left out.
+    Export(ExportArgs),
     /// Convert a stack file of Docker Swarm
     ///
     /// Prints a Compose file for containers in Overlay's networks. Its comments contain the commands that create the

@@ -1,12 +1,12 @@
 //! `overlayctl convert-stack`
 
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use overlay::stack::{self, Deployment};
 use overlay::yaml::MAX_FILE_BYTES;
 
+use super::input;
 use crate::args::ConvertStackArgs;
 use crate::error::Error;
 
@@ -16,7 +16,7 @@ pub(super) fn convert_stack(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let file = &args.file;
-    let content = read(file).map_err(|source| Error::File { file: file.clone(), source })?;
+    let content = input::read(file, MAX_FILE_BYTES)?;
     let folder = folder(file).unwrap_or_default();
     let variables = std::env::vars_os();
     let deployment = Deployment {
@@ -49,14 +49,6 @@ pub(super) fn convert_stack(
         )?;
     }
     Ok(())
-}
-
-/// Reads no more than it takes to see that a file is too large.
-fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let source: Box<dyn Read> = if file == "-" { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
-    let mut content = Vec::new();
-    source.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut content)?;
-    Ok(content)
 }
 
 /// The folder that a file is in. That of the standard input is the current one.

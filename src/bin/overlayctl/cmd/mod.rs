@@ -7,6 +7,8 @@ mod confirm;
 mod convert_stack;
 mod endpoint;
 mod flow;
+mod input;
+mod manifest;
 mod network;
 mod node;
 mod service;
@@ -82,6 +84,8 @@ fn dispatch(
         Command::Flow(FlowCommand::Ls(args)) => flow::ls(client, args, out, progress),
         Command::Flow(FlowCommand::Flush(args)) => flow::flush(client, args, out),
         Command::Status(args) => status::status(client, args, out, progress),
+        Command::Apply(args) => manifest::apply(client, args, out, progress),
+        Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::convert_stack(args, out, progress),
         Command::Completion(args) => completion::completion(args, out),
     }

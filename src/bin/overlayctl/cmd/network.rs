@@ -4,7 +4,7 @@ use std::io::Write;
 
 use overlay::api::former::NetworkBody;
 use overlay::api::{NetworkCreate, NetworkDetail};
-use overlay::model::{Network, NetworkOptions};
+use overlay::model::{Name, Network, NetworkOptions};
 use overlay::stack::RESERVED_NETWORKS;
 
 use super::for_each;
@@ -38,19 +38,23 @@ pub(super) fn create(
         labels: args.labels.iter().cloned().collect(),
     };
     let network: Network = client.post(&["networks"], &request)?;
-    if RESERVED_NETWORKS.contains(&args.name.as_str()) {
-        writeln!(
-            progress,
-            "warning: Docker reserves the name {0}, so its containers cannot use this network\n\
-             hint: for them, remove it with `overlayctl network rm {0}`, and choose another name",
-            args.name
-        )?;
-    }
+    warn_if_reserved(&args.name, progress)?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", network.id),
         NewFormat::Json => render::json(&NetworkBody::from(network))?,
     };
     Ok(out.write_all(text.as_bytes())?)
+}
+
+pub(super) fn warn_if_reserved(name: &Name, progress: &mut dyn Write) -> Result<(), Error> {
+    if RESERVED_NETWORKS.contains(&name.as_str()) {
+        writeln!(
+            progress,
+            "warning: Docker reserves the name {name}, so its containers cannot use this network\n\
+             hint: for them, remove it with `overlayctl network rm {name}`, and choose another name"
+        )?;
+    }
+    Ok(())
 }
 
 pub(super) fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {

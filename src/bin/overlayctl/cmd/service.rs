@@ -95,7 +95,7 @@ pub(super) fn drain(
     Ok(writeln!(out, "{}", args.backend)?)
 }
 
-fn warn(warnings: &[String], progress: &mut dyn Write) -> Result<(), Error> {
+pub(super) fn warn(warnings: &[String], progress: &mut dyn Write) -> Result<(), Error> {
     for warning in warnings {
         writeln!(progress, "warning: {warning}")?;
     }

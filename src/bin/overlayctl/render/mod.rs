@@ -1,5 +1,6 @@
 //! Converts the agent's responses to text. The functions here have no side effects.
 
+mod applied;
 mod flows;
 mod lists;
 mod services;
@@ -17,6 +18,7 @@ use serde::Serialize;
 
 use crate::error::Error;
 
+pub(crate) use applied::applied;
 pub(crate) use flows::flows;
 pub(crate) use lists::{endpoints, networks, nodes};
 pub(crate) use services::{backends, services};

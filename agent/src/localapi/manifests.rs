@@ -1,0 +1,123 @@
+//! Applies manifests. [`overlay::manifest`] decides, and this module asks the nodes and proposes.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use overlay::api::{ApiError, Applied, Apply, ErrorCode};
+use overlay::declared::Members;
+use overlay::intent::{Batch, Command};
+use overlay::manifest::{self, Manifest, Plan};
+use overlay::model::{Level, Publish};
+use overlay::removal::Keep;
+use tokio::task::spawn_blocking;
+
+use super::{ApiResult, Body, Context, Json, consistency, networks, parse, ports};
+use crate::error::internal;
+use crate::intent_follower::ProposeError;
+use crate::state::MemberHandle;
+
+/// How often the changes are planned, if others change the cluster at the same time.
+const ATTEMPTS: usize = 3;
+/// How many ports one question to the nodes has: as many as one service can publish.
+const PORTS_PER_QUESTION: usize = 100;
+
+pub(super) async fn apply(State(context): State<Context>, body: Body) -> ApiResult<Applied> {
+    let Apply { file, content, name, prune, dry_run } = parse(&body)?;
+    let mut manifest = spawn_blocking(move || manifest::read(&file, &content)).await.map_err(internal)??;
+    manifest.name = name.or(manifest.name);
+    let (manifest, member) = (Arc::new(manifest), context.member()?);
+    let mut attempt = 1;
+    loop {
+        consistency::sync_replica(&member).await?;
+        let mut plan = plan(&context, &member, &manifest, prune).await?;
+        let changed = plan.batch != Batch::default();
+        if changed {
+            check_on_nodes(&context, &member, &manifest, &mut plan).await?;
+            plan.warnings.extend(warning_of_rise(member.intent().level()));
+        }
+        let Plan { batch, objects, warnings, .. } = plan;
+        if changed && !dry_run {
+            match member.log.propose(Command::Batch(batch)).await {
+                // The next plan finds the work done, or names the line that is in conflict now.
+                Err(ProposeError::Refused(_)) if attempt < ATTEMPTS => {
+                    attempt += 1;
+                    continue;
+                }
+                // The managers may have been too slow to answer, with a large batch or on a busy host.
+                Err(error @ ProposeError::Unavailable { .. }) => {
+                    if !is_fulfilled(&context, &member, &manifest, prune).await {
+                        return Err(error.into());
+                    }
+                }
+                outcome => drop(outcome?),
+            }
+        }
+        return Ok(Json(Applied { changed, dry_run, objects, warnings }));
+    }
+}
+
+async fn plan(
+    context: &Context,
+    member: &MemberHandle,
+    manifest: &Arc<Manifest>,
+    prune: bool,
+) -> Result<Plan, ApiError> {
+    let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
+    let (node, manifest) = (member.node, Arc::clone(manifest));
+    let planned = spawn_blocking(move || {
+        let members = Members::of(&intent, snapshot.view.endpoints_with(node, &state.attachments));
+        manifest::plan(&manifest, prune, &intent, &members, rand::random)
+    });
+    planned.await.map_err(internal)?
+}
+
+/// Whether the cluster is as the manifest says, once the managers have executed what they were given.
+async fn is_fulfilled(
+    context: &Context,
+    member: &MemberHandle,
+    manifest: &Arc<Manifest>,
+    prune: bool,
+) -> bool {
+    consistency::sync_replica(member).await.is_ok()
+        && plan(context, member, manifest, prune).await.is_ok_and(|plan| plan.batch == Batch::default())
+}
+
+/// Checks what the intent does not tell: that no container needs a network that goes, and that no process uses a new port.
+async fn check_on_nodes(
+    context: &Context,
+    member: &MemberHandle,
+    manifest: &Manifest,
+    plan: &mut Plan,
+) -> Result<(), ApiError> {
+    for network in &plan.removed_networks {
+        let unused = networks::check_unused(Keep::InDoubt, context, member, network).await;
+        unused.map_err(|error| manifest.cannot_remove(network, error))?;
+    }
+    for opens in plan.opens.chunks(PORTS_PER_QUESTION) {
+        let all: Vec<Publish> = opens.iter().map(|(_, port)| *port).collect();
+        match ports::check_ingress_ports(member, &all).await {
+            Ok(warnings) => plan.warnings.extend(warnings),
+            Err(error) if error.code != ErrorCode::Conflict => return Err(error),
+            // One port after the other, to find the line.
+            Err(error) => {
+                for (service, port) in opens {
+                    let free = ports::check_ingress_ports(member, &[*port]).await;
+                    free.map_err(|error| manifest.locate_port(service, port, error))?;
+                }
+                return Err(error);
+            }
+        }
+    }
+    plan.warnings.sort();
+    plan.warnings.dedup();
+    Ok(())
+}
+
+fn warning_of_rise(present: Level) -> Option<String> {
+    (present < Level::THIRD).then(|| {
+        format!(
+            "this raises the cluster to level {}: its nodes cannot go back to a version of level {present}",
+            Level::THIRD
+        )
+    })
+}

@@ -1,0 +1,88 @@
+//! A batch changes several networks and services in one command: all of them, or none.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CreateNetwork, CreateService, Intent, IntentError, networks, services};
+use crate::model::{Labels, Name, NetworkId, NetworkOptions, ServiceId};
+
+/// The arguments of [`super::Command::Batch`]. Only the result must be valid: two services can swap their ports, and a
+/// service can move to a network that replaces its former one. A batch that arrives twice changes nothing the second time.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// The services to remove, if they exist.
+    pub remove_services: Vec<ServiceId>,
+    /// The networks to remove, if they exist.
+    pub remove_networks: Vec<NetworkId>,
+    /// The networks to change.
+    pub update_networks: Vec<UpdateNetwork>,
+    /// The networks to create, in this order.
+    pub create_networks: Vec<CreateNetwork>,
+    /// The services to create or, if their ids exist, to replace. These keep their names, virtual addresses and drains.
+    pub put_services: Vec<CreateService>,
+}
+
+/// The new options and labels of a network. Its endpoints have their routes already, so `internal` stays as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateNetwork {
+    /// The network.
+    pub id: NetworkId,
+    /// All of its options.
+    pub options: NetworkOptions,
+    /// All of its labels.
+    pub labels: Labels,
+}
+
+/// The part of a batch that was refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BatchPart {
+    /// The removal or the change of this network.
+    Network(NetworkId),
+    /// The creation of this network.
+    NewNetwork(Name),
+    /// This service.
+    Service(Name),
+}
+
+impl Batch {
+    /// Returns the intent after this batch.
+    ///
+    /// # Errors
+    /// The part that is refused, and why.
+    pub fn result(&self, before: &Intent) -> Result<Intent, (BatchPart, IntentError)> {
+        let mut intent = before.clone();
+        for id in &self.remove_services {
+            intent.services.remove(id);
+        }
+        // What a service has had must not be in the way of the others.
+        for request in &self.put_services {
+            if let Some(service) = intent.services.get_mut(&request.id) {
+                service.publish.clear();
+                service.networks.clear();
+                service.vips.retain(|vip| request.networks.contains(&vip.network));
+            }
+        }
+        for &id in self.remove_networks.iter().filter(|id| before.networks.contains_key(id)) {
+            networks::remove(&mut intent, id).map_err(|error| (BatchPart::Network(id), error))?;
+        }
+        for UpdateNetwork { id, options, labels } in &self.update_networks {
+            networks::update(&mut intent, *id, options, labels)
+                .map_err(|error| (BatchPart::Network(*id), error))?;
+        }
+        for request in &self.create_networks {
+            let part = || BatchPart::NewNetwork(request.name.clone());
+            networks::create(&mut intent, request).map_err(|error| (part(), error))?;
+        }
+        for request in &self.put_services {
+            services::put(&mut intent, request)
+                .map_err(|error| (BatchPart::Service(request.name.clone()), error))?;
+        }
+        let is_changed = intent.networks != before.networks || intent.services != before.services;
+        intent.version = before.version + u64::from(is_changed);
+        Ok(intent)
+    }
+}
+
+pub(super) fn execute(intent: &mut Intent, batch: &Batch) -> Result<(), IntentError> {
+    *intent = batch.result(intent).map_err(|(_, error)| error)?;
+    Ok(())
+}

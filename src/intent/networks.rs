@@ -1,0 +1,80 @@
+//! Commands that change networks. As in `apply`, all checks come before the first change.
+
+use std::collections::BTreeSet;
+
+use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, subnets};
+use crate::model::{Labels, Network, NetworkId, NetworkOptions, Vni};
+
+/// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
+const FIRST_VNI: u32 = 4097;
+
+pub(super) fn create(intent: &mut Intent, request: &CreateNetwork) -> Result<Reply, IntentError> {
+    if let Some(network) = intent.networks.get(&request.id) {
+        // Ids are random, so this is the same command again: the proposer did not get the first reply and retried.
+        return Ok(Reply::Network(network.clone()));
+    }
+    if intent.network_named(&request.name).is_some() {
+        return Err(IntentError::NetworkExists { name: request.name.clone() });
+    }
+    let network = Network {
+        id: request.id,
+        name: request.name.clone(),
+        vni: free_vni(intent)?,
+        subnets: subnets::of_new_network(intent, request)?,
+        options: request.options.clone(),
+        labels: request.labels.clone(),
+    };
+    check_mtu(&network)?;
+    subnets::check_overlap(intent, &network)?;
+    intent.networks.insert(network.id, network.clone());
+    intent.version += 1;
+    Ok(Reply::Network(network))
+}
+
+pub(super) fn remove(intent: &mut Intent, id: NetworkId) -> Result<Reply, IntentError> {
+    let Some(network) = intent.networks.get(&id) else {
+        return Err(IntentError::NoSuchNetwork { reference: id.to_string() });
+    };
+    if let Some(service) = intent.services.values().find(|service| service.networks.contains(&id)) {
+        let (network, service) = (network.name.clone(), service.name.clone());
+        return Err(ServiceError::NetworkInUse { network, service }.into());
+    }
+    intent.networks.remove(&id);
+    intent.grants.remove(&id);
+    intent.version += 1;
+    Ok(Reply::Done)
+}
+
+pub(super) fn update(
+    intent: &mut Intent,
+    id: NetworkId,
+    options: &NetworkOptions,
+    labels: &Labels,
+) -> Result<(), IntentError> {
+    let before =
+        intent.networks.get(&id).ok_or_else(|| IntentError::NoSuchNetwork { reference: id.to_string() })?;
+    let options = NetworkOptions { internal: before.options.internal, ..options.clone() };
+    let network = Network { options, labels: labels.clone(), ..before.clone() };
+    check_mtu(&network)?;
+    if before.options.allow_overlap && !network.options.allow_overlap {
+        subnets::check_overlap(intent, &network)?;
+    }
+    intent.networks.insert(id, network);
+    Ok(())
+}
+
+fn check_mtu(network: &Network) -> Result<(), IntentError> {
+    if let Some(mtu) = network.options.mtu.filter(|mtu| !network.mtu_range().contains(mtu)) {
+        let (lowest, highest) = network.mtu_range().into_inner();
+        return Err(IntentError::MtuOutOfRange { mtu, lowest, highest });
+    }
+    Ok(())
+}
+
+fn free_vni(intent: &Intent) -> Result<Vni, IntentError> {
+    let taken: BTreeSet<Vni> = intent.networks.values().map(|network| network.vni).collect();
+    (FIRST_VNI..=Vni::MAX)
+        .filter_map(|value| Vni::new(value).ok())
+        .find(|vni| !taken.contains(vni))
+        .ok_or(IntentError::VnisExhausted { first: FIRST_VNI, last: Vni::MAX })
+}

@@ -1,0 +1,47 @@
+//! Writes the manifest that a cluster fulfils.
+
+use super::file::OWNER;
+use super::settings::{Settings, network_request, service_request};
+use crate::intent::Intent;
+use crate::model::{Labels, Name, Service, ServiceOptions};
+use crate::yaml::{self, Map, Value};
+
+/// Writes the networks and services of `intent`. With a `name`, these are only the ones that a manifest of this name has
+/// created.
+pub fn export(intent: &Intent, name: Option<&Name>) -> String {
+    // A manifest's name says the same as the label.
+    let is_chosen =
+        |labels: &mut Labels| name.is_none_or(|name| labels.remove(OWNER).as_deref() == Some(name.as_str()));
+    let (mut networks, mut services) = (Map::new(), Map::new());
+    for mut network in intent.networks.values().map(network_request) {
+        if is_chosen(&mut network.labels) {
+            networks.insert(
+                network.name.to_string(),
+                Value::Map(Settings::of_network(&network).without_defaults()),
+            );
+        }
+    }
+    for present in intent.services.values().filter(|service| !comes_with_containers(service)) {
+        let mut service = service_request(intent, present);
+        if present.follows_labels() {
+            service.publish.clear();
+        }
+        if is_chosen(&mut service.labels) {
+            services.insert(
+                service.name.to_string(),
+                Value::Map(Settings::of_service(&service).without_defaults()),
+            );
+        }
+    }
+    let mut file: Map = name.map(|name| ("name".to_owned(), name.as_str().into())).into_iter().collect();
+    for (key, mut section) in [("networks", networks), ("services", services)] {
+        section.sort_keys();
+        file.insert(key.to_owned(), Value::Map(section));
+    }
+    yaml::write(&file)
+}
+
+/// Whether the labels of containers say all that there is to say about a service.
+fn comes_with_containers(service: &Service) -> bool {
+    service.follows_labels() && service.options == ServiceOptions::default() && service.labels.len() == 1
+}

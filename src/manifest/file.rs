@@ -1,0 +1,53 @@
+//! A manifest, and the errors that point into its file.
+
+use crate::api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
+use crate::model::Name;
+use crate::yaml::{self, Lines, YamlError};
+
+/// The label that has the name of the manifest which has created a network or a service.
+pub(super) const OWNER: &str = "overlay.apply";
+
+/// The networks and services that a file describes.
+#[derive(Debug)]
+pub struct Manifest {
+    /// The name that marks what this manifest creates.
+    pub name: Option<Name>,
+    pub(super) networks: Vec<NetworkCreate>,
+    pub(super) services: Vec<ServiceCreate>,
+    pub(super) source: Source,
+}
+
+/// Where a manifest comes from.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) file: String,
+    pub(super) lines: Lines,
+}
+
+impl Source {
+    /// Puts the file, the line and the key in front of an error. `item` is a position in the list that the key has.
+    pub(super) fn locate(&self, keys: &[&str], item: Option<usize>, error: ApiError) -> ApiError {
+        let item = item.map(|item| item.to_string());
+        let line = self.lines.of(&[keys, item.as_deref().as_slice()].concat());
+        let key =
+            if keys.is_empty() { String::new() } else { format!(" {}:", keys.join(".").escape_debug()) };
+        ApiError { error: format!("{}: line {line}:{key} {error}", self.file), ..error }
+    }
+}
+
+/// Decodes the bytes of a manifest.
+///
+/// # Errors
+/// The file is too large, or neither UTF-8 nor UTF-16.
+pub fn decode(file: &str, bytes: &[u8]) -> Result<String, ApiError> {
+    yaml::decode(bytes).map_err(|error| not_yaml(file, &error))
+}
+
+pub(super) fn not_yaml(file: &str, error: &YamlError) -> ApiError {
+    let hint = error.hint.unwrap_or("the file must be YAML; `overlayctl apply --help` shows an example");
+    invalid(format!("{file}: {error}"), hint)
+}
+
+pub(super) fn invalid(cause: impl Into<String>, hint: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Invalid, cause).hint(hint)
+}

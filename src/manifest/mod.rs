@@ -1,0 +1,28 @@
+//! Manifests: files that say which networks and services there should be. `overlayctl apply` reads them, and
+//! `overlayctl export` writes them.
+//!
+//! | module | does |
+//! |---|---|
+//! | `file` | holds a manifest, and makes the errors that name its file, line and key |
+//! | `read` | reads the keys and values |
+//! | `settings` | lists the settings of a network or a service, and their differences |
+//! | `plan` | decides which batch makes the cluster as a manifest says |
+//! | `refusal` | tries that batch, and tells which line an obstacle concerns |
+//! | `export` | writes the manifest of a cluster |
+//! | `existing` | compares a request to create something with what exists |
+
+mod existing;
+mod export;
+mod file;
+mod plan;
+mod read;
+mod refusal;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+pub use existing::{check_network, check_service, differs};
+pub use export::export;
+pub use file::{Manifest, decode};
+pub use plan::{Plan, plan};
+pub use read::read;
