@@ -1,6 +1,6 @@
 //! Reads published ports as users write them, in Docker's short or long form.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
 use super::{Invalid, PortRange, Protocol, Publish, PublishMode};
@@ -34,7 +34,7 @@ fn parse_long(text: &str) -> Result<Publish, String> {
     let (mut protocol, mut mode) = (Protocol::default(), PublishMode::default());
     for part in text.split(',') {
         let (key, value) = part.split_once('=').unwrap_or((part, ""));
-        match key {
+        match key.to_ascii_lowercase().as_str() {
             "published" => published = Some(parse_ports(value)?),
             "target" => target = Some(parse_ports(value)?),
             "protocol" => protocol = value.parse().map_err(|error| format!("{error}"))?,
@@ -71,6 +71,8 @@ fn new(
         ));
     }
     let publish = Publish::new(published, target.first(), protocol, mode);
+    // In Docker, this address stands for all.
+    let address = address.filter(|address| *address != Ipv4Addr::UNSPECIFIED);
     let publish = publish.and_then(|it| address.map_or(Ok(it), |address| it.on_address(address)));
     publish.map_err(|error| error.to_string())
 }
@@ -111,6 +113,8 @@ mod tests {
         for (text, expected) in [
             ("8080:80", "8080 80 tcp ingress"),
             ("8080:80/udp", "8080 80 udp ingress"),
+            ("0.0.0.0:53:53/UDP", "53 53 udp ingress"),
+            ("Published=80,Target=80,Protocol=TCP,Mode=Host", "80 80 tcp host"),
             ("8000-8010:80-90", "8000-8010 80-90 tcp ingress"),
             ("8000-8010:80/tcp", "8000-8010 80-90 tcp ingress"),
             ("published=8080,target=80", "8080 80 tcp ingress"),

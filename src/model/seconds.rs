@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Invalid, serde_as_text};
 
-/// A whole number of seconds. Users write it like Docker's durations: `90s`, `1m30s` or `2h`.
+/// A whole number of seconds. Users write the number, or one of Docker's durations: `90`, `90s`, `1m30s` or `2h`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seconds(pub u32);
 
@@ -33,22 +33,40 @@ impl FromStr for Seconds {
     type Err = Invalid;
 
     fn from_str(text: &str) -> Result<Self, Invalid> {
-        let invalid =
-            || Invalid::new(format!("{text:?} is not a whole number of seconds like 10s, 1m30s or 2h"));
-        let mut rest = text;
-        let mut total: u32 = 0;
-        for (unit, length) in [('h', 3600), ('m', 60), ('s', 1)] {
-            let Some((count, after)) = rest.split_once(unit) else { continue };
-            let digits = count.bytes().all(|byte| byte.is_ascii_digit());
-            let count: u32 = count.parse().ok().filter(|_| digits).ok_or_else(invalid)?;
-            total = count.checked_mul(length).and_then(|span| total.checked_add(span)).ok_or_else(invalid)?;
-            rest = after;
-        }
-        if !rest.is_empty() || text.is_empty() {
-            return Err(invalid());
-        }
-        Ok(Self(total))
+        let whole = parse_duration(text).filter(|time| time.subsec_nanos() == 0);
+        whole.and_then(|time| time.as_secs().try_into().ok()).map(Self).ok_or_else(|| {
+            Invalid::new(format!("{text:?} is not a whole number of seconds like 30, 30s, 1m30s or 2h"))
+        })
     }
+}
+
+/// Parses a time: a number of seconds, or numbers with units from the largest to the smallest, as in `1m30s` or `1.5h`.
+pub fn parse_duration(text: &str) -> Option<Duration> {
+    if let Some(millis) = in_millis(text, 1000) {
+        return Some(Duration::from_millis(millis));
+    }
+    let mut units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)].into_iter();
+    let (mut rest, mut total) = (text, 0_u64);
+    loop {
+        let (count, after) = rest.split_at(rest.find(|letter: char| letter.is_ascii_alphabetic())?);
+        let (unit, after) =
+            after.split_at(after.find(|letter: char| !letter.is_ascii_alphabetic()).unwrap_or(after.len()));
+        let (_, length) = units.find(|(known, _)| *known == unit)?;
+        total = total.checked_add(in_millis(count, length)?)?;
+        if after.is_empty() {
+            return Some(Duration::from_millis(total));
+        }
+        rest = after;
+    }
+}
+
+/// Multiplies a decimal number with the length of its unit, if that gives whole milliseconds.
+fn in_millis(count: &str, length: u64) -> Option<u64> {
+    let (whole, fraction) = count.split_once('.').unwrap_or((count, ""));
+    let digits = format!("{whole}{fraction}");
+    let scaled = digits.parse::<u64>().ok().filter(|_| !digits.starts_with('+'))?.checked_mul(length)?;
+    let scale = 10_u64.checked_pow(fraction.len().try_into().ok()?)?;
+    scaled.is_multiple_of(scale).then(|| scaled / scale)
 }
 
 serde_as_text!(Seconds);
@@ -63,6 +81,10 @@ mod tests {
             ("0s", 0, "0s"),
             ("90s", 90, "1m30s"),
             ("1m30s", 90, "1m30s"),
+            ("90", 90, "1m30s"),
+            ("1.5m", 90, "1m30s"),
+            ("2000ms", 2, "2s"),
+            ("1d", 86_400, "24h"),
             ("2h", 7200, "2h"),
             ("1h1s", 3601, "1h1s"),
             ("4294967295s", u32::MAX, "1193046h28m15s"),
@@ -71,7 +93,22 @@ mod tests {
             assert_eq!((parsed, parsed.to_string().as_str()), (Seconds(seconds), shown));
             assert_eq!(shown.parse(), Ok(parsed));
         }
-        for bad in ["", "10", "s", "-1s", "+1s", "1s1m", "1.5s", "500ms", "4294967296s", "1193047h", "1d"] {
+        for bad in [
+            "",
+            ".",
+            "1m30",
+            "1 s",
+            "1s1s",
+            "s",
+            "-1s",
+            "+1s",
+            "1s1m",
+            "1.5s",
+            "500ms",
+            "4294967296s",
+            "1193047h",
+            "1w",
+        ] {
             assert!(bad.parse::<Seconds>().is_err(), "{bad}");
         }
     }

@@ -120,7 +120,7 @@ text_enum! {
 }
 
 /// Session affinity: whether all flows of a client go to the same backend. Users write `none`, `client-ip` or
-/// `client-ip:SECONDS`.
+/// `client-ip:TIME`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Affinity {
     /// The backend is chosen for each flow separately.
@@ -159,13 +159,16 @@ impl FromStr for Affinity {
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let invalid = || {
             Invalid::new(format!(
-                "{text:?} is not a valid affinity: use none, client-ip or client-ip:SECONDS (at least 1)"
+                "{text:?} is not a valid affinity: use none, client-ip or client-ip:TIME (at least 1s)"
             ))
         };
         match text.split_once(':') {
             None if text == "none" => Ok(Self::None),
             None if text == "client-ip" => Ok(Self::ClientIp(Self::DEFAULT_SECONDS)),
-            Some(("client-ip", seconds)) => seconds.parse().map(Self::ClientIp).map_err(|_| invalid()),
+            Some(("client-ip", time)) => {
+                let seconds = time.parse().ok().or_else(|| NonZeroU32::new(time.parse::<Seconds>().ok()?.0));
+                seconds.map(Self::ClientIp).ok_or_else(invalid)
+            }
             _ => Err(invalid()),
         }
     }
@@ -193,6 +196,7 @@ mod tests {
         for (text, seconds, shown) in [
             ("none", 0, "none"),
             ("client-ip", 10_800, "client-ip:10800"),
+            ("client-ip:1h", 3600, "client-ip:3600"),
             ("client-ip:1", 1, "client-ip:1"),
             ("client-ip:4294967295", u32::MAX, "client-ip:4294967295"),
         ] {
@@ -200,7 +204,7 @@ mod tests {
             assert_eq!((affinity.seconds(), affinity.to_string().as_str()), (seconds, shown));
         }
         for bad in
-            ["", "client-ip:", "client-ip:0", "client-ip:1h", "cookie", "none:5", "client-ip:4294967296"]
+            ["", "client-ip:", "client-ip:0", "client-ip:0s", "cookie", "none:5", "client-ip:4294967296"]
         {
             assert!(bad.parse::<Affinity>().is_err(), "{bad}");
         }
@@ -208,11 +212,11 @@ mod tests {
 
     #[test]
     fn keywords_are_parsed_and_an_unknown_one_lists_the_others() {
-        assert_eq!("dnsrr".parse(), Ok(EndpointMode::Dnsrr));
+        assert_eq!("DNSRR".parse(), Ok(EndpointMode::Dnsrr));
         assert_eq!(serde_json::to_string(&SourceIp::Snat).unwrap(), r#""snat""#);
         assert_eq!(
-            "VIP".parse::<EndpointMode>().unwrap_err().to_string(),
-            r#""VIP" is not a valid endpoint mode: use one of vip, dnsrr"#
+            "dns".parse::<EndpointMode>().unwrap_err().to_string(),
+            r#""dns" is not a valid endpoint mode: use one of vip, dnsrr"#
         );
     }
 }

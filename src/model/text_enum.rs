@@ -1,7 +1,7 @@
 //! Enums whose variants users write as keywords, like `tcp` or `ingress`.
 
 /// Defines an enum with one keyword for each variant, and uses the keyword in `Display`, `FromStr` and all serialized
-/// formats. The first argument names the kind of value in error messages.
+/// formats. Users may write it in upper case too. The first argument names the kind of value in error messages.
 macro_rules! text_enum {
     (
         $(#[$doc:meta])*
@@ -33,7 +33,7 @@ macro_rules! text_enum {
 
             fn from_str(text: &str) -> Result<Self, Self::Err> {
                 match text {
-                    $($word => Ok(Self::$variant),)+
+                    $(_ if text.eq_ignore_ascii_case($word) => Ok(Self::$variant),)+
                     _ => Err($crate::model::Invalid::new(format!(
                         "{text:?} is not a valid {}: use one of {}", $what, Self::VALUES.join(", ")
                     ))),

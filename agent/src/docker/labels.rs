@@ -32,9 +32,7 @@ pub(super) fn declaration<'a>(
     };
     let ports =
         label(PUBLISH).unwrap_or_default().split(|letter: char| letter == ',' || letter.is_whitespace());
-    // People copy the forms of Compose's `ports`, such as `0.0.0.0:53:53/UDP`.
     let parse = |port: &str| {
-        let port = port.trim_start_matches("0.0.0.0:").to_ascii_lowercase();
         port.parse().map_err(|error: Invalid| {
             let error = error.to_string();
             let cause = error.lines().next().unwrap_or_default();
