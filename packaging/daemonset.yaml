@@ -27,6 +27,11 @@ spec:
         - name: overlayd
           image: overlayd
           imagePullPolicy: IfNotPresent
+          # With the secret overlay-join, a new node joins by itself: see docs/automation.md.
+          args: [--join-token-file, /run/overlay-join/token]
+          env:
+            - name: OVERLAY_JOIN_MANAGERS
+              valueFrom: { secretKeyRef: { name: overlay-join, key: managers, optional: true } }
           securityContext:
             # Kubernetes has no other way to make the network settings in /proc/sys writable.
             privileged: true
@@ -36,6 +41,7 @@ spec:
             - { name: socket, mountPath: /run/overlay }
             - { name: docker-api, mountPath: /run/overlay-docker }
             - { name: config, mountPath: /etc/overlay, readOnly: true }
+            - { name: join, mountPath: /run/overlay-join, readOnly: true }
       volumes:
         # The data path stays here while no agent runs.
         - { name: bpf, hostPath: { path: /sys/fs/bpf, type: Directory } }
@@ -47,3 +53,4 @@ spec:
         - { name: docker-api, hostPath: { path: /run/overlay-docker, type: DirectoryOrCreate } }
         # The configuration file, if there is one.
         - { name: config, hostPath: { path: /etc/overlay, type: DirectoryOrCreate } }
+        - { name: join, secret: { secretName: overlay-join, optional: true, defaultMode: 0400 } }

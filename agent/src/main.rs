@@ -6,7 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use overlay::config::{Config, MeshHook, Overrides};
+use overlay::config::{Config, ConfigError, LogFilter, MeshHook, Overrides};
+use overlay::model::{HostAddress, ManagerAddress};
 use tracing_subscriber::EnvFilter;
 
 /// The configuration file that is read if `--config` names none and this one exists.
@@ -66,6 +67,22 @@ struct Settings {
     /// The manager API's port, TCP [default: 2377].
     #[arg(long, global = true, value_name = "PORT")]
     api_port: Option<u16>,
+    /// This node's address for the other nodes, or the interface that has it.
+    #[arg(long, global = true, value_name = "ADDR", env = "OVERLAY_ADVERTISE_ADDR", hide_env_values = true)]
+    advertise_addr: Option<HostAddress>,
+    /// Managers through which the node joins by itself, unless it has ever been in a cluster; separated by commas.
+    #[arg(
+        long,
+        global = true,
+        value_name = "ADDR[:PORT]",
+        env = "OVERLAY_JOIN_MANAGERS",
+        hide_env_values = true,
+        value_delimiter = ','
+    )]
+    join_managers: Option<Vec<ManagerAddress>>,
+    /// The file with the token for that [default: /etc/overlay/join-token].
+    #[arg(long, global = true, value_name = "FILE")]
+    join_token_file: Option<PathBuf>,
     /// The hook that forwards clients' packets for published ports: auto, xdp or tc [default: auto].
     #[arg(long, global = true, value_name = "HOOK")]
     mesh_hook: Option<MeshHook>,
@@ -90,6 +107,9 @@ impl Settings {
             data_port: self.data_port,
             gossip_port: self.gossip_port,
             api_port: self.api_port,
+            advertise_addr: self.advertise_addr,
+            join_managers: self.join_managers,
+            join_token_file: self.join_token_file,
             mesh_hook: self.mesh_hook,
             log: self.log,
             ..Overrides::default()
@@ -128,8 +148,13 @@ fn without_raft_library(filter: &str) -> String {
 
 fn start(cli: Cli) -> anyhow::Result<()> {
     let config = cli.settings.config()?;
-    let filter = EnvFilter::try_new(without_raft_library(&config.log))
-        .with_context(|| format!("{:?} is not a log filter like info or overlayd=debug", config.log))?;
+    let LogFilter { directives, unknown } = LogFilter::parse(&config.log)?;
+    let filter = EnvFilter::try_new(without_raft_library(&directives))
+        .map_err(|_| ConfigError::Log { filter: config.log.clone() })?;
+    for part in unknown {
+        // The filter may leave warnings out.
+        eprintln!("warning: {part:?} in the setting log is neither a level nor a module of the agent");
+    }
     let colours = std::io::stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
     for warning in config.warnings() {

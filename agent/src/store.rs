@@ -56,6 +56,8 @@ pub enum Key {
     FactsSecret,
     /// Present if this node has a Raft log, and so may have voted in elections.
     RaftLog,
+    /// Present if this node is or has been in a cluster, and so does not join one by itself.
+    WasMember,
 }
 
 impl Key {
@@ -73,6 +75,7 @@ impl Key {
             Self::GuardMark => "guard-mark",
             Self::FactsSecret => "facts-secret",
             Self::RaftLog => "managers-log",
+            Self::WasMember => "was-member",
         }
     }
 }

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{NodeId, Role, Seconds};
+use crate::model::{HostAddress, NodeId, Role, Seconds};
 
 /// Creates a new cluster with this node as its first manager.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,4 +143,14 @@ pub struct ClusterRestore {
     /// The address of an interface of this node, if a router or a cloud translates `advertise_addr` to it.
     #[serde(default)]
     pub listen_addr: Option<IpAddr>,
+}
+
+/// Asks which IP address of this node a user means.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressQuery {
+    /// An interface or an IP address, perhaps with a port.
+    pub address: HostAddress,
+    /// An address of the wanted family. The default is IPv4, if the interface has it.
+    #[serde(default)]
+    pub peer: Option<IpAddr>,
 }

@@ -5,6 +5,8 @@
 //! | `GET /v1/status` | | [`Status`] |
 //! | `POST /v1/cluster/init` | [`ClusterInit`] | [`ClusterInitialized`] |
 //! | `POST /v1/cluster/join` | [`ClusterJoin`] | [`ClusterJoined`] |
+//! | `POST /v1/cluster/check-init`: succeeds if that request is fulfilled already | [`ClusterInit`] | [`ClusterInitialized`] |
+//! | `POST /v1/cluster/check-join`: the same | [`ClusterJoin`] | [`ClusterJoined`] |
 //! | `POST /v1/cluster/leave` | [`ClusterLeave`] | [`ClusterLeft`] |
 //! | `POST /v1/cluster/join-token` | [`JoinTokenQuery`] | [`JoinToken`] |
 //! | `GET /v1/cluster/ca` | | [`Rotation`] |
@@ -32,6 +34,7 @@
 //! | `GET /v1/endpoints/{name, network/name or id}/interface`: only on its node | | [`EndpointInterface`] |
 //! | `GET /v1/local/networks`: those that this node knows | | `[`[`Network`]`]` |
 //! | `GET /v1/local/endpoints`: those on this node | | `[`[`EndpointRow`]`]` |
+//! | `POST /v1/local/address` | [`AddressQuery`] | an IP address |
 //! | `GET /v1/services` | | `[`[`ServiceRow`]`]` |
 //! | `POST /v1/services` | [`ServiceCreate`] | [`ServiceChanged`] |
 //! | `GET /v1/services/{name or id}` | | [`ServiceDetail`] |
@@ -72,8 +75,8 @@ use crate::model::{
 
 pub use crate::error::{ApiError, ErrorCode};
 pub use cluster::{
-    Backup, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
-    ClusterRestore, JoinToken, JoinTokenQuery, Rotation,
+    AddressQuery, Backup, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
+    ClusterLeft, ClusterRestore, JoinToken, JoinTokenQuery, Rotation,
 };
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;

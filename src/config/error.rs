@@ -40,6 +40,9 @@ pub enum ConfigError {
         "dns_zone is {zone:?}: use letters, digits and '-', in parts that dots separate, and at most 119 characters"
     )]
     Zone { zone: String },
+    /// The log filter selects nothing.
+    #[error("log is {filter:?}, which is neither a level nor a module of the agent")]
+    Log { filter: String },
     /// A value must not be empty.
     #[error("{key} is empty")]
     Empty { key: &'static str },
@@ -60,6 +63,10 @@ impl ConfigError {
             Self::MaxFlows { .. } => {
                 Some("a flow takes about 250 bytes; without max_flows, the host's memory decides".to_owned())
             }
+            Self::Log { .. } => Some(
+                "use error, warn, info, debug, trace or off, or a filter such as info,overlayd::gossip=debug"
+                    .to_owned(),
+            ),
             Self::SocketPath { .. } => Some("choose a shorter path".to_owned()),
             Self::AdvertiseAddr { .. } => Some(
                 "use the address of an interface of this machine that the other nodes can reach".to_owned(),

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::ConfigError;
+use super::{ConfigError, time};
 
 /// How many seconds the data path keeps a flow without packets, for each state of the flow. The defaults are those of
 /// Linux's connection tracking (`nf_conntrack_tcp_timeout_*`, `nf_conntrack_udp_timeout*`). They are longer than RFC
@@ -11,16 +11,22 @@ use super::ConfigError;
 #[serde(default, deny_unknown_fields)]
 pub struct FlowTimeouts {
     /// TCP, after a SYN without a reply.
+    #[serde(deserialize_with = "time::seconds")]
     pub tcp_syn: u32,
     /// TCP, after the connection is established.
+    #[serde(deserialize_with = "time::seconds")]
     pub tcp_established: u32,
     /// TCP, after one side has sent a FIN.
+    #[serde(deserialize_with = "time::seconds")]
     pub tcp_fin: u32,
     /// TCP, after a RST.
+    #[serde(deserialize_with = "time::seconds")]
     pub tcp_rst: u32,
     /// UDP and ICMP, after a single packet.
+    #[serde(deserialize_with = "time::seconds")]
     pub udp: u32,
     /// UDP and ICMP, after several packets.
+    #[serde(deserialize_with = "time::seconds")]
     pub udp_stream: u32,
 }
 

@@ -3,19 +3,22 @@
 
 mod error;
 mod flow_timeouts;
+mod log;
+mod time;
 mod validate;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{LabelPrefixes, PortRange};
+use crate::model::{HostAddress, LabelPrefixes, ManagerAddress, PortRange};
 
 pub use error::ConfigError;
 pub use flow_timeouts::FlowTimeouts;
+pub use log::LogFilter;
 
 /// The agent's configuration. Every key has a default. All ports, paths and interface names can be changed, because any
 /// of them may conflict with other software on the host.
@@ -47,7 +50,13 @@ pub struct Config {
     pub api_port: u16,
     /// The address of this node for the other nodes. `cluster init` and `cluster join` use it unless they get another
     /// one.
-    pub advertise_addr: Option<IpAddr>,
+    pub advertise_addr: Option<HostAddress>,
+    /// The managers through which this node joins a cluster by itself, unless it has ever been in one.
+    pub join_managers: Vec<ManagerAddress>,
+    /// The file that has the token for this.
+    pub join_token_file: PathBuf,
+    /// The address of an interface, for this, if a router or a cloud translates `advertise_addr` to it.
+    pub join_listen_addr: Option<HostAddress>,
     /// The name of the VXLAN device, at most 15 bytes. The host's firewall sees endpoints' packets to and from the
     /// host and the outside on this device.
     pub vxlan_device: String,
@@ -58,11 +67,13 @@ pub struct Config {
     /// The domain that contains the names of endpoints and services. It should be the same on all nodes.
     pub dns_zone: String,
     /// For how many seconds containers may remember the answer to a DNS query.
+    #[serde(deserialize_with = "time::seconds")]
     pub dns_ttl: u32,
     /// The file that names the resolvers for all other domains.
     pub resolv_conf: PathBuf,
     /// For how many seconds the other nodes show this one as restarting after its agent was stopped properly. Nodes of earlier
     /// releases keep its endpoints only for this time.
+    #[serde(deserialize_with = "time::seconds")]
     pub restart_hold: u16,
     /// Where the agent answers the HTTP health checks of load balancers.
     pub health_listen: Option<SocketAddr>,
@@ -70,7 +81,7 @@ pub struct Config {
     pub mesh_hook: MeshHook,
     /// The devices behind which clients cannot use published ports: names, or starts of names with a `*` at the end.
     pub unpublished_devices: Vec<String>,
-    /// The log filter, in the syntax of `tracing-subscriber`: `info`, `overlayd=debug`, …
+    /// The log filter, such as `info` or `overlayd=debug`: see [`LogFilter`].
     pub log: String,
     /// How many flows the flow table holds, within [`Config::MAX_FLOWS_RANGE`]. The default depends on the host's memory.
     pub max_flows: Option<u32>,
@@ -93,8 +104,11 @@ impl Default for Config {
             bpf_dir: "/sys/fs/bpf/overlay".into(),
             data_port: 4789,
             gossip_port: 7946,
-            api_port: 2377,
+            api_port: ManagerAddress::DEFAULT_PORT,
             advertise_addr: None,
+            join_managers: Vec::new(),
+            join_token_file: "/etc/overlay/join-token".into(),
+            join_listen_addr: None,
             vxlan_device: "overlay0".into(),
             gateway_device: "overlay-gw".into(),
             veth_prefix: "ovl".into(),
@@ -118,7 +132,7 @@ impl Config {
     pub const MAX_FLOWS_RANGE: RangeInclusive<u32> = 1024..=16_777_216;
 
     /// All keys that have an effect, sorted. A key inside of a table has the table's name and a dot in front.
-    pub const KEYS: [&'static str; 30] = [
+    pub const KEYS: [&'static str; 33] = [
         "advertise_addr",
         "api_port",
         "bpf_dir",
@@ -137,6 +151,9 @@ impl Config {
         "idle.tcp_syn",
         "idle.udp",
         "idle.udp_stream",
+        "join_listen_addr",
+        "join_managers",
+        "join_token_file",
         "label_prefixes",
         "log",
         "max_flows",
@@ -235,7 +252,9 @@ pub struct Overrides {
     pub data_port: Option<u16>,
     pub gossip_port: Option<u16>,
     pub api_port: Option<u16>,
-    pub advertise_addr: Option<IpAddr>,
+    pub advertise_addr: Option<HostAddress>,
+    pub join_managers: Option<Vec<ManagerAddress>>,
+    pub join_token_file: Option<PathBuf>,
     pub vxlan_device: Option<String>,
     pub veth_prefix: Option<String>,
     pub mesh_hook: Option<MeshHook>,
@@ -257,6 +276,8 @@ impl Overrides {
             gossip_port: self.gossip_port.unwrap_or(config.gossip_port),
             api_port: self.api_port.unwrap_or(config.api_port),
             advertise_addr: self.advertise_addr.or(config.advertise_addr),
+            join_managers: self.join_managers.unwrap_or(config.join_managers),
+            join_token_file: self.join_token_file.unwrap_or(config.join_token_file),
             vxlan_device: self.vxlan_device.unwrap_or(config.vxlan_device),
             veth_prefix: self.veth_prefix.unwrap_or(config.veth_prefix),
             mesh_hook: self.mesh_hook.unwrap_or(config.mesh_hook),

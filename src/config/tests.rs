@@ -40,6 +40,7 @@ fn the_list_of_keys_matches_the_struct() {
     let full = Config {
         hostname: Some("host".to_owned()),
         advertise_addr: Some("192.0.2.1".parse().unwrap()),
+        join_listen_addr: Some("eth0".parse().unwrap()),
         max_flows: Some(4096),
         health_listen: Some("0.0.0.0:7947".parse().unwrap()),
         socket_group: Some("overlay".to_owned()),
@@ -79,7 +80,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
     let shown = Config::from_toml(&shown).unwrap();
     let examples = Config {
         hostname: shown.hostname.clone(),
-        advertise_addr: shown.advertise_addr,
+        advertise_addr: shown.advertise_addr.clone(),
         max_flows: shown.max_flows,
         socket_group: shown.socket_group.clone(),
         unpublished_devices: shown.unpublished_devices.clone(),
@@ -93,7 +94,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
 fn the_error_for_an_unknown_key_suggests_a_similar_one() {
     insta::assert_snapshot!(refused("dataport = 1"), @r#"
     unknown key `dataport`; did you mean `data_port`?
-    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
+    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, join_listen_addr, join_managers, join_token_file, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
     "#);
     assert!(refused("hello = 1").starts_with("unknown key `hello`\nhint: "));
     assert!(refused("veth-prefix = 1").contains("did you mean `veth_prefix`?"));
@@ -214,4 +215,18 @@ fn flags_override_the_file_and_are_validated() {
     assert_eq!(merged, Config { data_port: 4791, ..config.clone() });
     let clash = Overrides { data_port: Some(7946), ..Overrides::default() };
     assert!(matches!(clash.apply(config), Err(ConfigError::SamePort { .. })));
+}
+
+#[test]
+fn times_have_units_or_not() {
+    let with_units =
+        Config::from_toml("dns_ttl = '5s'\nrestart_hold = '2m'\n[idle]\nudp = '7'\ntcp_established = '1d'");
+    let plain =
+        Config::from_toml("dns_ttl = 5\nrestart_hold = 120\n[idle]\nudp = 7\ntcp_established = 86400");
+    assert_eq!(with_units.unwrap(), plain.unwrap());
+    for (text, cause) in
+        [("restart_hold = '24h'", "range"), ("dns_ttl = -1", "range"), ("dns_ttl = 'soon'", "30s")]
+    {
+        assert!(refused(text).contains(cause), "{}", refused(text));
+    }
 }

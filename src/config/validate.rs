@@ -1,7 +1,7 @@
 //! The checks that a configuration must pass in addition to its types.
 
 use super::{Config, ConfigError};
-use crate::model::{Name, check_ifname};
+use crate::model::{HostAddress, Name, check_ifname};
 
 /// The veth prefixes of Docker, Calico and Cilium. The agent recognizes its own veth devices by their names and removes
 /// those that it no longer needs, so its prefix must differ.
@@ -27,7 +27,7 @@ impl Config {
         if let Some(flows) = self.max_flows.filter(|flows| !Self::MAX_FLOWS_RANGE.contains(flows)) {
             return Err(ConfigError::MaxFlows { flows });
         }
-        match self.advertise_addr {
+        match self.advertise_addr.as_ref().and_then(HostAddress::as_ip) {
             Some(addr) if addr.is_unspecified() || addr.is_multicast() => {
                 Err(ConfigError::AdvertiseAddr { addr })
             }
@@ -117,6 +117,7 @@ impl Config {
             ("state_dir", &self.state_dir),
             ("socket", &self.socket),
             ("bpf_dir", &self.bpf_dir),
+            ("join_token_file", &self.join_token_file),
             ("resolv_conf", &self.resolv_conf),
             ("docker_api_socket", &self.docker_api_path()),
         ] {

@@ -7,6 +7,7 @@ mod container;
 mod declaration;
 mod endpoint;
 mod health;
+mod host_address;
 mod id;
 mod ifname;
 mod level;
@@ -30,6 +31,7 @@ pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use declaration::ServiceDeclaration;
 pub use endpoint::{Endpoint, by_family};
 pub use health::{Health, HealthCheck, HealthState};
+pub use host_address::{HostAddress, ManagerAddress};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
 pub use ifname::check_ifname;
 pub use level::{Level, UnsupportedLevel};
@@ -40,7 +42,7 @@ pub use node::{Availability, Node, UnderlayFamily};
 pub use publish::{PortRange, Protocol, Publish, PublishMode};
 pub(crate) use publish_text::split_protocol;
 pub use role::Role;
-pub use seconds::Seconds;
+pub use seconds::{Seconds, parse_duration};
 pub use service::{Service, ServiceMembership, Vip, Weight};
 pub use service_options::{
     Affinity, EndpointMode, ReturnPath, ServiceOptions, ServiceOptionsChange, SourceIp, Unavailable,

@@ -9,6 +9,7 @@ use std::str::FromStr;
 use overlay::hex;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 const PREFIX: &str = "OVL1";
 
@@ -20,6 +21,12 @@ impl CaDigest {
     /// The digest of `certificate`.
     pub fn of(certificate: &CertificateDer<'_>) -> Self {
         Self(sha256(certificate))
+    }
+
+    /// Whether this is the digest of a certificate in PEM.
+    pub fn is_of_pem(&self, pem: &str) -> bool {
+        CertificateDer::from_pem_slice(pem.as_bytes())
+            .is_ok_and(|certificate| Self::of(&certificate) == *self)
     }
 }
 

@@ -87,7 +87,8 @@ fn record(caller: &Caller, method: &Method, path: &str, body: &str, status: Stat
 /// Returns whether a request changes nothing and returns no secrets, as a backup does. Some such requests have a body,
 /// so they are not GET requests.
 fn is_read_only(method: &Method, path: &str) -> bool {
-    let reads = *method == Method::GET || matches!(path, "/v1/flows" | "/v1/confirm");
+    let reads = *method == Method::GET
+        || matches!(path, "/v1/flows" | "/v1/confirm" | "/v1/local/address" | "/v1/cluster/check-join");
     reads && path != "/v1/cluster/backup"
 }
 

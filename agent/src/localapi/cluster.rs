@@ -11,7 +11,7 @@ use overlay::api::{
 use overlay::intent::{Cluster, Command};
 use overlay::model::{Node, NodeId, Role};
 
-use super::{ApiResult, Body, Context, Json, managers, parse};
+use super::{ApiResult, Body, Context, Json, addresses, managers, parse};
 use crate::cluster_api::Exclusion;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
@@ -54,6 +54,7 @@ async fn create_cluster(
     addresses: (Option<IpAddr>, Option<IpAddr>),
     create: impl FnOnce(&Store, Node) -> Result<NewCluster, ClusterError> + Send + 'static,
 ) -> ApiResult<ClusterInitialized> {
+    let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
         return Err(already_member(&member.intent()).into());
     }
@@ -88,26 +89,31 @@ async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
 
 pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
     let request: ClusterJoin = parse(&body)?;
+    Ok(Json(join_with(&context, request).await?))
+}
+
+pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
+    let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
-        return Err(already_member(&member.intent()).into());
+        return Err(already_member(&member.intent()));
     }
     let token = request.token.parse().map_err(|error: TokenError| {
         ApiError::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
     })?;
     let addr =
-        choose_addresses(&context, (request.advertise_addr, request.listen_addr), Some(request.manager.ip()))
+        choose_addresses(context, (request.advertise_addr, request.listen_addr), Some(request.manager.ip()))
             .await?;
-    let node = describe_this_node(&context, NodeId::from_bytes(rand::random()), addr, false).await?;
+    let node = describe_this_node(context, NodeId::from_bytes(rand::random()), addr, false).await?;
     let id = node.id;
     let joined = intent_follower::join(&token, request.manager, node).await?;
     let store = context.store.clone();
     tokio::task::spawn_blocking(move || joined.save(&store)).await.map_err(internal)??;
-    start_membership(&context, vec![request.manager]).await?;
+    start_membership(context, vec![request.manager]).await?;
     // Waits for gossip, so that a script can usually continue at once. Only `status --wait` guarantees it.
     let mut facts = context.member()?.facts;
     drop(tokio::time::timeout(GOSSIP_SYNC_TIMEOUT, facts.wait_for(|snapshot| snapshot.synced)).await);
     let manager = context.member()?.intent().is_manager(id);
-    Ok(Json(ClusterJoined { node: id, role: if manager { Role::Manager } else { Role::Worker } }))
+    Ok(ClusterJoined { node: id, role: if manager { Role::Manager } else { Role::Worker } })
 }
 
 pub(super) async fn leave(State(context): State<Context>, body: Body) -> ApiResult<ClusterLeft> {
@@ -177,7 +183,8 @@ async fn choose_addresses(
     peer: Option<IpAddr>,
 ) -> Result<IpAddr, ApiError> {
     let netlink = Netlink::open().map_err(internal)?;
-    let addr = match requested.or(context.config.advertise_addr) {
+    let configured = context.config.advertise_addr.as_ref().filter(|_| requested.is_none());
+    let addr = match requested.or(addresses::of_setting(context, configured, peer).await?) {
         Some(addr) => addr,
         None => netlink.source_towards(peer).await.map_err(|error| {
             ApiError::new(ErrorCode::Invalid, format!("no address to advertise: {error:#}"))

@@ -2,15 +2,18 @@
 //! answers are in [`overlay::api`]. This module translates them for the event loop and the managers, and decides
 //! nothing itself.
 
+mod addresses;
 mod audit;
 mod cluster;
 mod consistency;
 mod declared;
 mod earlier_clients;
 mod endpoints;
+mod first_join;
 mod flows;
 mod managers;
 mod manifests;
+mod membership_check;
 mod networks;
 mod nodes;
 mod ports;
@@ -57,6 +60,10 @@ struct Context {
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
+    /// Locked while this node creates or joins a cluster.
+    entering: Arc<Mutex<()>>,
+    /// Why this node has not joined by itself, if its settings ask for that.
+    first_join: watch::Sender<Option<String>>,
 }
 
 /// The result of a handler: a JSON value or an error.
@@ -183,7 +190,10 @@ impl LocalApi {
         observer: Arc<Observer>,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let router = router(Context { config, store, state, requests, observer, grant_lock: Arc::default() });
+        let (grant_lock, entering, first_join) = Default::default();
+        let context = Context { config, store, state, requests, observer, grant_lock, entering, first_join };
+        tokio::spawn(first_join::run(context.clone()));
+        let router = router(context);
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())
             .with_graceful_shutdown(stop)
             .await
@@ -217,6 +227,8 @@ fn router(context: Context) -> Router {
         .route("/v1/status", get(status::status))
         .route("/v1/cluster/init", post(cluster::init))
         .route("/v1/cluster/join", post(cluster::join))
+        .route("/v1/cluster/check-init", post(membership_check::init))
+        .route("/v1/cluster/check-join", post(membership_check::join))
         .route("/v1/cluster/leave", post(cluster::leave))
         .route("/v1/cluster/join-token", post(managers::join_token))
         .route("/v1/cluster/backup", get(managers::backup))
@@ -227,6 +239,7 @@ fn router(context: Context) -> Router {
             get(endpoints::inspect).post(endpoints::update).delete(endpoints::detach),
         )
         .route("/v1/endpoints/{reference}/interface", get(endpoints::interface))
+        .route("/v1/local/address", post(addresses::find))
         .route("/v1/local/endpoints", get(endpoints::list_local))
         .route("/v1/local/networks", get(networks::list_local))
         .route("/v1/local/prepare-shutdown", post(nodes::prepare_shutdown))

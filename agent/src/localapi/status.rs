@@ -19,7 +19,7 @@ use overlay::names;
 use overlay::reconcile::mesh::Mesh;
 
 use self::managers::{majority, waiting_for_managers};
-use super::{ApiResult, Context, Json, declared, flows};
+use super::{ApiResult, Context, Json, declared, first_join, flows};
 use crate::attachments::Endpoints;
 use crate::clock;
 use crate::docker;
@@ -44,7 +44,8 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
         None => Default::default(),
     };
     let is_up = |node: &NodeId| intent.nodes.contains_key(node) && !snapshot.view.is_restarting(*node);
-    let mut waiting_for = waiting_for(member, &state);
+    let mut waiting_for =
+        member.map_or_else(|| vec![first_join::waiting_for(&context)], |it| waiting_for(it, &state));
     let data_port = member.map_or_else(Default::default, |member| {
         let now = [clock::since_boot(), clock::since_epoch()];
         let (port, report) = (context.config.data_port, &state.local.reachability);
@@ -98,10 +99,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
     }))
 }
 
-fn waiting_for(member: Option<&MemberHandle>, AgentState { missing, local, .. }: &AgentState) -> Vec<String> {
-    let Some(member) = member else {
-        return vec!["a cluster: run `overlayctl cluster init` or `overlayctl cluster join`".to_owned()];
-    };
+fn waiting_for(member: &MemberHandle, AgentState { missing, local, .. }: &AgentState) -> Vec<String> {
     let mut waiting = Vec::new();
     if let Some(excluded) = member.manager.borrow().excluded {
         waiting.push(format!("a cluster: {excluded}: {}", excluded.hint()));

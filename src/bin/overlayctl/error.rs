@@ -115,6 +115,11 @@ impl Error {
         }
     }
 
+    /// Whether the request conflicts with something that exists.
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Api(error) if error.code == ErrorCode::Conflict)
+    }
+
     /// Whether the output could not be written because the reader closed the pipe.
     pub(crate) fn is_closed_pipe(&self) -> bool {
         matches!(self, Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)

@@ -398,3 +398,24 @@ fn convert_stack_says_which_name_it_has_chosen() {
     assert!(given.stdout.contains("network create shop_default\n"), "{}", given.stdout);
     assert_eq!(given.progress, "");
 }
+
+#[test]
+fn the_token_may_be_in_a_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let line = format!("cluster join --token-file {} 10.0.0.1", file.path().display());
+    assert!(run(&line, Vec::new()).result.unwrap_err().to_string().contains("expected a join token"));
+    std::fs::write(&file, "\u{feff}T\r\n").unwrap();
+    let outcome =
+        run(&line, vec![http(200, &format!(r#"{{"node":"{}","role":"worker"}}"#, "2b".repeat(16)))]);
+    assert!(outcome.result.is_ok() && outcome.body.contains(r#""token":"T""#), "{}", outcome.body);
+}
+
+#[test]
+fn a_network_that_another_host_creates_meanwhile_exists_already() {
+    let exists = http(409, r#"{"code":"conflict","error":"a network called a exists already"}"#);
+    let list = http(200, &format!("[{}]", network("a").split("\r\n\r\n").nth(1).unwrap()));
+    let outcome = run("network create a --if-not-exists", vec![http(200, "[]"), exists, list]);
+    outcome.result.unwrap();
+    assert_eq!(outcome.progress, "unchanged: the network a exists already\n");
+    assert_eq!(outcome.stdout, "4d".repeat(16) + "\n");
+}

@@ -231,6 +231,13 @@ impl Interfaces {
         self.devices.values().find(|device| device.name == name).map(|device| device.index)
     }
 
+    /// The addresses of the device with this name, without secondary and temporary ones.
+    pub fn primary_addresses(&self, name: &str) -> Option<Vec<IpAddr>> {
+        let index = self.index_of(name)?;
+        let own = self.addresses.iter().filter(|address| address.index == index && address.is_primary());
+        Some(own.map(|address| address.net.addr()).collect())
+    }
+
     /// All addresses of this machine, on any device.
     pub fn addresses(&self) -> BTreeSet<IpAddr> {
         self.addresses.iter().map(|held| held.net.addr()).collect()

@@ -191,6 +191,11 @@ impl Address {
         Some(Self { index, net: local_address(message)?, flags })
     }
 
+    /// IPv6 marks its temporary addresses with the flag that IPv4 has for secondary ones.
+    pub(super) fn is_primary(&self) -> bool {
+        !self.flags.intersects(AddressHeaderFlags::Secondary | AddressHeaderFlags::Deprecated)
+    }
+
     /// Checks that the kernel uses the address.
     ///
     /// # Errors

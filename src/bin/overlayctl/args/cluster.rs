@@ -1,13 +1,11 @@
 //! `overlayctl cluster …`
 
-use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay::model::{Role, Seconds};
+use overlay::model::{HostAddress, ManagerAddress, Role, Seconds};
 
-use super::parse;
 use super::service::words;
 
 #[derive(Debug, Subcommand)]
@@ -55,18 +53,21 @@ pub(crate) enum ClusterCommand {
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
     /// Address of this node for the other nodes [default: source address of the default route]
-    #[arg(long, value_name = "IP")]
-    pub(crate) advertise_addr: Option<IpAddr>,
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) advertise_addr: Option<HostAddress>,
     /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
-    #[arg(long, value_name = "IP")]
-    pub(crate) listen_addr: Option<IpAddr>,
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) listen_addr: Option<HostAddress>,
     /// Lifetime of the nodes' certificates, at least 1m; renewal is automatic [default: 2160h]
-    #[arg(long, value_name = "DURATION")]
+    #[arg(long, alias = "cert-expiry", value_name = "TIME")]
     pub(crate) cert_lifetime: Option<Seconds>,
     /// Make this manager the only manager of its existing cluster. Use this only if the majority of the managers is
     /// permanently lost. Managers that come back must join again
     #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime"])]
     pub(crate) force_new_cluster: bool,
+    /// Succeed if this node is a manager already, with the addresses and the lifetime that you give
+    #[arg(long, conflicts_with = "force_new_cluster")]
+    pub(crate) if_not_exists: bool,
     /// Print only the join token
     #[arg(short, long)]
     pub(crate) quiet: bool,
@@ -76,6 +77,7 @@ const INIT_EXAMPLES: &str = "\
 Examples:
   overlayctl cluster init
   overlayctl cluster init --advertise-addr 10.0.0.1
+  overlayctl cluster init --advertise-addr eth0 --if-not-exists
   overlayctl cluster init --advertise-addr 203.0.113.1 --listen-addr 10.0.0.1
   TOKEN=$(overlayctl cluster init -q)
 
@@ -84,29 +86,36 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// Join token that "overlayctl cluster join-token" printed
-    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) token: String,
+    /// Join token that "overlayctl cluster join-token" printed, or "-" for the standard input
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), required_unless_present = "token_file")]
+    pub(crate) token: Option<String>,
+    /// File with the token, or "-" for the standard input; other users of this host can see a command line
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Succeed if this node is in the token's cluster already, with the addresses that you give
+    #[arg(long)]
+    pub(crate) if_not_exists: bool,
     /// Address of a manager; the default port is 2377, and an IPv6 address must be in brackets
-    #[arg(value_name = "ADDR[:PORT]", value_parser = parse::manager)]
-    pub(crate) manager: SocketAddr,
+    #[arg(value_name = "ADDR[:PORT]")]
+    pub(crate) manager: ManagerAddress,
     /// Address of this node for the other nodes [default: source address towards the manager]
-    #[arg(long, value_name = "IP")]
-    pub(crate) advertise_addr: Option<IpAddr>,
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) advertise_addr: Option<HostAddress>,
     /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
-    #[arg(long, value_name = "IP")]
-    pub(crate) listen_addr: Option<IpAddr>,
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) listen_addr: Option<HostAddress>,
 }
 
 const JOIN_EXAMPLES: &str = "\
 Examples:
   overlayctl cluster join --token TOKEN 10.0.0.1
-  overlayctl cluster join --token TOKEN '[fd00::1]:2377'";
+  overlayctl cluster join --token TOKEN '[fd00::1]:2377'
+  overlayctl cluster join --token-file /etc/overlay/join-token --if-not-exists 10.0.0.1";
 
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {
     /// Role of the nodes that join with the token
-    #[arg(value_name = "ROLE", value_parser = words::<Role>(Role::VALUES))]
+    #[arg(value_name = "ROLE", ignore_case = true, value_parser = words::<Role>(Role::VALUES))]
     pub(crate) role: Role,
     /// Replace the token first; nodes can no longer join with the old one
     #[arg(long)]
@@ -187,11 +196,11 @@ pub(crate) struct RestoreArgs {
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
     /// Address of this node for the other nodes [default: source address of the default route]
-    #[arg(long, value_name = "IP")]
-    pub(crate) advertise_addr: Option<IpAddr>,
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) advertise_addr: Option<HostAddress>,
     /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
-    #[arg(long, value_name = "IP")]
-    pub(crate) listen_addr: Option<IpAddr>,
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) listen_addr: Option<HostAddress>,
 }
 
 const RESTORE_EXAMPLES: &str = "\

@@ -80,7 +80,7 @@ pub(crate) struct AttachArgs {
     #[arg(long, requires = "service")]
     pub(crate) wait_healthy: bool,
     /// Maximum time to wait; after that, the command exits with 1, and the endpoint stays attached
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = parse::seconds, requires = "wait_healthy")]
+    #[arg(long, value_name = "TIME", default_value = "60", value_parser = parse::seconds, requires = "wait_healthy")]
     pub(crate) timeout: Duration,
     #[command(flatten)]
     pub(crate) shown: NewArgs,

@@ -36,7 +36,7 @@ pub(crate) struct FlowLsArgs {
     #[arg(long, value_name = "SERVICE.ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) backend: Option<String>,
     /// List only flows of this protocol
-    #[arg(long, value_parser = words::<ProtocolFilter>(ProtocolFilter::VALUES))]
+    #[arg(long, ignore_case = true, value_parser = words::<ProtocolFilter>(ProtocolFilter::VALUES))]
     pub(crate) protocol: Option<ProtocolFilter>,
     /// Maximum number of flows to list, up to 100000
     #[arg(long, value_name = "NUMBER", default_value_t = FlowQuery::default().limit)]

@@ -72,7 +72,7 @@ First steps:
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create, join and leave a cluster; manage its tokens, keys and backups
-    #[command(subcommand, disable_help_subcommand = true)]
+    #[command(subcommand, disable_help_subcommand = true, alias = "swarm")]
     Cluster(ClusterCommand),
     /// Show, change and remove the nodes of the cluster
     #[command(subcommand, disable_help_subcommand = true)]

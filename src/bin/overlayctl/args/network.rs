@@ -1,14 +1,15 @@
 //! `overlayctl network …`
 
+use std::ffi::OsStr;
 use std::net::IpAddr;
 
-use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand};
+use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, TypedValueParser};
+use clap::{Arg, Args, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use overlay::model::Name;
 
 use super::parse::{self, NetworkOption};
-use super::{ListArgs, NewArgs};
+use super::{ListArgs, NewFormat};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NetworkCommand {
@@ -44,7 +45,7 @@ pub(crate) struct CreateArgs {
     pub(crate) gateways: Vec<IpAddr>,
     /// Network option: mtu=BYTES sets the MTU of the endpoints [default: depends on the underlay]
     #[arg(long = "opt", value_name = "KEY=VALUE", value_parser = parse::network_option)]
-    pub(crate) options: Vec<NetworkOption>,
+    options: Vec<NetworkOption>,
     /// Label for your own use; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     pub(crate) labels: Vec<(String, String)>,
@@ -57,8 +58,75 @@ pub(crate) struct CreateArgs {
     /// Allow the subnets to overlap with those of other networks
     #[arg(long)]
     pub(crate) allow_overlap: bool,
-    #[command(flatten)]
-    pub(crate) shown: NewArgs,
+    /// Succeed if the network exists already, with these settings
+    #[arg(long)]
+    pub(crate) if_not_exists: bool,
+    /// Output format [default: id]; as in Docker, "-o KEY=VALUE" means --opt
+    #[arg(short = 'o', long = "format", alias = "output", value_name = "FORMAT", value_parser = FormatOrOptionParser)]
+    formats_and_options: Vec<FormatOrOption>,
+    /// Has no effect: there is one kind of network
+    #[arg(short, long, value_parser = ["overlay", "overlayd"], help_heading = DOCKER)]
+    driver: Option<String>,
+    /// Has no effect: containers can be attached to every network
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = DOCKER)]
+    attachable: Option<bool>,
+    /// Has no effect: every network is on all nodes
+    #[arg(long, value_parser = ["swarm", "global"], help_heading = DOCKER)]
+    scope: Option<String>,
+    /// Check that you give an IPv6 subnet
+    #[arg(long, help_heading = DOCKER)]
+    pub(crate) ipv6: bool,
+}
+
+const DOCKER: &str = "Options of \"docker network create\"";
+
+impl CreateArgs {
+    pub(crate) fn options(&self) -> impl Iterator<Item = NetworkOption> {
+        let short = self.formats_and_options.iter().filter_map(|given| match given {
+            FormatOrOption::Option(option) => Some(option),
+            FormatOrOption::Format(_) => None,
+        });
+        self.options.iter().chain(short).copied()
+    }
+
+    pub(crate) fn format(&self) -> NewFormat {
+        let format = self.formats_and_options.iter().rev().find_map(|given| match given {
+            FormatOrOption::Format(format) => Some(*format),
+            FormatOrOption::Option(_) => None,
+        });
+        format.unwrap_or_default()
+    }
+}
+
+/// A value of `-o`, which stands for `--format` in all commands, and for `--opt` in Docker.
+#[derive(Debug, Clone, Copy)]
+enum FormatOrOption {
+    Format(NewFormat),
+    Option(NetworkOption),
+}
+
+#[derive(Clone)]
+struct FormatOrOptionParser;
+
+impl TypedValueParser for FormatOrOptionParser {
+    type Value = FormatOrOption;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<FormatOrOption, clap::Error> {
+        if value.to_str().is_some_and(|text| text.contains('=') || text == "encrypted") {
+            parse::network_option.parse_ref(command, arg, value).map(FormatOrOption::Option)
+        } else {
+            EnumValueParser::<NewFormat>::new().parse_ref(command, arg, value).map(FormatOrOption::Format)
+        }
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(NewFormat::value_variants().iter().filter_map(NewFormat::to_possible_value)))
+    }
 }
 
 const CREATE_EXAMPLES: &str = "\

@@ -78,7 +78,7 @@ pub(crate) struct NodeUpdateArgs {
 #[group(required = true, multiple = true)]
 pub(crate) struct NodeChangeArgs {
     /// New availability of the node
-    #[arg(long, value_parser = words::<Availability>(Availability::VALUES))]
+    #[arg(long, ignore_case = true, value_parser = words::<Availability>(Availability::VALUES))]
     pub(crate) availability: Option<Availability>,
     /// Label to add or replace, for your own use; may be repeated
     #[arg(long = "label-add", value_name = "KEY=VALUE", value_parser = parse::label)]

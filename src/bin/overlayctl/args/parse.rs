@@ -1,11 +1,9 @@
 //! Parsers for the values of arguments. Their errors show an example of a correct value.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay::config::Config;
-use overlay::model::{Invalid, Name};
+use overlay::model::{Invalid, Name, parse_duration};
 
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,28 +12,15 @@ pub(crate) enum NetworkOption {
     Mtu(u16),
 }
 
-/// Parses the address of a manager, and adds the default port if there is none.
-pub(super) fn manager(text: &str) -> Result<SocketAddr, String> {
-    let port = Config::default().api_port;
-    if text.parse::<Ipv6Addr>().is_ok() {
-        return Err(format!("an IPv6 address must be in brackets: [{text}]:{port}"));
-    }
-    let without_brackets = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
-    if let Ok(address) = without_brackets.parse::<IpAddr>() {
-        return Ok(SocketAddr::new(address, port));
-    }
-    text.parse().map_err(|_| format!("expected an address such as 10.0.0.1:{port} or [fd00::1]:{port}"))
-}
-
 /// Parses a subnet in CIDR notation.
 pub(super) fn subnet(text: &str) -> Result<IpNet, String> {
     text.parse().map_err(|_| "expected a subnet such as 10.1.0.0/16 or fd00:1::/64".to_owned())
 }
 
-/// Parses a label, `KEY=VALUE`.
+/// Parses a label, `KEY=VALUE`. As in Docker, a key alone has an empty value.
 pub(super) fn label(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+    match text.split_once('=').unwrap_or((text, "")) {
+        (key, value) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("expected a label such as team=web".to_owned()),
     }
 }
@@ -44,7 +29,10 @@ pub(super) fn label(text: &str) -> Result<(String, String), String> {
 pub(super) fn network_option(text: &str) -> Result<NetworkOption, String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     match key {
-        "mtu" => value
+        "encrypted" => {
+            Err("Overlay does not encrypt containers' packets\nhint: use IPsec between the nodes".to_owned())
+        }
+        "mtu" | "com.docker.network.driver.mtu" => value
             .parse()
             .map(NetworkOption::Mtu)
             .map_err(|_| format!("expected an MTU in bytes, at most {}, such as mtu=1400", u16::MAX)),
@@ -73,7 +61,8 @@ pub(super) fn netns(text: &str) -> Result<String, String> {
     path.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".to_owned())
 }
 
-/// Parses a whole number of seconds.
+/// Parses a time to wait, with units or in seconds.
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
-    text.parse().map(Duration::from_secs).map_err(|_| "expected a whole number of seconds".to_owned())
+    let time = text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text));
+    time.ok_or_else(|| "expected a time such as 30, 30s or 1m30s".to_owned())
 }

@@ -60,7 +60,11 @@ pub(crate) enum ServiceCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ServiceCreateArgs {
     /// Name of the service: letters, digits, "_", "." and "-"
-    pub(crate) name: Name,
+    #[arg(required_unless_present = "named")]
+    name: Option<Name>,
+    /// The same as NAME, as in Docker
+    #[arg(long = "name", value_name = "NAME", conflicts_with = "name")]
+    named: Option<Name>,
     /// Network that the service is in, by name or id; may be repeated
     #[arg(long = "network", value_name = "NETWORK", required = true, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) networks: Vec<String>,
@@ -74,8 +78,17 @@ pub(crate) struct ServiceCreateArgs {
     /// Label for your own use; may be repeated
     #[arg(short, long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     pub(crate) labels: Vec<(String, String)>,
+    /// Succeed if the service exists already, with these settings
+    #[arg(long)]
+    pub(crate) if_not_exists: bool,
     #[command(flatten)]
     pub(crate) shown: NewArgs,
+}
+
+impl ServiceCreateArgs {
+    pub(crate) fn name(&self) -> Name {
+        self.name.clone().or_else(|| self.named.clone()).expect("clap demands one of the two")
+    }
 }
 
 /// The options of a service, for both "create" and "update".
@@ -83,23 +96,23 @@ pub(crate) struct ServiceCreateArgs {
 pub(crate) struct OptionArgs {
     /// How clients in the service's networks reach it: by a virtual address (vip, the default), or by the addresses of
     /// the backends (dnsrr)
-    #[arg(long, value_name = "MODE", value_parser = words::<EndpointMode>(EndpointMode::VALUES))]
+    #[arg(long, value_name = "MODE", ignore_case = true, value_parser = words::<EndpointMode>(EndpointMode::VALUES))]
     endpoint_mode: Option<EndpointMode>,
     /// Source address that backends see on published ports: the client's (preserve, the default), or the ingress node's
     /// (snat)
-    #[arg(long, value_name = "MODE", value_parser = words::<SourceIp>(SourceIp::VALUES))]
+    #[arg(long, value_name = "MODE", ignore_case = true, value_parser = words::<SourceIp>(SourceIp::VALUES))]
     source_ip: Option<SourceIp>,
     /// Way of replies to clients outside that asked another node than the backend's: "direct" from the backend's node,
     /// "ingress" through the node that the client asked, or "auto", which finds out whether the direct way works [default:
     /// auto]
-    #[arg(long = "return", value_name = "WAY", value_parser = words::<ReturnPath>(ReturnPath::VALUES))]
+    #[arg(long = "return", value_name = "WAY", ignore_case = true, value_parser = words::<ReturnPath>(ReturnPath::VALUES))]
     return_path: Option<ReturnPath>,
     /// Clients that may use the published ports: addresses and subnets, separated by commas, or "any" (the default). A node
     /// counts with its own address, for its processes and containers
     #[arg(long, value_name = "SUBNETS")]
     allow_from: Option<AllowFrom>,
-    /// Session affinity: none (the default), or client-ip[:SECONDS], which sends a client to the same backend for this
-    /// time after its latest connection; without SECONDS, for 3 hours
+    /// Session affinity: none (the default), or client-ip[:TIME], which sends a client to the same backend for this
+    /// time after its latest connection; without TIME, for 3 hours
     #[arg(long, value_name = "AFFINITY")]
     affinity: Option<Affinity>,
     /// How long existing flows of a drained backend continue, by default 10s; then connections are reset
@@ -107,7 +120,7 @@ pub(crate) struct OptionArgs {
     stop_grace_period: Option<Seconds>,
     /// What happens to clients while no backend is healthy: the connection is refused (reject, the default), the packets
     /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
-    #[arg(long, value_name = "ANSWER", value_parser = words::<Unavailable>(Unavailable::VALUES))]
+    #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
     unavailable: Option<Unavailable>,
     /// What a backend must do to get clients: accept connections on all published TCP ports (ports, the default) or on one
     /// (tcp://:PORT), answer an HTTP request with a status below 400 (http://:PORT/PATH), answer DNS queries (dns), or
@@ -185,7 +198,7 @@ pub(crate) struct StatsArgs {
     #[arg(long)]
     pub(crate) watch: bool,
     /// Time between two updates
-    #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = parse::seconds, requires = "watch")]
+    #[arg(long, value_name = "TIME", default_value = "2", value_parser = parse::seconds, requires = "watch")]
     pub(crate) interval: Duration,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t, conflicts_with = "watch")]
@@ -265,7 +278,7 @@ pub(crate) struct WaitArgs {
     #[arg(long)]
     pub(crate) wait: bool,
     /// Maximum time to wait; after that, the command names the missing nodes and exits with 1
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = parse::seconds, requires = "wait")]
+    #[arg(long, value_name = "TIME", default_value = "30", value_parser = parse::seconds, requires = "wait")]
     pub(crate) timeout: Duration,
 }
 

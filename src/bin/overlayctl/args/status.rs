@@ -13,7 +13,7 @@ pub(crate) struct StatusArgs {
     #[arg(long)]
     pub(crate) wait: bool,
     /// Maximum time to wait; after that, the command prints what is missing and exits with 1
-    #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = parse::seconds, requires = "wait")]
+    #[arg(long, value_name = "TIME", default_value = "60", value_parser = parse::seconds, requires = "wait")]
     pub(crate) timeout: Duration,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]

@@ -49,11 +49,12 @@ fn wrong_values_of_networks() {
         "network create mynet --subnet 10.1.0.0/33",
         "network create mynet --subnet 10.1.0.0",
         "network create mynet --gateway 10.1.0",
-        "network create mynet --label team",
         "network create mynet --label =web",
         "network create mynet --opt mtu=big",
         "network create mynet --opt mtu",
-        "network create mynet --opt com.docker.network.driver.mtu=1400",
+        "network create mynet --opt com.docker.network.bridge.name=br0",
+        "network create mynet -o encrypted",
+        "network create mynet -d bridge",
         "network rm",
         "network ls -q --format json",
         "network ls --format yaml",
@@ -75,6 +76,8 @@ fn wrong_values_of_endpoints() {
 fn wrong_values_of_services() {
     insta::assert_snapshot!(errors_for(&[
         "service create web",
+        "service create --network mynet",
+        "service create --name web --network mynet nginx",
         "service create we/b --network mynet",
         "service create web --network mynet --publish 80",
         "service create web --network mynet --publish 0:80",
@@ -92,7 +95,7 @@ fn wrong_values_of_services() {
         "service create web --network mynet --endpoint-mode dns",
         "service create web --network mynet --affinity cookie",
         "service create web --network mynet --affinity client-ip:0",
-        "service create web --network mynet --stop-grace-period 10",
+        "service create web --network mynet --stop-grace-period 500ms",
         "service update web --publish-rm 8080:80",
         "service drain web.web1 --timeout 5",
         "service stats --interval 5",
@@ -124,18 +127,6 @@ fn wrong_values_of_the_rest() {
 }
 
 #[test]
-fn the_port_of_a_manager_is_optional() {
-    for (text, address) in [
-        ("10.0.0.1", "10.0.0.1:2377"),
-        ("10.0.0.1:99", "10.0.0.1:99"),
-        ("[fd00::1]", "[fd00::1]:2377"),
-        ("[fd00::1]:99", "[fd00::1]:99"),
-    ] {
-        assert_eq!(parse::manager(text), Ok(address.parse().unwrap()), "{text}");
-    }
-}
-
-#[test]
 fn the_value_of_a_label_may_be_empty_or_contain_an_equals_sign() {
     assert_eq!(parse::label("a="), Ok(("a".to_owned(), String::new())));
     assert_eq!(parse::label("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
@@ -161,8 +152,25 @@ fn wrong_values_of_clusters_and_nodes() {
         "cluster ca",
         "cluster backup",
         "node update web-2",
-        "node update web-2 --label-add rack",
+        "node update web-2 --label-add =7",
         "node promote",
         "node rm --force",
     ]));
+}
+
+#[test]
+fn dockers_spellings_are_understood() {
+    for line in [
+        "swarm init --advertise-addr eth0:2377 --listen-addr 0.0.0.0:2377 --cert-expiry 2160h0m0s",
+        "network create --driver=overlay --attachable=true --scope swarm --label a -o mtu=1400 -o json a",
+        "service create --name a --network a -p 0.0.0.0:80:80/TCP --endpoint-mode DNSRR --health-interval 30",
+        "service update a --publish-rm 80/TCP --affinity client-ip:30s",
+        "node update a --availability Drain --wait --timeout 30s",
+        "status --wait --timeout 1m30s",
+        "service stats --watch --interval 500ms",
+        "flow ls --protocol TCP",
+    ] {
+        let parsed = Cli::try_parse_from(std::iter::once("overlayctl").chain(line.split(' ')));
+        assert!(parsed.is_ok(), "{line}: {parsed:?}");
+    }
 }

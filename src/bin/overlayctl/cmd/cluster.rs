@@ -11,7 +11,10 @@ use overlay::api::{
     Backup, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ClusterRestore, JoinToken, JoinTokenQuery, Rotation,
 };
+use overlay::model::Role;
 
+use super::enter;
+use super::existing::{Outcome, create_or_find};
 use crate::args::{BackupArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs};
 use crate::client::Client;
 use crate::error::Error;
@@ -20,28 +23,56 @@ use crate::render;
 /// The time between two requests for the progress of a rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(super) fn init(client: &Client, args: &InitArgs, out: &mut dyn Write) -> Result<(), Error> {
+pub(super) fn init(
+    client: &Client,
+    args: &InitArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let (advertise_addr, listen_addr) =
+        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterInit {
-        advertise_addr: args.advertise_addr,
-        listen_addr: args.listen_addr,
+        advertise_addr,
+        listen_addr,
         cert_lifetime: args.cert_lifetime,
         force_new_cluster: args.force_new_cluster,
     };
-    let cluster: ClusterInitialized = client.post(&["cluster", "init"], &request)?;
-    let text =
-        if args.quiet { format!("{}\n", cluster.join_token) } else { render::cluster_initialized(&cluster) };
+    let post = |path| client.post::<ClusterInitialized>(&["cluster", path], &request);
+    let find = || enter::is_member(client)?.then(|| post("check-init")).transpose();
+    let outcome = create_or_find(args.if_not_exists, || post("init"), find)?;
+    let is_new = matches!(outcome, Outcome::Created(_));
+    let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
+    let text = match (args.quiet, is_new) {
+        (true, _) => format!("{}\n", cluster.join_token),
+        (false, true) => render::cluster_initialized(&cluster),
+        (false, false) => render::join_token(&JoinToken {
+            role: Role::Worker,
+            token: cluster.join_token,
+            manager: cluster.manager,
+        }),
+    };
     Ok(out.write_all(text.as_bytes())?)
 }
 
-pub(super) fn join(client: &Client, args: &JoinArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let request = ClusterJoin {
-        token: args.token.clone(),
-        manager: args.manager,
-        advertise_addr: args.advertise_addr,
-        listen_addr: args.listen_addr,
-    };
-    let cluster: ClusterJoined = client.post(&["cluster", "join"], &request)?;
-    Ok(out.write_all(render::cluster_joined(&cluster).as_bytes())?)
+pub(super) fn join(
+    client: &Client,
+    args: &JoinArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let (token, manager) = (enter::token(args)?, args.manager.0);
+    let (advertise_addr, listen_addr) =
+        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
+    let request = ClusterJoin { token, manager, advertise_addr, listen_addr };
+    let post = |path| client.post::<ClusterJoined>(&["cluster", path], &request);
+    let find = || enter::is_member(client)?.then(|| post("check-join")).transpose();
+    match create_or_find(args.if_not_exists, || post("join"), find)? {
+        Outcome::Created(cluster) => Ok(out.write_all(render::cluster_joined(&cluster).as_bytes())?),
+        Outcome::Found(cluster) => {
+            let found = format!("this node is in the cluster already, as a {}", cluster.role);
+            Outcome::Found(()).report(&found, progress)
+        }
+    }
 }
 
 pub(super) fn join_token(client: &Client, args: &JoinTokenArgs, out: &mut dyn Write) -> Result<(), Error> {
@@ -98,8 +129,9 @@ pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) 
     // Editors on Windows add a byte order mark.
     let backup: Backup = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
         .map_err(|error| Error::InvalidBackup { file: file.clone(), cause: error.to_string() })?;
-    let request =
-        ClusterRestore { backup, advertise_addr: args.advertise_addr, listen_addr: args.listen_addr };
+    let (advertise_addr, listen_addr) =
+        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
+    let request = ClusterRestore { backup, advertise_addr, listen_addr };
     let cluster: ClusterInitialized = client.post(&["cluster", "restore"], &request)?;
     Ok(out.write_all(render::cluster_initialized(&cluster).as_bytes())?)
 }

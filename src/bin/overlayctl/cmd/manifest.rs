@@ -2,12 +2,11 @@
 
 use std::io::Write;
 
-use overlay::api::{Applied, Apply, ApplyResult, ObjectKind, ServiceRow};
-use overlay::intent::Intent;
+use overlay::api::{Applied, Apply, ApplyResult, ObjectKind};
 use overlay::manifest;
-use overlay::model::Network;
 use overlay::yaml::MAX_FILE_BYTES;
 
+use super::existing::objects;
 use super::{input, network, service};
 use crate::args::{ApplyArgs, ExportArgs, StatusFormat};
 use crate::client::Client;
@@ -41,16 +40,4 @@ pub(super) fn apply(
 
 pub(super) fn export(client: &Client, args: &ExportArgs, out: &mut dyn Write) -> Result<(), Error> {
     Ok(out.write_all(manifest::export(&objects(client)?, args.name.as_ref()).as_bytes())?)
-}
-
-/// An intent that has only the cluster's networks and services.
-pub(super) fn objects(client: &Client) -> Result<Intent, Error> {
-    // A network is older than its services, so this order finds the networks of all of them.
-    let services: Vec<ServiceRow> = client.get(&["services"])?;
-    let networks: Vec<Network> = client.get(&["networks"])?;
-    Ok(Intent {
-        networks: networks.into_iter().map(|network| (network.id, network)).collect(),
-        services: services.into_iter().map(|row| (row.service.id, row.service)).collect(),
-        ..Intent::default()
-    })
 }

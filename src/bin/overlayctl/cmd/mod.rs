@@ -6,6 +6,8 @@ mod completion;
 mod confirm;
 mod convert_stack;
 mod endpoint;
+mod enter;
+mod existing;
 mod flow;
 mod input;
 mod manifest;
@@ -46,8 +48,8 @@ fn dispatch(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     match command {
-        Command::Cluster(ClusterCommand::Init(args)) => cluster::init(client, args, out),
-        Command::Cluster(ClusterCommand::Join(args)) => cluster::join(client, args, out),
+        Command::Cluster(ClusterCommand::Init(args)) => cluster::init(client, args, out, progress),
+        Command::Cluster(ClusterCommand::Join(args)) => cluster::join(client, args, out, progress),
         Command::Cluster(ClusterCommand::JoinToken(args)) => cluster::join_token(client, args, out),
         Command::Cluster(ClusterCommand::Leave(args)) => cluster::leave(client, args, out),
         Command::Cluster(ClusterCommand::Ca(CaCommand::Rotate(args))) => {

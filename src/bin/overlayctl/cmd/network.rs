@@ -3,10 +3,12 @@
 use std::io::Write;
 
 use overlay::api::former::NetworkBody;
-use overlay::api::{NetworkCreate, NetworkDetail};
+use overlay::api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail};
+use overlay::manifest;
 use overlay::model::{Name, Network, NetworkOptions};
 use overlay::stack::RESERVED_NETWORKS;
 
+use super::existing::create_or_find;
 use super::for_each;
 use crate::args::{CreateArgs, ListArgs, NetworkInspectArgs, NetworkOption, NewFormat, RmArgs};
 use crate::client::Client;
@@ -19,15 +21,19 @@ pub(super) fn create(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
+    if args.ipv6 && !args.subnets.iter().any(|net| net.addr().is_ipv6()) {
+        let error = ApiError::new(ErrorCode::Invalid, "--ipv6 needs an IPv6 subnet");
+        return Err(error.hint("add one, such as --subnet fd00:1::/64").into());
+    }
     let mut options = NetworkOptions {
         internal: args.internal,
         metadata: args.metadata,
         allow_overlap: args.allow_overlap,
         ..NetworkOptions::default()
     };
-    for option in &args.options {
+    for option in args.options() {
         match option {
-            NetworkOption::Mtu(bytes) => options.mtu = Some(*bytes),
+            NetworkOption::Mtu(bytes) => options.mtu = Some(bytes),
         }
     }
     let request = NetworkCreate {
@@ -37,9 +43,14 @@ pub(super) fn create(
         options,
         labels: args.labels.iter().cloned().collect(),
     };
-    let network: Network = client.post(&["networks"], &request)?;
+    let find = || {
+        let found = client.get::<Vec<Network>>(&["networks"])?.into_iter().find(|it| it.name == args.name);
+        found.map(|network| Ok(manifest::check_network(&network, &request).map(|()| network)?)).transpose()
+    };
+    let network = create_or_find(args.if_not_exists, || client.post(&["networks"], &request), find)?
+        .report(&format!("the network {} exists already", args.name), progress)?;
     warn_if_reserved(&args.name, progress)?;
-    let text = match args.shown.format {
+    let text = match args.format() {
         NewFormat::Id => format!("{}\n", network.id),
         NewFormat::Json => render::json(&NetworkBody::from(network))?,
     };

@@ -6,8 +6,10 @@ use overlay::api::former::ServiceBody;
 use overlay::api::{
     BackendUpdate, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate,
 };
+use overlay::manifest;
 use overlay::model::{Service, ServiceOptions};
 
+use super::existing::{create_or_find, objects};
 use super::{confirm, for_each};
 use crate::args::{
     DrainArgs, ListArgs, NewFormat, PsArgs, ServiceCreateArgs, ServiceUpdateArgs, ServicesArgs,
@@ -23,13 +25,21 @@ pub(super) fn create(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let request = ServiceCreate {
-        name: args.name.clone(),
+        name: args.name(),
         networks: args.networks.clone(),
         publish: args.publish.clone(),
         options: ServiceOptions::default().with(args.options.change()),
         labels: args.labels.iter().cloned().collect(),
     };
-    let ServiceChanged { service, warnings } = client.post(&["services"], &request)?;
+    let find = || {
+        let intent = objects(client)?;
+        let Some(service) = intent.service_named(&request.name) else { return Ok(None) };
+        manifest::check_service(&intent, service, &request)?;
+        Ok(Some(ServiceChanged { service: service.clone(), warnings: Vec::new() }))
+    };
+    let ServiceChanged { service, warnings } =
+        create_or_find(args.if_not_exists, || client.post(&["services"], &request), find)?
+            .report(&format!("the service {} exists already", request.name), progress)?;
     warn(&warnings, progress)?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", service.id),

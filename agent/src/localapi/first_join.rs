@@ -1,0 +1,156 @@
+//! Lets a node join a cluster by itself, with the settings `join_managers` and `join_token_file`. It does so only once in the
+//! life of its state directory: a node that has left stays out.
+
+use std::fs::OpenOptions;
+use std::io::{self, Read as _};
+use std::net::SocketAddr;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use overlay::api::{ApiError, ClusterJoin, ErrorCode};
+use overlay::model::ManagerAddress;
+use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
+
+use super::{Context, addresses, cluster};
+use crate::error::internal;
+use crate::identity::{Token, TokenError};
+use crate::kernel::netlink::Netlink;
+use crate::store::Key;
+
+/// The pause after the first failure. It doubles up to the maximum.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(8);
+/// The pause before a token is shown again to a manager that has refused it. Managers count wrong tokens, and would lock other
+/// nodes out too.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
+/// A token has about 100 bytes.
+const MAX_TOKEN_FILE: u64 = 4096;
+
+/// Runs until this node is a member of a cluster, in whichever way, and records that.
+pub(super) async fn run(context: Context) {
+    match context.store.get::<bool>(Key::WasMember) {
+        Ok(None) => {}
+        Ok(Some(_)) => return explain_leave(&context),
+        Err(error) => return warn!(%error, "cannot tell whether this node has been in a cluster"),
+    }
+    let mut state = context.state.clone();
+    // An attempt must not be dropped halfway, so it ends by itself.
+    if !context.config.join_managers.is_empty() {
+        join(&context).await;
+    }
+    if state.wait_for(|state| state.member.is_some()).await.is_err() {
+        return;
+    }
+    explain_leave(&context);
+    let store = context.store.clone();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.put(Key::WasMember, &true)).await {
+        warn!(%error, "cannot record that this node has been in a cluster");
+    }
+}
+
+/// What `status` says while the node is in no cluster.
+pub(super) fn waiting_for(context: &Context) -> String {
+    let progress = context.first_join.borrow();
+    format!(
+        "a cluster: {}",
+        progress.as_deref().unwrap_or("run `overlayctl cluster init` or `overlayctl cluster join`")
+    )
+}
+
+fn explain_leave(context: &Context) {
+    let text = "this node has left one, so it does not join by itself; run `overlayctl cluster join`";
+    context.first_join.send_replace((!context.config.join_managers.is_empty()).then(|| text.to_owned()));
+}
+
+async fn join(context: &Context) {
+    let mut attempts: Vec<Attempt> = context
+        .config
+        .join_managers
+        .iter()
+        .map(|ManagerAddress(manager)| Attempt { manager: *manager, refused: None })
+        .collect();
+    context.first_join.send_replace(Some("this node is joining by itself".to_owned()));
+    let (mut pause, mut state) = (RETRY_INTERVAL, context.state.clone());
+    while context.member().is_err() {
+        let Err(causes) = ask_managers(context, &mut attempts).await else { return };
+        let progress = Some(format!("this node tries to join by itself: {causes}"));
+        if context.first_join.send_replace(progress.clone()) != progress {
+            warn!(causes, "cannot join the cluster yet");
+        }
+        tokio::select! {
+            () = sleep(pause) => pause = MAX_RETRY_INTERVAL.min(pause * 2),
+            _ = state.wait_for(|state| state.member.is_some()) => return,
+        }
+    }
+}
+
+/// Asks one manager after the other. The token is read each time, since it may arrive later or be replaced.
+async fn ask_managers(context: &Context, attempts: &mut [Attempt]) -> Result<(), String> {
+    let describe = |error: ApiError| match &error.hint {
+        Some(hint) => format!("{error} (hint: {hint})"),
+        None => error.error,
+    };
+    let token = read_token(&context.config.join_token_file).map_err(describe)?;
+    let mut causes = Vec::new();
+    for attempt in attempts {
+        match attempt.run(context, &token).await {
+            Err(error) if context.member().is_err() => causes.push(describe(error)),
+            _ => return Ok(()),
+        }
+    }
+    causes.dedup();
+    Err(causes.join("; "))
+}
+
+/// The attempts to join through one manager.
+struct Attempt {
+    manager: SocketAddr,
+    /// The token that it has refused last, when, and why.
+    refused: Option<(Token, Instant, ApiError)>,
+}
+
+impl Attempt {
+    async fn run(&mut self, context: &Context, token: &Token) -> Result<(), ApiError> {
+        if let Some((refused, at, error)) = &self.refused
+            && refused == token
+            && at.elapsed() < REFUSED_INTERVAL
+        {
+            return Err(error.clone());
+        }
+        let (manager, peer) = (self.manager, Some(self.manager.ip()));
+        // These fail until the host's network is up, which is no refusal.
+        let listen_addr =
+            addresses::of_setting(context, context.config.join_listen_addr.as_ref(), peer).await?;
+        let advertise_addr =
+            addresses::of_setting(context, context.config.advertise_addr.as_ref(), peer).await?;
+        let route = Netlink::open().map_err(internal)?.source_towards(peer).await;
+        route.map_err(|error| ApiError::new(ErrorCode::Unavailable, format!("{error:#}")))?;
+        let request = ClusterJoin { token: token.to_string(), manager, advertise_addr, listen_addr };
+        match cluster::join_with(context, request).await {
+            Ok(joined) => {
+                info!(%manager, role = %joined.role, "joined the cluster");
+                Ok(())
+            }
+            Err(error) => {
+                self.refused = (error.code == ErrorCode::Invalid)
+                    .then(|| (token.clone(), Instant::now(), error.clone()));
+                Err(error)
+            }
+        }
+    }
+}
+
+fn read_token(file: &Path) -> Result<Token, ApiError> {
+    let invalid = |cause: &dyn std::fmt::Display| {
+        ApiError::new(ErrorCode::Invalid, format!("{}: {cause}", file.display()))
+            .hint("save the output of `overlayctl cluster join-token -q worker` there")
+    };
+    // A pipe without a writer must not block the agent.
+    let opened = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(file);
+    let text = opened
+        .and_then(|file| io::read_to_string(file.take(MAX_TOKEN_FILE)))
+        .map_err(|error| invalid(&error))?;
+    text.trim_start_matches('\u{feff}').parse().map_err(|error: TokenError| invalid(&error))
+}

@@ -1,0 +1,89 @@
+//! Checks whether this node is in a cluster as `cluster init` or `cluster join` would have made it: `--if-not-exists`.
+
+use std::net::IpAddr;
+
+use axum::extract::State;
+use overlay::api::{
+    ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, Difference, ErrorCode,
+};
+use overlay::manifest::differs;
+use overlay::model::{Node, Role};
+
+use super::{ApiResult, Body, Context, Json, managers, parse};
+use crate::error::not_member;
+use crate::identity::{Token, TokenError};
+use crate::state::MemberHandle;
+use crate::store::Key;
+
+pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
+    let request: ClusterInit = parse(&body)?;
+    let member = context.member()?;
+    let node = this_node(&member)?;
+    let mut differences = addresses(&context, &node, request.advertise_addr, request.listen_addr)?;
+    differences.extend(difference("its role", role(&node), Some(Role::Manager)));
+    let lifetime = member.intent().cluster.as_ref().map(|cluster| cluster.cert_lifetime);
+    differences.extend(lifetime.and_then(|it| difference("--cert-lifetime", it, request.cert_lifetime)));
+    check(&differences)?;
+    let token = managers::token(&context, &member, Role::Worker).await?;
+    Ok(Json(ClusterInitialized { node: node.id, join_token: token.token, manager: token.manager }))
+}
+
+/// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
+pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
+    let request: ClusterJoin = parse(&body)?;
+    let token: Token = request.token.parse().map_err(|error: TokenError| {
+        ApiError::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
+    })?;
+    let member = context.member()?;
+    let (node, intent) = (this_node(&member)?, member.intent());
+    if !intent.cluster.iter().flat_map(|cluster| cluster.trusted()).any(|cert| token.ca.is_of_pem(cert)) {
+        let cause = format!(
+            "this node is in another cluster than the token's; managers: {}",
+            intent.describe_managers()
+        );
+        let hint =
+            "to move it, run `overlayctl cluster leave` first; after `cluster ca rotate`, use a new token";
+        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint).into());
+    }
+    check(&addresses(&context, &node, request.advertise_addr, request.listen_addr)?)?;
+    Ok(Json(ClusterJoined { node: node.id, role: role(&node) }))
+}
+
+fn this_node(member: &MemberHandle) -> Result<Node, ApiError> {
+    if let Some(excluded) = member.manager.borrow().excluded {
+        return Err(ApiError::new(ErrorCode::Conflict, excluded.to_string()).hint(excluded.hint()));
+    }
+    member.intent().nodes.get(&member.node).cloned().ok_or_else(not_member)
+}
+
+const fn role(node: &Node) -> Role {
+    if node.manager { Role::Manager } else { Role::Worker }
+}
+
+fn addresses(
+    context: &Context,
+    node: &Node,
+    advertise: Option<IpAddr>,
+    listen: Option<IpAddr>,
+) -> Result<Vec<Difference>, ApiError> {
+    let own = context.store.get(Key::ListenAddr)?.unwrap_or(node.addr);
+    let both =
+        [difference("--advertise-addr", node.addr, advertise), difference("--listen-addr", own, listen)];
+    Ok(both.into_iter().flatten().collect())
+}
+
+/// What the request leaves out may have any value.
+fn difference<T: Copy + PartialEq + ToString>(
+    key: &str,
+    present: T,
+    wanted: Option<T>,
+) -> Option<Difference> {
+    let wanted = wanted.filter(|wanted| *wanted != present)?;
+    Some(Difference { key: key.to_owned(), from: Some(present.to_string()), to: Some(wanted.to_string()) })
+}
+
+fn check(differences: &[Difference]) -> Result<(), ApiError> {
+    differs("this node is in a cluster", differences).map_err(|error| {
+        error.hint("give the values that it has, or let it leave with `overlayctl cluster leave` first")
+    })
+}
