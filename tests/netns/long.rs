@@ -5,6 +5,7 @@ mod deploys;
 mod disruption;
 mod earlier_programs;
 mod firewalls;
+mod level3;
 mod names;
 mod partition;
 mod syn_flood;

@@ -8,8 +8,8 @@ use std::process::Command;
 use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 
-/// The releases that have a fixture.
-pub(crate) const RELEASES: [&str; 2] = ["3b8f79e", "98b5dfd"];
+/// The releases that have a fixture. From format 3 on, it has the name of its format.
+pub(crate) const RELEASES: [&str; 3] = ["3b8f79e", "98b5dfd", "format3"];
 
 /// Unpacks the fixture of a release: see `tests/fixtures/make`.
 pub(crate) fn fixture(release: &str) -> TempDir {

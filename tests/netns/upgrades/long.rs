@@ -120,3 +120,8 @@ impl Drop for OldAgent {
         let _ = self.0.wait();
     }
 }
+
+#[test]
+fn a_cluster_of_format_3_comes_up_whole() {
+    Lab::run(Topology::of(4), |lab| super::comes_up_whole(lab, "format3", 3));
+}

@@ -21,15 +21,15 @@ use crate::steps::TIMEOUT;
 
 #[test]
 fn a_cluster_of_3b8f79e_comes_up_whole() {
-    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "3b8f79e"));
+    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "3b8f79e", 2));
 }
 
 #[test]
 fn a_cluster_of_98b5dfd_comes_up_whole() {
-    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "98b5dfd"));
+    Lab::run(Topology::of(4), |lab| comes_up_whole(lab, "98b5dfd", 2));
 }
 
-fn comes_up_whole(lab: &Lab, release: &str) -> Result<()> {
+fn comes_up_whole(lab: &Lab, release: &str, level: u8) -> Result<()> {
     let nodes @ [n1, n2, n3, n4] = lab.nodes();
     let external = ExternalNetwork::of(lab)?;
     unpack(lab, release)?;
@@ -74,7 +74,7 @@ fn comes_up_whole(lab: &Lab, release: &str) -> Result<()> {
     lab.attach(n3, "back", "new", &[])?;
     agreed_state(lab, &[n1, n2, n3])?;
     let status = n4.ctl(&["status"])?;
-    ensure!(status.contains("in a cluster of level 2"), "{status}");
+    ensure!(status.contains(&format!("in a cluster of level {level}")), "{status}");
     Ok(())
 }
 

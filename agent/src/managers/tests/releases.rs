@@ -25,7 +25,8 @@ fn logs_and_replicas_lead_to_the_state_in_the_backup() {
             assert_eq!(stored_intent(&store).unwrap(), expected.intent, "{release} {node}");
             if is_manager {
                 let mut state = read_state(store.dir()).unwrap();
-                state.intent.cluster.as_mut().unwrap().level = Level::BASE;
+                let cluster = state.intent.cluster.as_mut().unwrap();
+                cluster.level = cluster.level.max(Level::BASE);
                 assert_eq!(state, expected, "{release} {node}");
             }
         }
@@ -34,9 +35,12 @@ fn logs_and_replicas_lead_to_the_state_in_the_backup() {
 
 #[test]
 fn a_backup_is_restored_with_all_options() {
-    for (release, health) in RELEASES.into_iter().zip([HealthCheck::None, HealthCheck::Ports]) {
+    for (release, health) in
+        RELEASES.into_iter().zip([HealthCheck::None, HealthCheck::Ports, HealthCheck::Ports])
+    {
         let dir = tempfile::tempdir().unwrap();
-        restore(&Store::open(dir.path()).unwrap(), &backup_of(&fixture(release)), node()).unwrap();
+        let node = Node { version: crate::version::current().to_owned(), ..node() };
+        restore(&Store::open(dir.path()).unwrap(), &backup_of(&fixture(release)), node).unwrap();
         let State { intent, .. } = read_state(dir.path()).unwrap();
         let network = |name| &intent.network(name).unwrap().options;
         assert_eq!(network("blue").mtu, Some(1400));

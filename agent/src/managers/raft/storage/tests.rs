@@ -102,10 +102,19 @@ fn after_a_failed_sync_the_log_has_only_what_is_on_the_disk() {
     assert_eq!(sizes(&journal), [10, 20]);
 }
 
-/// Fails for a new field that is written although nobody uses it. Nodes of level 2 would drop or refuse that field.
+/// Fails for a new field that is written although nobody uses it. Older nodes would drop or refuse that field.
 #[test]
 fn entries_and_snapshots_of_level_2_are_encoded_as_98b5dfd_did() {
-    let fixture = fixture("98b5dfd");
+    is_encoded_as_in("98b5dfd");
+}
+
+#[test]
+fn entries_of_level_3_keep_their_encoding() {
+    is_encoded_as_in("format3");
+}
+
+fn is_encoded_as_in(release: &str) {
+    let fixture = fixture(release);
     let dir = fixture.path().join("n1/state");
     let (snapshot, bytes) = read_snapshot::<NodeId>(&Journal::open(&dir).unwrap()).unwrap().unwrap();
     assert!(snapshot.encode().unwrap() == bytes, "{snapshot:?}");
