@@ -78,9 +78,9 @@ fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as
 	@scripts/fresh
 
 test-long: setup build ## Runs the tests that take more than half a minute each (needs root)
+	@scripts/setup long
 	cargo build --features overlayd/next-abi --bin overlayd-next --examples
 	cargo test --no-fail-fast --lib --features overlay-netns/long -- long --show-output
-	@scripts/setup examples
 	for example in voting/run "voting/run haproxy" etcd/run; do examples/$$example </dev/null; done
 
 setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of its machines (needs root)

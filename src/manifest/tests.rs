@@ -1,1 +1,352 @@
+use proptest::prelude::*;
+use proptest::sample::{select, subsequence};
 
+use super::settings::fields;
+use super::*;
+use crate::api::{ApplyResult, NetworkCreate, ServiceCreate};
+use crate::declared::Members;
+use crate::fixtures::{apply, cluster, create, create_service, network, node, publish, service};
+use crate::intent::{Batch, Command, Intent, State};
+use crate::model::{Level, NetworkOptions, Node, Service, ServiceOptions};
+
+/// It has each option with another value than its default.
+const EVERYTHING: &str = r#"
+networks:
+  a-twin: {subnets: 10.1.0.0/24, allow_overlap: true, internal: true}
+  auto:
+  front:
+    subnets: [fd00:1::/64, 10.1.0.0/16]
+    gateways: [10.1.0.254]
+    mtu: 1400
+    metadata: yes
+    labels: {version: 1.10, since: 2024-02-01, empty: , "x-a b": "two\nlines"}
+  named: {subnets: [10.0.0.0/20]}
+services:
+  "007":
+    networks: [front, auto]
+    publish:
+      - 8080:80
+      - "[::1]:9000-9003:90/UDP"
+      - {published: 7000, target: 70, mode: host, address: 192.0.2.1}
+    endpoint_mode: dnsrr
+    source_ip: snat
+    return_path: ingress
+    allow_from: [10.0.0.0/8, "2001:db8::1"]
+    affinity: client-ip:1h
+    stop_grace_period: 90
+    unavailable: drop
+    health: http://:80/up
+    health_interval: 5s
+    health_timeout: 2
+    health_retries: 7
+    health_start_period: 1m
+    labels: [team=web]
+"#;
+
+const SHOP: &str = "
+name: shop
+networks: {front: {subnets: 10.1.0.0/24}}
+services:
+  web: {networks: front, publish: 80:80}
+  api: {networks: front, publish: 81:80}
+";
+
+struct Cluster {
+    intent: Intent,
+    ids: u128,
+}
+
+impl Cluster {
+    fn new() -> Self {
+        let mut intent = cluster(1);
+        apply(&mut intent, &Command::PutNode(Node { version: Level::version_of_build("a"), ..node(1) }))
+            .unwrap();
+        Self { intent, ids: 0 }
+    }
+
+    fn with(file: &str) -> Self {
+        let mut cluster = Self::new();
+        cluster.apply(file).unwrap();
+        cluster
+    }
+
+    fn plan(&mut self, file: &str, prune: bool) -> Result<Plan, String> {
+        let members = Members::of(&self.intent, std::iter::empty());
+        let random = || {
+            self.ids += 1;
+            self.ids.to_be_bytes()
+        };
+        let planned =
+            read("c.yaml", file).and_then(|manifest| plan(&manifest, prune, &self.intent, &members, random));
+        planned.map_err(|error| {
+            assert!(error.hint.is_some(), "{error}");
+            error.error
+        })
+    }
+
+    /// Returns what has changed, as `NAME RESULT`.
+    fn run(&mut self, file: &str, prune: bool) -> Result<String, String> {
+        let Plan { batch, objects, .. } = self.plan(file, prune)?;
+        let version = self.intent.version + u64::from(batch != Batch::default());
+        // A proposal may arrive twice.
+        for _ in 0..2 {
+            apply(&mut self.intent, &Command::Batch(batch.clone())).unwrap();
+            assert_eq!(self.intent.version, version);
+        }
+        let changed = objects.iter().filter(|object| object.result != ApplyResult::Unchanged);
+        Ok(changed.map(|object| format!("{} {}", object.name, object.result)).collect::<Vec<_>>().join(", "))
+    }
+
+    fn apply(&mut self, file: &str) -> Result<String, String> {
+        self.run(file, false)
+    }
+
+    fn service(&self, name: &str) -> &Service {
+        self.intent.service(name).unwrap()
+    }
+
+    /// Adds a service as the labels of a container do, which has stopped since.
+    fn declare(&mut self, name: &str, network: &str, port: &str) {
+        let (mut request, (key, value)) =
+            (create_service(9, name, &[], &[publish(port, 80)]), Service::FOLLOWS_LABELS);
+        request.labels.insert(key.to_owned(), value.to_owned());
+        request.networks.push(self.intent.network(network).unwrap().id);
+        service(&mut self.intent, request).unwrap();
+    }
+}
+
+#[test]
+fn every_option_survives_an_export() {
+    let mut cluster = Cluster::with(EVERYTHING);
+    let exported = export(&cluster.intent, None);
+    for key in fields(&NetworkOptions::default()).keys().chain(fields(&ServiceOptions::default()).keys()) {
+        assert!(exported.contains(&format!(" {key}: ")), "the example lacks {key}");
+    }
+    insta::assert_snapshot!(exported);
+    assert_eq!(cluster.apply(EVERYTHING).unwrap(), "");
+    assert_eq!(cluster.apply(&exported).unwrap(), "");
+    assert_eq!(export(&Cluster::with(&exported).intent, None), exported);
+    assert_eq!(Cluster::new().apply(&export(&Intent::default(), None)).unwrap(), "");
+}
+
+#[test]
+fn an_error_names_the_file_the_line_and_the_key() {
+    let errors = [
+        "",
+        "- a",
+        "networks: [a]",
+        "networks:\n  a: {\n",
+        "network:\n  a:\nnetworks:\n  b:",
+        "name: a\n---\nname: b",
+        "  name: a\nservices:",
+        "name: a\nvolumes: {}",
+        "networks:\n  a/b:",
+        "networks:\n  a:\n  a:",
+        "networks:\n  a:\n    subents: []",
+        "networks:\n  a:\n    subnets:\n      - fd00::/64\n      - 10.1.0.0",
+        "networks:\n  a:\n    internal: maybe",
+        "networks:\n  a:\n    mtu: 70000",
+        "networks:\n  a:\n    driver: bridge",
+        "networks:\n  a:\n    internal: no\n    mtu: 100",
+        "networks:\n  a:\n    mtu: 1400\n    subnet: 10.1.0.0/16",
+        "networks:\n  a:\n    subnet: 10.2.0.0/16\n    gateway: 10.3.0.1",
+        "services:\n  s:\n    publish: 90:80",
+        "services:\n  s:\n    networks:\n      - front\n      - back",
+        "services:\n  s:\n    networks: front\n    ports:\n      - 90:80\n      - 81:80",
+        "services:\n  s:\n    networks: front\n    publish:\n      - 90:80\n      - 90",
+        "services:\n  s:\n    networks: front\n    publish:\n      - {published: 90, port: 80}",
+        "services:\n  s:\n    networks: front\n    health-timeout: 0",
+        "services:\n  s:\n    networks: front\n    health_interval: 500ms",
+        "services:\n  s:\n    networks: front\n    labels: {a: [b]}",
+        "x-s: &s {networks: front, affinity: cookie}\nservices:\n  s:\n    <<: *s",
+        "services:\n  WEB: {networks: front}",
+        "name: blog\nservices:\n  web: {networks: front}",
+    ];
+    let mut cluster = Cluster::with(SHOP);
+    insta::assert_snapshot!(errors.map(|file| cluster.apply(file).unwrap_err()).join("\n"));
+}
+
+#[test]
+fn files_past_a_limit_are_refused() {
+    let many: String = (0..2001).map(|n| format!("  n{n}:\n")).collect();
+    for (file, cause) in [
+        ("- ".repeat(100), "64 levels"),
+        (format!("networks:\n{many}"), "2000"),
+        (format!("networks: {{a: {{labels: {{b: {}}}}}}}", "c".repeat(1 << 20)), "1 MB"),
+    ] {
+        assert!(Cluster::new().apply(&file).unwrap_err().contains(cause), "{cause}");
+    }
+}
+
+#[test]
+fn a_batch_that_fails_at_its_end_changes_nothing() {
+    let mut cluster = Cluster::with(SHOP);
+    let file = "networks: {back: }\nservices: {web: {networks: back}, db: {networks: back, publish: 99:80}}";
+    let batch = cluster.plan(file, false).unwrap().batch;
+    cluster.declare("faster", "front", "99");
+    let before = cluster.intent.clone();
+    apply(&mut cluster.intent, &Command::Batch(batch)).unwrap_err();
+    assert_eq!(cluster.intent, before);
+}
+
+#[test]
+fn only_a_change_needs_level_3() {
+    let mut cluster = Cluster::with(SHOP);
+    let batch = Command::Batch(cluster.plan("networks: {b: }", false).unwrap().batch);
+    assert_eq!(
+        State::without_secrets(cluster.intent.clone()).rise_for(&batch),
+        Ok(Command::RaiseLevel(Level::THIRD))
+    );
+    apply(&mut cluster.intent, &Command::PutNode(node(2))).unwrap();
+    assert_eq!(cluster.apply(SHOP).unwrap(), "");
+    assert!(cluster.apply("networks: {b: }").unwrap_err().ends_with("do not support: host-2"));
+}
+
+#[test]
+fn services_swap_their_ports_and_keep_their_addresses() {
+    let mut cluster = Cluster::with(SHOP);
+    let before = cluster.service("web").clone();
+    let swapped = SHOP.replace("web", "tmp").replace("api", "web").replace("tmp", "api");
+    assert_eq!(cluster.apply(&swapped).unwrap(), "api changed, web changed");
+    assert_eq!(*cluster.service("web"), Service { publish: vec![publish("81", 80)], ..before });
+}
+
+#[test]
+fn only_a_change_of_its_addresses_or_isolation_replaces_a_network() {
+    for (settings, is_replaced) in [
+        ("mtu: 1300, metadata: true, labels: [a]", false),
+        ("subnets: 10.2.0.0/24", true),
+        ("subnets: fd00::/64", true),
+        ("gateways: 10.1.0.9", true),
+        ("internal: true", true),
+    ] {
+        let (mut cluster, file) = (Cluster::with(SHOP), SHOP.replace("subnets: 10.1.0.0/24", settings));
+        assert_eq!(cluster.plan(&file, false).unwrap().removed_networks.len(), usize::from(is_replaced));
+        assert!(cluster.apply(&file).unwrap().starts_with("front changed"));
+        assert_eq!(cluster.apply(&file).unwrap(), "", "{settings}");
+        let front = cluster.intent.network("front").unwrap();
+        assert!(cluster.service("web").vips.iter().all(|vip| front.subnet_of(vip.address).is_some()));
+    }
+    let error = Cluster::with(SHOP).apply("networks: {front: {internal: true}}").unwrap_err();
+    assert!(error.contains("networks.front.internal") && error.contains("in use by the service"), "{error}");
+}
+
+#[test]
+fn prune_removes_only_what_a_manifest_of_that_name_has_created() {
+    let mut cluster = Cluster::with(SHOP);
+    network(&mut cluster.intent, create(7, "by-hand", &[])).unwrap();
+    cluster.apply("name: blog\nnetworks: {blog: , front: }").unwrap();
+    cluster.apply("networks: {nameless: }").unwrap();
+    let adopting = "name: shop\nnetworks: {by-hand: {mtu: 1300}}";
+    assert_eq!(cluster.apply(adopting).unwrap(), "by-hand changed");
+    assert_eq!(
+        export(&cluster.intent, Some(&"shop".parse().unwrap())),
+        export(&Cluster::with(SHOP).intent, Some(&"shop".parse().unwrap()))
+    );
+
+    assert!(cluster.run("networks: {}", true).unwrap_err().contains("needs a name"));
+    assert!(
+        cluster
+            .run("name: shop\nservices: {web: {networks: front}}", true)
+            .unwrap_err()
+            .contains("would remove")
+    );
+    assert_eq!(cluster.run("name: blog", true).unwrap(), "blog removed");
+    let renamed = "name: shop\nnetworks: {new: {subnets: 10.1.0.0/24}}\nservices: {www: {networks: new, publish: 80:80}}";
+    assert_eq!(
+        cluster.run(renamed, true).unwrap(),
+        "new created, www created, api removed, web removed, front removed"
+    );
+    assert_eq!(cluster.intent.networks.len(), 3);
+
+    cluster
+        .apply("name: blog\nservices: {www: {networks: nameless, labels: {overlay.apply: blog}}}")
+        .unwrap();
+    assert_eq!(cluster.run("name: blog", true).unwrap(), "www removed");
+}
+
+#[test]
+fn services_that_follow_labels_stay_with_their_containers() {
+    let mut cluster = Cluster::with(SHOP);
+    cluster.declare("app", "front", "90");
+    assert!(!export(&cluster.intent, None).contains("app:"));
+
+    let tuned = "services: {app: {networks: front, health: none, labels: {overlay.follows: labels}}}";
+    assert_eq!(cluster.apply(tuned).unwrap(), "app changed");
+    assert_eq!(cluster.service("app").publish.len(), 1);
+    let exported = export(&cluster.intent, None);
+    assert!(exported.contains("health: none") && !exported.contains("90"), "{exported}");
+    assert_eq!(cluster.apply(&exported).unwrap(), "");
+
+    assert_eq!(
+        cluster.apply("services: {taker: {networks: front, publish: 90:80}}").unwrap(),
+        "taker created"
+    );
+    assert!(cluster.service("app").publish.is_empty());
+    assert!(
+        cluster.plan("services: {app: {networks: front}}", false).unwrap().warnings[0]
+            .contains("no longer follows")
+    );
+    cluster.apply("name: shop\nservices: {taker: {networks: front, labels: [overlay.apply=shop]}}").unwrap();
+    assert!(cluster.run("name: shop", true).unwrap().ends_with("front removed, app removed"));
+}
+
+#[test]
+fn what_exists_is_compared_with_a_request() {
+    let cluster = Cluster::with(SHOP);
+    let front = |settings: &str| -> NetworkCreate {
+        read("", &format!("networks: {{front: {{{settings}}}}}")).unwrap().networks.remove(0)
+    };
+    let check = |settings| check_network(cluster.intent.network("front").unwrap(), &front(settings));
+    assert_eq!([check(""), check("subnet: 10.1.0.0/24, gateway: 10.1.0.1")], [Ok(()), Ok(())]);
+    assert_eq!(
+        check("mtu: 1400, internal: true").unwrap_err().error,
+        r#"the network front exists, but differs: internal is "false" instead of "true"; mtu is none instead of "1400""#
+    );
+    let mut web: ServiceCreate = read("", SHOP).unwrap().services.remove(0);
+    web.networks = vec![cluster.intent.network("front").unwrap().id.to_string()];
+    assert_eq!(check_service(&cluster.intent, cluster.service("web"), &web), Ok(()));
+    assert!(
+        check_service(&cluster.intent, cluster.service("api"), &web).unwrap_err().error.contains("publish")
+    );
+}
+
+fn any_file() -> impl Strategy<Value = String> {
+    let network = select(
+        &[
+            "",
+            "subnets: 10.0.0.0/20",
+            "subnets: [10.0.0.0/8, fd00::/64], allow_overlap: true",
+            "mtu: 1300",
+            "internal: true",
+        ][..],
+    );
+    let service =
+        (subsequence(&["a", "b", "c"], 1..3), subsequence(&["80:80", "81:80", "80-81:80/udp"], 0..2))
+            .prop_map(|(networks, ports)| format!("networks: {networks:?}, publish: {ports:?}"));
+    let names = || select(&["a", "b", "c"][..]);
+    let networks = prop::collection::btree_map(names(), network.prop_map(str::to_owned), 1..4);
+    (networks, prop::collection::btree_map(names(), service, 0..3)).prop_map(|(networks, services)| {
+        let [networks, services] = [networks, services].map(|all| {
+            all.iter().map(|(name, settings)| format!("\n  {name}: {{{settings}}}")).collect::<String>()
+        });
+        format!("name: m\nnetworks:{networks}\nservices:{services}")
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    #[test]
+    fn a_second_run_changes_nothing_nor_does_an_export(files in prop::collection::vec((any_file(), any::<bool>()), 1..6)) {
+        let mut cluster = Cluster::new();
+        for (file, prune) in files {
+            if cluster.run(&file, prune).is_ok() {
+                prop_assert_eq!(cluster.run(&file, prune).unwrap(), "");
+                let exported = export(&cluster.intent, None);
+                prop_assert_eq!(cluster.apply(&exported).unwrap(), "");
+                prop_assert_eq!(export(&Cluster::with(&exported).intent, None), exported);
+            }
+        }
+    }
+}

@@ -12,13 +12,15 @@ use std::path::PathBuf;
 use overlay::api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
 use overlay::codec;
 use overlay::config::Config;
+use overlay::declared::Members;
 use overlay::docker_api::{Catalog, Request};
 use overlay::facts::{Delta, FactStore, NodeFact, Pull};
 use overlay::firewall::{Route, iptables, nftables};
 use overlay::intent::{
-    AdmitNode, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
+    AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
     ReleaseBlock, ServiceChange, State, apply,
 };
+use overlay::manifest;
 use overlay::model::{
     Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
     PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
@@ -37,7 +39,7 @@ use serde::de::DeserializeOwned;
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 12] = [
+pub const TARGETS: [(&str, Target); 13] = [
     ("api", api),
     ("command", command),
     ("config", config),
@@ -47,6 +49,7 @@ pub const TARGETS: [(&str, Target); 12] = [
     ("facts", facts),
     ("firewall", firewall),
     ("format1", format1),
+    ("manifest", manifest),
     ("packet", packet),
     ("resolv_conf", resolv_conf),
     ("stack", stack),
@@ -72,6 +75,15 @@ services:
 networks: {default: {internal: yes}}
 "#;
 
+/// A manifest that uses each small grammar of the format.
+const MANIFEST: &[u8] = br#"name: shop
+x-s: &s {health: "tcp://:80", affinity: client-ip:1.5m}
+networks:
+  a: {subnet: [10.2.0.0/24, "fd00::/64"], mtu: 1400, labels: [a=b]}
+services:
+  web: {<<: *s, networks: [a, mynet], publish: [80:80/udp, {published: 1, target: 2}]}
+"#;
+
 /// Decodes the JSON body of a request to the local API, and encodes it again.
 pub fn api(bytes: &[u8]) {
     fn body<T: DeserializeOwned + Serialize>(bytes: &[u8]) {
@@ -90,12 +102,32 @@ pub fn api(bytes: &[u8]) {
 /// Decodes a command for the managers, and applies it to the state of a small cluster.
 pub fn command(bytes: &[u8]) {
     let Ok(command) = codec::decode_exact::<Command>(bytes) else { return };
+    let _ = apply(&mut small_cluster(), &command);
+}
+
+fn small_cluster() -> State {
     let mut state = State::default();
     for seed in commands() {
         // Some of the seeds are invalid in this state. Their errors do not matter here.
         let _ = apply(&mut state, &seed);
     }
-    let _ = apply(&mut state, &command);
+    state
+}
+
+/// Reads a manifest, applies it to a small cluster, and exports the result.
+pub fn manifest(bytes: &[u8]) {
+    let Ok(file) = manifest::decode("", bytes).and_then(|text| manifest::read("", &text)) else { return };
+    let mut intent = small_cluster().intent;
+    intent.cluster.iter_mut().for_each(|cluster| cluster.level = Level::SUPPORTED);
+    let mut ids = 0_u128;
+    let random = || {
+        ids += 1;
+        ids.to_be_bytes()
+    };
+    let members = Members::of(&intent, std::iter::empty());
+    if let Ok(plan) = manifest::plan(&file, file.name.is_some(), &intent, &members, random) {
+        manifest::export(&plan.batch.result(&intent).expect("the plan was checked"), None);
+    }
 }
 
 /// Parses a configuration file.
@@ -247,6 +279,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ),
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
         ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
+        ("manifest", "shop".to_owned(), MANIFEST.to_vec()),
         ("stack", "web".to_owned(), STACK.to_vec()),
         (
             "docker_api",
@@ -337,9 +370,9 @@ fn commands() -> Vec<Command> {
     vec![
         Command::InitCluster { cluster: cluster.into(), node: node.clone(), secrets: Box::default() },
         Command::PutNode(node.clone()),
-        Command::CreateNetwork(create),
+        Command::CreateNetwork(create.clone()),
         Command::GrantBlock(GrantBlock { network, node: id, subnet, address: None }),
-        create_service(network),
+        Command::CreateService(service(network)),
         Command::UpdateService { id: SERVICE, change: change(network) },
         Command::AdmitNode(AdmitNode {
             node: Node { id: NodeId::from_bytes([3; 16]), addr: Ipv4Addr::new(192, 0, 2, 2).into(), ..node },
@@ -353,6 +386,11 @@ fn commands() -> Vec<Command> {
         Command::GrantMac(GrantMac { network, node: id, mac: MacAddr::locally_administered([9; 6]) }),
         Command::ReleaseBlock(ReleaseBlock { network, block }),
         Command::RaiseLevel(Level(3)),
+        Command::Batch(Batch {
+            create_networks: vec![create],
+            put_services: vec![service(network)],
+            ..Batch::default()
+        }),
     ]
 }
 
@@ -363,8 +401,8 @@ fn publish() -> Publish {
     Publish::new(ports, 80, Protocol::Tcp, PublishMode::Ingress).expect("targets below 65536")
 }
 
-fn create_service(network: NetworkId) -> Command {
-    Command::CreateService(CreateService {
+fn service(network: NetworkId) -> CreateService {
+    CreateService {
         id: SERVICE,
         name: "web".parse().expect("a name"),
         networks: vec![network],
@@ -374,7 +412,7 @@ fn create_service(network: NetworkId) -> Command {
             ..ServiceOptions::default()
         },
         labels: Labels::new(),
-    })
+    }
 }
 
 fn change(network: NetworkId) -> ServiceChange {

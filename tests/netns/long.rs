@@ -1,5 +1,6 @@
 //! Tests that take more than half a minute each: `make test-long`.
 
+mod ansible;
 mod churn;
 mod deploys;
 mod disruption;

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod addresses;
+mod automation;
 mod boot;
 mod cleanup;
 mod cni;
