@@ -11,6 +11,7 @@
 //! | [`codec`] | the encoding of what nodes store and send to each other |
 //! | [`intent`] | the state that users asked for: commands, `apply()`, address allocation |
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
+//! | [`address`] | whether a host is its node, a clone, or has a new address |
 //! | [`backends`] | a container as one backend: its primary endpoint, and the ports that it is fit for |
 //! | [`declared`] | services that the labels of containers declare |
 //! | [`docker_api`] | the containers of all nodes, as Docker's API shows them to proxies |
@@ -31,6 +32,7 @@
 //! | [`yaml`] | YAML for stack files and manifests, and its limits |
 #![forbid(unsafe_code)]
 
+pub mod address;
 pub mod api;
 pub mod attach;
 pub mod backends;

@@ -15,7 +15,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Level, NodeId, Subnet};
+use crate::model::{Level, Network, NodeId, Subnet};
 
 /// The largest number of addresses in a block.
 const MAX_BLOCK_SIZE: u128 = 64;
@@ -72,6 +72,19 @@ impl Block {
             && self.count > 0
             && whole.contains(self.first)
             && self.end() <= whole.end()
+    }
+
+    /// Whether the managers could have granted the block in `network`: as addresses, or as a MAC address.
+    pub(super) fn fits(&self, network: &Network) -> bool {
+        let is_mac = matches!(self.first, IpAddr::V6(first) if first.is_unicast_link_local());
+        let room =
+            network.subnet_of(self.first).map(|subnet| number(subnet.net.broadcast()) - self.start() + 1);
+        (1..=room.unwrap_or(is_mac.into()).min(MAX_BLOCK_SIZE)).contains(&self.count.into())
+    }
+
+    /// Whether both blocks have a common address.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.contains(other.first) || other.contains(self.first)
     }
 
     fn start(&self) -> u128 {
@@ -213,6 +226,15 @@ impl Grants {
     /// `granted` is the new version of the intent.
     pub(super) fn grant_single(&mut self, node: NodeId, address: IpAddr, granted: u64) -> Block {
         self.insert(Block { node, first: address, count: 1, granted })
+    }
+
+    /// Adds a block of an earlier epoch, unless one of its addresses is granted. Returns whether it was added.
+    pub(super) fn put_back(&mut self, block: Block) -> bool {
+        let is_free = self.overlapping(block.first, address_like(block.first, block.end() - 1)).is_none();
+        if is_free {
+            self.insert(block);
+        }
+        is_free
     }
 
     /// Finds a free virtual address in `subnet`: an address that is in no block and not in `vips`. The search goes

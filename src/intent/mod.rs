@@ -13,6 +13,7 @@
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
 //! | `drains` | which flows a drained backend serves |
 //! | `levels` | the cluster's level, and which one a command needs |
+//! | `recovery` | what the nodes' replicas add to a backup |
 //! | `delta` | the difference between two intents |
 
 mod apply;
@@ -27,6 +28,7 @@ mod error;
 mod levels;
 mod members;
 mod networks;
+mod recovery;
 mod service_error;
 mod services;
 mod state;
@@ -54,6 +56,7 @@ pub use delta::{IntentDelta, InvalidRevision, Revision, WrongBase};
 pub use drains::DrainState;
 pub use error::IntentError;
 pub use members::MAX_MANAGERS;
+pub use recovery::{Leftovers, Recovered, RecoveryReport, Witness, recover};
 pub use service_error::ServiceError;
 pub(crate) use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};

@@ -94,6 +94,21 @@ pub(super) fn drain(
     Ok(Reply::Service(service))
 }
 
+/// Adds a service of an earlier epoch. It keeps those of its virtual addresses that are still free.
+pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Reply, IntentError> {
+    if let Some(other) = intent.services.values().find(|other| other.name.eq_ignore_case(&service.name)) {
+        return Err(ServiceError::ServiceExists { name: other.name.clone() }.into());
+    }
+    service.networks = deduplicated(&service.networks);
+    service.vips.retain(|Vip { network, address }| {
+        let subnet = intent.networks.get(network).and_then(|network| network.subnet_of(*address));
+        subnet.is_some_and(|subnet| subnet.is_endpoint(*address))
+            && intent.block_of(*network, *address).is_none()
+            && intent.service_with_vip(*network, *address).is_none()
+    });
+    check_and_store(intent, service)
+}
+
 /// Checks that no service publishes a port that the node's agent uses. The service would receive the agent's packets.
 pub(super) fn check_node_ports(intent: &Intent, node: &Node) -> Result<(), ServiceError> {
     for service in intent.services.values() {

@@ -1,0 +1,193 @@
+//! Brings an old intent up to date with the replicas of the nodes, before a backup or a lagging manager starts a new epoch.
+//!
+//! A node that hands over its replica is a *witness*. Witnesses lag, and one of them may lie. So one witness's word
+//! brings back networks, services and its own addresses, and never a member, a role or another node's address.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `sources` | which witnesses count, and which version of a thing wins |
+//! | `nodes` | who is a member |
+//! | `grants` | which node has which addresses |
+//! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
+
+mod grants;
+mod leftovers;
+mod nodes;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::leftovers::Leftovers;
+pub use self::sources::Witness;
+use self::sources::{Candidate, Sources};
+use super::{Intent, Revision, services, subnets};
+use crate::hex;
+use crate::model::{Name, Network, Node, NodeId, Service, Subnet};
+
+/// What a recovery has found on the nodes, as texts for users.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryReport {
+    /// What the nodes had, and the backup or this manager had not.
+    pub recovered: Vec<String>,
+    /// What had been removed since, and stays removed.
+    pub removed: Vec<String>,
+    /// What could not be recovered, why, and what to do.
+    pub unrecovered: Vec<String>,
+}
+
+/// The result of [`recover`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Recovered {
+    /// The intent from which the new epoch starts.
+    pub intent: Intent,
+    /// The new epoch. It is higher than that of every witness, whatever the clocks say.
+    pub epoch: u64,
+    /// The newest revision that the old intent or a witness had.
+    pub newest: Revision,
+    /// The nodes that may become members as soon as they show their certificates.
+    pub vouched: BTreeSet<NodeId>,
+    /// What differs from the old intent.
+    pub report: RecoveryReport,
+}
+
+/// Merges the replicas of `witnesses` into `old`. The node `me` becomes the only manager, so its own replica needs no
+/// second witness. `now` is in seconds since the Unix epoch.
+pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Recovered {
+    let (mut intent, mut report) = (old.clone(), RecoveryReport::default());
+    let mut witnesses: Vec<&Witness> = witnesses.iter().filter(|it| it.is_usable(old, now)).collect();
+    let vouched = nodes::vouched_for(old, me, &witnesses);
+    nodes::recover(&mut intent, me, &witnesses, &vouched, &mut report);
+    witnesses.retain(|witness| intent.nodes.contains_key(&witness.node));
+    let sources = Sources::new(old, me, &witnesses);
+
+    intent.services.clear();
+    recover_networks(&mut intent, &sources, &mut report);
+    let services = sources.candidates(|intent| &intent.services);
+    grants::recover(&mut intent, &sources, &services, &mut report);
+    recover_services(&mut intent, &services, &mut report);
+    recover_gossip_keys(&mut intent, &sources);
+
+    report.compare("network", &old.networks, &intent.networks, |network| &network.name);
+    report.compare("service", &old.services, &intent.services, |service| &service.name);
+    let revisions = || sources.all().map(|source| Revision::of(source.intent));
+    intent.version = revisions().map(|revision| revision.version).max().unwrap_or(old.version);
+    let newest = revisions().max().unwrap_or_default();
+    Recovered { intent, epoch: now.max(newest.epoch + 1), newest, vouched, report }
+}
+
+fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
+    intent.networks.clear();
+    for candidate in sources.candidates(|intent| &intent.networks) {
+        let network = candidate.item;
+        if intent.networks.contains_key(&network.id) {
+            continue;
+        }
+        match check_network(intent, sources.old().networks.get(&network.id), network) {
+            Ok(()) => drop(intent.networks.insert(network.id, network.clone())),
+            Err(cause) => report.add_conflict(intent, "network", &network.name, &candidate, &cause),
+        }
+    }
+}
+
+/// Checks that a network could have been created beside the others. `old` is its version in the old intent.
+fn check_network(intent: &Intent, old: Option<&Network>, network: &Network) -> Result<(), String> {
+    let is_valid = match old {
+        Some(old) => (old.vni, &old.subnets) == (network.vni, &network.subnets),
+        None => {
+            let families: BTreeSet<bool> = network.subnets.iter().map(|it| it.gateway.is_ipv4()).collect();
+            let is_subnet = |it: &Subnet| Subnet::new(it.net, Some(it.gateway)).is_ok_and(|new| new == *it);
+            !families.is_empty()
+                && families.len() == network.subnets.len()
+                && network.subnets.iter().all(is_subnet)
+        }
+    };
+    if !is_valid || network.options.mtu.is_some_and(|mtu| !network.mtu_range().contains(&mtu)) {
+        return Err("its settings are invalid".to_owned());
+    }
+    let overlaps = |node: &&_| old.is_none() && subnets::underlay_overlap(&network.subnets, node).is_some();
+    if let Some(node) = intent.nodes.values().find(overlaps) {
+        return Err(format!("it overlaps a subnet of {}", node.hostname));
+    }
+    let conflicts = |other: &&Network| {
+        let may_overlap = network.options.allow_overlap || other.options.allow_overlap;
+        other.name == network.name || other.vni == network.vni || !may_overlap && other.overlaps(network)
+    };
+    match intent.networks.values().find(conflicts) {
+        Some(other) => Err(format!("the network {} has its name, its VNI or its subnet", other.name)),
+        None => Ok(()),
+    }
+}
+
+fn recover_services(intent: &mut Intent, candidates: &[Candidate<'_, Service>], report: &mut RecoveryReport) {
+    for candidate in candidates {
+        let service = candidate.item;
+        if !intent.services.contains_key(&service.id)
+            && let Err(error) = services::put_back(intent, service.clone())
+        {
+            report.add_conflict(intent, "service", &service.name, candidate, &error.to_string());
+        }
+    }
+}
+
+/// Takes the keys that the nodes use. With the old ones, those that have the new epoch could not hear the others.
+fn recover_gossip_keys(intent: &mut Intent, sources: &Sources<'_>) {
+    let (Some(cluster), Some(theirs)) = (&mut intent.cluster, &sources.best().cluster) else { return };
+    let keys = &theirs.gossip.keys;
+    let are_valid = keys.len() <= 2
+        && keys.contains_key(&theirs.gossip.current)
+        && keys.values().all(|key| hex::decode::<32>(key).is_some());
+    if are_valid && theirs.gossip != cluster.gossip {
+        cluster.gossip = theirs.gossip.clone();
+        cluster.gossip.wanted = true;
+    }
+}
+
+impl RecoveryReport {
+    /// Names a node that has joined since, and that too few witnesses know.
+    pub fn add_stranger(&mut self, node: &Node) {
+        self.unrecovered.push(format!(
+            "node {}, which has joined since: it takes two other nodes to confirm that; its endpoints keep running, but \
+             reach no other node until it has left and joined again",
+            node.display_name()
+        ));
+    }
+
+    /// Names a version that has lost against another one, if a node still has it.
+    fn add_conflict<T>(
+        &mut self,
+        intent: &Intent,
+        kind: &str,
+        name: &Name,
+        it: &Candidate<'_, T>,
+        cause: &str,
+    ) {
+        if let Some(holder) = it.holder {
+            let holder = intent.hostname(holder);
+            self.unrecovered.push(format!(
+                "the {kind} {name} as {holder} has it: {cause}; endpoints that use it keep running"
+            ));
+        }
+    }
+
+    fn compare<K: Ord, T: PartialEq>(
+        &mut self,
+        kind: &str,
+        old: &BTreeMap<K, T>,
+        new: &BTreeMap<K, T>,
+        name: impl Fn(&T) -> &Name,
+    ) {
+        for (id, item) in new {
+            match old.get(id) {
+                None => self.recovered.push(format!("{kind} {}", name(item))),
+                Some(old) if old != item => self.recovered.push(format!("changes of {kind} {}", name(item))),
+                Some(_) => {}
+            }
+        }
+        let removed = old.iter().filter(|(id, _)| !new.contains_key(id));
+        self.removed.extend(removed.map(|(_, item)| format!("{kind} {}", name(item))));
+    }
+}

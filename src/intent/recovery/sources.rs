@@ -1,0 +1,129 @@
+//! The intents that a recovery chooses from, and their order: what two witnesses have comes first, then what is newer.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use crate::intent::{Intent, Revision};
+use crate::model::NodeId;
+
+/// The weight from which a statement counts as confirmed.
+pub(super) const CONFIRMED: usize = 2;
+
+/// A witness whose epoch is further ahead of the clock, or whose version is further ahead of the old intent, lies.
+const MAX_LEAD: u64 = 1 << 28;
+
+/// A node and its replica of the intent.
+#[derive(Debug, Clone)]
+pub struct Witness {
+    /// The node. It has shown a certificate with this id, which the cluster's CA has signed.
+    pub node: NodeId,
+    /// The address at which it has answered.
+    pub addr: IpAddr,
+    /// Its replica.
+    pub intent: Arc<Intent>,
+}
+
+impl Witness {
+    pub(super) fn is_usable(&self, old: &Intent, now: u64) -> bool {
+        let [own, old_revision] = [&*self.intent, old].map(Revision::of);
+        let cluster = |intent: &Intent| intent.cluster.as_ref().map(|cluster| cluster.id.clone());
+        cluster(&self.intent) == cluster(old)
+            && self.intent.nodes.contains_key(&self.node)
+            && own >= old_revision
+            && own.epoch < now.max(old_revision.epoch) + MAX_LEAD
+            && own.version < old.version + MAX_LEAD
+    }
+
+    pub(super) fn weight(&self, me: NodeId) -> usize {
+        if self.node == me { CONFIRMED } else { 1 }
+    }
+}
+
+/// An intent, and the witnesses that have exactly this one.
+pub(super) struct Source<'a> {
+    pub(super) intent: &'a Intent,
+    pub(super) nodes: Vec<NodeId>,
+    pub(super) weight: usize,
+}
+
+/// The old intent, which comes first and has no weight, and those of the witnesses.
+pub(super) struct Sources<'a>(Vec<Source<'a>>);
+
+/// One version of a network or a service.
+pub(super) struct Candidate<'a, T> {
+    pub(super) item: &'a T,
+    /// The weight of the witnesses that have it.
+    pub(super) weight: usize,
+    /// One of them.
+    pub(super) holder: Option<NodeId>,
+    newest: Revision,
+}
+
+impl<'a> Sources<'a> {
+    pub(super) fn new(old: &'a Intent, me: NodeId, witnesses: &[&'a Witness]) -> Self {
+        let source = |intent| Source { intent, nodes: Vec::new(), weight: 0 };
+        let mut sources = vec![source(old)];
+        for witness in witnesses {
+            let intent = &*witness.intent;
+            let is_same = |it: &Source<'_>| std::ptr::eq(it.intent, intent) || it.intent == intent;
+            let index = sources[1..].iter().position(is_same).map_or(sources.len(), |index| index + 1);
+            if index == sources.len() {
+                sources.push(source(intent));
+            }
+            sources[index].nodes.push(witness.node);
+            sources[index].weight += witness.weight(me);
+        }
+        Self(sources)
+    }
+
+    pub(super) fn old(&self) -> &'a Intent {
+        self.0[0].intent
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Source<'a>> {
+        self.0.iter()
+    }
+
+    /// The intent that ranks first.
+    pub(super) fn best(&self) -> &'a Intent {
+        let rank = |source: &&Source<'_>| (source.weight >= CONFIRMED, Revision::of(source.intent));
+        self.all().max_by_key(rank).map_or(self.old(), |source| source.intent)
+    }
+
+    /// All versions of the things that were not removed, in the order of their rank. A thing was removed if two newer
+    /// witnesses lack it, or the only one.
+    pub(super) fn candidates<K: Ord, T: PartialEq>(
+        &self,
+        things: impl Fn(&'a Intent) -> &'a BTreeMap<K, T>,
+    ) -> Vec<Candidate<'a, T>>
+    where
+        K: 'a,
+    {
+        let mut versions: BTreeMap<&K, Vec<Candidate<'a, T>>> = BTreeMap::new();
+        for source in self.all() {
+            let (newest, holder) = (Revision::of(source.intent), source.nodes.first().copied());
+            for (id, item) in things(source.intent) {
+                let versions = versions.entry(id).or_default();
+                match versions.iter_mut().find(|known| known.item == item) {
+                    Some(known) => {
+                        known.weight += source.weight;
+                        known.holder = known.holder.or(holder);
+                        known.newest = known.newest.max(newest);
+                    }
+                    None => versions.push(Candidate { item, weight: source.weight, holder, newest }),
+                }
+            }
+        }
+        let needed = self.all().map(|source| source.weight).sum::<usize>().clamp(1, CONFIRMED);
+        let exists = |versions: &Vec<Candidate<'a, T>>| {
+            let last_seen = versions.iter().map(|version| version.newest).max();
+            let newer = self.all().filter(|source| Some(Revision::of(source.intent)) > last_seen);
+            newer.map(|source| source.weight).sum::<usize>() < needed
+        };
+        let mut candidates: Vec<_> = versions.into_values().filter(exists).flatten().collect();
+        candidates.sort_by_key(|it| Reverse((it.weight >= CONFIRMED, it.newest)));
+        candidates
+    }
+}

@@ -1,0 +1,228 @@
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::*;
+use crate::fixtures::{
+    apply, attachment, cluster, create, create_service, network, node, node_id, publish, service,
+};
+use crate::intent::{Block, Command, GrantBlock, ReleaseBlock, Reply};
+use crate::model::{Endpoint, NetworkId, Node, ServiceId};
+
+const NOW: u64 = 1_000_000;
+/// The restoring host, which is new to the cluster.
+const ME: u8 = 99;
+
+fn witness(n: u8, intent: &Intent) -> Witness {
+    Witness { node: node_id(n), addr: node(n).addr, intent: Arc::new(intent.clone()) }
+}
+
+fn recover_from(old: &Intent, witnesses: &[(u8, &Intent)]) -> Recovered {
+    let witnesses: Vec<Witness> = witnesses.iter().map(|(n, intent)| witness(*n, intent)).collect();
+    recover(old, node_id(ME), &witnesses, NOW)
+}
+
+fn grant(intent: &mut Intent, network: &str, n: u8, address: Option<[u8; 4]>) -> Block {
+    let network = intent.network(network).unwrap();
+    let (network, subnet, address) = (network.id, network.subnets[0].net, address.map(IpAddr::from));
+    match apply(intent, &Command::GrantBlock(GrantBlock { network, node: node_id(n), subnet, address })) {
+        Ok(Reply::Block(block)) => block,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn owner(intent: &Intent, network: &str, address: IpAddr) -> Option<NodeId> {
+    intent.block_of(intent.network(network).unwrap().id, address).map(|block| block.node)
+}
+
+/// Four nodes, the network `old`, and the service `old` in it.
+fn backup() -> Intent {
+    let mut intent = cluster(4);
+    network(&mut intent, create(1, "old", &["10.1.0.0/24"])).unwrap();
+    service(&mut intent, create_service(1, "old", &[1], &[publish("80", 80)])).unwrap();
+    intent
+}
+
+/// The backup with the network `new`, the service `new` in it, and blocks of the nodes 2 and 3 there.
+fn later() -> Intent {
+    let mut intent = backup();
+    network(&mut intent, create(2, "new", &["10.2.0.0/24"])).unwrap();
+    service(&mut intent, create_service(2, "new", &[2], &[publish("81", 80)])).unwrap();
+    grant(&mut intent, "new", 2, None);
+    grant(&mut intent, "new", 3, None);
+    intent
+}
+
+fn without_old(mut intent: Intent) -> Intent {
+    apply(&mut intent, &Command::RemoveService { id: ServiceId::from_bytes([1; 16]) }).unwrap();
+    apply(&mut intent, &Command::RemoveNetwork { id: NetworkId::from_bytes([1; 16]) }).unwrap();
+    intent
+}
+
+#[test]
+fn without_newer_witnesses_nothing_changes() {
+    let old = later();
+    let cases: [&[(u8, &Intent)]; 3] = [&[], &[(2, &old)], &[(2, &backup()), (3, &backup())]];
+    for witnesses in cases {
+        let recovered = recover_from(&old, witnesses);
+        assert_eq!((&recovered.intent, recovered.report), (&old, RecoveryReport::default()));
+    }
+}
+
+#[test]
+fn witnesses_that_agree_bring_everything_back() {
+    let later = later();
+    let Recovered { intent, report, epoch, .. } = recover_from(&backup(), &[(2, &later), (3, &later)]);
+    assert_eq!((intent, epoch), (later, NOW));
+    assert_eq!(
+        report.recovered,
+        ["addresses of host-2, host-3 in network new", "network new", "service new"]
+    );
+}
+
+#[test]
+fn a_witness_that_lags_takes_nothing_away() {
+    let recovered = recover_from(&backup(), &[(2, &later()), (4, &backup())]).intent;
+    assert_eq!((recovered.networks, recovered.services), (later().networks, later().services));
+}
+
+#[test]
+fn what_was_removed_stays_removed_unless_one_witness_contradicts_the_other() {
+    let (old, removed) = (backup(), without_old(backup()));
+    for witnesses in [&[(2, &removed)][..], &[(2, &removed), (3, &removed), (4, &old)]] {
+        assert_eq!(recover_from(&old, witnesses).report.removed, ["network old", "service old"]);
+    }
+    assert_eq!(recover_from(&old, &[(2, &removed), (3, &old)]).intent.networks, old.networks);
+}
+
+#[test]
+fn a_network_that_was_made_again_wins_and_the_other_is_named() {
+    let mut again = without_old(backup());
+    let new = network(&mut again, create(7, "old", &["10.1.0.0/24"])).unwrap();
+    let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &again), (3, &backup())]);
+    assert_eq!(intent.network("old"), Ok(&new));
+    assert!(report.unrecovered[0].starts_with("the network old as host-3 has it"), "{report:?}");
+}
+
+#[test]
+fn one_word_adds_no_member_and_no_role_and_removes_nobody() {
+    let mut forged = later();
+    apply(&mut forged, &Command::PutNode(node(9))).unwrap();
+    apply(&mut forged, &Command::SetRole { node: node_id(2), manager: true }).unwrap();
+    apply(&mut forged, &Command::PutNode(Node { addr: node(8).addr, ..node(3) })).unwrap();
+    apply(&mut forged, &Command::RemoveNode { id: node_id(4), force: true }).unwrap();
+    let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &forged)]);
+    assert_eq!((intent.nodes, intent.removed), (backup().nodes, BTreeSet::new()));
+    assert!(report.unrecovered[0].contains("the removal of node host-4"), "{report:?}");
+}
+
+#[test]
+fn one_word_gives_and_takes_no_address_of_another_node() {
+    let mut old = backup();
+    let held = grant(&mut old, "old", 3, None);
+    let mut honest = old.clone();
+    let newer = grant(&mut honest, "old", 4, None);
+    let mut forged = honest.clone();
+    let given = grant(&mut forged, "old", 3, Some([10, 1, 0, 9]));
+    let vip = old.service("old").unwrap().vips[0].address;
+    let blocks = &mut forged.grants.values_mut().next().unwrap().blocks;
+    blocks.iter_mut().filter(|block| **block != given).for_each(|block| block.node = node_id(2));
+    blocks.extend([given, Block { first: vip, node: node_id(2), ..given }]);
+    blocks.push(Block { first: IpAddr::from([0xff; 16]), count: u32::MAX, node: node_id(2), granted: 0 });
+    let thief = service(&mut honest.clone(), create_service(5, "thief", &[1], &[])).unwrap();
+    forged.services.insert(thief.id, thief.clone());
+    forged.services.get_mut(&thief.id).unwrap().vips[0].address = held.first;
+
+    let intent = recover_from(&old, &[(2, &forged), (4, &honest)]).intent;
+    assert_eq!(owner(&intent, "old", held.first), Some(node_id(3)));
+    for address in [newer.first, given.first, vip] {
+        assert_eq!(owner(&intent, "old", address), None, "{address}");
+    }
+    assert_eq!(intent.service("thief").unwrap().vips, thief.vips);
+}
+
+#[test]
+fn an_address_that_has_moved_follows() {
+    let mut old = backup();
+    let block = grant(&mut old, "old", 2, Some([10, 1, 0, 9]));
+    let mut new = old.clone();
+    let network = NetworkId::from_bytes([1; 16]);
+    apply(&mut new, &Command::ReleaseBlock(ReleaseBlock { network, block })).unwrap();
+    grant(&mut new, "old", 3, Some([10, 1, 0, 9]));
+    assert_eq!(
+        owner(&recover_from(&old, &[(2, &new), (3, &new)]).intent, "old", block.first),
+        Some(node_id(3))
+    );
+}
+
+#[test]
+fn a_node_that_has_joined_since_is_a_worker_if_two_others_know_it_and_none_knows_its_removal() {
+    let mut joined = backup();
+    apply(&mut joined, &Command::PutNode(Node { manager: true, ..node(5) })).unwrap();
+    let alone = recover_from(&backup(), &[(2, &joined), (5, &joined)]);
+    assert!(alone.intent.nodes == backup().nodes && alone.report.unrecovered[0].starts_with("node host-5"));
+    let intent = recover_from(&backup(), &[(2, &joined), (3, &joined), (5, &joined)]).intent;
+    assert_eq!(intent.nodes[&node_id(5)], node(5));
+
+    let mut removed = joined.clone();
+    for n in [4, 5] {
+        apply(&mut removed, &Command::RemoveNode { id: node_id(n), force: true }).unwrap();
+    }
+    let intent = recover_from(&backup(), &[(2, &removed), (3, &removed), (4, &joined), (5, &joined)]).intent;
+    assert_eq!((intent.nodes, intent.removed), (removed.nodes, removed.removed));
+}
+
+#[test]
+fn the_gossip_keys_in_use_stay_and_the_epoch_rises_above_all_credible_ones() {
+    let with = |epoch, key: &str| {
+        let mut intent = later();
+        let cluster = intent.cluster.as_mut().unwrap();
+        (cluster.epoch, cluster.gossip.keys) = (epoch, [(0, key.repeat(32))].into());
+        intent
+    };
+    let recovered = recover_from(&backup(), &[(2, &with(NOW + 5, "01")), (3, &with(u64::MAX, "02"))]);
+    let gossip = recovered.intent.cluster.unwrap().gossip;
+    assert_eq!((recovered.epoch, &gossip.keys[&0], gossip.wanted), (NOW + 6, &"01".repeat(32), true));
+    assert_eq!(recover_from(&backup(), &[(2, &with(1, "xx"))]).intent.cluster, backup().cluster);
+}
+
+fn endpoint_in_new(intent: &Intent) -> Endpoint {
+    attachment(1, intent.network("new").unwrap(), [10, 2, 0, 128]).endpoint
+}
+
+fn leftovers(before: &Intent, after: &Intent, endpoints: &[Endpoint]) -> Leftovers {
+    let mut leftovers = Leftovers::of(before, NOW);
+    leftovers.prune(node_id(2), after, endpoints, NOW);
+    leftovers
+}
+
+#[test]
+fn a_node_keeps_what_its_endpoints_use_until_the_managers_have_it() {
+    let (later, mut restored) = (later(), backup());
+    assert!(leftovers(&later, &restored, &[]).is_empty());
+    let endpoints = [endpoint_in_new(&later)];
+    assert!(leftovers(&later, &later, &endpoints).is_empty());
+    let mut kept = leftovers(&later, &restored, &endpoints);
+    assert_eq!(kept.add_to(&restored), Intent { version: restored.version, ..later.clone() });
+
+    for command in kept.commands() {
+        apply(&mut restored, &command).unwrap();
+    }
+    assert_eq!((&restored.networks, &restored.services), (&later.networks, &later.services));
+    kept.prune(node_id(2), &restored, &endpoints, NOW);
+    let blocks: Vec<Block> = kept.add_to(&restored).grants.into_values().flat_map(|it| it.blocks).collect();
+    let owners: Vec<NodeId> = blocks.iter().map(|block| block.node).collect();
+    assert_eq!(owners, [node_id(3)], "the node asks for its own addresses, and still accepts the other's");
+    kept.prune(node_id(2), &restored, &endpoints, NOW + 3600);
+    assert!(kept.is_empty());
+}
+
+#[test]
+fn a_leftover_gives_way_to_what_was_made_since() {
+    let (later, mut restored) = (later(), backup());
+    let other = network(&mut restored, create(3, "new", &["10.2.0.0/24"])).unwrap();
+    service(&mut restored, create_service(3, "other", &[3], &[publish("81", 80)])).unwrap();
+    let intent = leftovers(&later, &restored, &[endpoint_in_new(&later)]).add_to(&restored);
+    let kept = &intent.networks[&NetworkId::from_bytes([2; 16])];
+    assert!(intent.network("new") == Ok(&other) && kept.vni != other.vni);
+    assert!(intent.service("new").unwrap().publish.is_empty());
+}
