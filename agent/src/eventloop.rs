@@ -47,8 +47,8 @@ const DRAIN_REMOVAL_DELAY: Duration = Duration::from_secs(60);
 pub enum Request {
     /// Starts the membership that `init` or `join` has stored. The node follows these managers first.
     Join(Vec<SocketAddr>, Reply<()>),
-    /// Makes this node the only manager of its cluster.
-    ForceNewCluster(Reply<()>),
+    /// Stops the membership, changes the store, and starts the membership again, also with these managers.
+    Restart(StoreChange, Vec<SocketAddr>, Reply<()>),
     /// Ends the membership, and removes its state and every endpoint on this node.
     Leave(Reply<()>),
     /// Attaches an endpoint to a network namespace.
@@ -78,6 +78,9 @@ pub enum Request {
         health: Option<Health>,
     },
 }
+
+/// A change of the store that the membership must not see half done. It may block.
+pub type StoreChange = Box<dyn FnOnce(&Store) + Send + Sync>;
 
 /// The channel for the answer to a request.
 pub type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
@@ -199,8 +202,10 @@ impl EventLoop {
                     self.return_unused_grants(has_majority.unwrap_or(false));
                     continue;
                 }
-                () = member_changed(self.member.as_mut()) => {
-                    if !self.inputs_changed() {
+                address_changed = member_changed(self.member.as_mut()) => {
+                    if address_changed {
+                        self.follow_address().await;
+                    } else if !self.inputs_changed() {
                         continue;
                     }
                 }
@@ -257,9 +262,9 @@ impl EventLoop {
                     self.apply_changes(std::mem::take(&mut changes)).await;
                     drop(reply.send(self.join(seeds).await));
                 }
-                Request::ForceNewCluster(reply) => {
+                Request::Restart(change, seeds, reply) => {
                     self.apply_changes(std::mem::take(&mut changes)).await;
-                    drop(reply.send(self.force_new_cluster().await));
+                    drop(reply.send(self.restart(change, seeds).await));
                 }
                 Request::Leave(reply) => {
                     self.apply_changes(std::mem::take(&mut changes)).await;
@@ -279,8 +284,8 @@ async fn sleep_until(moment: Option<Instant>) {
     }
 }
 
-/// Waits until the intent or the facts change, or forever without a membership.
-async fn member_changed(member: Option<&mut Member>) {
+/// Waits as [`Member::changed`] does, or forever without a membership.
+async fn member_changed(member: Option<&mut Member>) -> bool {
     match member {
         Some(member) => member.changed().await,
         None => std::future::pending().await,

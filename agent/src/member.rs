@@ -1,6 +1,7 @@
 //! Runs this node's membership in a cluster. It follows the managers' intent, exchanges facts by gossip, and starts
 //! this node's own manager role if it has one.
 
+pub mod address;
 pub mod description;
 
 use std::collections::BTreeMap;
@@ -8,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use overlay::address::Addresses;
 use overlay::api::ApiError;
 use overlay::config::Config;
 use overlay::facts::NodeFact;
@@ -15,23 +17,24 @@ use overlay::hex;
 use overlay::intent::{Command, Intent};
 use overlay::model::{Node, NodeId};
 use overlay::reconcile::links::Underlay;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 
+use self::address::AddressWatch;
 use crate::clock;
 use crate::cluster_api::{LocalAnswers, NeedLookup, Peers, Server};
 use crate::error::internal;
 use crate::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
 use crate::granted::GrantedFacts;
 use crate::identity::{Credentials, Identity};
-use crate::intent_follower::{Follower, IntentLog, Renewal, stored_intent};
+use crate::intent_follower::{Follower, IntentLog, ProposeError, Renewal, stored_intent};
 use crate::kernel::bpf::Observer;
 use crate::kernel::netlink::Netlink;
 use crate::managers::{
-    self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask,
+    self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask, RecallTask,
 };
-use crate::state::MemberHandle;
+use crate::state::{AddressState, MemberHandle};
 use crate::store::{Key, Store};
 use crate::version;
 
@@ -48,6 +51,10 @@ const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Member {
     node: NodeId,
     addresses: Addresses,
+    address: watch::Receiver<AddressState>,
+    /// Makes the watch of the address look again.
+    check_address: Arc<Notify>,
+    follower: Arc<Follower>,
     log: Arc<dyn IntentLog>,
     role: ManagerRole,
     role_task: ManagerRoleTask,
@@ -61,15 +68,6 @@ pub struct Member {
     /// Why this node's certificate cannot be renewed, if renewal fails.
     certificate_error: watch::Receiver<Option<String>>,
     tasks: Vec<JoinHandle<()>>,
-}
-
-/// The addresses of this node. They differ if a router or a cloud translates one to the other.
-#[derive(Clone, Copy)]
-struct Addresses {
-    /// The address for the other nodes.
-    advertised: IpAddr,
-    /// The address that an interface has.
-    listen: IpAddr,
 }
 
 impl Member {
@@ -87,11 +85,13 @@ impl Member {
     ) -> Result<Option<Self>, ApiError> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(None) };
         let node = identity.node;
-        let addresses = Addresses::load(store, node)?;
-        let listen = SocketAddr::new(addresses.listen, config.api_port);
         let credentials = Credentials::new(identity)?;
-        let log = Follower::start(store.clone(), Arc::clone(&credentials), seeds)?;
-        let log: Arc<dyn IntentLog> = Arc::new(log);
+        let address_watch = AddressWatch::new(config, store, &credentials).await?;
+        let (address, check_address) = (address_watch.state.subscribe(), Arc::clone(&address_watch.wake));
+        let addresses = address.borrow().addresses;
+        let listen = SocketAddr::new(addresses.listen, config.api_port);
+        let follower = Arc::new(Follower::start(store.clone(), Arc::clone(&credentials), seeds)?);
+        let log: Arc<dyn IntentLog> = Arc::<Follower>::clone(&follower);
         let (role, role_task) = ManagerRole::start(Arc::clone(&credentials), store.clone(), log.watch());
         let applied = watch::Sender::new(0);
         let facts_cell = Arc::new(OnceLock::new());
@@ -120,6 +120,12 @@ impl Member {
         drop(facts_cell.set(facts.clone()));
         let last_error = watch::Sender::new(None);
         let certificate_error = last_error.subscribe();
+        let recall = RecallTask {
+            addr: SocketAddr::new(addresses.advertised, config.api_port),
+            credentials: Arc::clone(&credentials),
+            log: Arc::clone(&log),
+            store: store.clone(),
+        };
         let renewal = Renewal {
             credentials,
             log: Arc::clone(&log),
@@ -149,6 +155,8 @@ impl Member {
                 Signer::load_or_create(store)?.public_key(),
                 Arc::clone(&log),
             )),
+            tokio::spawn(address_watch.run(Arc::clone(&log))),
+            tokio::spawn(recall.run()),
             tokio::spawn(renewal.run()),
             tokio::spawn(role.clone().while_leading(move || keys_steward.clone().run())),
             tokio::spawn(role.clone().while_leading(move || ca.clone().run())),
@@ -158,6 +166,9 @@ impl Member {
         Ok(Some(Self {
             node,
             addresses,
+            address,
+            check_address,
+            follower,
             log,
             role,
             role_task,
@@ -173,19 +184,22 @@ impl Member {
     }
 
     /// Withdraws this node's facts from the other nodes, because the node is being removed. It contacts as many nodes
-    /// as it reaches within a short time, and they inform the rest.
+    /// as it reaches within a short time, and they inform the rest. A clone tells them nothing.
     ///
     /// # Errors
     /// A port is in use, the store cannot be read or written, or no device has the advertised address.
     pub async fn withdraw(config: &Config, store: &Store) -> anyhow::Result<()> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(()) };
-        let addresses = Addresses::load(store, identity.node)?;
-        let intent = stored_intent(store)?;
+        let credentials = Credentials::new(identity)?;
+        let address = AddressWatch::new(config, store, &credentials).await?.state.borrow().clone();
+        if let Some((cause, _)) = address.problem() {
+            println!("told the other nodes nothing: {cause}");
+            return Ok(());
+        }
+        let (addresses, intent) = (address.addresses, stored_intent(store)?);
         let underlay = Netlink::open()?.underlay(addresses.listen, addresses.advertised).await?;
         let (_peers_sender, peers_receiver) = watch::channel(gossip_peers(&intent));
         let (_keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
-        let credentials = Credentials::new(identity)?;
-        credentials.update_trust(&intent)?;
         let gossip =
             start_gossip(config, store, credentials, addresses, peers_receiver, keys_receiver).await?;
         gossip.announce(node_fact(&underlay, BTreeMap::new()), Vec::new());
@@ -209,6 +223,26 @@ impl Member {
     /// The address that an interface of this node has. It differs if the advertised one is translated.
     pub const fn listen_addr(&self) -> IpAddr {
         self.addresses.listen
+    }
+
+    /// Passes on the underlay device that was `found`, unless this host must not speak for the node. The watch of the
+    /// address looks again if it disagrees.
+    ///
+    /// # Errors
+    /// None was found, or this host is a clone.
+    pub fn check_underlay(&self, found: anyhow::Result<Underlay>) -> anyhow::Result<Underlay> {
+        let is_node = self.address.borrow().problem().is_none();
+        if found.is_ok() != is_node {
+            self.check_address.notify_one();
+        }
+        let underlay = found?;
+        anyhow::ensure!(is_node, "this host does not speak for its node");
+        Ok(underlay)
+    }
+
+    /// Whether the membership must start again, with another address or as a clone.
+    pub fn needs_restart(&self) -> bool {
+        self.address.borrow().needs_restart
     }
 
     /// Returns whether a manager is reachable now.
@@ -240,6 +274,7 @@ impl Member {
     pub fn handle(&self) -> MemberHandle {
         MemberHandle {
             node: self.node,
+            address: self.address.clone(),
             log: Arc::clone(&self.log),
             facts: self.facts.clone(),
             manager: self.log.status(),
@@ -250,15 +285,18 @@ impl Member {
         }
     }
 
-    /// Waits until the intent or the facts have changed since the last call.
-    pub async fn changed(&mut self) {
-        // Both senders live as long as the membership.
+    /// Waits until the intent or the facts have changed since the last call, or the state of the address. Returns whether
+    /// it was the address.
+    pub async fn changed(&mut self) -> bool {
+        // All senders live as long as the membership.
         tokio::select! {
             _ = self.intent.changed() => {}
             () = self.facts.changed() => {}
+            _ = self.address.changed() => return true,
         }
         self.intent.mark_unchanged();
         self.facts.mark_unchanged();
+        false
     }
 
     /// Stops everything that talks to other nodes. If `hold` is not zero, the other nodes are asked to keep this node's
@@ -267,12 +305,14 @@ impl Member {
         for task in self.tasks {
             task.abort();
         }
+        self.role.hand_over().await;
         if !hold.is_zero() {
             self.gossip.leave(hold).await;
         }
         self.gossip.stop().await;
         self.server.stop().await;
         self.role_task.stop().await;
+        self.follower.stop();
     }
 }
 
@@ -297,17 +337,6 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
     }
 }
 
-impl Addresses {
-    /// Reads the advertised address from the stored intent, and the other one from the store.
-    fn load(store: &Store, node: NodeId) -> Result<Self, ApiError> {
-        let advertised = stored_intent(store)?.nodes.get(&node).map(|node| node.addr);
-        let advertised = advertised
-            .ok_or_else(|| internal(anyhow::anyhow!("the stored intent does not name this node")))?;
-        let listen = store.get(Key::ListenAddr)?.unwrap_or(advertised);
-        Ok(Self { advertised, listen })
-    }
-}
-
 async fn start_gossip(
     config: &Config,
     store: &Store,
@@ -317,6 +346,7 @@ async fn start_gossip(
     keys: watch::Receiver<Keys>,
 ) -> Result<Gossip, ApiError> {
     let Addresses { advertised, listen } = addresses;
+    let is_suspended = credentials.suspension().is_some();
     let gossip = GossipConfig {
         me: credentials.current().identity.node,
         generation: store.next_generation(clock::unix_ms())?,
@@ -325,7 +355,8 @@ async fn start_gossip(
         advertise: SocketAddr::new(advertised, config.gossip_port),
         keys,
         credentials,
-        starts_silent: Netlink::open().map_err(internal)?.underlay(listen, advertised).await.is_err(),
+        starts_silent: is_suspended
+            || Netlink::open().map_err(internal)?.underlay(listen, advertised).await.is_err(),
     };
     Gossip::start(gossip, peers).await.map_err(internal)
 }
@@ -400,6 +431,10 @@ async fn update_description(
             tick.reset_immediately();
             continue;
         }
+        if known.addr != addr {
+            // The watch of the address first makes sure that no other host is this node.
+            continue;
+        }
         let now = match description::describe_node(&config, node, addr, known.manager, &key).await {
             Ok(now) => now.with_managed_fields_of(known),
             Err(error) => {
@@ -409,6 +444,7 @@ async fn update_description(
         };
         if now != *known
             && let Err(error) = log.propose(Command::PutNode(now)).await
+            && !matches!(error, ProposeError::Suspended(_))
         {
             warn!(%error, "the managers have not accepted this node's new description yet");
         }

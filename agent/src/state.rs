@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use overlay::api::{FailedAction, FirewallProblem};
+use overlay::address::{Addresses, Standing};
+use overlay::api::{ApiError, ErrorCode, FailedAction, FirewallProblem};
 use overlay::intent::Intent;
 use overlay::model::NodeId;
 use overlay::reachability::ReachabilityReport;
@@ -55,11 +56,33 @@ pub struct LocalState {
     pub shuts_down: bool,
 }
 
+/// The node's addresses, and what this host is to the node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AddressState {
+    /// The addresses with which the membership runs.
+    pub addresses: Addresses,
+    /// What this host is to the node.
+    pub standing: Standing,
+    /// Why the managers have not accepted the node's address, if they have another one.
+    pub refusal: Option<String>,
+    /// Whether the store has a change that takes effect when the membership starts again.
+    pub needs_restart: bool,
+}
+
+impl AddressState {
+    /// Why this host does not speak for the node, and what to do.
+    pub fn problem(&self) -> Option<(String, String)> {
+        self.standing.explain(self.addresses.listen)
+    }
+}
+
 /// A handle to the running membership, for code that reads its state or proposes commands.
 #[derive(Clone)]
 pub struct MemberHandle {
     /// This node's id.
     pub node: NodeId,
+    /// The node's addresses, and whether this host is the node.
+    pub address: watch::Receiver<AddressState>,
     /// The log of intent.
     pub log: Arc<dyn IntentLog>,
     /// The facts that all nodes announce, as far as the intent grants them.
@@ -77,6 +100,18 @@ pub struct MemberHandle {
 }
 
 impl MemberHandle {
+    /// Returns the node's addresses.
+    ///
+    /// # Errors
+    /// This host lacks them, or is a clone.
+    pub fn check_is_node(&self) -> Result<Addresses, ApiError> {
+        let state = self.address.borrow();
+        match state.problem() {
+            Some((cause, hint)) => Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint)),
+            None => Ok(state.addresses),
+        }
+    }
+
     /// The newest intent that this node has.
     pub fn intent(&self) -> Arc<Intent> {
         Arc::clone(&self.log.watch().borrow())

@@ -58,6 +58,12 @@ pub enum Key {
     RaftLog,
     /// Present if this node is or has been in a cluster, and so does not join one by itself.
     WasMember,
+    /// The node's address, and the host on which it last had it.
+    Home,
+    /// What this node keeps of an earlier epoch for its endpoints.
+    Leftovers,
+    /// The nodes that this manager has yet to tell where it is.
+    Recall,
 }
 
 impl Key {
@@ -76,6 +82,9 @@ impl Key {
             Self::FactsSecret => "facts-secret",
             Self::RaftLog => "managers-log",
             Self::WasMember => "was-member",
+            Self::Home => "home",
+            Self::Leftovers => "leftovers",
+            Self::Recall => "recall",
         }
     }
 }

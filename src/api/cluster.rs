@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::intent::RecoveryReport;
 use crate::model::{HostAddress, NodeId, Role, Seconds};
 
 /// Creates a new cluster with this node as its first manager.
@@ -31,6 +32,9 @@ pub struct ClusterInitialized {
     pub join_token: String,
     /// The manager's address for nodes that join.
     pub manager: SocketAddr,
+    /// What a recovery has found on the other nodes; nothing for a new cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryReport>,
 }
 
 /// Joins this node to an existing cluster.
@@ -92,6 +96,32 @@ pub struct ClusterLeft {
     pub node: NodeId,
     /// The reason why the managers could not remove the node from their list; nothing if they removed it.
     pub still_listed: Option<String>,
+    /// Whether this host may be a clone, and has therefore only deleted its own state. The node is still a member.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub only_locally: bool,
+}
+
+/// Gives this node another address. It keeps its id, its role and its endpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterSetAddress {
+    /// The address of this node for the other nodes. The default is the source address for packets to a manager.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertise_addr: Option<IpAddr>,
+    /// The address of an interface of this node, if a router or a cloud translates `advertise_addr` to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listen_addr: Option<IpAddr>,
+    /// The address of a manager, if the managers have new addresses too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manager: Option<SocketAddr>,
+}
+
+/// The response to [`ClusterSetAddress`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterAddressSet {
+    /// This node's id.
+    pub node: NodeId,
+    /// Its address.
+    pub addr: IpAddr,
 }
 
 /// The progress of a rotation, which replaces the cluster's CA or the gossip key.

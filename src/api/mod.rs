@@ -8,6 +8,7 @@
 //! | `POST /v1/cluster/check-init`: succeeds if that request is fulfilled already | [`ClusterInit`] | [`ClusterInitialized`] |
 //! | `POST /v1/cluster/check-join`: the same | [`ClusterJoin`] | [`ClusterJoined`] |
 //! | `POST /v1/cluster/leave` | [`ClusterLeave`] | [`ClusterLeft`] |
+//! | `POST /v1/cluster/set-address` | [`ClusterSetAddress`] | [`ClusterAddressSet`] |
 //! | `POST /v1/cluster/join-token` | [`JoinTokenQuery`] | [`JoinToken`] |
 //! | `GET /v1/cluster/ca` | | [`Rotation`] |
 //! | `POST /v1/cluster/ca`: starts a rotation | | [`Rotation`] |
@@ -74,9 +75,10 @@ use crate::model::{
 };
 
 pub use crate::error::{ApiError, ErrorCode};
+pub use crate::intent::RecoveryReport;
 pub use cluster::{
-    AddressQuery, Backup, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
-    ClusterLeft, ClusterRestore, JoinToken, JoinTokenQuery, Rotation,
+    AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
+    ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
 };
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;

@@ -73,6 +73,9 @@ pub struct Status {
     /// same.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub firewall: Vec<FirewallProblem>,
+    /// What the last recovery of the cluster has not brought back, as far as this node knows, as texts for users.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unrecovered: Vec<String>,
     /// The flows in use that this node had to forget since the data path was first loaded, because its flow table was
     /// full.
     #[serde(default)]

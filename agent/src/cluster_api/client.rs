@@ -96,6 +96,7 @@ pub(crate) async fn get(
 /// [`ClientError::Status`].
 pub(crate) struct Connection {
     sender: SendRequest<Full<Bytes>>,
+    addr: SocketAddr,
     node: Option<NodeId>,
     tls: Arc<ClientConfig>,
 }
@@ -127,7 +128,12 @@ impl Connection {
             .map_err(ClientError::connection_lost)?;
         // This task ends when the sender and the response's body are dropped. Whoever reads the body gets its errors.
         tokio::spawn(connection);
-        Ok(Self { sender, node, tls: Arc::clone(tls) })
+        Ok(Self { sender, addr, node, tls: Arc::clone(tls) })
+    }
+
+    /// The server's address.
+    pub(crate) const fn addr(&self) -> SocketAddr {
+        self.addr
     }
 
     /// The server's node, from its certificate.

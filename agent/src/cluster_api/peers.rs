@@ -30,7 +30,7 @@ use crate::identity::{Credentials, server_name};
 use crate::kernel::ports::{self, PortHolder};
 
 /// How many nodes are asked at a time.
-const MAX_CONCURRENT: usize = 128;
+pub(crate) const MAX_CONCURRENT: usize = 128;
 /// How long a node may take to answer, in addition to the time that the request asks it to wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that a node waits before it answers, whatever the request asks for.

@@ -11,15 +11,20 @@
 //! | `POST /v1/traffic` | `()` | `Traffic` |
 //! | `POST /v1/need` | [`NeedRequest`] | `Option<Need>` |
 //! | `POST /v1/read` | `()` | [`RaftGroupStatus`] |
+//! | `POST /v1/replica` | `()` | [`ReplicaResponse`] |
+//! | `POST /v1/recall` | [`RecallRequest`] | `Option<Leftovers>`: `None` until the node follows |
+//! | `POST /v1/raft/elect` | `()` | `()`: the leader hands over |
 //! | `POST /v1/raft/append`, `vote`, `snapshot` | types of openraft | types of openraft |
 //! | `POST /v1/raft/propose`, `read` | as without `raft` | as without `raft`; only the leader answers |
 //!
-//! Every node answers `held`, `applied`, `traffic` and `need`. Only managers answer the others. Requests under `raft` are open
+//! Every node answers `held`, `applied`, `traffic` and `need`, and with a manager's certificate `replica` and
+//! `recall`. Only managers answer the others. Requests under `raft` are open
 //! to managers only, which keep their connections to each other. Only `/v1/join` is open to clients without a
 //! certificate. A response with any status but 200 has the cause as text. The status [`UNKNOWN_NODE`] means that the
 //! client's certificate is valid, but its node is not a member.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -38,6 +43,9 @@ pub(crate) const RAFT_VOTE: &str = "/v1/raft/vote";
 pub(crate) const RAFT_SNAPSHOT: &str = "/v1/raft/snapshot";
 pub(crate) const RAFT_PROPOSE: &str = "/v1/raft/propose";
 pub(crate) const RAFT_READ: &str = "/v1/raft/read";
+pub(crate) const RAFT_ELECT: &str = "/v1/raft/elect";
+pub(crate) const REPLICA: &str = "/v1/replica";
+pub(crate) const RECALL: &str = "/v1/recall";
 pub(crate) const JOIN: &str = "/v1/join";
 pub(crate) const RENEW: &str = "/v1/renew";
 pub(crate) const PORTS_IN_USE: &str = "/v1/held";
@@ -166,4 +174,22 @@ pub(crate) struct AppliedRequest {
     pub(crate) version: u64,
     /// and at the latest after this time.
     pub(crate) wait: Duration,
+}
+
+/// What a node tells a manager that recovers the cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ReplicaResponse {
+    /// The intent by which the node works.
+    pub(crate) intent: Intent,
+    /// Whether a majority of its managers answers.
+    pub(crate) has_managers: bool,
+}
+
+/// A manager tells a node where it is.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RecallRequest {
+    /// The manager's address.
+    pub(crate) manager: SocketAddr,
+    /// The epoch of its intent.
+    pub(crate) epoch: u64,
 }

@@ -1,4 +1,4 @@
-//! Starts and ends this node's membership in a cluster.
+//! Starts, restarts and ends this node's membership in a cluster.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use overlay::intent::Intent;
 use overlay::model::NodeId;
 use overlay::reachability::ReachabilityReport;
 
-use super::EventLoop;
+use super::{EventLoop, StoreChange};
 use crate::member::Member;
 use crate::reconciler::ReconcileInput;
 use crate::{clock, managers};
@@ -29,15 +29,33 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Starts the membership again, even if recovery fails.
-    pub(super) async fn force_new_cluster(&mut self) -> Result<(), ApiError> {
+    /// Stops the membership for a change of the store, and starts it again. The data path stays.
+    pub(super) async fn restart(
+        &mut self,
+        change: StoreChange,
+        seeds: Vec<SocketAddr>,
+    ) -> Result<(), ApiError> {
         if let Some(member) = self.member.take() {
             member.stop(Duration::ZERO).await;
         }
         let store = self.store.clone();
-        let recovery = tokio::task::spawn_blocking(move || managers::force_new_cluster(&store)).await;
-        self.join(Vec::new()).await?;
-        Ok(recovery.map_err(crate::error::internal)??)
+        let changed = tokio::task::spawn_blocking(move || change(&store)).await;
+        // These hold the log of the stopped membership.
+        self.proposals.abort_all();
+        self.reclaims.abort_all();
+        self.majority_check.abort_all();
+        self.unused_grants = attach::UnusedGrants::default();
+        self.join(seeds).await?;
+        changed.map_err(crate::error::internal)
+    }
+
+    /// Starts the membership again if the node has taken a new address, or if this host has turned out to be a clone.
+    pub(super) async fn follow_address(&mut self) {
+        if self.member.as_ref().is_some_and(Member::needs_restart)
+            && let Err(error) = self.restart(Box::new(|_| {}), Vec::new()).await
+        {
+            tracing::error!(%error, "cannot start the membership again; restart the agent");
+        }
     }
 
     pub(super) async fn leave(&mut self) -> Result<(), ApiError> {

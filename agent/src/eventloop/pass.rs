@@ -84,7 +84,7 @@ impl EventLoop {
         let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
         let vteps = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
         let underlay = self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await;
-        let (underlay, error) = match underlay {
+        let (underlay, error) = match member.check_underlay(underlay) {
             Ok(underlay) => (Some(underlay), None),
             Err(error) => (None, Some(format!("{error:#}"))),
         };

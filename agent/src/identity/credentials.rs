@@ -9,7 +9,7 @@ use overlay::intent::Intent;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 
-use super::revocation::RevokedNodes;
+use super::revocation::{RevokedNodes, Suspension};
 use super::{ClientCertificate, Identity, IdentityError, NodeCertificate};
 
 /// A member's current certificate and trust. All code that talks to other nodes shares one instance.
@@ -98,6 +98,16 @@ impl Credentials {
         let Some(cluster) = &intent.cluster else { return Ok(()) };
         let trusted: String = cluster.trusted().collect();
         self.change(|current| (current.ca != trusted).then(|| Identity { ca: trusted, ..current.clone() }))
+    }
+
+    /// Makes every handshake fail, for this cause and with this hint. `None` ends that.
+    pub fn suspend(&self, problem: Option<(String, String)>) {
+        self.revoked.suspend(problem.map(|(cause, hint)| Suspension { cause, hint }));
+    }
+
+    /// Why every handshake fails, if it does.
+    pub fn suspension(&self) -> Option<Suspension> {
+        self.revoked.suspension()
     }
 
     /// Replaces the identity by what `change` makes of it. The watch channel is locked meanwhile, so that simultaneous

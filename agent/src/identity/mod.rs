@@ -40,6 +40,7 @@ pub use certificate::{NodeCertificate, peer_node};
 pub use credentials::{Credentials, CredentialsSnapshot};
 pub use foreign::ForeignCluster;
 pub use joining::joining_client_config;
+pub use revocation::Suspension;
 pub use tls::{ClientCertificate, manager_name, server_name};
 pub(crate) use token::sha256;
 pub use token::{CaDigest, Secret, Token, TokenError};

@@ -1,5 +1,5 @@
 //! Rejects removed nodes during the TLS handshake, as clients and as servers, although their certificates are still
-//! valid.
+//! valid. A host that must not speak for its node rejects everybody.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -13,9 +13,20 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use super::ForeignCluster;
 use super::certificate::node_of;
 
-/// The nodes that were removed from the cluster, as far as this node knows. Clones share the list.
+/// The nodes that were removed from the cluster, as far as this node knows, and whether this host must not speak for its own
+/// node. Clones share both.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RevokedNodes(Arc<RwLock<BTreeSet<NodeId>>>);
+pub(super) struct RevokedNodes(Arc<RwLock<BTreeSet<NodeId>>>, Arc<RwLock<Option<Suspension>>>);
+
+/// Why this host makes no connection in the name of its node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{cause}")]
+pub struct Suspension {
+    /// The cause.
+    pub cause: String,
+    /// What the user can do.
+    pub hint: String,
+}
 
 impl RevokedNodes {
     pub(super) fn set(&self, nodes: &BTreeSet<NodeId>) {
@@ -25,7 +36,19 @@ impl RevokedNodes {
         }
     }
 
+    pub(super) fn suspend(&self, suspension: Option<Suspension>) {
+        *self.1.write().unwrap_or_else(PoisonError::into_inner) = suspension;
+    }
+
+    pub(super) fn suspension(&self) -> Option<Suspension> {
+        self.1.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+        // A client checks its server before it shows its own certificate.
+        if let Some(suspension) = self.suspension() {
+            return Err(Error::General(suspension.cause));
+        }
         let node = node_of(certificate).ok_or(CertificateError::ApplicationVerificationFailure)?;
         let revoked = self.0.read().unwrap_or_else(PoisonError::into_inner).contains(&node);
         if revoked { Err(CertificateError::Revoked.into()) } else { Ok(()) }

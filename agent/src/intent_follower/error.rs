@@ -6,7 +6,7 @@ use overlay::api::{ApiError, ErrorCode};
 use overlay::intent::IntentError;
 
 use crate::cluster_api::Exclusion;
-use crate::identity::IdentityError;
+use crate::identity::{IdentityError, Suspension};
 use crate::store::StoreError;
 
 /// Why a command did not take effect.
@@ -46,6 +46,9 @@ pub enum ProposeError {
     /// The managers reject this node.
     #[error("{0}")]
     Excluded(Exclusion),
+    /// This host does not speak for its node.
+    #[error(transparent)]
+    Suspended(Suspension),
     /// The manager failed, or its response is malformed.
     #[error("{cause}")]
     Internal {
@@ -75,6 +78,7 @@ impl From<ProposeError> for ApiError {
             ProposeError::NotAllowed { managers: Some(managers), .. } => Self::new(ErrorCode::Forbidden, text)
                 .hint(format!("run it on a manager: {managers}; or promote this node there")),
             ProposeError::Excluded(excluded) => Self::new(ErrorCode::Conflict, text).hint(excluded.hint()),
+            ProposeError::Suspended(Suspension { hint, .. }) => Self::new(ErrorCode::Unavailable, text).hint(hint),
             ProposeError::Internal { .. } => Self::new(ErrorCode::Internal, text),
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
-use overlay::intent::{Command, Intent, IntentError, Reply, Revision};
+use overlay::intent::{Command, Intent, IntentError, Leftovers, Reply, Revision};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::error::{FollowError, ProposeError};
 use super::failure::{AfterFailure, ExclusionReports, FollowFailure};
 use super::intent_log::{IntentLog, Majority, ManagerLink};
+use super::leftovers;
 use super::own_address::{OwnAddress, api_addr};
 use super::replica::{Replica, stored_intent};
 use super::watch_stream::StreamReader;
@@ -37,6 +38,8 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request keeps trying other managers after one did not answer.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
+/// How often the node checks whether its endpoints still need the leftovers.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Follows one manager, and proposes commands to any manager. Dropping it stops it.
 pub struct Follower {
@@ -50,8 +53,15 @@ struct Shared {
     credentials: Arc<Credentials>,
     /// Managers' addresses in addition to those in the intent.
     seeds: Vec<SocketAddr>,
+    /// A manager that has called this node, and is followed next.
+    recalled: watch::Sender<Option<SocketAddr>>,
+    store: Store,
+    /// The managers' intent. It is locked while it or the leftovers change.
+    replicated: tokio::sync::Mutex<Arc<Intent>>,
+    leftovers: watch::Sender<Arc<Leftovers>>,
+    /// The managers' intent with the leftovers.
     intent: watch::Sender<Arc<Intent>>,
-    /// Whether `intent` is the one from the disk. Another version of the agent may have stored it, without the fields
+    /// Whether `replicated` is the one from the disk. Another version of the agent may have stored it, without the fields
     /// that it did not know. So the node asks for the whole intent after each start.
     is_from_disk: AtomicBool,
     link: watch::Sender<ManagerLink>,
@@ -72,12 +82,17 @@ impl Follower {
         credentials.update_trust(&intent)?;
         let own = OwnAddress::load(&store, credentials.current().identity.node)?;
         let addr = candidates(&own, &intent, &seeds, None).first().copied().ok_or(FollowError::NoManager)?;
+        let leftovers = leftovers::update(&store, own.node, &intent, &intent)?;
         let shared = Arc::new(Shared {
             own,
-            replica: Arc::new(Mutex::new(Replica::new(store, Arc::clone(&intent)))),
+            replica: Arc::new(Mutex::new(Replica::new(store.clone(), Arc::clone(&intent)))),
             credentials,
             seeds,
-            intent: watch::Sender::new(intent),
+            recalled: watch::Sender::new(None),
+            store,
+            intent: watch::Sender::new(with_leftovers(&intent, &leftovers)),
+            replicated: intent.into(),
+            leftovers: watch::Sender::new(Arc::new(leftovers)),
             is_from_disk: AtomicBool::new(true),
             link: watch::Sender::new(ManagerLink {
                 addr,
@@ -87,8 +102,16 @@ impl Follower {
                 last_error: None,
             }),
         });
-        let task = tokio::spawn(Arc::clone(&shared).follow());
+        let running = Arc::clone(&shared);
+        let task = tokio::spawn(async move {
+            tokio::join!(running.follow(), running.prune_leftovers());
+        });
         Ok(Self { shared, task })
+    }
+
+    /// Stops following, although handles may be left. The next follower must be the only one that writes the replica.
+    pub fn stop(&self) {
+        self.task.abort();
     }
 }
 
@@ -113,6 +136,14 @@ impl IntentLog for Follower {
 
     fn read(&self) -> BoxFuture<'_, Result<RaftGroupStatus, ProposeError>> {
         Box::pin(self.shared.read())
+    }
+
+    fn leftovers(&self) -> Arc<Leftovers> {
+        Arc::clone(&self.shared.leftovers.borrow())
+    }
+
+    fn recall(&self, manager: SocketAddr) {
+        self.shared.recalled.send_replace(Some(manager));
     }
 }
 
@@ -141,6 +172,9 @@ impl Shared {
 
     /// Sends a request to one manager after the other, until one has processed it.
     async fn ask<Q: Serialize, A: DeserializeOwned>(&self, path: &str, query: &Q) -> Result<A, ProposeError> {
+        if let Some(suspension) = self.credentials.suspension() {
+            return Err(ProposeError::Suspended(suspension));
+        }
         let mut best_error = None;
         let deadline = Instant::now() + FAILOVER_TIMEOUT;
         for addr in self.candidates() {
@@ -173,10 +207,15 @@ impl Shared {
     }
 
     /// Follows one manager after the other, for ever.
-    async fn follow(self: Arc<Self>) {
+    async fn follow(&self) {
         let (mut failures, mut reports) = (0, ExclusionReports::default());
         loop {
-            for addr in self.candidates() {
+            while self.credentials.suspension().is_some() {
+                sleep(MIN_RETRY_INTERVAL).await;
+                failures = 0;
+            }
+            let mut candidates = self.candidates().into_iter();
+            while let Some(addr) = self.recalled.send_replace(None).or_else(|| candidates.next()) {
                 let FollowFailure { exclusion, cause } = self.follow_one(addr, &mut failures).await;
                 let ManagerLink { reachable, majority, excluded: before, .. } = self.link.borrow().clone();
                 if reachable && !self.is_own(addr) {
@@ -187,9 +226,15 @@ impl Shared {
                 let last_error = Some(cause);
                 self.set_link(ManagerLink { addr, reachable: false, majority, excluded, last_error });
             }
-            sleep(retry_interval(failures)).await;
+            drop(timeout(retry_interval(failures), self.recalled_from(None)).await);
             failures = failures.saturating_add(1);
         }
+    }
+
+    /// Completes when a manager has called this node that is not the one at `addr`.
+    async fn recalled_from(&self, addr: Option<SocketAddr>) -> FollowFailure {
+        drop(self.recalled.subscribe().wait_for(|caller| caller.is_some() && *caller != addr).await);
+        "a manager at another address has called this node".to_owned().into()
     }
 
     /// Follows a manager until that fails, and returns the reason. Any valid line from the manager resets `failures`.
@@ -197,16 +242,24 @@ impl Shared {
         let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
             (WATCH.to_owned(), Arc::default())
         } else {
-            let known = Arc::clone(&self.intent.borrow());
+            let known = Arc::clone(&*self.replicated.lock().await);
             (format!("{WATCH}?held={}", Revision::of(&known)), known)
         };
-        let mut body = match client::get(addr, &self.credentials.client_config(), &path).await {
-            Ok(body) => body,
-            Err(error) => return FollowFailure::from_client(addr, &error),
+        let tls = self.credentials.client_config();
+        let mut body = tokio::select! {
+            body = client::get(addr, &tls, &path) => match body {
+                Ok(body) => body,
+                Err(error) => return FollowFailure::from_client(addr, &error),
+            },
+            recalled = self.recalled_from(Some(addr)) => return recalled,
         };
         let mut stream = StreamReader::new(known);
         loop {
-            let data = match timeout(KEEPALIVE_TIMEOUT, body.frame()).await {
+            let frame = tokio::select! {
+                frame = timeout(KEEPALIVE_TIMEOUT, body.frame()) => frame,
+                recalled = self.recalled_from(Some(addr)) => return recalled,
+            };
+            let data = match frame {
                 Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
                 Ok(Some(Err(error))) => return format!("the connection broke: {error}").into(),
                 Ok(None) => return "the manager closed the connection".to_owned().into(),
@@ -230,10 +283,12 @@ impl Shared {
     /// one that this node followed before. Others see the new intent once it is on disk, or once the disk has failed.
     async fn update(&self, addr: SocketAddr, intent: Arc<Intent>, majority: Majority) {
         let mut last_error = None;
-        let own = Arc::clone(&self.intent.borrow());
+        let mut replicated = self.replicated.lock().await;
+        let own = Arc::clone(&replicated);
         let order = Revision::of(&intent).cmp(&Revision::of(&own));
         let was_from_disk = order.is_ge() && self.is_from_disk.swap(false, Ordering::Relaxed);
         if order.is_gt() || was_from_disk && intent != own {
+            let leftovers = self.next_leftovers(&own, &intent).await;
             let (replica, new) = (Arc::clone(&self.replica), Arc::clone(&intent));
             let write = move || replica.lock().unwrap_or_else(PoisonError::into_inner).write(new);
             let written = tokio::task::spawn_blocking(write).await;
@@ -245,11 +300,43 @@ impl Shared {
             // The credentials come first: a node that confirms a version must already trust the CAs of that version.
             last_error =
                 self.credentials.update_trust(&intent).err().map(|error| error.to_string()).or(last_error);
-            self.intent.send_replace(intent);
+            self.publish(&intent, leftovers);
+            *replicated = intent;
         }
         // This node's own manager role may not know yet that the other managers go on without it.
         let excluded = self.link.borrow().excluded.filter(|_| self.is_own(addr));
         self.set_link(ManagerLink { addr, reachable: true, majority, excluded, last_error });
+    }
+
+    /// What this node keeps when the managers' intent changes from `before` to `after`.
+    async fn next_leftovers(&self, before: &Arc<Intent>, after: &Arc<Intent>) -> Arc<Leftovers> {
+        let known = Arc::clone(&self.leftovers.borrow());
+        if known.is_empty() && !leftovers::is_new_epoch(before, after) {
+            return known;
+        }
+        let (store, me, before, after) =
+            (self.store.clone(), self.own.node, Arc::clone(before), Arc::clone(after));
+        let next = tokio::task::spawn_blocking(move || leftovers::update(&store, me, &before, &after)).await;
+        next.ok().and_then(Result::ok).map_or(known, Arc::new)
+    }
+
+    /// Drops the leftovers that no endpoint needs any more, for ever.
+    async fn prune_leftovers(&self) {
+        while self.leftovers.subscribe().wait_for(|leftovers| !leftovers.is_empty()).await.is_ok() {
+            sleep(PRUNE_INTERVAL).await;
+            let replicated = self.replicated.lock().await;
+            let leftovers = self.next_leftovers(&replicated, &replicated).await;
+            if leftovers != *self.leftovers.borrow() {
+                self.publish(&replicated, leftovers);
+            }
+        }
+    }
+
+    /// The leftovers come first: who sees the new epoch may ask for them.
+    fn publish(&self, replicated: &Arc<Intent>, leftovers: Arc<Leftovers>) {
+        let intent = with_leftovers(replicated, &leftovers);
+        self.leftovers.send_replace(leftovers);
+        self.intent.send_replace(intent);
     }
 
     /// Publishes the state of the link, and logs what has changed.
@@ -294,6 +381,10 @@ impl Shared {
         let link = self.link.borrow().clone();
         candidates(&self.own, &self.intent.borrow(), &self.seeds, link.reachable.then_some(link.addr))
     }
+}
+
+fn with_leftovers(intent: &Arc<Intent>, leftovers: &Leftovers) -> Arc<Intent> {
+    if leftovers.is_empty() { Arc::clone(intent) } else { Arc::new(leftovers.add_to(intent)) }
 }
 
 /// The error to report when several managers failed is the one with the highest priority, since it tells the user most.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use overlay::intent::{Command, Intent, Reply};
+use overlay::intent::{Command, Intent, Leftovers, Reply};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -28,6 +28,14 @@ pub trait IntentLog: Send + Sync {
 
     /// The state of this node's connection to the manager that it follows.
     fn status(&self) -> watch::Receiver<ManagerLink>;
+
+    /// What [`IntentLog::watch`] shows in addition to the managers' intent.
+    fn leftovers(&self) -> Arc<Leftovers> {
+        Arc::default()
+    }
+
+    /// Follows the manager at this address next, whatever the intent says.
+    fn recall(&self, _manager: SocketAddr) {}
 }
 
 /// The state of a node's connection to the manager that it follows.

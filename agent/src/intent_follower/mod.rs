@@ -10,6 +10,8 @@
 //! | `failure` | whether another manager may be asked after one failed, and when this node counts as excluded |
 //! | `retry` | proposes a command until a manager accepts or refuses it |
 //! | `join` | asks a manager to make this node a member |
+//! | `leftovers` | what this node keeps of an earlier epoch for its endpoints |
+//! | `home` | this node's own record of its address |
 //! | `own_address` | the address at which a manager reaches itself |
 //! | `renewal` | renews this node's certificate |
 //! | `error` | why a command did not take effect |
@@ -17,8 +19,10 @@
 mod error;
 mod failure;
 mod follower;
+mod home;
 mod intent_log;
 mod join;
+pub(crate) mod leftovers;
 mod own_address;
 mod renewal;
 pub(crate) mod replica;
@@ -29,6 +33,7 @@ pub(crate) mod watch_stream;
 
 pub use error::{FollowError, ProposeError};
 pub use follower::Follower;
+pub use home::Home;
 pub use intent_log::{IntentLog, Majority, ManagerLink};
 pub use join::{JoinError, NewMembership, join};
 pub use renewal::{RaftMembership, Renewal};

@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use overlay::model::{Node, NodeId};
 
+use super::home::Home;
 use crate::store::{Key, Store, StoreError};
 
-/// This node, and the address of its interface if that is not the advertised one.
+/// This node, and the address of its interface if the intent may have another one.
 #[derive(Clone, Copy)]
 pub(super) struct OwnAddress {
     pub(super) node: NodeId,
@@ -17,7 +18,8 @@ pub(super) struct OwnAddress {
 impl OwnAddress {
     /// Reads the address from the store.
     pub(super) fn load(store: &Store, node: NodeId) -> Result<Self, StoreError> {
-        Ok(Self { node, listen: store.get(Key::ListenAddr)? })
+        let home = Home::load(store, node)?.map(|home| home.addr);
+        Ok(Self { node, listen: store.get(Key::ListenAddr)?.or(home) })
     }
 }
 

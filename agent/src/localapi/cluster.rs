@@ -1,17 +1,18 @@
-//! Creates, joins, restores and leaves a cluster.
+//! Creates, joins and leaves a cluster.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use axum::extract::State;
+use overlay::address::{Addresses, Standing};
 use overlay::api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
-    ClusterRestore, ErrorCode,
+    ErrorCode,
 };
 use overlay::intent::{Cluster, Command};
 use overlay::model::{Node, NodeId, Role};
 
-use super::{ApiResult, Body, Context, Json, addresses, managers, parse};
+use super::{ApiResult, Body, Context, Json, addresses, parse, recovery};
 use crate::cluster_api::Exclusion;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
@@ -19,72 +20,39 @@ use crate::gossip::Signer;
 use crate::identity::TokenError;
 use crate::intent_follower::{self, ProposeError};
 use crate::kernel::netlink::Netlink;
-use crate::managers::{ClusterError, NewCluster, delete_membership, init_cluster};
+use crate::managers::{delete_membership, init_cluster};
 use crate::member::description::describe_node;
 use crate::state::MemberHandle;
-use crate::store::{Key, Store};
+use crate::store::Key;
 
 /// The time that `join` waits for the first facts from gossip.
 const GOSSIP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time that `init --force-new-cluster` waits for the manager role to start.
-const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
-
 pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterInit = parse(&body)?;
     if request.force_new_cluster {
-        return force_new_cluster(&context).await;
+        return recovery::force_new_cluster(&context).await;
     }
-    let lifetime = request.cert_lifetime.unwrap_or(Cluster::CERT_LIFETIME);
-    let create = move |store: &Store, node| init_cluster(store, node, lifetime);
-    create_cluster(&context, (request.advertise_addr, request.listen_addr), create).await
-}
-
-pub(super) async fn restore(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
-    let ClusterRestore { backup, advertise_addr, listen_addr } = parse(&body)?;
-    create_cluster(&context, (advertise_addr, listen_addr), move |store, node| {
-        crate::managers::restore(store, &backup, node)
-    })
-    .await
-}
-
-/// Makes this node the only manager of a new cluster. `create` stores the cluster's state.
-async fn create_cluster(
-    context: &Context,
-    addresses: (Option<IpAddr>, Option<IpAddr>),
-    create: impl FnOnce(&Store, Node) -> Result<NewCluster, ClusterError> + Send + 'static,
-) -> ApiResult<ClusterInitialized> {
     let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
-        return Err(already_member(&member.intent()).into());
+        return Err(not_for_members(&member).into());
     }
-    let addr = choose_addresses(context, addresses, None).await?;
-    let node = describe_this_node(context, NodeId::from_bytes(rand::random()), addr, true).await?;
+    let lifetime = request.cert_lifetime.unwrap_or(Cluster::CERT_LIFETIME);
+    let addresses = choose_addresses(&context, (request.advertise_addr, request.listen_addr), None).await?;
+    let addr = store_listen_addr(&context, addresses)?;
+    let node = describe_this_node(&context, NodeId::from_bytes(rand::random()), addr, true).await?;
     let id = node.id;
     let store = context.store.clone();
-    let created = tokio::task::spawn_blocking(move || create(&store, node)).await;
+    let created = tokio::task::spawn_blocking(move || init_cluster(&store, node, lifetime)).await;
     let token = created.map_err(internal)??.token.to_string();
-    start_membership(context, Vec::new()).await?;
+    start_membership(&context, Vec::new()).await?;
     let manager = SocketAddr::new(addr, context.config.api_port);
-    Ok(Json(ClusterInitialized { node: id, join_token: token, manager }))
+    Ok(Json(ClusterInitialized { node: id, join_token: token, manager, recovery: None }))
 }
 
-async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
-    let member = context.member()?;
-    if !member.intent().is_manager(member.node) {
-        let error = ApiError::new(ErrorCode::Conflict, "this node is not a manager of its cluster");
-        return Err(error
-            .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`")
-            .into());
-    }
-    context.ask(Request::ForceNewCluster).await?;
-    let member = context.member()?;
-    // The manager role starts a moment after the membership. An error that prevents it is reported below.
-    let mut role = member.role.status();
-    let started = role.wait_for(|role| role.running || role.last_error.is_some());
-    drop(tokio::time::timeout(ROLE_START_TIMEOUT, started).await);
-    let token = managers::token(context, &member, Role::Worker).await?;
-    Ok(Json(ClusterInitialized { node: member.node, join_token: token.token, manager: token.manager }))
+/// Why a host that has a node's state cannot create or join a cluster.
+fn not_for_members(member: &MemberHandle) -> ApiError {
+    member.check_is_node().err().unwrap_or_else(|| already_member(&member.intent()))
 }
 
 pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
@@ -95,14 +63,15 @@ pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResul
 pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
     let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
-        return Err(already_member(&member.intent()));
+        return Err(not_for_members(&member));
     }
     let token = request.token.parse().map_err(|error: TokenError| {
         ApiError::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
     })?;
-    let addr =
+    let addresses =
         choose_addresses(context, (request.advertise_addr, request.listen_addr), Some(request.manager.ip()))
             .await?;
+    let addr = store_listen_addr(context, addresses)?;
     let node = describe_this_node(context, NodeId::from_bytes(rand::random()), addr, false).await?;
     let id = node.id;
     let joined = intent_follower::join(&token, request.manager, node).await?;
@@ -120,6 +89,20 @@ pub(super) async fn leave(State(context): State<Context>, body: Body) -> ApiResu
     let ClusterLeave { force } = parse(&body)?;
     let member = context.member()?;
     let node = member.node;
+    if let Err(doubt) = member.check_is_node() {
+        // The managers are not told: they would remove the original.
+        let standing = member.address.borrow().standing;
+        let loses_nothing = match standing {
+            Standing::Clone(_) => true,
+            Standing::OtherMachine => context.state().attachments.is_empty(),
+            Standing::Itself | Standing::Waiting | Standing::NewAddress(_) => false,
+        };
+        if !force && !loses_nothing {
+            return Err(doubt.into());
+        }
+        context.ask(Request::Leave).await?;
+        return Ok(Json(ClusterLeft { node, still_listed: None, only_locally: true }));
+    }
     if !force {
         check_can_leave(&context, &member)?;
     }
@@ -128,7 +111,8 @@ pub(super) async fn leave(State(context): State<Context>, body: Body) -> ApiResu
         outcome.clone()?;
     }
     context.ask(Request::Leave).await?;
-    Ok(Json(ClusterLeft { node, still_listed: outcome.err().map(|error| error.to_string()) }))
+    let still_listed = outcome.err().map(|error| error.to_string());
+    Ok(Json(ClusterLeft { node, still_listed, only_locally: false }))
 }
 
 /// Refuses if this node is a manager or has endpoints, because they would be lost.
@@ -168,7 +152,7 @@ async fn remove_this_node(member: &MemberHandle) -> Result<(), ProposeError> {
 }
 
 /// Starts the stored membership, or deletes it if it cannot start.
-async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
+pub(super) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
     let Err(error) = context.ask(|reply| Request::Join(seeds, reply)).await else { return Ok(()) };
     let store = context.store.clone();
     tokio::task::spawn_blocking(move || delete_membership(&store)).await.map_err(internal)??;
@@ -176,12 +160,11 @@ async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(
 }
 
 /// Chooses the address to advertise: the requested one, the configured one, or the source address of packets to `peer`.
-/// If another address is given to listen on, it is stored.
-async fn choose_addresses(
+pub(super) async fn choose_addresses(
     context: &Context,
     (requested, listen): (Option<IpAddr>, Option<IpAddr>),
     peer: Option<IpAddr>,
-) -> Result<IpAddr, ApiError> {
+) -> Result<Addresses, ApiError> {
     let netlink = Netlink::open().map_err(internal)?;
     let configured = context.config.advertise_addr.as_ref().filter(|_| requested.is_none());
     let addr = match requested.or(addresses::of_setting(context, configured, peer).await?) {
@@ -210,14 +193,20 @@ async fn choose_addresses(
         };
         return Err(error.hint(hint));
     }
-    match listen.filter(|listen| *listen != addr) {
-        Some(listen) => context.store.put(Key::ListenAddr, &listen)?,
-        None => context.store.remove(Key::ListenAddr)?,
-    }
-    Ok(addr)
+    Ok(Addresses { advertised: addr, listen: own })
 }
 
-async fn describe_this_node(
+/// Stores the address to listen on, if it is another one. Returns the advertised one.
+pub(super) fn store_listen_addr(context: &Context, addresses: Addresses) -> Result<IpAddr, ApiError> {
+    if addresses.listen == addresses.advertised {
+        context.store.remove(Key::ListenAddr)?;
+    } else {
+        context.store.put(Key::ListenAddr, &addresses.listen)?;
+    }
+    Ok(addresses.advertised)
+}
+
+pub(super) async fn describe_this_node(
     context: &Context,
     id: NodeId,
     addr: IpAddr,

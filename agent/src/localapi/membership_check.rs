@@ -25,7 +25,12 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     differences.extend(lifetime.and_then(|it| difference("--cert-lifetime", it, request.cert_lifetime)));
     check(&differences)?;
     let token = managers::token(&context, &member, Role::Worker).await?;
-    Ok(Json(ClusterInitialized { node: node.id, join_token: token.token, manager: token.manager }))
+    Ok(Json(ClusterInitialized {
+        node: node.id,
+        join_token: token.token,
+        manager: token.manager,
+        recovery: None,
+    }))
 }
 
 /// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
@@ -50,6 +55,7 @@ pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResul
 }
 
 fn this_node(member: &MemberHandle) -> Result<Node, ApiError> {
+    member.check_is_node()?;
     if let Some(excluded) = member.manager.borrow().excluded {
         return Err(ApiError::new(ErrorCode::Conflict, excluded.to_string()).hint(excluded.hint()));
     }

@@ -17,11 +17,14 @@ mod membership_check;
 mod networks;
 mod nodes;
 mod ports;
+mod recovery;
 mod rotation;
 mod services;
+mod set_address;
 mod stats;
 mod status;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,6 +39,7 @@ use axum::routing::{get, post};
 use nix::unistd::{Gid, Group};
 use overlay::api::{ApiError, ErrorCode};
 use overlay::config::Config;
+use overlay::intent::Intent;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
@@ -44,10 +48,11 @@ use tokio::time::Instant;
 
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
+use crate::identity::Identity;
 use crate::kernel::bpf::Observer;
 use crate::listen;
 use crate::state::{AgentState, MemberHandle};
-use crate::store::Store;
+use crate::store::{Key, Store};
 
 /// The context of every handler.
 #[derive(Clone)]
@@ -129,6 +134,25 @@ impl Context {
         let stopping = || ApiError::new(ErrorCode::Unavailable, "the agent is stopping");
         self.requests.send(request(reply)).await.map_err(|_| stopping())?;
         answer.await.map_err(|_| stopping())?
+    }
+
+    /// Runs `change` while the membership is stopped. The node then also follows the managers at `seeds`.
+    async fn restart_with<T: Send + 'static>(
+        &self,
+        seeds: Vec<SocketAddr>,
+        change: impl FnOnce(&Store) -> Result<T, ApiError> + Send + Sync + 'static,
+    ) -> Result<T, ApiError> {
+        let (send, outcome) = oneshot::channel();
+        let change = Box::new(move |store: &Store| drop(send.send(change(store))));
+        self.ask(|reply| Request::Restart(change, seeds, reply)).await?;
+        outcome.await.map_err(crate::error::internal)?
+    }
+
+    /// This node's identity, with the CAs that `intent` trusts.
+    fn identity(&self, intent: &Intent) -> Result<Identity, ApiError> {
+        let identity: Identity = self.store.get(Key::Identity)?.ok_or_else(not_member)?;
+        let trusted = intent.cluster.as_ref().map(|cluster| cluster.trusted().collect());
+        Ok(Identity { ca: trusted.unwrap_or(identity.ca), ..identity })
     }
 
     fn state(&self) -> Arc<AgentState> {
@@ -232,7 +256,8 @@ fn router(context: Context) -> Router {
         .route("/v1/cluster/leave", post(cluster::leave))
         .route("/v1/cluster/join-token", post(managers::join_token))
         .route("/v1/cluster/backup", get(managers::backup))
-        .route("/v1/cluster/restore", post(cluster::restore))
+        .route("/v1/cluster/restore", post(recovery::restore))
+        .route("/v1/cluster/set-address", post(set_address::set))
         .route("/v1/endpoints", get(endpoints::list).post(endpoints::attach))
         .route(
             "/v1/endpoints/{reference}",

@@ -92,6 +92,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
             .map(|member| shared_names(member, &state.attachments, &intent, &snapshot))
             .unwrap_or_default(),
         ignored_labels: declared::ignored(&intent, &state.attachments),
+        unrecovered: member.map(|member| managers::unrecovered(member, &context.store)).unwrap_or_default(),
         omitted_labels: omitted_labels(&intent, &snapshot),
         firewall: state.local.firewall.clone(),
         evicted_flows: evicted_flows(evicted, &state.attachments, &intent),
@@ -100,6 +101,11 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
 }
 
 fn waiting_for(member: &MemberHandle, AgentState { missing, local, .. }: &AgentState) -> Vec<String> {
+    let address = member.address.borrow().clone();
+    if let Some((cause, hint)) = address.problem() {
+        // Everything else follows from it, and its hints would mislead.
+        return vec![format!("the underlay: {cause}: {hint}")];
+    }
     let mut waiting = Vec::new();
     if let Some(excluded) = member.manager.borrow().excluded {
         waiting.push(format!("a cluster: {excluded}: {}", excluded.hint()));
@@ -114,6 +120,10 @@ fn waiting_for(member: &MemberHandle, AgentState { missing, local, .. }: &AgentS
         None => waiting.push("intent: no manager has been reached yet".to_owned()),
         Some(node) if node.version != version::current() => {
             waiting.push(format!("the managers: they still have this node at version {}", node.version));
+        }
+        Some(node) if node.addr != address.addresses.advertised => {
+            let cause = address.refusal.map(|cause| format!(": {cause}")).unwrap_or_default();
+            waiting.push(format!("the managers: they still have this node at {}{cause}", node.addr));
         }
         Some(_) => {}
     }

@@ -92,7 +92,17 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
     remove_log(store.dir())?;
     migration::remove_leftovers(&store.dir().join(FILE))?;
     store.write(|batch| {
-        [Key::Identity, Key::ListenAddr, Key::RaftLog].into_iter().try_for_each(|key| batch.remove(key))?;
+        // A clone that joins as a new node must not sign with its original's key.
+        let keys = [
+            Key::Identity,
+            Key::FactsSecret,
+            Key::ListenAddr,
+            Key::Home,
+            Key::RaftLog,
+            Key::Leftovers,
+            Key::Recall,
+        ];
+        keys.into_iter().try_for_each(|key| batch.remove(key))?;
         replica::remove(batch)
     })
 }

@@ -29,5 +29,7 @@ pub use error::{BackupError, ClusterError};
 pub use init::{NewCluster, delete_membership, init_cluster};
 pub use leader_tasks::{CaRotation, GossipKeyRotation};
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
-pub use recovery::{backup, force_new_cluster, restore};
+pub use recovery::{
+    Inquiry, Recall, RecallTask, Restoration, backup, force_new_cluster, force_new_cluster_with,
+};
 pub use routes::{EndpointOwnerLookup, serve};

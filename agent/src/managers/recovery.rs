@@ -1,92 +1,144 @@
 //! Recovers a cluster with one manager: from a backup, or from a manager that is left after the majority was lost.
+//!
+//! | module | is |
+//! |---|---|
+//! | `backup` | writes and reads backups |
+//! | `inquiry` | asks the nodes for their replicas before the new epoch starts |
+//! | `recall` | tells the nodes afterwards where their manager is, and recovers from those that come late |
+//! | `routes` | how a node answers both |
 
-use overlay::api::Backup;
-use overlay::hex;
-use overlay::intent::{Cluster, Command, State, apply};
-use overlay::model::{Level, Node};
-use ring::digest::{SHA256, digest};
+mod backup;
+mod inquiry;
+mod recall;
+mod routes;
 
+use overlay::api::{Backup, RecoveryReport};
+use overlay::intent::{Cluster, Command, Intent, Recovered, State, apply, recover};
+use overlay::model::{Node, NodeId};
+
+pub use self::backup::backup;
+pub(super) use self::backup::state_of;
+pub use self::inquiry::Inquiry;
+pub use self::recall::{Recall, RecallTask};
+pub(super) use self::routes::routes;
 use super::error::{BackupError, ClusterError};
 use super::init::{NewCluster, store_cluster};
-use super::raft::{ManagerRole, RaftRequestError, create_log, read_state};
+use super::raft::{create_log, read_state, remove_log};
 use crate::clock::unix_seconds;
 use crate::identity::{Authority, CertificateRequest, Identity, Token};
-use crate::intent_follower::replica;
-use crate::store::migration::format1;
-use crate::store::{Key, NewerFormat, Store};
-use crate::version;
+use crate::intent_follower::{leftovers, replica, stored_intent};
+use crate::store::{Key, Store};
 
-/// Makes a backup of the managers' whole state, as this manager knows it.
-///
-/// # Errors
-/// This node is not a manager, or its manager role does not run.
-pub async fn backup(role: &ManagerRole) -> Result<Backup, RaftRequestError> {
-    let state = role.state().await?;
-    let text =
-        serde_json::to_string(&state).map_err(|error| RaftRequestError::NotExecuted(error.to_string()))?;
-    let level = state.intent.level();
-    let cluster = state.intent.cluster.map(|cluster| cluster.id).unwrap_or_default();
-    Ok(Backup {
-        // Release 98b5dfd restores no backup with another number than its own.
-        format: if level <= Level::BASE { Backup::FORMAT } else { level.format().into() },
-        version: version::current().to_owned(),
-        taken_at: unix_seconds(),
-        cluster,
-        sha256: checksum(&text),
-        state: text,
-    })
+/// A backup that this node is about to restore, as the only manager.
+pub struct Restoration {
+    backup: State,
+    node: Node,
+    cluster: NewCluster,
 }
 
-fn checksum(text: &str) -> String {
-    hex::encode(digest(&SHA256, text.as_bytes()).as_ref())
-}
-
-/// Reads the managers' state from a backup.
-pub(super) fn state_of(backup: &Backup) -> Result<State, BackupError> {
-    NewerFormat::check(backup.format, Some(backup.version.clone())).map_err(BackupError::Newer)?;
-    if checksum(&backup.state) != backup.sha256 {
-        return Err(BackupError::Damaged("its checksum is wrong".to_owned()));
+impl Restoration {
+    /// Reads the backup, and signs a manager's certificate for `node`, which describes this node.
+    ///
+    /// # Errors
+    /// The backup cannot be used.
+    pub fn new(backup: &Backup, node: Node) -> Result<Self, ClusterError> {
+        let backup = state_of(backup)?;
+        let no_ca = || BackupError::Damaged("it contains no certificate authority".to_owned());
+        let authority = Authority::from(backup.secrets.ca.clone().ok_or_else(no_ca)?);
+        let secret = backup.secrets.worker_secret.0.parse();
+        let secret = secret.map_err(|_| BackupError::Damaged("it contains no join token".to_owned()))?;
+        let token = Token { ca: authority.digest()?, secret };
+        let request = CertificateRequest::new(node.id)?;
+        let known = backup.intent.cluster.as_ref();
+        let lifetime = known.map_or(Cluster::CERT_LIFETIME, |cluster| cluster.cert_lifetime);
+        let signed = authority.sign(request.csr(), node.id, true, lifetime)?;
+        let trusted =
+            known.map_or_else(|| authority.cert().to_owned(), |cluster| cluster.trusted().collect());
+        let identity = request.complete(signed.chain, trusted)?;
+        let node = Node { key: signed.key, ..node };
+        Ok(Self { backup, node, cluster: NewCluster { authority, identity, token } })
     }
-    let damaged = |error: serde_json::Error| BackupError::Damaged(error.to_string());
-    let mut state = serde_json::from_str(&backup.state).map_err(damaged)?;
-    format1::json::convert_backup(&mut state);
-    serde_json::from_value(state).map_err(damaged)
+
+    /// The backup's intent.
+    pub const fn intent(&self) -> &Intent {
+        &self.backup.intent
+    }
+
+    /// The identity with which this node asks the others.
+    pub const fn identity(&self) -> &Identity {
+        &self.cluster.identity
+    }
+
+    /// The join token for workers.
+    pub const fn token(&self) -> &Token {
+        &self.cluster.token
+    }
+
+    /// Stores the backup with what `inquiry` has found. If this node is a member already, it stays the same one, and the
+    /// Raft library must not run. Blocks.
+    ///
+    /// # Errors
+    /// This node is another member, it is in conflict with the intent, or the store cannot be written.
+    pub fn store(self, store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
+        let Self { backup: State { intent, secrets }, node, cluster: NewCluster { identity, .. } } = self;
+        let me = node.id;
+        let Recovered { intent, epoch, newest, vouched, mut report } =
+            recover(&intent, me, &inquiry.witnesses, unix_seconds());
+        let mut state = State::default();
+        apply(&mut state, &Command::Restore { state: Box::new(State { intent, secrets }), node, epoch })?;
+        let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
+        if store.get::<Identity>(Key::Identity)?.is_some_and(|own| own.node == me) {
+            // The log may be too damaged to be opened.
+            remove_log(store.dir())?;
+            start_epoch(store, me, state, Some(&identity))?;
+        } else {
+            store_cluster(store, &identity, state)?;
+        }
+        if !inquiry.has_other_managers() {
+            recall.save(store)?;
+        }
+        Ok(report)
+    }
 }
 
-/// Makes this node, which belongs to no cluster, the only manager of a backup's cluster. `node` describes this node.
-/// Blocks.
-///
-/// # Errors
-/// The backup cannot be used, this node belongs to a cluster already, or it is in conflict with the backup's intent.
-pub fn restore(store: &Store, backup: &Backup, node: Node) -> Result<NewCluster, ClusterError> {
-    let backup = state_of(backup)?;
-    let no_ca = || BackupError::Damaged("it contains no certificate authority".to_owned());
-    let authority = Authority::from(backup.secrets.ca.clone().ok_or_else(no_ca)?);
-    let secret = backup.secrets.worker_secret.0.parse();
-    let secret = secret.map_err(|_| BackupError::Damaged("it contains no join token".to_owned()))?;
-    let token = Token { ca: authority.digest()?, secret };
-    let request = CertificateRequest::new(node.id)?;
-    let lifetime =
-        backup.intent.cluster.as_ref().map_or(Cluster::CERT_LIFETIME, |cluster| cluster.cert_lifetime);
-    let signed = authority.sign(request.csr(), node.id, true, lifetime)?;
-    let identity = request.complete(signed.chain, authority.cert().to_owned())?;
-    let mut state = State::default();
-    let node = Node { key: signed.key, ..node };
-    let command = Command::Restore { state: Box::new(backup), node, epoch: unix_seconds() };
-    apply(&mut state, &command)?;
-    store_cluster(store, &identity, state)?;
-    Ok(NewCluster { authority, identity, token })
-}
-
-/// Makes this manager the only one of its cluster. The Raft library must not run on this node meanwhile. Blocks.
+/// Makes this manager the only one of its cluster, with its own state alone. The Raft library must not run on this node
+/// meanwhile. Blocks.
 ///
 /// # Errors
 /// This node has no Raft log, or the store cannot be read or written.
 pub fn force_new_cluster(store: &Store) -> Result<(), ClusterError> {
-    let identity: Identity = store.get(Key::Identity)?.ok_or(ClusterError::NotMember)?;
-    let mut state = read_state(store.dir())?;
-    apply(&mut state, &Command::ForceNewCluster { node: identity.node, epoch: unix_seconds() })?;
+    force_new_cluster_with(store, &Inquiry::default()).map(drop)
+}
+
+/// As [`force_new_cluster`], and with what `inquiry` has found: this manager may have lagged.
+///
+/// # Errors
+/// The same.
+pub fn force_new_cluster_with(store: &Store, inquiry: &Inquiry) -> Result<RecoveryReport, ClusterError> {
+    let me = store.get::<Identity>(Key::Identity)?.ok_or(ClusterError::NotMember)?.node;
+    let State { intent, secrets } = read_state(store.dir())?;
+    let Recovered { intent, epoch, newest, vouched, mut report } =
+        recover(&intent, me, &inquiry.witnesses, unix_seconds());
+    let mut state = State { intent, secrets };
+    apply(&mut state, &Command::ForceNewCluster { node: me, epoch })?;
+    let recall = inquiry.conclude(me, &state.intent, newest, &vouched, &mut report);
+    start_epoch(store, me, state, None)?;
+    recall.save(store)?;
+    Ok(report)
+}
+
+/// Replaces the log and the replica of a member, and its certificate if it has a new one.
+fn start_epoch(
+    store: &Store,
+    me: NodeId,
+    state: State,
+    identity: Option<&Identity>,
+) -> Result<(), ClusterError> {
     let intent = state.intent.clone();
-    create_log(store.dir(), identity.node, state)?;
-    Ok(store.write(|batch| replica::put(batch, &intent))?)
+    leftovers::update(store, me, &stored_intent(store)?, &intent)?;
+    create_log(store.dir(), me, state)?;
+    Ok(store.write(|batch| {
+        identity.into_iter().try_for_each(|identity| batch.put(Key::Identity, identity))?;
+        replica::put(batch, &intent)
+    })?)
 }

@@ -17,9 +17,9 @@ use futures_util::stream;
 use overlay::intent::{Command, Intent};
 use overlay::model::{EndpointId, NodeId};
 
-use super::admission;
 use super::permissions::{is_manager, may_propose};
 use super::raft::{CommandResult, ManagerRole, leader_routes, protocol_routes};
+use super::{admission, recovery};
 use crate::cluster_api::access::{Requester, Routes};
 use crate::cluster_api::body::{HttpError, decode_exact, encode};
 use crate::cluster_api::server::Shutdown;
@@ -68,7 +68,7 @@ impl Context {
 }
 
 fn routes(context: &Context, answers: LocalAnswers) -> Routes {
-    let Context { role, limits, .. } = context.clone();
+    let Context { log, role, limits, .. } = context.clone();
     let intent = Router::new()
         .route(PROPOSE, post(propose).layer(DefaultBodyLimit::max(MAX_REQUEST)))
         .route(READ, post(read).layer(DefaultBodyLimit::max(MAX_QUERY)))
@@ -78,7 +78,11 @@ fn routes(context: &Context, answers: LocalAnswers) -> Routes {
         from_fn_with_state(ManagerCheck { context: context.clone(), accepts_demoted }, managers_only)
     };
     Routes {
-        public: admission::join_route(role.clone(), limits),
+        public: admission::join_route(role.clone(), Arc::clone(&limits)).merge(recovery::routes(
+            log,
+            role.clone(),
+            limits,
+        )),
         members: peers::router(answers)
             .merge(intent)
             .merge(admission::renew_route(role.clone()))

@@ -221,6 +221,17 @@ impl Interfaces {
             .collect()
     }
 
+    /// The addresses of all devices but Overlay's, by MAC address. That is empty for devices that lead nowhere.
+    pub fn addresses_by_mac(&self, config: &Config) -> BTreeMap<Vec<u8>, BTreeSet<IpAddr>> {
+        let mut cards: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for device in self.devices.values().filter(|device| !is_overlays(&device.name, config)) {
+            let held = self.addresses.iter().filter(|held| held.index == device.index);
+            let mac = if device.leads_nowhere() { Vec::new() } else { device.mac.clone() };
+            cards.entry(mac).or_default().extend(held.map(|held| held.net.addr()));
+        }
+        cards
+    }
+
     /// The names of all devices.
     pub fn names(&self) -> impl Iterator<Item = String> {
         self.devices.values().map(|device| device.name.clone())

@@ -3,6 +3,9 @@
 use overlay::api;
 
 use crate::intent_follower::{Majority, ManagerLink};
+use crate::managers::Recall;
+use crate::state::MemberHandle;
+use crate::store::Store;
 
 /// Returns whether a majority of the managers answers. The followed manager reports this. If it reported a lost
 /// majority before the connection was lost, the result stays "lost".
@@ -32,4 +35,10 @@ pub(super) fn waiting_for_managers(link: &ManagerLink) -> Option<String> {
         (_, Some(cause)) => Some(format!("a manager: {} cannot be reached: {cause}; {MEANWHILE}", link.addr)),
         (_, None) => Some(format!("a manager: none has been reached yet; {MEANWHILE}")),
     }
+}
+
+/// Describes what the last recovery has not brought back: what this node keeps by itself, and the nodes that it still calls.
+pub(super) fn unrecovered(member: &MemberHandle, store: &Store) -> Vec<String> {
+    let silent = Recall::load(store).unwrap_or_default().describe(&member.intent());
+    [member.log.leftovers().describe(), silent].concat()
 }

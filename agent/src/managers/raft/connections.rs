@@ -11,8 +11,7 @@ use overlay::model::NodeId;
 use rustls::ClientConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::cluster_api::RaftGroupStatus;
@@ -40,9 +39,27 @@ struct Shared {
 #[derive(Default)]
 struct Manager {
     idle: Mutex<Vec<Connection>>,
-    /// The connection that is being opened. It is opened to the end even if the request that needed it is dropped.
-    opening: tokio::sync::Mutex<Option<JoinHandle<Result<Connection, ClientError>>>>,
+    /// Tells that a connection has become idle.
+    returned: Notify,
     last_answer: Mutex<Option<Instant>>,
+    /// The address in the intent, and the one that the manager has reported instead.
+    moved: Mutex<Option<(SocketAddr, SocketAddr)>>,
+}
+
+impl Manager {
+    fn put_back(&self, connection: Connection) {
+        let mut idle = lock(&self.idle);
+        if idle.len() < MAX_IDLE {
+            idle.push(connection);
+            self.returned.notify_one();
+        }
+    }
+
+    fn take_idle(&self, tls: &Arc<ClientConfig>, addr: SocketAddr) -> Option<Connection> {
+        let mut idle = lock(&self.idle);
+        idle.retain(|connection| connection.is_usable(tls) && connection.addr() == addr);
+        idle.pop()
+    }
 }
 
 impl ManagerConnections {
@@ -67,10 +84,7 @@ impl ManagerConnections {
             *lock(&manager.last_answer) = Some(Instant::now());
         }
         if let Ok(_) | Err(ClientError::Status { .. }) = &response {
-            let mut idle = lock(&manager.idle);
-            if idle.len() < MAX_IDLE {
-                idle.push(connection);
-            }
+            manager.put_back(connection);
         }
         response
     }
@@ -97,22 +111,38 @@ impl ManagerConnections {
         }
     }
 
-    async fn connection(&self, to: NodeId, manager: &Manager) -> Result<Connection, ClientError> {
-        let tls = self.0.credentials.client_config();
+    /// See [`super::ManagerRole::note_address`].
+    pub(super) fn note_address(&self, node: NodeId, addr: SocketAddr) {
+        let manager = Arc::clone(lock(&self.0.managers).entry(node).or_default());
+        *lock(&manager.moved) = self.addr(node).ok().map(|listed| (listed, addr));
+    }
+
+    /// Returns an idle connection or a new one, whichever comes first. A new one takes two round trips, and is kept for the
+    /// next request if it comes too late.
+    async fn connection(&self, to: NodeId, manager: &Arc<Manager>) -> Result<Connection, ClientError> {
+        let (tls, listed) = (self.0.credentials.client_config(), self.addr(to)?);
+        let addr = lock(&manager.moved).filter(|(from, _)| *from == listed).map_or(listed, |(_, to)| to);
+        if let Some(suspension) = self.0.credentials.suspension() {
+            return Err(ClientError::NotSent(suspension.cause));
+        }
+        if let Some(idle) = manager.take_idle(&tls, addr) {
+            return Ok(idle);
+        }
+        let ((send, mut opened), shared, settings) =
+            (oneshot::channel(), Arc::clone(manager), Arc::clone(&tls));
+        tokio::spawn(async move {
+            if let Err(Ok(unused)) = send.send(open(to, addr, &settings).await) {
+                shared.put_back(unused);
+            }
+        });
         loop {
-            let idle = lock(&manager.idle).pop();
-            match idle {
-                Some(idle) if idle.is_usable(&tls) => return Ok(idle),
-                Some(_) => {}
-                None => break,
+            tokio::select! {
+                opened = &mut opened => return opened.map_err(|error| ClientError::NotSent(error.to_string()))?,
+                () = manager.returned.notified() => if let Some(idle) = manager.take_idle(&tls, addr) {
+                    return Ok(idle);
+                },
             }
         }
-        let addr = self.addr(to)?;
-        let mut opening = manager.opening.lock().await;
-        let task = opening.get_or_insert_with(|| tokio::spawn(async move { open(to, addr, &tls).await }));
-        let outcome = task.await;
-        *opening = None;
-        outcome.map_err(|error| ClientError::NotSent(error.to_string()))?
     }
 
     fn addr(&self, node: NodeId) -> Result<SocketAddr, ClientError> {

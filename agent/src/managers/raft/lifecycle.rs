@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use super::connections::ManagerConnections;
 use super::majority;
 use super::role::{LEADER_LEASE_MS, ManagerRole, Metrics, RaftNodeStatus, RunningRaft, leader};
+use super::runtime::Runtime;
 use super::storage::{Journal, LogStore, StateMachine};
 use super::types::{BlockingRuntime as _, TypeConfig};
 use super::voters;
@@ -172,7 +173,7 @@ impl Supervisor {
 
     async fn open(&self) -> Result<RunningRaft, String> {
         let store = self.store.clone();
-        let opened = openraft::TokioRuntime::run_blocking(move || {
+        let opened = <Runtime>::run_blocking(move || {
             let journal = open_journal(&store)?;
             let machine = StateMachine::<TypeConfig>::open(journal.clone())?;
             Ok((journal, machine))
@@ -283,7 +284,7 @@ impl Supervisor {
     /// Deletes the log of a former manager, because it contains secrets that only managers may know.
     async fn delete_log(&mut self) {
         let store = self.store.clone();
-        let deleted = openraft::TokioRuntime::run_blocking(move || {
+        let deleted = <Runtime>::run_blocking(move || {
             // If the agent stops between the two steps, it finds the file after its restart, and deletes it then.
             store.remove(Key::RaftLog)?;
             Journal::remove(store.dir())

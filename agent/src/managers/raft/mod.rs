@@ -10,6 +10,8 @@
 //! | `requests` | commands and reads: the leader processes them, other managers forward them |
 //! | `majority` | checks whether a majority of the managers answers |
 //! | `voters` | changes the members of the Raft group, as the intent names the managers |
+//! | `handover` | lets another manager lead before the leader stops |
+//! | `runtime` | the time limits of the library's requests |
 //! | `connections` | open connections to the other managers |
 //! | `network`, `routes` | both ends of the requests between managers |
 //! | `storage` | the log and the state on disk |
@@ -18,12 +20,14 @@
 
 mod connections;
 mod error;
+mod handover;
 mod lifecycle;
 mod majority;
 mod network;
 mod requests;
 mod role;
 mod routes;
+mod runtime;
 #[cfg(test)]
 mod simulation;
 mod storage;

@@ -2,6 +2,7 @@
 //! nothing else in the agent depends on it.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,6 +119,13 @@ impl ManagerRole {
     /// the others have removed it.
     pub(in crate::managers) fn is_in_raft_group(&self, node: NodeId) -> bool {
         self.running().is_ok_and(|running| running.is_in_raft_group(node))
+    }
+
+    /// Reaches another manager at `addr` until the intent has a new address for it. The change may need its vote.
+    pub(in crate::managers) fn note_address(&self, manager: NodeId, addr: SocketAddr) {
+        if let Ok(running) = self.running() {
+            running.connections.note_address(manager, addr);
+        }
     }
 
     /// Runs `task` whenever this manager is the leader. The task is dropped, at any of its awaits, when the leadership

@@ -1,7 +1,7 @@
 //! The routes between managers: the Raft library's server side, and the requests that only the leader answers.
 
 use axum::Router;
-use axum::extract::{DefaultBodyLimit, State};
+use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::post;
@@ -12,15 +12,17 @@ use overlay::model::NodeId;
 use serde::Serialize;
 
 use super::role::ManagerRole;
+use crate::cluster_api::access::Requester;
 use crate::cluster_api::body::{HttpError, decode, decode_exact, encode};
 use crate::cluster_api::wire::{
-    MAX_RAFT_REQUEST, RAFT_APPEND, RAFT_PROPOSE, RAFT_READ, RAFT_SNAPSHOT, RAFT_VOTE,
+    MAX_RAFT_REQUEST, RAFT_APPEND, RAFT_ELECT, RAFT_PROPOSE, RAFT_READ, RAFT_SNAPSHOT, RAFT_VOTE,
 };
 
 /// The Raft protocol's routes. They must be open only to managers, and to nodes that the Raft group still lists.
 pub(in crate::managers) fn protocol_routes(role: ManagerRole) -> Router {
     Router::new()
         .route(RAFT_APPEND, post(append_entries))
+        .route(RAFT_ELECT, post(elect))
         .route(RAFT_VOTE, post(vote))
         .route(RAFT_SNAPSHOT, post(install_snapshot))
         .layer(DefaultBodyLimit::max(MAX_RAFT_REQUEST))
@@ -42,6 +44,14 @@ async fn append_entries(State(role): State<ManagerRole>, body: Bytes) -> Result<
 
 async fn vote(State(role): State<ManagerRole>, body: Bytes) -> Result<Response, HttpError> {
     respond(role.running()?.raft.vote(decode(&body)?).await)
+}
+
+async fn elect(
+    State(role): State<ManagerRole>,
+    Extension(requester): Extension<Requester>,
+) -> Result<Response, HttpError> {
+    role.elect(requester.node()).await?;
+    encode(&())
 }
 
 async fn install_snapshot(State(role): State<ManagerRole>, body: Bytes) -> Result<Response, HttpError> {

@@ -3,21 +3,23 @@
 
 use std::io::Cursor;
 
-use openraft::{AsyncRuntime, EmptyNode, Entry, RaftTypeConfig, TokioRuntime};
+use openraft::{AsyncRuntime, EmptyNode, Entry, RaftTypeConfig};
 use overlay::intent::{Command, IntentError, Reply};
 use overlay::model::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::runtime::Runtime;
+
 openraft::declare_raft_types!(
     /// The type parameters that managers use.
-    pub TypeConfig:
+    pub(crate) TypeConfig:
         D = Command,
         R = CommandResult,
         NodeId = NodeId,
         Node = EmptyNode,
         Entry = Entry<TypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = TokioRuntime,
+        AsyncRuntime = Runtime,
 );
 
 /// The result of a command. It is the same on every manager.
@@ -64,7 +66,7 @@ pub(crate) trait BlockingRuntime: AsyncRuntime {
     ) -> impl Future<Output = Result<T, String>> + Send;
 }
 
-impl BlockingRuntime for TokioRuntime {
+impl BlockingRuntime for Runtime {
     async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
         tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())
     }

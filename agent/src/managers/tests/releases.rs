@@ -7,7 +7,7 @@ use overlay::model::{HealthCheck, Level};
 use super::*;
 use crate::managers::raft::read_state;
 use crate::managers::recovery::state_of;
-use crate::managers::{delete_membership, restore};
+use crate::managers::{Inquiry, Restoration, delete_membership};
 use crate::store::testing::{RELEASES, fixture};
 
 fn backup_of(fixture: &TempDir) -> Backup {
@@ -40,7 +40,8 @@ fn a_backup_is_restored_with_all_options() {
     {
         let dir = tempfile::tempdir().unwrap();
         let node = Node { version: crate::version::current().to_owned(), ..node() };
-        restore(&Store::open(dir.path()).unwrap(), &backup_of(&fixture(release)), node).unwrap();
+        let restoration = Restoration::new(&backup_of(&fixture(release)), node).unwrap();
+        restoration.store(&Store::open(dir.path()).unwrap(), &Inquiry::default()).unwrap();
         let State { intent, .. } = read_state(dir.path()).unwrap();
         let network = |name| &intent.network(name).unwrap().options;
         assert_eq!(network("blue").mtu, Some(1400));

@@ -85,6 +85,34 @@ async fn two_of_three_managers_elect_a_new_leader_and_the_old_one_catches_up() {
     first.log.propose(network("after")).await.unwrap();
 }
 
+/// The leader keeps running, so nothing but the handover can end its term.
+#[tokio::test]
+async fn a_leader_hands_over_among_three_and_among_five_managers() {
+    let (first, second, third) = three_managers().await;
+    let mut members = vec![second, third];
+    for count in [3, 5] {
+        while members.len() + 1 < count {
+            let member = Member::join(&first).await;
+            first.log.propose(Command::SetRole { node: member.id(), manager: true }).await.unwrap();
+            members.push(member);
+        }
+        let roles: Vec<_> = members.iter().map(|member| &member.role).chain([&first.role]).collect();
+        for role in &roles {
+            wait_until(role.status(), |status| status.voters.len() == count).await;
+        }
+        let term = first.role.status().borrow().term;
+        let handed_over = async {
+            // On a busy machine, an attempt may run out of time.
+            while first.role.status().borrow().term == term {
+                futures_util::future::join_all(roles.iter().map(|role| role.hand_over())).await;
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(Duration::from_secs(30), handed_over).await.unwrap();
+        wait_until(first.role.status(), |status| status.leader.is_some()).await;
+    }
+}
+
 #[tokio::test]
 async fn without_a_majority_commands_fail_soon_and_name_the_managers_that_do_not_answer() {
     let (first, second, third) = three_managers().await;

@@ -31,6 +31,11 @@ pub(crate) enum ClusterCommand {
     /// Deletes the agent's devices on this node and detaches its BPF programs. Demote a manager before it leaves.
     #[command(after_help = LEAVE_EXAMPLES)]
     Leave(LeaveArgs),
+    /// Give this node another address
+    ///
+    /// The node keeps its id, its role and its endpoints. Do not run this on a clone of a node.
+    #[command(after_help = SET_ADDRESS_EXAMPLES)]
+    SetAddress(SetAddressArgs),
     /// Replace the certificate authority (CA) of the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Ca(CaCommand),
@@ -44,8 +49,8 @@ pub(crate) enum ClusterCommand {
     Backup(BackupArgs),
     /// Restore a cluster from a backup, with this node as its only manager
     ///
-    /// Use this if a cluster has lost all of its managers. Workers reconnect by themselves if this node has the address
-    /// of a former manager. Otherwise they must join again.
+    /// Use this if a cluster has lost all of its managers. Run it on a node of that cluster, or on a host that is in no
+    /// cluster. The other nodes find this one by themselves.
     #[command(after_help = RESTORE_EXAMPLES)]
     Restore(RestoreArgs),
 }
@@ -62,7 +67,7 @@ pub(crate) struct InitArgs {
     #[arg(long, alias = "cert-expiry", value_name = "TIME")]
     pub(crate) cert_lifetime: Option<Seconds>,
     /// Make this manager the only manager of its existing cluster. Use this only if the majority of the managers is
-    /// permanently lost. Managers that come back must join again
+    /// permanently lost. Managers that come back become workers
     #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime"])]
     pub(crate) force_new_cluster: bool,
     /// Succeed if this node is a manager already, with the addresses and the lifetime that you give
@@ -143,6 +148,25 @@ Examples:
   overlayctl cluster leave
   overlayctl cluster leave --force";
 
+#[derive(Debug, Args)]
+pub(crate) struct SetAddressArgs {
+    /// New address of this node for the other nodes [default: source address towards a manager]
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) advertise_addr: Option<HostAddress>,
+    /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
+    #[arg(long, value_name = "IP|INTERFACE")]
+    pub(crate) listen_addr: Option<HostAddress>,
+    /// Address of a manager, if the managers have new addresses too
+    #[arg(long, value_name = "ADDR[:PORT]")]
+    pub(crate) manager: Option<ManagerAddress>,
+}
+
+const SET_ADDRESS_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster set-address
+  overlayctl cluster set-address --advertise-addr 10.0.0.7
+  overlayctl cluster set-address --manager 10.1.0.1";
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum CaCommand {
     /// Create a new CA and issue new certificates to all nodes
@@ -204,8 +228,8 @@ pub(crate) struct RestoreArgs {
 }
 
 const RESTORE_EXAMPLES: &str = "\
-The backup does not contain later changes. Nodes that joined after the backup must join
-again, and nodes that were removed after it must be removed again.
+Changes since the backup are recovered from the nodes that answer. The command prints
+what came back, and what did not.
 
 Examples:
   overlayctl cluster restore /root/overlay-2026-01-31.json

@@ -22,7 +22,7 @@ use overlay::model::{Level, Name};
 
 pub(crate) use cluster::{
     BackupArgs, CaCommand, ClusterCommand, InitArgs, JoinArgs, JoinTokenArgs, KeyCommand, LeaveArgs,
-    RestoreArgs, RotateArgs,
+    RestoreArgs, RotateArgs, SetAddressArgs,
 };
 pub(crate) use endpoint::{AttachArgs, DetachArgs, EndpointCommand, EndpointInspectArgs, EndpointLsArgs};
 pub(crate) use flow::{FlowCommand, FlowFlushArgs, FlowLsArgs};

@@ -8,14 +8,16 @@ use std::thread;
 use std::time::Duration;
 
 use overlay::api::{
-    Backup, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
-    ClusterRestore, JoinToken, JoinTokenQuery, Rotation,
+    Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
+    ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
 };
 use overlay::model::Role;
 
 use super::enter;
 use super::existing::{Outcome, create_or_find};
-use crate::args::{BackupArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs};
+use crate::args::{
+    BackupArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs, SetAddressArgs,
+};
 use crate::client::Client;
 use crate::error::Error;
 use crate::render;
@@ -85,6 +87,15 @@ pub(super) fn join_token(client: &Client, args: &JoinTokenArgs, out: &mut dyn Wr
 pub(super) fn leave(client: &Client, args: &LeaveArgs, out: &mut dyn Write) -> Result<(), Error> {
     let left: ClusterLeft = client.post(&["cluster", "leave"], &ClusterLeave { force: args.force })?;
     Ok(out.write_all(render::cluster_left(&left).as_bytes())?)
+}
+
+pub(super) fn set_address(client: &Client, args: &SetAddressArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let manager = args.manager.as_ref().map(|manager| manager.0);
+    let (advertise_addr, listen_addr) =
+        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], manager.map(|it| it.ip()))?;
+    let request = ClusterSetAddress { advertise_addr, listen_addr, manager };
+    let ClusterAddressSet { node, addr } = client.post(&["cluster", "set-address"], &request)?;
+    Ok(writeln!(out, "This node ({node}) has the address {addr}.")?)
 }
 
 /// Starts a rotation of the certificate authority (`ca`) or of the gossip key (`key`), and waits for its end.

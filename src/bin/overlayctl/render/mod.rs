@@ -13,7 +13,7 @@ mod tests;
 use std::io;
 use std::net::SocketAddr;
 
-use overlay::api::{ClusterInitialized, ClusterJoined, ClusterLeft, JoinToken};
+use overlay::api::{ClusterInitialized, ClusterJoined, ClusterLeft, JoinToken, RecoveryReport};
 use serde::Serialize;
 
 use crate::error::Error;
@@ -42,13 +42,29 @@ pub(crate) fn error(error: &Error) -> String {
 }
 
 pub(crate) fn cluster_initialized(cluster: &ClusterInitialized) -> String {
-    let ClusterInitialized { node, join_token, manager } = cluster;
+    let ClusterInitialized { node, join_token, manager, recovery } = cluster;
+    let recovery = recovery.as_ref().map(self::recovery).unwrap_or_default();
     format!(
-        "Cluster initialized: this node ({node}) is its manager.\n\n\
+        "Cluster initialized: this node ({node}) is its manager.\n\n{recovery}\
          To add a worker, run this command on the new node:\n\n    {}\n\n\
          To add a manager, run \"overlayctl cluster join-token manager\" and follow the instructions.\n",
         join_command(join_token, *manager)
     )
+}
+
+fn recovery(RecoveryReport { recovered, removed, unrecovered }: &RecoveryReport) -> String {
+    let lists = [
+        ("Recovered from the nodes", recovered),
+        ("Left out, because it was removed since", removed),
+        ("Not recovered", unrecovered),
+    ];
+    let lists = lists.into_iter().filter(|(_, lines)| !lines.is_empty());
+    lists.map(|(title, lines)| list(title, lines) + "\n").collect()
+}
+
+/// A title, and indented lines below it.
+fn list(title: &str, lines: &[String]) -> String {
+    format!("{title}:\n  {}\n", lines.join("\n  "))
 }
 
 pub(crate) fn join_token(token: &JoinToken) -> String {
@@ -67,6 +83,13 @@ pub(crate) fn cluster_joined(cluster: &ClusterJoined) -> String {
 }
 
 pub(crate) fn cluster_left(left: &ClusterLeft) -> String {
+    if left.only_locally {
+        return format!(
+            "This host has deleted its state of node {}, and can join as a new node.\n\
+             The cluster still has that node, because this host may be a clone of it.\n",
+            left.node
+        );
+    }
     let mut text = format!("This node ({}) left its cluster.\n", left.node);
     if let Some(cause) = &left.still_listed {
         text += &format!(

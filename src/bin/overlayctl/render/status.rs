@@ -53,6 +53,10 @@ pub(crate) fn status(status: &Status) -> String {
             status.firewall.iter().map(|problem| format!("{}\nhint: {}\n", problem.cause, problem.hint)),
         );
     }
+    if !status.unrecovered.is_empty() {
+        text.push('\n');
+        text.push_str(&super::list("Not recovered", &status.unrecovered));
+    }
     text.push_str(&omitted_labels(status));
     if !status.ignored_labels.is_empty() {
         text.push_str("\nContainers on this node whose service is not as their labels say:\n");

@@ -286,6 +286,7 @@ fn status_of_a_ready_worker() -> Status {
         failures: vec![],
         drops: BTreeMap::new(),
         refused: vec![],
+        unrecovered: Vec::new(),
         shared_names: vec![],
         omitted_labels: vec![],
         firewall: vec![],
@@ -478,7 +479,7 @@ fn output_of_cluster_commands() {
     let node = NodeId::from_bytes([0x2b; 16]);
     let initialized = |manager: &str| {
         let manager = manager.parse().unwrap();
-        cluster_initialized(&ClusterInitialized { node, join_token: "TOKEN".into(), manager })
+        cluster_initialized(&ClusterInitialized { node, join_token: "TOKEN".into(), manager, recovery: None })
     };
     insta::assert_snapshot!("cluster_init", initialized("10.0.0.1:2377"));
     insta::assert_snapshot!("cluster_init_ipv6", initialized("[fd00::1]:2377"));
@@ -486,7 +487,7 @@ fn output_of_cluster_commands() {
     let token =
         JoinToken { role: Role::Manager, token: "TOKEN".into(), manager: "10.0.0.1:2377".parse().unwrap() };
     insta::assert_snapshot!("cluster_join_token", join_token(&token));
-    let left = |still_listed| cluster_left(&ClusterLeft { node, still_listed });
+    let left = |still_listed| cluster_left(&ClusterLeft { node, still_listed, only_locally: false });
     let both = left(None) + &left(Some("no manager can be reached: 10.0.0.1:2377: timed out".into()));
     insta::assert_snapshot!("cluster_leave", both);
 }

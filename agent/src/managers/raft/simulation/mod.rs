@@ -40,6 +40,9 @@ use self::world::World;
 /// The number of simulated runs per test, unless `OVERLAY_SIM_SCHEDULES` sets another one.
 const RUNS: u64 = 50;
 
+/// The longest round trip at which managers must work.
+const FAR_APART: Duration = Duration::from_millis(300);
+
 fn setting(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
@@ -76,12 +79,22 @@ fn a_run_with_the_same_seed_has_the_same_history() {
     assert_eq!(simulate(7), simulate(7));
 }
 
+#[test]
+fn managers_far_apart_find_their_majority_after_restarts() {
+    for seed in 0..6 {
+        let mut world = World::new(3 + 2 * u8::from(seed % 2 == 1), FAR_APART, SmallRng::seed_from_u64(seed));
+        let longest = run(async move { world.run_restarts().await });
+        assert!(longest < Duration::from_secs(15), "with seed {seed}, a recovery takes {longest:?}");
+    }
+}
+
 /// Simulates a cluster: first with faults, then without, and then checks the results. Returns a digest of its history.
 fn simulate(seed: u64) -> Vec<u8> {
     run(async move {
         let mut rng = SmallRng::seed_from_u64(seed);
         let managers = if rng.random_bool(0.5) { 3 } else { 5 };
-        let mut world = World::new(managers, rng);
+        let round_trip = if rng.random_bool(0.25) { FAR_APART } else { Duration::ZERO };
+        let mut world = World::new(managers, round_trip, rng);
         world.run(Duration::from_secs(20)).await;
         world.check()
     })

@@ -16,13 +16,15 @@ use openraft::{EmptyNode, Raft, RaftNetwork, RaftNetworkFactory};
 use overlay::model::NodeId;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::runtime::SimulatedTypeConfig;
 
 /// The longest delay of most messages, and of a few slow ones, in ms.
 const MAX_DELAY_MS: u64 = 20;
 const MAX_SLOW_DELAY_MS: u64 = 400;
+/// A server closes a connection that has been idle for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The network. Clones share it.
 #[derive(Clone)]
@@ -36,18 +38,25 @@ pub(super) struct NetworkState {
     pub(super) cut: BTreeSet<(NodeId, NodeId)>,
     /// The share of messages that are lost.
     pub(super) loss: f64,
+    /// What distance adds to each round trip.
+    round_trip: Duration,
 }
 
 type RpcError<E> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
 
 impl SimulatedNetwork {
-    pub(super) fn new(rng: SmallRng) -> Self {
+    pub(super) fn new(rng: SmallRng, round_trip: Duration) -> Self {
         Self(Arc::new(Mutex::new(NetworkState {
             rng,
             running: BTreeMap::new(),
             cut: BTreeSet::new(),
             loss: 0.0,
+            round_trip,
         })))
+    }
+
+    pub(super) fn round_trip(&self) -> Duration {
+        self.0.lock().unwrap().round_trip
     }
 
     /// Delays a message. Returns whether it arrives.
@@ -56,7 +65,7 @@ impl SimulatedNetwork {
             let state = &mut *self.0.lock().unwrap();
             let longest = if state.rng.random_bool(0.05) { MAX_SLOW_DELAY_MS } else { MAX_DELAY_MS };
             let delay = Duration::from_millis(state.rng.random_range(1..=longest));
-            (delay, state.rng.random_bool(state.loss))
+            (delay + state.round_trip / 2, state.rng.random_bool(state.loss))
         };
         sleep(delay).await;
         let state = self.0.lock().unwrap();
@@ -71,6 +80,8 @@ pub(super) struct NetworkPort {
     pub(super) me: NodeId,
     /// Whether this boot is still running.
     pub(super) running: Arc<AtomicBool>,
+    /// Since when the connection to each manager is idle.
+    pub(super) idle: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
 }
 
 impl RaftNetworkFactory<SimulatedTypeConfig> for NetworkPort {
@@ -99,8 +110,12 @@ impl SimulatedRaftClient {
         E: std::error::Error + Send + 'static,
         F: Future<Output = Result<A, RaftError<NodeId, E>>> + Send,
     {
-        let (NetworkPort { network, me: from, running }, to) = (self.port.clone(), self.to);
+        let (NetworkPort { network, me: from, running, idle }, to) = (self.port.clone(), self.to);
         let response = tokio::spawn(async move {
+            if idle.lock().unwrap().remove(&to).is_none_or(|since| since.elapsed() > IDLE_TIMEOUT) {
+                // The handshakes of TCP and TLS.
+                sleep(2 * network.round_trip()).await;
+            }
             if !running.load(Ordering::Relaxed) || !network.deliver(from, to).await {
                 return None;
             }
@@ -108,7 +123,11 @@ impl SimulatedRaftClient {
             let response = process(raft).await;
             network.deliver(to, from).await.then_some(response)
         });
-        match response.await.unwrap_or(None) {
+        let response = response.await.unwrap_or(None);
+        if response.is_some() {
+            self.port.idle.lock().unwrap().insert(to, Instant::now());
+        }
+        match response {
             Some(Ok(response)) => Ok(response),
             Some(Err(error)) => Err(RPCError::RemoteError(RemoteError::new(self.to, error))),
             None => std::future::pending().await,

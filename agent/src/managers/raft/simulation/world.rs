@@ -39,8 +39,8 @@ pub(super) struct World {
 
 impl World {
     /// Creates the hosts of `managers` managers. None of them runs yet.
-    pub(super) fn new(managers: u8, mut rng: SmallRng) -> Self {
-        let network = SimulatedNetwork::new(SmallRng::seed_from_u64(rng.random()));
+    pub(super) fn new(managers: u8, round_trip: Duration, mut rng: SmallRng) -> Self {
+        let network = SimulatedNetwork::new(SmallRng::seed_from_u64(rng.random()), round_trip);
         let hosts = (1..=managers).map(|number| Host { id: id(number), disk: Disk::default(), boot: None });
         let hosts = hosts.collect();
         Self { rng, network, hosts, history: History::default(), boots: watch::Sender::default() }
@@ -63,11 +63,27 @@ impl World {
         }
         self.recover().await;
         // In a run with many faults, clients may receive responses only now.
-        sleep(Duration::from_secs(3)).await;
+        sleep(Duration::from_secs(3) + 30 * self.network.round_trip()).await;
         stop.send_replace(true);
         for client in clients {
             client.await.unwrap();
         }
+    }
+
+    /// Restarts each manager and then all of them, and lets them recover each time. Returns the longest recovery.
+    pub(super) async fn run_restarts(&mut self) -> Duration {
+        self.form_cluster().await;
+        let (all, mut longest) = (0..self.hosts.len(), Duration::ZERO);
+        for hosts in all.clone().map(|index| index..index + 1).chain([all]) {
+            for index in hosts {
+                self.crash(index).await;
+            }
+            sleep(Duration::from_millis(self.rng.random_range(0..6000))).await;
+            let started = Instant::now();
+            self.recover().await;
+            longest = longest.max(started.elapsed());
+        }
+        longest
     }
 
     /// Starts the first manager with an initial state, and adds the others one after the other.
@@ -103,7 +119,12 @@ impl World {
         let mut machine = RecordingStateMachine::new(machine, self.history.clone());
         drop(machine.applied_state().await);
         let running = Arc::new(AtomicBool::new(true));
-        let port = NetworkPort { network: self.network.clone(), me: *id, running: Arc::clone(&running) };
+        let port = NetworkPort {
+            network: self.network.clone(),
+            me: *id,
+            running: Arc::clone(&running),
+            idle: Arc::default(),
+        };
         let config = Arc::new(config(index as u64).validate().unwrap());
         let Ok(raft) = Raft::new(*id, config, port, LogStore::new(*id, journal), machine).await else {
             return;

@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::{StoreBuilder, Suite, blank_ent};
-use openraft::{EmptyNode, Entry, RaftSnapshotBuilder as _, StorageError, TokioRuntime, Vote};
+use openraft::{EmptyNode, Entry, RaftSnapshotBuilder as _, StorageError, Vote};
 use overlay::codec;
 use overlay::intent::Command;
 use overlay::model::NodeId;
@@ -27,7 +27,7 @@ openraft::declare_raft_types!(
         Node = EmptyNode,
         Entry = Entry<SuiteTypeConfig>,
         SnapshotData = Cursor<Vec<u8>>,
-        AsyncRuntime = TokioRuntime,
+        AsyncRuntime = crate::managers::raft::runtime::Runtime,
 );
 
 struct StorageBuilder;

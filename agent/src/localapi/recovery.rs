@@ -1,0 +1,136 @@
+//! Restores a backup, and recovers a cluster from its last manager.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use axum::extract::State;
+use overlay::api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
+use overlay::intent::Intent;
+use overlay::model::{Node, NodeId, Role};
+
+use super::cluster::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
+use super::{ApiResult, Body, Context, Json, managers, parse};
+use crate::error::{already_member, internal};
+use crate::kernel::netlink::Netlink;
+use crate::managers::{Inquiry, Restoration, force_new_cluster_with};
+use crate::state::MemberHandle;
+
+/// The time that a recovery waits for the manager role to start.
+const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn restore(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
+    let request: ClusterRestore = parse(&body)?;
+    let _entering = context.entering.lock().await;
+    Ok(Json(match context.member() {
+        Ok(member) => restore_on_member(&context, &member, &request).await?,
+        Err(_) => restore_on_new_node(&context, &request).await?,
+    }))
+}
+
+async fn restore_on_new_node(
+    context: &Context,
+    request: &ClusterRestore,
+) -> Result<ClusterInitialized, ApiError> {
+    let addresses = choose_addresses(context, (request.advertise_addr, request.listen_addr), None).await?;
+    let id = NodeId::from_bytes(rand::random());
+    let node = describe_this_node(context, id, addresses.advertised, true).await?;
+    let restoration = Restoration::new(&request.backup, node.clone())?;
+    let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), None).await?;
+    let orphans =
+        Netlink::open().map_err(internal)?.observe(&context.config).await.map_err(internal)?.links.veths;
+    let (store, join_token) = (context.store.clone(), restoration.token().to_string());
+    store_listen_addr(context, addresses)?;
+    let stored = tokio::task::spawn_blocking(move || restoration.store(&store, &inquiry));
+    let mut report = stored.await.map_err(internal)??;
+    if !orphans.is_empty() {
+        report.unrecovered.push(format!(
+            "{} endpoints of this host, which only its lost state directory described: restart their containers",
+            orphans.len()
+        ));
+    }
+    start_membership(context, Vec::new()).await?;
+    Ok(ClusterInitialized { node: id, join_token, manager: api_addr(&node), recovery: Some(report) })
+}
+
+/// The node keeps its id and its endpoints.
+async fn restore_on_member(
+    context: &Context,
+    member: &MemberHandle,
+    request: &ClusterRestore,
+) -> Result<ClusterInitialized, ApiError> {
+    let (intent, addresses) = (member.intent(), member.check_is_node()?);
+    let is_same_cluster = intent.cluster.as_ref().is_some_and(|cluster| cluster.id == request.backup.cluster);
+    if !is_same_cluster || member.log.read().await.is_ok() {
+        return Err(already_member(&intent));
+    }
+    let conflict = |text: &str, hint: &str| Err(ApiError::new(ErrorCode::Conflict, text).hint(hint));
+    if member.role.status().borrow().running {
+        return conflict(
+            "this manager still has the managers' state, and needs no backup",
+            "if the other managers are lost for good, run `overlayctl cluster init --force-new-cluster`",
+        );
+    }
+    if request.advertise_addr.is_some_and(|addr| addr != addresses.advertised)
+        || request.listen_addr.is_some_and(|addr| addr != addresses.listen)
+    {
+        return conflict(
+            &format!("this node has the address {}", addresses.advertised),
+            "restore without an address, and change it afterwards with `overlayctl cluster set-address`",
+        );
+    }
+    let node = own_description(member, &intent)?;
+    let restoration = Restoration::new(&request.backup, node.clone())?;
+    let clusters = intent.cluster.as_ref().zip(restoration.intent().cluster.as_ref());
+    if clusters.is_some_and(|(own, old)| own.ca_generation > old.ca_generation) {
+        return conflict(
+            "the cluster's CA was rotated after this backup, so no node would trust the restored manager",
+            "use a newer backup; without one, run `overlayctl cluster leave --force` on every node, restore this one, \
+             and let the others join again",
+        );
+    }
+    let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), Some(intent)).await?;
+    let join_token = restoration.token().to_string();
+    let report =
+        context.restart_with(Vec::new(), move |store| Ok(restoration.store(store, &inquiry)?)).await?;
+    wait_for_role(&context.member()?).await;
+    Ok(ClusterInitialized { node: node.id, join_token, manager: api_addr(&node), recovery: Some(report) })
+}
+
+pub(super) async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
+    let member = context.member()?;
+    member.check_is_node()?;
+    let intent = member.intent();
+    if !intent.is_manager(member.node) {
+        let error = ApiError::new(ErrorCode::Conflict, "this node is not a manager of its cluster");
+        return Err(error
+            .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`")
+            .into());
+    }
+    let (identity, node) = (context.identity(&intent)?, own_description(&member, &intent)?);
+    let inquiry = Inquiry::hold(&identity, &node, &intent, None).await?;
+    let report =
+        context.restart_with(Vec::new(), move |store| Ok(force_new_cluster_with(store, &inquiry)?)).await?;
+    let member = context.member()?;
+    wait_for_role(&member).await;
+    let token = managers::token(context, &member, Role::Worker).await?;
+    let (join_token, manager) = (token.token, token.manager);
+    Ok(Json(ClusterInitialized { node: member.node, join_token, manager, recovery: Some(report) }))
+}
+
+/// The manager role starts a moment after the membership. `status` shows an error that prevents it.
+async fn wait_for_role(member: &MemberHandle) {
+    let mut role = member.role.status();
+    let started = role.wait_for(|role| role.running || role.last_error.is_some());
+    drop(tokio::time::timeout(ROLE_START_TIMEOUT, started).await);
+}
+
+/// This node as the intent describes it, with the address that it has now.
+fn own_description(member: &MemberHandle, intent: &Intent) -> Result<Node, ApiError> {
+    let known = intent.nodes.get(&member.node);
+    let known = known.ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))?;
+    Ok(Node { addr: member.address.borrow().addresses.advertised, ..known.clone() })
+}
+
+const fn api_addr(node: &Node) -> SocketAddr {
+    SocketAddr::new(node.addr, node.api_port)
+}

@@ -1,0 +1,74 @@
+//! Gives this node another address.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use overlay::api::{ApiError, ClusterAddressSet, ClusterSetAddress, ErrorCode};
+use overlay::intent::{Command, State as ManagersState, apply};
+use overlay::model::Node;
+use tokio::time::timeout;
+
+use super::cluster::choose_addresses;
+use super::{ApiResult, Body, Context, Json, parse};
+use crate::error::internal;
+use crate::intent_follower::Home;
+use crate::kernel::netlink::Netlink;
+use crate::managers::Recall;
+use crate::member::address::find_original;
+
+/// How long the command waits for the managers to accept the address. That may take an election.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) async fn set(State(context): State<Context>, body: Body) -> ApiResult<ClusterAddressSet> {
+    let ClusterSetAddress { advertise_addr, listen_addr, manager } = parse(&body)?;
+    let member = context.member()?;
+    let (me, intent, state) = (member.node, member.intent(), member.address.borrow().clone());
+    let known = intent
+        .nodes
+        .get(&me)
+        .ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))?;
+    let other = intent.nodes.values().filter(|node| node.id != me).max_by_key(|node| node.manager);
+    let peer = manager.map(|manager| manager.ip()).or(other.map(|node| node.addr));
+    let addresses = choose_addresses(&context, (advertise_addr, listen_addr), peer).await?;
+    let addr = addresses.advertised;
+    // The managers would refuse it too, but by then this node would have given up its address.
+    let put = Command::PutNode(Node { addr, ..known.clone() });
+    apply(&mut ManagersState::without_secrets((*intent).clone()), &put)?;
+
+    // With its present address, this host would answer itself.
+    let own = Netlink::open().map_err(internal)?.interfaces().await.map_err(internal)?.addresses();
+    let is_here = |place: &_| *place == state.addresses.advertised && own.contains(&state.addresses.listen);
+    let places: Vec<_> =
+        [known.addr, state.addresses.advertised].into_iter().filter(|it| !is_here(it)).collect();
+    if let Some(original) = find_original(&context.identity(&intent)?, &intent, places).await
+        && let Some((cause, hint)) = overlay::address::Standing::Clone(original).explain(addresses.listen)
+    {
+        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint).into());
+    }
+
+    context
+        .restart_with(manager.into_iter().collect(), move |store| {
+            if intent.is_manager(me) {
+                let mut recall = Recall::load(store)?;
+                recall.add_members(me, &intent);
+                recall.save(store)?;
+            }
+            Ok(Home::new(me, addr).save(store, addresses.listen)?)
+        })
+        .await?;
+    let member = context.member()?;
+    let mut intents = member.log.watch();
+    let accepted = intents.wait_for(|intent| intent.nodes.get(&me).is_some_and(|node| node.addr == addr));
+    if !matches!(timeout(ACCEPT_TIMEOUT, accepted).await, Ok(Ok(_))) {
+        let cause =
+            member.address.borrow().refusal.clone().unwrap_or_else(|| "they do not answer".to_owned());
+        let text = format!("this node uses {addr} now, but the managers have not accepted it yet: {cause}");
+        return Err(ApiError::new(ErrorCode::Unavailable, text)
+            .hint(
+                "the node goes on trying; if the managers have new addresses too, name one with --manager, or on a \
+                 manager run `overlayctl cluster init --force-new-cluster`",
+            )
+            .into());
+    }
+    Ok(Json(ClusterAddressSet { node: me, addr }))
+}

@@ -1,0 +1,153 @@
+//! Asks the nodes for their replicas of the intent, before a recovery starts a new epoch. It changes nothing on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, stream};
+use hyper::StatusCode;
+use overlay::api::RecoveryReport;
+use overlay::intent::{Intent, Revision, Witness};
+use overlay::model::{Node, NodeId};
+use rustls::ClientConfig;
+
+use super::recall::Recall;
+use crate::cluster_api::Exclusion;
+use crate::cluster_api::client::{ClientError, Connection};
+use crate::cluster_api::peers::MAX_CONCURRENT;
+use crate::cluster_api::wire::{REPLICA, ReplicaResponse};
+use crate::identity::{Identity, IdentityError, server_name};
+
+/// The first round asks the nodes of the old intent, the second one those that their replicas name.
+const ROUNDS: usize = 2;
+/// The most addresses in the second round. A witness could name any number.
+const MAX_NEW_ADDRESSES: usize = 512;
+
+/// What the nodes have answered.
+#[derive(Default)]
+pub struct Inquiry {
+    pub(super) witnesses: Vec<Witness>,
+    /// The nodes that the old intent or a witness names and that have not answered, with the reason.
+    silent: BTreeMap<NodeId, (Node, String)>,
+    /// The number of witnesses whose managers still have a majority.
+    with_managers: usize,
+}
+
+impl Inquiry {
+    /// Asks all nodes of `old`, and those that they know, in the name of `identity`. `me` describes this node, and `own` is
+    /// its replica if it has one.
+    ///
+    /// # Errors
+    /// The identity is not usable.
+    pub async fn hold(
+        identity: &Identity,
+        me: &Node,
+        old: &Intent,
+        own: Option<Arc<Intent>>,
+    ) -> Result<Self, IdentityError> {
+        let (tls, mut inquiry) = (identity.client_config()?, Self::default());
+        inquiry.witnesses.extend(own.map(|intent| Witness { node: me.id, addr: me.addr, intent }));
+        let (mut asked, mut heard) = (BTreeSet::from([api_addr(me)]), BTreeSet::from([me.id]));
+        for _ in 0..ROUNDS {
+            let named = inquiry.witnesses.iter().flat_map(|witness| witness.intent.nodes.values());
+            let is_open = |node: &&Node| !heard.contains(&node.id) && !old.removed.contains(&node.id);
+            let nodes = old.nodes.values().chain(named).filter(is_open);
+            let nodes = nodes.filter(|node| asked.insert(api_addr(node)));
+            let nodes: Vec<Node> = nodes.take(old.nodes.len() + MAX_NEW_ADDRESSES).cloned().collect();
+            let asking = nodes.into_iter().map(|node| {
+                let tls = Arc::clone(&tls);
+                async move { (ask(&tls, api_addr(&node)).await, node) }
+            });
+            let mut answers = stream::iter(asking).buffer_unordered(MAX_CONCURRENT);
+            while let Some((answer, node)) = answers.next().await {
+                let cause = match answer {
+                    Ok((id, response)) => {
+                        if !old.removed.contains(&id) && heard.insert(id) {
+                            inquiry.add(id, &node, response);
+                        }
+                        "another node has its address".to_owned()
+                    }
+                    Err(error) => describe(&error),
+                };
+                inquiry.silent.insert(node.id, (node, cause));
+            }
+        }
+        inquiry.silent.retain(|id, _| !heard.contains(id));
+        inquiry.witnesses.sort_by_key(|witness| witness.node);
+        Ok(inquiry)
+    }
+
+    fn add(&mut self, node: NodeId, asked: &Node, ReplicaResponse { intent, has_managers }: ReplicaResponse) {
+        // Most replicas are equal, and each may have megabytes.
+        let known = self.witnesses.iter().find(|witness| *witness.intent == intent);
+        let intent = known.map_or_else(|| Arc::new(intent), |known| Arc::clone(&known.intent));
+        self.witnesses.push(Witness { node, addr: asked.addr, intent });
+        self.with_managers += usize::from(has_managers);
+    }
+
+    /// Whether most witnesses still have managers. The restore is then a test, or a mistake.
+    pub(super) fn has_other_managers(&self) -> bool {
+        self.with_managers > self.witnesses.len() / 2
+    }
+
+    /// Names the nodes that have not answered, and returns whom the manager `me` of the new `intent` has to call.
+    pub(super) fn conclude(
+        &self,
+        me: NodeId,
+        intent: &Intent,
+        newest: Revision,
+        vouched: &BTreeSet<NodeId>,
+        report: &mut RecoveryReport,
+    ) -> Recall {
+        let mut recall = Recall::of_members(me, intent, newest);
+        for (node, cause) in self.silent.values().filter(|(node, _)| !intent.removed.contains(&node.id)) {
+            if intent.nodes.contains_key(&node.id) || vouched.contains(&node.id) {
+                report.unrecovered.push(recall.add_silent(node, cause, intent));
+            } else {
+                report.add_stranger(node);
+            }
+        }
+        if self.has_other_managers() {
+            report.unrecovered.push("the other nodes still had managers with a majority".to_owned());
+        }
+        recall
+    }
+}
+
+pub(super) const fn api_addr(node: &Node) -> SocketAddr {
+    SocketAddr::new(node.addr, node.api_port)
+}
+
+/// Returns the node that answers at `addr`, and its replica.
+pub(super) async fn ask(
+    tls: &Arc<ClientConfig>,
+    addr: SocketAddr,
+) -> Result<(NodeId, ReplicaResponse), ClientError> {
+    let mut connection = Connection::open(addr, tls, server_name()).await?;
+    let node = connection.node().ok_or_else(|| ClientError::NotSent("no node answers there".to_owned()))?;
+    Ok((node, connection.post(REPLICA, &()).await?))
+}
+
+/// Whether the error comes from a release that lacks the routes of recovery. To a stranger, it says that it is one.
+pub(super) const fn is_earlier_release(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::Excluded(Exclusion::Unknown) | ClientError::Status { status: StatusCode::NOT_FOUND, .. }
+    )
+}
+
+fn describe(error: &ClientError) -> String {
+    match error {
+        ClientError::Untrusted(_) => {
+            "its certificate is from another CA; if the CA was rotated since, its endpoints \
+                                      keep running, and it needs a newer backup or must leave and join again"
+                .to_owned()
+        }
+        _ if is_earlier_release(error) => {
+            "its release cannot hand over its replica, and removes endpoints from \
+                                           networks that the managers do not have"
+                .to_owned()
+        }
+        _ => format!("it does not answer: {error}"),
+    }
+}

@@ -1,0 +1,202 @@
+//! Calls the nodes after a recovery, or after this manager has changed its address, until each one follows. From a node that
+//! did not answer the inquiry, it recovers what that node has kept for its endpoints.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use overlay::intent::{Command, Intent, Leftovers, Revision};
+use overlay::model::{Labels, Node, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+use tracing::{debug, info, warn};
+
+use super::inquiry::{api_addr, ask, is_earlier_release};
+use crate::clock::unix_seconds;
+use crate::cluster_api::client::Connection;
+use crate::cluster_api::peers::MAX_CONCURRENT;
+use crate::cluster_api::wire::{RECALL, RecallRequest};
+use crate::identity::{Credentials, server_name};
+use crate::intent_follower::{IntentLog, ProposeError};
+use crate::store::{Key, Store, StoreError};
+
+/// The pause between two calls. It doubles from the shortest to the longest.
+const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// For this long, in seconds, a node is called that only witnesses know. `node rm` ends the calls to a member.
+const STRANGER_TIMEOUT: u64 = 7 * 24 * 60 * 60;
+
+/// The nodes that this manager has yet to call.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recall {
+    nodes: BTreeMap<NodeId, Called>,
+    /// The newest revision that the recovery has seen. What an older replica has in addition was removed.
+    newest: Revision,
+    /// When the calls began, in seconds since the Unix epoch.
+    since: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Called {
+    node: Node,
+    /// What the user is told, if the node has not answered the inquiry.
+    missing: Option<String>,
+}
+
+impl Recall {
+    pub(super) fn of_members(me: NodeId, intent: &Intent, newest: Revision) -> Self {
+        let mut recall = Self { nodes: BTreeMap::new(), newest, since: unix_seconds() };
+        recall.add_members(me, intent);
+        recall
+    }
+
+    /// Adds all members but `me`.
+    pub fn add_members(&mut self, me: NodeId, intent: &Intent) {
+        for node in intent.nodes.values().filter(|node| node.id != me) {
+            self.nodes.entry(node.id).or_insert_with(|| Called { node: node.clone(), missing: None });
+        }
+    }
+
+    /// Adds a node that has not answered the inquiry. Returns what the user is told.
+    pub(super) fn add_silent(&mut self, node: &Node, cause: &str, intent: &Intent) -> String {
+        let name = node.display_name();
+        let text = if intent.nodes.contains_key(&node.id) {
+            format!(
+                "what only {name} knows: {cause}; if it is lost, run `overlayctl node rm {}`",
+                node.id.short()
+            )
+        } else {
+            format!("node {name}, which has joined since and is added when it answers: {cause}")
+        };
+        self.nodes.insert(node.id, Called { node: node.clone(), missing: Some(text.clone()) });
+        text
+    }
+
+    /// The nodes from which nothing was recovered yet, as texts for users.
+    pub fn describe(&self, intent: &Intent) -> Vec<String> {
+        let open = self.nodes.values().filter(|called| self.is_open(called, intent));
+        open.filter_map(|called| called.missing.clone()).collect()
+    }
+
+    fn is_open(&self, Called { node, .. }: &Called, intent: &Intent) -> bool {
+        intent.nodes.contains_key(&node.id)
+            || !intent.removed.contains(&node.id) && unix_seconds().abs_diff(self.since) < STRANGER_TIMEOUT
+    }
+
+    /// Reads the list. Blocks.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn load(store: &Store) -> Result<Self, StoreError> {
+        Ok(store.get(Key::Recall)?.unwrap_or_default())
+    }
+
+    /// Stores the list. The calls begin when the membership starts. Blocks.
+    ///
+    /// # Errors
+    /// The store cannot be written.
+    pub fn save(&self, store: &Store) -> Result<(), StoreError> {
+        if self.nodes.is_empty() { store.remove(Key::Recall) } else { store.put(Key::Recall, self) }
+    }
+}
+
+/// Calls the nodes of the stored [`Recall`].
+pub struct RecallTask {
+    /// The address at which the nodes reach this manager.
+    pub addr: SocketAddr,
+    /// This node's credentials.
+    pub credentials: Arc<Credentials>,
+    /// The intent.
+    pub log: Arc<dyn IntentLog>,
+    /// The store.
+    pub store: Store,
+}
+
+impl RecallTask {
+    /// Runs until all nodes follow, or this node is no manager any more.
+    pub async fn run(self) {
+        let mut recall = Recall::load(&self.store).unwrap_or_default();
+        let (me, mut pause) = (self.credentials.current().identity.node, MIN_RETRY_INTERVAL);
+        while !recall.nodes.is_empty() {
+            let (intent, before) = (Arc::clone(&self.log.watch().borrow()), recall.nodes.len());
+            let open =
+                recall.nodes.values().filter(|it| intent.is_manager(me) && recall.is_open(it, &intent));
+            let calls: Vec<_> =
+                open.map(|called| self.call(called.clone(), &intent, recall.newest)).collect();
+            let again: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CONCURRENT).collect().await;
+            recall.nodes = again.into_iter().flatten().map(|called| (called.node.id, called)).collect();
+            if recall.nodes.len() != before
+                && let Err(error) = recall.save(&self.store)
+            {
+                warn!(%error, "cannot store which nodes follow this manager");
+            }
+            sleep(pause).await;
+            pause = MAX_RETRY_INTERVAL.min(pause * 2);
+        }
+    }
+
+    /// Returns the node if it must be called again.
+    async fn call(&self, called: Called, intent: &Intent, newest: Revision) -> Option<Called> {
+        let outcome = async {
+            let node = match intent.nodes.get(&called.node.id) {
+                Some(node) => node.clone(),
+                None => self.admit(&called.node).await?,
+            };
+            let leftovers = self.tell(&node, Revision::of(intent).epoch).await?;
+            if called.missing.is_some() && leftovers.revision > newest {
+                self.recover(&node, &leftovers).await?;
+            }
+            anyhow::Ok(())
+        };
+        let error = outcome.await.err()?;
+        debug!(node = called.node.hostname, error = format!("{error:#}"), "the node does not follow yet");
+        Some(called)
+    }
+
+    /// Makes a node a worker again, once it has proved by its certificate that it had joined.
+    async fn admit(&self, named: &Node) -> anyhow::Result<Node> {
+        let (id, response) = ask(&self.credentials.client_config(), api_addr(named)).await?;
+        let own = response.intent.nodes.get(&id).filter(|_| id == named.id);
+        let own = own.ok_or_else(|| anyhow::anyhow!("another node answers there"))?;
+        let node = Node {
+            id,
+            addr: named.addr,
+            manager: false,
+            labels: Labels::new(),
+            ca_generation: 0,
+            ..own.clone()
+        };
+        self.log.propose(Command::PutNode(node.clone())).await?;
+        info!(node = node.hostname, "recovered a node that had joined after the backup");
+        Ok(node)
+    }
+
+    /// Tells a node where this manager is. Returns its leftovers once it follows.
+    async fn tell(&self, node: &Node, epoch: u64) -> anyhow::Result<Leftovers> {
+        let tls = self.credentials.client_config();
+        let mut connection = Connection::open(api_addr(node), &tls, server_name()).await?;
+        anyhow::ensure!(connection.node() == Some(node.id), "another node answers there");
+        match connection.post(RECALL, &RecallRequest { manager: self.addr, epoch }).await {
+            Ok(Some(leftovers)) => Ok(leftovers),
+            Ok(None) => anyhow::bail!("it has not the new intent yet"),
+            Err(error) if is_earlier_release(&error) => Ok(Leftovers::default()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn recover(&self, node: &Node, leftovers: &Leftovers) -> Result<(), ProposeError> {
+        for command in leftovers.commands() {
+            match self.log.propose(command.clone()).await {
+                Ok(_) => info!(node = node.hostname, ?command, "recovered what a node had kept"),
+                // The node goes on keeping it, and names it in its status.
+                Err(ProposeError::Refused(error)) => {
+                    warn!(node = node.hostname, %error, ?command, "cannot recover what a node has kept");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
