@@ -5,6 +5,7 @@ mod addresses;
 mod automation;
 mod boot;
 mod cleanup;
+mod clones;
 mod cni;
 mod connectivity;
 mod data_port_guard;

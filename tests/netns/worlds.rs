@@ -91,6 +91,12 @@ fn an_exit_node_of_a_vpn() {
     check_all(World::ExitNode);
 }
 
+#[cfg(feature = "long")]
+#[test]
+fn hosts_a_long_way_apart() {
+    check_all(World::FarApart);
+}
+
 /// It needs a kernel with bonds and VLANs.
 #[cfg(feature = "kernels")]
 #[test]

@@ -2,9 +2,10 @@
 //! one is the interface inside. With TUN devices, whose packets have no Ethernet headers, they are the ends of a VPN. The
 //! cable checks that every packet has a valid length and complete checksums, as on a physical link.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use etherparse::{NetSlice, SlicedPacket, TransportSlice};
@@ -32,13 +33,27 @@ impl Cable {
     /// # Errors
     /// The kernel refuses a device.
     pub fn connect(mode: Mode, one: (&Netns, &str), other: (&Netns, &str), mtu: u16) -> Result<Self> {
+        Self::with_delay(mode, one, other, mtu, Duration::ZERO)
+    }
+
+    /// As [`Cable::connect`], but each packet takes the time `delay`. Not every kernel has netem.
+    ///
+    /// # Errors
+    /// The kernel refuses a device.
+    pub fn with_delay(
+        mode: Mode,
+        one: (&Netns, &str),
+        other: (&Netns, &str),
+        mtu: u16,
+        delay: Duration,
+    ) -> Result<Self> {
         let ends = [one, other].map(|(netns, name)| (netns.clone(), name.to_owned()));
         let [one, other] = [device(mode, one)?, device(mode, other)?];
         let (done, carried) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let threads = [(&one, &other), (&other, &one)].map(|(from, to)| {
             let (from, to) = (Arc::clone(from), Arc::clone(to));
             let (done, carried) = (Arc::clone(&done), Arc::clone(&carried));
-            std::thread::spawn(move || forward(&from, &to, mtu, &done, &carried))
+            std::thread::spawn(move || forward(&from, sender(to, delay), mtu, &done, &carried))
         });
         Ok(Self { ends, done, carried, threads: threads.into() })
     }
@@ -83,7 +98,28 @@ fn device(mode: Mode, (netns, name): (&Netns, &str)) -> Result<Arc<Iface>> {
         .context("creating a TAP or TUN device")
 }
 
-fn forward(from: &Iface, to: &Iface, mtu: u16, done: &AtomicBool, carried: &AtomicU64) -> Result<()> {
+/// Returns a function that sends a frame after `delay`. Sending fails while the device is still down.
+fn sender(to: Arc<Iface>, delay: Duration) -> Box<dyn Fn(&[u8])> {
+    if delay.is_zero() {
+        return Box::new(move |frame| drop(to.send(frame)));
+    }
+    let (queue, frames) = mpsc::channel::<(Instant, Vec<u8>)>();
+    std::thread::spawn(move || {
+        for (due, frame) in frames {
+            std::thread::sleep(due.saturating_duration_since(Instant::now()));
+            drop(to.send(&frame));
+        }
+    });
+    Box::new(move |frame| drop(queue.send((Instant::now() + delay, frame.to_vec()))))
+}
+
+fn forward(
+    from: &Iface,
+    send: impl Fn(&[u8]),
+    mtu: u16,
+    done: &AtomicBool,
+    carried: &AtomicU64,
+) -> Result<()> {
     let mut frame = vec![0; 1 << 16];
     loop {
         let length = match from.recv(&mut frame) {
@@ -95,8 +131,7 @@ fn forward(from: &Iface, to: &Iface, mtu: u16, done: &AtomicBool, carried: &Atom
         check(frame, from.mode(), mtu)
             .with_context(|| format!("a packet of {length} bytes: {frame:02x?}"))?;
         carried.fetch_add(1, Ordering::Relaxed);
-        // Sending fails while the other device is still down.
-        let _ = to.send(frame);
+        send(frame);
     }
 }
 

@@ -73,6 +73,8 @@ pub enum World {
     /// A VPN's rules come before the host's main routing table, as those of Tailscale with an exit node. Only the subnet of the nodes
     /// is not behind the VPN.
     ExitNode,
+    /// The round trip between any two nodes takes 300 ms.
+    FarApart,
     /// The nodes' address is on a VLAN, and their two cards are bonded. The router is in the same VLAN.
     BondedVlan,
     /// IPsec protects everything between the nodes' data ports, and nothing else arrives there.
@@ -107,6 +109,7 @@ impl World {
             Self::PriorityTags => "a switch that adds priority tags",
             Self::Vpn => "a VPN to everything outside",
             Self::ExitNode => "a VPN's exit node",
+            Self::FarApart => "hosts far apart: 300 ms of round trip",
             Self::BondedVlan => "a VLAN on two bonded cards",
             Self::Ipsec => "IPsec between the nodes",
             Self::Cards => "real network cards",
@@ -203,6 +206,11 @@ impl World {
                     }
                 }
             }
+            Self::FarApart => {
+                for node in nodes {
+                    external.keep(lengthen_cable(lab, node)?);
+                }
+            }
             Self::BondedVlan => bond_cards(lab, external.router())?,
             Self::SmallMtu | Self::SmallMtuInSilence => {
                 if let Some(node) = nodes.last() {
@@ -215,6 +223,19 @@ impl World {
         }
         Ok(external)
     }
+}
+
+/// Puts a cable between a node and the switch that a packet needs a quarter of 300 ms for.
+fn lengthen_cable(lab: &Lab, node: &Node) -> Result<Cable> {
+    let (switch, port) = (lab.switch()?, node.name());
+    let [bridge, near, far] = ["bridge", "near", "far"].map(|part| format!("{port}-{part}"));
+    let delay = std::time::Duration::from_millis(75);
+    let cable = Cable::with_delay(Mode::Tap, (switch, &near), (switch, &far), lab.mtu(), delay)?;
+    underlay::create_bridge(switch, &bridge, lab.mtu())?;
+    for (device, bridge) in [(port, &*bridge), (&far, &bridge), (&near, underlay::BRIDGE)] {
+        switch.ip(&format!("link set {device} master {bridge} up"))?;
+    }
+    Ok(cable)
 }
 
 /// Leaves a node only its own address, and the routes by its gateway.
