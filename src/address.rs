@@ -92,7 +92,15 @@ impl Host {
         }
         let Some(known) = known.filter(|known| !known.mac.is_empty()) else { return Standing::Waiting };
         let Some(now) = self.cards.get(&known.mac).map(|addresses| others(addresses, node.listen)) else {
-            return Standing::OtherMachine;
+            // The card itself may come late.
+            let is_connected = |(mac, addresses): (&Vec<u8>, _)| {
+                !mac.is_empty() && !others(addresses, node.listen).is_empty()
+            };
+            return if self.cards.iter().any(is_connected) {
+                Standing::OtherMachine
+            } else {
+                Standing::Waiting
+            };
         };
         let mut new = now.difference(&known.others).filter(|new| configured.is_none_or(|it| it == **new));
         match (new.next(), new.next()) {
@@ -147,7 +155,7 @@ impl Standing {
                 format!(
                     "this host may be a clone: the node had the address {listen} on another machine or network card"
                 ),
-                either(),
+                format!("wait if that card comes late; {}", either()),
             ),
             Self::Clone(original) => (
                 format!("this host is a clone of the node that runs at {original}"),
@@ -207,6 +215,7 @@ mod tests {
     fn in_doubt_the_host_waits() {
         let (known, now) = (host("a", &[(1, &[1])]).fingerprint(ip(1)), host("a", &[(1, &[2])]));
         let translated = Addresses { advertised: ip(200), ..NODE };
+        assert_eq!(standing(&[1], &host("a", &[(2, &[])])), Standing::Waiting);
         assert_eq!(now.standing(NODE, None, None), Standing::Waiting);
         assert_eq!(now.standing(NODE, known.as_ref(), Some(ip(1))), Standing::Waiting);
         assert_eq!(now.standing(translated, known.as_ref(), None), Standing::Waiting);
