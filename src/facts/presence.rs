@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{NodeFact, View};
+use super::View;
 use crate::model::NodeId;
 use crate::reachability::{Hearsay, Peer, WATCHED_PEERS};
 
@@ -36,6 +36,18 @@ impl Presence {
 }
 
 impl View {
+    /// The VTEPs of the [unheard](View::unheard) nodes that are not lost. What an earlier agent has written about them into the
+    /// tables is all that is known, and stays.
+    pub fn vteps_to_keep(&self) -> BTreeMap<IpAddr, Presence> {
+        let unheard = self.unheard().map(|(node, vtep)| (vtep, self.presence(node)));
+        let mut kept: BTreeMap<_, _> = unheard.filter(|(_, presence)| *presence != Presence::Lost).collect();
+        if !kept.is_empty() {
+            let known: BTreeSet<_> = self.nodes().map(|(_, fact)| fact.vtep).collect();
+            kept.retain(|vtep, _| !known.contains(vtep));
+        }
+        kept
+    }
+
     /// The peers that the node `me` asks whether they are alive. `vtep` and `mtu` are those of its own underlay.
     ///
     /// It watches those that follow it in the order of the ids, so each node is watched by as many as it watches.
@@ -47,14 +59,15 @@ impl View {
             let latest = missed_since.entry(*node).or_default();
             *latest = (*latest).max(*since);
         }
-        let peer = |node: NodeId, fact: &NodeFact, has_departed: bool| {
+        let peer = |node: NodeId, vtep: IpAddr, own_mtu: u16, has_departed: bool| {
             let (is_unattended, missed_since) = (self.is_unattended(node), missed_since.get(&node).copied());
             let hearsay = Hearsay { has_departed, is_unattended, missed_since };
-            (node, Peer { vtep: fact.vtep, mtu: fact.underlay_mtu.min(mtu), is_watched: false, hearsay })
+            (node, Peer { vtep, mtu: own_mtu.min(mtu), is_watched: false, hearsay })
         };
-        let shown = self.nodes().map(|(node, fact)| peer(node, fact, false));
-        let mut peers: BTreeMap<_, _> =
-            shown.chain(self.departed().map(|(node, fact)| peer(node, fact, true))).collect();
+        let shown = self.nodes().map(|(node, fact)| peer(node, fact.vtep, fact.underlay_mtu, false));
+        let departed = self.departed().map(|(node, fact)| peer(node, fact.vtep, fact.underlay_mtu, true));
+        let unheard = self.unheard().map(|(node, vtep)| peer(node, vtep, mtu, true));
+        let mut peers: BTreeMap<_, _> = shown.chain(departed).chain(unheard).collect();
 
         // A host that has joined again, or that has got another one's address, must not answer for the former node.
         let is_attended = |peer: &Peer| !peer.hearsay.has_departed && !peer.hearsay.is_unattended;

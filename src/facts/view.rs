@@ -4,6 +4,7 @@
 //! needs only one new `NodeView` and copies 1,000 pointers, whatever the number of endpoints.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ pub struct View {
     /// What this node has observed against some of them.
     doubts: BTreeMap<NodeId, Presence>,
     departed: BTreeMap<NodeId, NodeFact>,
+    unheard: BTreeMap<NodeId, IpAddr>,
 }
 
 /// The facts of one node.
@@ -95,6 +97,16 @@ impl View {
     /// Adds a node to [`View::departed`].
     pub fn add_departed(&mut self, node: NodeId, fact: NodeFact) {
         self.departed.insert(node, fact);
+    }
+
+    /// The members of which this agent has never had facts, with their addresses. Their agents have been away since it started.
+    pub fn unheard(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
+        self.unheard.iter().map(|(node, addr)| (*node, *addr))
+    }
+
+    /// Adds a node to [`View::unheard`].
+    pub fn add_unheard(&mut self, node: NodeId, addr: IpAddr) {
+        self.unheard.insert(node, addr);
     }
 
     /// All endpoints with their nodes, in the order of the nodes' ids and then the endpoints' ids.

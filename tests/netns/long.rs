@@ -1,5 +1,6 @@
 //! Tests that take more than half a minute each: `make test-long`.
 
+mod absent_agents;
 mod ansible;
 mod churn;
 mod deploys;

@@ -30,7 +30,10 @@ impl Reconciler {
         let desired = self.desired.update(&host, input.intent, input.view, input.attachments, ifindexes);
         let mut now = observed;
         let mut complete = input.complete;
-        for action in plan::plan_tables(desired, &now, input.complete) {
+        let (mut actions, kept) =
+            (plan::plan_tables(desired, &now, input.complete), input.view.vteps_to_keep());
+        plan::spare_peers(&mut actions, &now, |vtep| kept.contains_key(vtep));
+        for action in actions {
             debug!(%action, "table");
             let result = self.data_path.apply(&action);
             if result.is_ok() {

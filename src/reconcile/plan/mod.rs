@@ -8,6 +8,7 @@ mod services;
 pub use services::plan_services;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use super::desired::DesiredLinks;
 use super::links::{FarEnd, LinkAction, Links, VethSpec};
@@ -122,6 +123,20 @@ pub fn plan_tables(desired: &Tables, observed: &Tables, complete: bool) -> Vec<T
         );
     }
     plan
+}
+
+/// Removes the steps from a plan that would delete what leads to these VTEPs.
+pub fn spare_peers(plan: &mut Vec<TableAction>, observed: &Tables, is_spared: impl Fn(&IpAddr) -> bool) {
+    let is_theirs =
+        |key| matches!(observed.fdb.get(&key), Some(Destination::Remote { vtep, .. }) if is_spared(vtep));
+    plan.retain(|action| match action {
+        TableAction::DeleteVtep(vtep) => !is_spared(vtep),
+        TableAction::DeleteFdb(vni, mac) => !is_theirs((*vni, *mac)),
+        TableAction::DeleteNeighbour(vni, address) => {
+            !observed.neighbours.get(&(*vni, *address)).is_some_and(|mac| is_theirs((*vni, *mac)))
+        }
+        _ => true,
+    });
 }
 
 fn puts(desired: &Tables, observed: &Tables) -> Vec<TableAction> {

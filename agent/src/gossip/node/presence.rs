@@ -54,12 +54,18 @@ impl Node {
         let mut shown = self.shown_nodes();
         shown.retain(|node| self.intent.contains_key(node));
         let mut view = self.store.view(&shown);
-        for node in self.intent.keys() {
-            if shown.contains(node) {
-                view.set_presence(*node, self.presence(node));
-            } else if let Some(fact) = self.store.node_fact(*node) {
-                view.add_departed(*node, fact.clone());
+        for (node, listed) in &self.intent {
+            match self.store.node_fact(*node) {
+                Some(fact) if !shown.contains(node) => {
+                    view.add_departed(*node, fact.clone());
+                    continue;
+                }
+                // Until this node is settled, it removes nothing anyway.
+                None if !self.settled || self.up.contains_key(node) => continue,
+                None => view.add_unheard(*node, listed.addr.ip()),
+                Some(_) => {}
             }
+            view.set_presence(*node, self.presence(node));
         }
         view
     }

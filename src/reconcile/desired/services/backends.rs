@@ -1,6 +1,7 @@
 //! Finds the backends of services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use crate::backends::{self, Fitness};
 use crate::facts::{Presence, View};
@@ -45,6 +46,11 @@ impl Candidate<'_> {
             _ if self.entry.accepts => Fitness::Healthy,
             _ => Fitness::Unfit,
         }
+    }
+
+    /// Whether only the tables know it.
+    pub(super) const fn is_unheard(&self) -> bool {
+        self.endpoint.is_none()
     }
 
     /// The number of its ports that fail the checks.
@@ -138,21 +144,23 @@ fn give_up_lost(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
 }
 
 /// Adds the remote backends that are in the observed tables but not known yet, because the facts are incomplete.
-/// Backends that users have removed or fully drained in the meantime are left out.
+/// Backends that users have removed or fully drained in the meantime are left out, and those of VTEPs without a `presence`.
 pub(super) fn keep_observed_backends(
     backends: &mut Backends<'_>,
     services: &ReachableServices<'_>,
     intent: &Intent,
     view: &View,
     found: ObservedHost<'_>,
+    presence: impl Fn(&IpAddr) -> Option<Presence>,
 ) {
     let observed = found.tables;
     let known: BTreeSet<EndpointId> = view.endpoints().map(|(_, endpoint)| endpoint.id).collect();
     for entry in observed.backends.values().filter(|entry| !known.contains(&entry.endpoint)) {
         let service = observed.services.get(&entry.service).and_then(|entry| services.get(&entry.service));
-        let (Some((slot, service)), BackendLocation::Remote { .. }) = (service, entry.location) else {
+        let (Some((slot, service)), BackendLocation::Remote { vtep, .. }) = (service, entry.location) else {
             continue;
         };
+        let Some(presence) = presence(&vtep) else { continue };
         let mut networks = service.networks.iter().filter_map(|id| intent.networks.get(id));
         if networks.any(|network| network.vni == entry.vni) {
             let drain_state = intent.drain_state(service, entry.endpoint, None, found.now);
@@ -163,8 +171,7 @@ pub(super) fn keep_observed_backends(
             let accepts = entry.accepts && is_active;
             let entry =
                 BackendEntry { service: *slot, accepts, vip_only: accepts && !is_published, ..*entry };
-            let kept =
-                Candidate { entry, endpoint: None, is_active, is_published, presence: Presence::Present };
+            let kept = Candidate { entry, endpoint: None, is_active, is_published, presence };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);
         }
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use self::builder::ServiceBuilder;
 use super::Host;
 use crate::declared::Members;
-use crate::facts::View;
+use crate::facts::{Presence, View};
 use crate::intent::Intent;
 use crate::lb::{BackendSlot, MaglevBackends, MaglevTable, ServiceSlot, SlotAllocator, TableAllocator};
 use crate::model::{Attachment, EndpointId, MacAddr, NetworkId, Publish, PublishMode, ServiceId, Vni};
@@ -82,8 +82,11 @@ pub fn services(
         SlotAllocator::observed(observed.services.iter().map(|(slot, entry)| (*slot, entry.service)));
     let reachable = reachable_services(intent, &local_networks, &mut service_slots, &mut desired.shortages);
     let mut backends = backends::known_backends(&reachable, host, intent, view, attachments, found);
-    if !complete {
-        backends::keep_observed_backends(&mut backends, &reachable, intent, view, found);
+    let kept = view.vteps_to_keep();
+    if !complete || !kept.is_empty() {
+        let presence =
+            |vtep: &IpAddr| if complete { kept.get(vtep).copied() } else { Some(Presence::Present) };
+        backends::keep_observed_backends(&mut backends, &reachable, intent, view, found, presence);
     }
     let used_slots =
         observed.backends.iter().map(|(slot, entry)| (*slot, (entry.endpoint, entry.generation)));
@@ -106,7 +109,8 @@ pub fn services(
                 port: port.published().first(),
                 address: port.address(),
             };
-            !complete && observed.ports.get(&key).is_some_and(|entry| entry.service == slot)
+            (!complete || by_slot.values().any(backends::Candidate::is_unheard))
+                && observed.ports.get(&key).is_some_and(|entry| entry.service == slot)
         };
         let open = service.publish.iter().filter(|port| members.is_open(service, port) || was_open(port));
         let mut builder = ServiceBuilder {

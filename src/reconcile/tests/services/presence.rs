@@ -57,3 +57,15 @@ fn flows_end_only_when_their_node_is_lost_and_another_backend_can_take_them() {
     set_health(&mut world, 11, HealthState::Unhealthy, &[80]);
     assert_eq!(kept(&world), [11, 12]);
 }
+
+#[test]
+fn a_restarted_agent_keeps_the_backends_of_a_node_that_answers_but_sends_no_facts() {
+    let mut world = world();
+    let before = after(&world, &ServiceTables::default());
+    world.view = Default::default();
+    world.view.add_unheard(node_id(2), IpAddr::from([192, 0, 2, 2]));
+    for (presence, backends) in [(Presence::Unattended, 2), (Presence::Lost, 1)] {
+        world.view.set_presence(node_id(2), presence);
+        assert_eq!(after(&world, &before).backends.len(), backends, "{presence:?}");
+    }
+}
