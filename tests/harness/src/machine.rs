@@ -95,15 +95,15 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts a machine for each node of the lab, and waits until all of them can start containers.
+    /// Starts a machine for each of the first `N` nodes of the lab, and waits until all of them can start containers.
     ///
     /// # Errors
     /// The system is not installed, or a machine does not start.
     ///
     /// # Panics
-    /// The lab does not have exactly `N` nodes.
+    /// The lab has fewer nodes.
     pub fn boot_all<const N: usize>(lab: &Lab, system: System) -> Result<[Self; N]> {
-        let nodes: [&Node; N] = lab.nodes();
+        let nodes: [&Node; N] = std::array::from_fn(|index| &lab.all_nodes()[index]);
         let machines = std::thread::scope(|scope| {
             let threads = nodes.map(|node| scope.spawn(move || Self::boot(node, system)));
             threads.map(|thread| thread.join().expect("starting a machine does not panic"))
@@ -123,18 +123,36 @@ impl Machine {
         Ok(machines)
     }
 
+    /// Starts a copy of this machine's disk, with the same host name, on another node of the lab.
+    ///
+    /// # Errors
+    /// The files cannot be copied, or the copy does not start.
+    pub fn clone_to(&self, node: &Node) -> Result<Self> {
+        let mut clone = Self::new(node, self.system);
+        clone.name.clone_from(&self.name);
+        std::fs::create_dir_all(&clone.folder)?;
+        let disk = ["changes", "containerd", "containers", "docker"].map(|part| self.folder.join(part));
+        command::output(Command::new("cp").arg("--archive").args(disk).arg(&clone.folder))?;
+        clone.switch_on()?;
+        Ok(clone)
+    }
+
     fn boot(node: &Node, system: System) -> Result<Self> {
-        let mut machine = Self {
+        let mut machine = Self::new(node, system);
+        machine.switch_on()?;
+        machine.run(PREPARE_RUNTIMES)?;
+        Ok(machine)
+    }
+
+    fn new(node: &Node, system: System) -> Self {
+        Self {
             system,
             name: node.name().to_owned(),
             address: node.addr().to_string(),
             netns: node.netns().clone(),
             folder: folder(node),
             first_process: None,
-        };
-        machine.switch_on()?;
-        machine.run(PREPARE_RUNTIMES)?;
-        Ok(machine)
+        }
     }
 
     /// The host name, which is also that of the lab's node.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
+use overlay_harness::eventually;
 
 use crate::progress;
-use crate::stage::Stage;
+use crate::stage::{Stage, TIMEOUT};
 
 /// Reboots each host in turn, and so the leader, too. The client follows the host's health check.
 pub(super) fn reboot_each(stage: &mut Stage) -> Result<()> {
@@ -36,5 +37,23 @@ pub(super) fn agent_away(stage: &mut Stage) -> Result<()> {
     host.run("systemctl kill --signal KILL overlayd; systemctl stop overlayd")?;
     std::thread::sleep(ABSENCE);
     host.run("systemctl start overlayd")?;
+    stage.wait_until_whole()
+}
+
+/// Starts a clone of a manager, with its containers, and lets it leave the cluster.
+pub(super) fn clone(stage: &mut Stage) -> Result<()> {
+    let original = &stage.hosts[1];
+    progress(&format!("  starting a clone of {}", original.name()));
+    let members = || original.run("overlayctl node ls --quiet");
+    let before = members()?;
+    let clone = original.clone_to(&stage.lab.all_nodes()[stage.hosts.len()])?;
+    eventually("the clone knows what it is", TIMEOUT, || {
+        let status = clone.run("overlayctl status")?;
+        ensure!(status.contains("clone"), "{status}");
+        Ok(())
+    })?;
+    progress("  clone# overlayctl cluster leave --force");
+    clone.run("overlayctl cluster leave --force")?;
+    ensure!(members()? == before, "the members have changed");
     stage.wait_until_whole()
 }

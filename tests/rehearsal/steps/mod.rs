@@ -59,6 +59,8 @@ static APPLICATIONS: &[Step] = &[
 static HOSTS: &[Step] = &[
     step("reboot", &UPGRADED, Budget::REBOOT, maintenance::reboot_each),
     step("agent-away", &UPGRADED, Budget::NO_NAMES, maintenance::agent_away),
+    step("clone", &UPGRADED, Budget::NOTHING, maintenance::clone),
+    step("restore", &UPGRADED, Budget::NOTHING, backup::restore),
     step("power-off", &UPGRADED, Budget::FAILURE, outage::power_off),
     step("blocked-port", &UPGRADED, Budget::FAILURE, outage::block_data_port),
 ];
