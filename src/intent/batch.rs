@@ -48,7 +48,7 @@ impl Batch {
     ///
     /// # Errors
     /// The part that is refused, and why.
-    pub fn result(&self, before: &Intent) -> Result<Intent, (BatchPart, IntentError)> {
+    pub fn result(&self, before: &Intent) -> Result<Intent, (BatchPart, Box<IntentError>)> {
         let mut intent = before.clone();
         for id in &self.remove_services {
             intent.services.remove(id);
@@ -62,19 +62,19 @@ impl Batch {
             }
         }
         for &id in self.remove_networks.iter().filter(|id| before.networks.contains_key(id)) {
-            networks::remove(&mut intent, id).map_err(|error| (BatchPart::Network(id), error))?;
+            networks::remove(&mut intent, id).map_err(|error| (BatchPart::Network(id), Box::new(error)))?;
         }
         for UpdateNetwork { id, options, labels } in &self.update_networks {
             networks::update(&mut intent, *id, options, labels)
-                .map_err(|error| (BatchPart::Network(*id), error))?;
+                .map_err(|error| (BatchPart::Network(*id), Box::new(error)))?;
         }
         for request in &self.create_networks {
             let part = || BatchPart::NewNetwork(request.name.clone());
-            networks::create(&mut intent, request).map_err(|error| (part(), error))?;
+            networks::create(&mut intent, request).map_err(|error| (part(), Box::new(error)))?;
         }
         for request in &self.put_services {
             services::put(&mut intent, request)
-                .map_err(|error| (BatchPart::Service(request.name.clone()), error))?;
+                .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
         let is_changed = intent.networks != before.networks || intent.services != before.services;
         intent.version = before.version + u64::from(is_changed);
@@ -83,6 +83,6 @@ impl Batch {
 }
 
 pub(super) fn execute(intent: &mut Intent, batch: &Batch) -> Result<(), IntentError> {
-    *intent = batch.result(intent).map_err(|(_, error)| error)?;
+    *intent = batch.result(intent).map_err(|(_, error)| *error)?;
     Ok(())
 }

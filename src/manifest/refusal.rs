@@ -27,13 +27,13 @@ impl Manifest {
         batch.result(intent).map_err(|(part, error)| match part {
             BatchPart::Network(id) => match intent.networks.get(&id) {
                 Some(network) if batch.remove_networks.contains(&id) => {
-                    self.cannot_remove(network, error.into())
+                    self.cannot_remove(network, (*error).into())
                 }
-                Some(network) => self.network_refused(&network.name, error),
-                None => error.into(),
+                Some(network) => self.network_refused(&network.name, *error),
+                None => (*error).into(),
             },
-            BatchPart::NewNetwork(name) => self.network_refused(&name, error),
-            BatchPart::Service(name) => self.service_refused(&name, error),
+            BatchPart::NewNetwork(name) => self.network_refused(&name, *error),
+            BatchPart::Service(name) => self.service_refused(&name, *error),
         })?;
         Ok(intent.check_level(Level::THIRD)?)
     }

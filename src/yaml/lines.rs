@@ -21,7 +21,7 @@ impl Lines {
             Some(depth) => self.inner.values_mut().for_each(|inner| inner.respell(depth, rename)),
             None => {
                 self.inner =
-                    std::mem::take(&mut self.inner).into_iter().map(|(key, it)| (rename(&key), it)).collect()
+                    std::mem::take(&mut self.inner).into_iter().map(|(key, it)| (rename(&key), it)).collect();
             }
         }
     }

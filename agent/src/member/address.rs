@@ -117,7 +117,7 @@ impl AddressWatch {
             }
         }
         // The event loop waits for changes of the state.
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// Publishes what this host is. If it is the node, `refresh` notes its fingerprint again.

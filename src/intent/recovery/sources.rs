@@ -94,13 +94,10 @@ impl<'a> Sources<'a> {
 
     /// All versions of the things that were not removed, in the order of their rank. A thing was removed if two newer
     /// witnesses lack it, or the only one.
-    pub(super) fn candidates<K: Ord, T: PartialEq>(
+    pub(super) fn candidates<K: Ord + 'a, T: PartialEq>(
         &self,
         things: impl Fn(&'a Intent) -> &'a BTreeMap<K, T>,
-    ) -> Vec<Candidate<'a, T>>
-    where
-        K: 'a,
-    {
+    ) -> Vec<Candidate<'a, T>> {
         let mut versions: BTreeMap<&K, Vec<Candidate<'a, T>>> = BTreeMap::new();
         for source in self.all() {
             let (newest, holder) = (Revision::of(source.intent), source.nodes.first().copied());

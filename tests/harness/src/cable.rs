@@ -98,8 +98,10 @@ fn device(mode: Mode, (netns, name): (&Netns, &str)) -> Result<Arc<Iface>> {
         .context("creating a TAP or TUN device")
 }
 
+type Sender = Box<dyn Fn(&[u8])>;
+
 /// Returns a function that sends a frame after `delay`. Sending fails while the device is still down.
-fn sender(to: Arc<Iface>, delay: Duration) -> Box<dyn Fn(&[u8])> {
+fn sender(to: Arc<Iface>, delay: Duration) -> Sender {
     if delay.is_zero() {
         return Box::new(move |frame| drop(to.send(frame)));
     }

@@ -181,7 +181,7 @@ impl World {
                     .try_for_each(|node| firewall::load_iptables(lab, node, backend, firewall::PUPPET))?;
             }
             Self::Nftables => {
-                nodes.iter().try_for_each(|node| firewall::load_nftables(lab, node, firewall::NFTABLES))?
+                nodes.iter().try_for_each(|node| firewall::load_nftables(lab, node, firewall::NFTABLES))?;
             }
             Self::Ufw => nodes.iter().try_for_each(|node| firewall::enable_ufw(lab, node))?,
             Self::BlockList => nodes.iter().try_for_each(|node| firewall::load_block_list(lab, node))?,

@@ -110,7 +110,7 @@ impl Firewall {
         {
             return;
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     /// The result of the thread's latest attempt.
