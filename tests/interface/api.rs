@@ -11,8 +11,17 @@ use crate::fields::{self, Direction};
 use crate::source::{Source, last, literal, name_and_argument};
 
 pub(crate) fn lines(root: &Path) -> Result<Lines> {
-    let types =
-        Source::read(root, &["src/api", "src/model", "src/error.rs", "src/flows.rs", "src/traffic.rs"])?;
+    let types = Source::read(
+        root,
+        &[
+            "src/api",
+            "src/model",
+            "src/error.rs",
+            "src/flows.rs",
+            "src/intent/recovery/mod.rs",
+            "src/traffic.rs",
+        ],
+    )?;
     let mut lines = fields::lines(&types, "error", "ApiError", Direction::Out)?;
     let mut router = Router::default();
     Source::read(root, &["agent/src/localapi"])?.items.iter().for_each(|item| router.visit_item(item));
