@@ -3,6 +3,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::fd::AsRawFd as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -97,6 +98,8 @@ fn accept(listener: &TcpListener, name: &str, done: &AtomicBool, finishing: &Ato
                 scope.spawn(move || serve_stream(stream, from, name, done, finishing));
             }
         }
+        // A program that another test is just starting has a copy of the socket, which would go on accepting connections.
+        let _ = nix::sys::socket::shutdown(listener.as_raw_fd(), nix::sys::socket::Shutdown::Both);
     });
 }
 
