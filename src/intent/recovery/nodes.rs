@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Witness};
 use crate::intent::{Intent, members};
-use crate::model::{Node, NodeId};
+use crate::model::{Availability, Node, NodeId};
 
 /// The nodes that two members of `old` know as members, and that nobody knows as removed.
 pub(super) fn vouched_for(old: &Intent, me: NodeId, witnesses: &[&Witness]) -> BTreeSet<NodeId> {
@@ -61,10 +61,26 @@ pub(super) fn recover(
             ));
         }
     }
+    keep_drains(intent, me, &members);
     // Nodes that have come and gone since still have valid certificates.
     let gone = members.iter().flat_map(|witness| &witness.intent.removed);
     let gone: Vec<NodeId> = gone.copied().filter(|id| *id != me && !intent.nodes.contains_key(id)).collect();
     intent.removed.extend(gone);
+}
+
+/// Drains the nodes that are no witnesses, if enough witnesses have them as drained. A host in maintenance is often down.
+fn keep_drains(intent: &mut Intent, me: NodeId, witnesses: &[&Witness]) {
+    for node in intent.nodes.values_mut().filter(|node| witnesses.iter().all(|it| it.node != node.id)) {
+        let drains = witnesses.iter().filter_map(|witness| {
+            let known =
+                witness.intent.nodes.get(&node.id).filter(|it| it.availability == Availability::Drain)?;
+            Some((witness.weight(me), known.drained_at))
+        });
+        let (weight, since) = drains.fold((0, u64::MAX), |all, one| (all.0 + one.0, all.1.min(one.1)));
+        if weight >= CONFIRMED {
+            (node.availability, node.drained_at) = (Availability::Drain, since);
+        }
+    }
 }
 
 /// Adds a node that has joined since. As when it joined, it replaces a member whose address it has.

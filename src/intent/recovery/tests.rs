@@ -226,3 +226,13 @@ fn a_leftover_gives_way_to_what_was_made_since() {
     assert!(intent.network("new") == Ok(&other) && kept.vni != other.vni);
     assert!(intent.service("new").unwrap().publish.is_empty());
 }
+
+#[test]
+fn a_node_that_is_down_stays_drained_if_two_others_know_it() {
+    use crate::model::Availability::{Active, Drain};
+    let mut drained = backup();
+    let change = crate::intent::NodeChange { availability: Some(Drain), ..Default::default() };
+    apply(&mut drained, &Command::UpdateNode { node: node_id(4), change, at: 7 }).unwrap();
+    let after = |witnesses: &[_]| recover_from(&backup(), witnesses).intent.nodes[&node_id(4)].availability;
+    assert_eq!([after(&[(2, &drained)]), after(&[(2, &drained), (3, &drained)])], [Active, Drain]);
+}
