@@ -147,8 +147,8 @@ impl Standing {
             Self::NewAddress(new) => (
                 format!("this host has the address {new} instead of {listen}"),
                 format!(
-                    "a worker changes to it by itself; on a manager, run `overlayctl cluster set-address \
-                     --advertise-addr {new}`"
+                    "a worker changes to it by itself; if this node is a manager, run `overlayctl cluster set-address \
+                     --advertise-addr {new}` here"
                 ),
             ),
             Self::OtherMachine => (

@@ -125,6 +125,9 @@ pub struct BackendRow {
     pub state: BackendState,
     /// What the checks have found out, if the backend is checked.
     pub health: Option<BackendHealth>,
+    /// Why the node that sent the response prefers backends on other nodes, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<String>,
     /// The container's endpoints in the service's other networks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_endpoints: Vec<BackendEndpoint>,

@@ -29,6 +29,16 @@ impl Presence {
         self > Self::Silent
     }
 
+    /// What speaks against a backend on such a node, for users.
+    pub const fn doubt(self) -> Option<&'static str> {
+        match self {
+            Self::Lost | Self::Silent => Some("no packets pass to its node"),
+            Self::ShuttingDown => Some("its host shuts down"),
+            Self::Unattended => Some("its node's agent is away, so nobody checks it"),
+            Self::Present => None,
+        }
+    }
+
     /// Whether the node answers, and will go on doing so.
     pub fn stays(self) -> bool {
         self > Self::ShuttingDown

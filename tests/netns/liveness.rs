@@ -43,6 +43,8 @@ fn the_data_path_decides_who_gets_clients_and_who_keeps_endpoints() {
             wait_for_row(node, n3, NodeStatus::Down, true)?;
         }
         serves(n1, &["b"])?;
+        let backends = n1.ctl(&["service", "ps", "web"])?;
+        ensure!(backends.contains("Standby") && backends.contains("agent is away"), "{backends}");
         ensure!([tcp.ask(b"?")?, udp.ask(b"?")?] == ["c"; 2]);
         wait_for_ping(&b.endpoint, &c.endpoint)?;
 

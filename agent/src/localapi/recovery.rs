@@ -60,10 +60,15 @@ async fn restore_on_member(
 ) -> Result<ClusterInitialized, ApiError> {
     let (intent, addresses) = (member.intent(), member.check_is_node()?);
     let is_same_cluster = intent.cluster.as_ref().is_some_and(|cluster| cluster.id == request.backup.cluster);
-    if !is_same_cluster || member.log.read().await.is_ok() {
+    let conflict = |text: &str, hint: &str| Err(ApiError::new(ErrorCode::Conflict, text).hint(hint));
+    if !is_same_cluster {
         return Err(already_member(&intent));
     }
-    let conflict = |text: &str, hint: &str| Err(ApiError::new(ErrorCode::Conflict, text).hint(hint));
+    if member.log.read().await.is_ok() {
+        return Err(already_member(&intent).hint(
+            "its managers answer, so nothing is lost; a restore undoes no change: to undo one, change it back",
+        ));
+    }
     if member.role.status().borrow().running {
         return conflict(
             "this manager still has the managers' state, and needs no backup",

@@ -102,7 +102,10 @@ pub(super) async fn inspect(
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
     let networks = service.networks.iter().filter_map(|id| intent.networks.get(id));
     let network_names = networks.map(|network| network.name.clone()).collect();
-    let backends = backends(&intent, &rows, &service);
+    let (mut backends, snapshot) = (backends(&intent, &rows, &service), member.snapshot());
+    for row in backends.iter_mut().filter(|row| row.state == BackendState::Active) {
+        row.standby = snapshot.view.presence(row.node).doubt().map(str::to_owned);
+    }
     let service = members(&intent, &rows).as_declared(&service);
     Ok(Json(ServiceDetail { service, network_names, backends }))
 }
@@ -257,6 +260,7 @@ pub(super) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service)
             weight: row.endpoint.service.as_ref().map(|membership| membership.weight).unwrap_or_default(),
             state: backend_state(intent, row, service),
             health: backend_health(&row.endpoint),
+            standby: None,
             other_endpoints: other_endpoints.remove(&row.endpoint.id).unwrap_or_default(),
         })
         .collect();

@@ -60,8 +60,8 @@ pub(crate) fn backends(backends: &[BackendRow], list: ListArgs) -> io::Result<St
                 networks.join(", "),
                 addresses.join(", "),
                 row.weight.to_string(),
-                for_how_long(state, row),
-                row.health.as_ref().and_then(|health| health.error.clone()).unwrap_or_default(),
+                if row.standby.is_some() { "Standby".to_owned() } else { for_how_long(state, row) },
+                row.standby.clone().or_else(|| row.health.as_ref()?.error.clone()).unwrap_or_default(),
             ]
         },
     )

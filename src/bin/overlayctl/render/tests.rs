@@ -166,6 +166,7 @@ fn backend_rows() -> Vec<BackendRow> {
         weight: Weight::default(),
         state,
         health: None,
+        standby: None,
         other_endpoints: Vec::new(),
     };
     let health = |state, seconds, error: Option<&str>| {
