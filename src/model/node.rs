@@ -1,6 +1,6 @@
 //! Nodes.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -48,6 +48,11 @@ impl Node {
     /// Returns the host name and the address, for messages.
     pub fn display_name(&self) -> String {
         format!("{} ({})", self.hostname, self.addr)
+    }
+
+    /// Returns where other nodes reach this node's agent.
+    pub const fn api_addr(&self) -> SocketAddr {
+        SocketAddr::new(self.addr, self.api_port)
     }
 
     /// Takes the fields that the managers decide from `known`, and all others from `self`.

@@ -91,7 +91,7 @@ impl Peers {
         limit: Duration,
     ) -> Vec<(Node, Result<A, String>)> {
         let one = async |node: Node| {
-            let addr = SocketAddr::new(node.addr, node.api_port);
+            let addr = node.api_addr();
             let answer = match timeout(limit, self.ask_one(node.id, addr, path, query)).await {
                 Ok(answer) => answer.map_err(|error| error.to_string()),
                 Err(_) => Err(format!("no answer within {} s", limit.as_secs())),

@@ -1,6 +1,5 @@
 //! Restores a backup, and recovers a cluster from its last manager.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -49,7 +48,7 @@ async fn restore_on_new_node(
         ));
     }
     start_membership(context, Vec::new()).await?;
-    Ok(ClusterInitialized { node: id, join_token, manager: api_addr(&node), recovery: Some(report) })
+    Ok(ClusterInitialized { node: id, join_token, manager: node.api_addr(), recovery: Some(report) })
 }
 
 /// The node keeps its id and its endpoints.
@@ -98,7 +97,7 @@ async fn restore_on_member(
     let report =
         context.restart_with(Vec::new(), move |store| Ok(restoration.store(store, &inquiry)?)).await?;
     wait_for_role(&context.member()?).await;
-    Ok(ClusterInitialized { node: node.id, join_token, manager: api_addr(&node), recovery: Some(report) })
+    Ok(ClusterInitialized { node: node.id, join_token, manager: node.api_addr(), recovery: Some(report) })
 }
 
 pub(super) async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
@@ -134,8 +133,4 @@ fn own_description(member: &MemberHandle, intent: &Intent) -> Result<Node, ApiEr
     let known = intent.nodes.get(&member.node);
     let known = known.ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))?;
     Ok(Node { addr: member.address.borrow().addresses.advertised, ..known.clone() })
-}
-
-const fn api_addr(node: &Node) -> SocketAddr {
-    SocketAddr::new(node.addr, node.api_port)
 }

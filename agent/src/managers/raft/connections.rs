@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay::model::{Node, NodeId};
 use rustls::ClientConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -148,7 +148,7 @@ impl ManagerConnections {
     fn addr(&self, node: NodeId) -> Result<SocketAddr, ClientError> {
         let intent = self.0.intent.borrow();
         let node = intent.nodes.get(&node);
-        let addr = node.map(|node| SocketAddr::new(node.addr, node.api_port));
+        let addr = node.map(Node::api_addr);
         addr.ok_or_else(|| ClientError::NotSent("the intent does not contain this node".to_owned()))
     }
 }

@@ -47,16 +47,16 @@ impl Inquiry {
     ) -> Result<Self, IdentityError> {
         let (tls, mut inquiry) = (identity.client_config()?, Self::default());
         inquiry.witnesses.extend(own.map(|intent| Witness { node: me.id, addr: me.addr, intent }));
-        let (mut asked, mut heard) = (BTreeSet::from([api_addr(me)]), BTreeSet::from([me.id]));
+        let (mut asked, mut heard) = (BTreeSet::from([me.api_addr()]), BTreeSet::from([me.id]));
         for _ in 0..ROUNDS {
             let named = inquiry.witnesses.iter().flat_map(|witness| witness.intent.nodes.values());
             let is_open = |node: &&Node| !heard.contains(&node.id) && !old.removed.contains(&node.id);
             let nodes = old.nodes.values().chain(named).filter(is_open);
-            let nodes = nodes.filter(|node| asked.insert(api_addr(node)));
+            let nodes = nodes.filter(|node| asked.insert(node.api_addr()));
             let nodes: Vec<Node> = nodes.take(old.nodes.len() + MAX_NEW_ADDRESSES).cloned().collect();
             let asking = nodes.into_iter().map(|node| {
                 let tls = Arc::clone(&tls);
-                async move { (ask(&tls, api_addr(&node)).await, node) }
+                async move { (ask(&tls, node.api_addr()).await, node) }
             });
             let mut answers = stream::iter(asking).buffer_unordered(MAX_CONCURRENT);
             while let Some((answer, node)) = answers.next().await {
@@ -112,10 +112,6 @@ impl Inquiry {
         }
         recall
     }
-}
-
-pub(super) const fn api_addr(node: &Node) -> SocketAddr {
-    SocketAddr::new(node.addr, node.api_port)
 }
 
 /// Returns the node that answers at `addr`, and its replica.

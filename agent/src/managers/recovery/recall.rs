@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::inquiry::{api_addr, ask, is_earlier_release};
+use super::inquiry::{ask, is_earlier_release};
 use crate::clock::unix_seconds;
 use crate::cluster_api::client::Connection;
 use crate::cluster_api::peers::MAX_CONCURRENT;
@@ -157,7 +157,7 @@ impl RecallTask {
 
     /// Makes a node a worker again, once it has proved by its certificate that it had joined.
     async fn admit(&self, named: &Node) -> anyhow::Result<Node> {
-        let (id, response) = ask(&self.credentials.client_config(), api_addr(named)).await?;
+        let (id, response) = ask(&self.credentials.client_config(), named.api_addr()).await?;
         let own = response.intent.nodes.get(&id).filter(|_| id == named.id);
         let own = own.ok_or_else(|| anyhow::anyhow!("another node answers there"))?;
         let node = Node {
@@ -176,7 +176,7 @@ impl RecallTask {
     /// Tells a node where this manager is. Returns its leftovers once it follows.
     async fn tell(&self, node: &Node, epoch: u64) -> anyhow::Result<Leftovers> {
         let tls = self.credentials.client_config();
-        let mut connection = Connection::open(api_addr(node), &tls, server_name()).await?;
+        let mut connection = Connection::open(node.api_addr(), &tls, server_name()).await?;
         anyhow::ensure!(connection.node() == Some(node.id), "another node answers there");
         match connection.post(RECALL, &RecallRequest { manager: self.addr, epoch }).await {
             Ok(Some(leftovers)) => Ok(leftovers),

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use overlay::intent::{Intent, Leftovers, Revision};
 use tokio::time::timeout;
 
-use super::inquiry::api_addr;
 use crate::cluster_api::access::Requester;
 use crate::cluster_api::body::{HttpError, decode, encode};
 use crate::cluster_api::wire::{MAX_QUERY, RECALL, REPLICA, RecallRequest, ReplicaResponse};
@@ -75,7 +74,8 @@ async fn recall(
     let (caller, mut intents) = (requester.node().unwrap_or_default(), log.watch());
     let follows = |intent: &Arc<Intent>| {
         let own = Revision::of(intent).epoch;
-        own > epoch || own == epoch && intent.nodes.get(&caller).is_some_and(|node| api_addr(node) == manager)
+        own > epoch
+            || own == epoch && intent.nodes.get(&caller).is_some_and(|node| node.api_addr() == manager)
     };
     let (intent, link) = (Arc::clone(&intents.borrow()), log.status().borrow().clone());
     if !follows(&intent) {
