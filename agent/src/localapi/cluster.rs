@@ -1,29 +1,26 @@
 //! Creates, joins and leaves a cluster.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::extract::State;
-use overlay::address::{Addresses, Standing};
+use overlay::address::Standing;
 use overlay::api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ErrorCode,
 };
 use overlay::intent::{Cluster, Command};
-use overlay::model::{Node, NodeId, Role};
+use overlay::model::{NodeId, Role};
 
-use super::{ApiResult, Body, Context, Json, addresses, parse, recovery};
+use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
+use super::{ApiResult, Body, Context, Json, parse, recovery};
 use crate::cluster_api::Exclusion;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
-use crate::gossip::Signer;
 use crate::identity::TokenError;
 use crate::intent_follower::{self, ProposeError};
-use crate::kernel::netlink::Netlink;
-use crate::managers::{delete_membership, init_cluster};
-use crate::member::description::describe_node;
+use crate::managers::init_cluster;
 use crate::state::MemberHandle;
-use crate::store::Key;
 
 /// The time that `join` waits for the first facts from gossip.
 const GOSSIP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -149,69 +146,4 @@ async fn remove_this_node(member: &MemberHandle) -> Result<(), ProposeError> {
         Err(error) => remove().await.map_err(|_| error),
         done => done,
     }
-}
-
-/// Starts the stored membership, or deletes it if it cannot start.
-pub(super) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
-    let Err(error) = context.ask(|reply| Request::Join(seeds, reply)).await else { return Ok(()) };
-    let store = context.store.clone();
-    tokio::task::spawn_blocking(move || delete_membership(&store)).await.map_err(internal)??;
-    Err(error)
-}
-
-/// Chooses the address to advertise: the requested one, the configured one, or the source address of packets to `peer`.
-pub(super) async fn choose_addresses(
-    context: &Context,
-    (requested, listen): (Option<IpAddr>, Option<IpAddr>),
-    peer: Option<IpAddr>,
-) -> Result<Addresses, ApiError> {
-    let netlink = Netlink::open().map_err(internal)?;
-    let configured = context.config.advertise_addr.as_ref().filter(|_| requested.is_none());
-    let addr = match requested.or(addresses::of_setting(context, configured, peer).await?) {
-        Some(addr) => addr,
-        None => netlink.source_towards(peer).await.map_err(|error| {
-            ApiError::new(ErrorCode::Invalid, format!("no address to advertise: {error:#}"))
-                .hint("set --advertise-addr to an address of this node that the other nodes can reach")
-        })?,
-    };
-    let own = listen.unwrap_or(addr);
-    if own.is_ipv4() != addr.is_ipv4() {
-        let text = format!("{addr} cannot be translated to {own}, which is of another address family");
-        return Err(ApiError::new(ErrorCode::Invalid, text)
-            .hint("use two IPv4 addresses or two IPv6 addresses for --advertise-addr and --listen-addr"));
-    }
-    if let Err(error) = netlink.underlay(own, addr).await {
-        let error = ApiError::new(ErrorCode::Invalid, format!("{addr} cannot be advertised: {error:#}"));
-        let hint = match netlink.source_towards(peer).await {
-            Ok(source) if listen.is_none() && source != addr && source.is_ipv4() == addr.is_ipv4() => {
-                format!(
-                    "use an address of one of this node's interfaces; if a router or your cloud translates {addr} to \
-                     {source}, add `--listen-addr {source}`"
-                )
-            }
-            _ => "use an address of one of this node's interfaces; `ip address` lists them".to_owned(),
-        };
-        return Err(error.hint(hint));
-    }
-    Ok(Addresses { advertised: addr, listen: own })
-}
-
-/// Stores the address to listen on, if it is another one. Returns the advertised one.
-pub(super) fn store_listen_addr(context: &Context, addresses: Addresses) -> Result<IpAddr, ApiError> {
-    if addresses.listen == addresses.advertised {
-        context.store.remove(Key::ListenAddr)?;
-    } else {
-        context.store.put(Key::ListenAddr, &addresses.listen)?;
-    }
-    Ok(addresses.advertised)
-}
-
-pub(super) async fn describe_this_node(
-    context: &Context,
-    id: NodeId,
-    addr: IpAddr,
-    manager: bool,
-) -> Result<Node, ApiError> {
-    let key = Signer::load_or_create(&context.store)?.public_key();
-    describe_node(&context.config, id, addr, manager, &key).await.map_err(internal)
 }

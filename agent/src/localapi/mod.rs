@@ -9,6 +9,7 @@ mod consistency;
 mod declared;
 mod earlier_clients;
 mod endpoints;
+mod entering;
 mod first_join;
 mod flows;
 mod managers;

@@ -7,7 +7,7 @@ use overlay::api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
 use overlay::intent::Intent;
 use overlay::model::{Node, NodeId, Role};
 
-use super::cluster::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
+use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
 use super::{ApiResult, Body, Context, Json, managers, parse};
 use crate::error::{already_member, internal};
 use crate::kernel::netlink::Netlink;

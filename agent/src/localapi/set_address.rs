@@ -8,7 +8,7 @@ use overlay::intent::{Command, State as ManagersState, apply};
 use overlay::model::Node;
 use tokio::time::timeout;
 
-use super::cluster::choose_addresses;
+use super::entering::choose_addresses;
 use super::{ApiResult, Body, Context, Json, parse};
 use crate::error::internal;
 use crate::intent_follower::Home;

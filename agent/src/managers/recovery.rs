@@ -5,9 +5,10 @@
 //! | `backup` | writes and reads backups |
 //! | `inquiry` | asks the nodes for their replicas before the new epoch starts |
 //! | `recall` | tells the nodes afterwards where their manager is, and recovers from those that come late |
-//! | `routes` | how a node answers both |
+//! | `client`, `routes` | how both ask a node, and how it answers |
 
 mod backup;
+mod client;
 mod inquiry;
 mod recall;
 mod routes;

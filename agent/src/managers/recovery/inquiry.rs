@@ -1,22 +1,19 @@
 //! Asks the nodes for their replicas of the intent, before a recovery starts a new epoch. It changes nothing on them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
-use hyper::StatusCode;
 use overlay::api::RecoveryReport;
 use overlay::intent::{Intent, Revision, Witness};
 use overlay::model::{Node, NodeId};
-use rustls::ClientConfig;
 
+use super::client::{ask, is_earlier_release};
 use super::recall::Recall;
-use crate::cluster_api::Exclusion;
-use crate::cluster_api::client::{ClientError, Connection};
+use crate::cluster_api::client::ClientError;
 use crate::cluster_api::peers::MAX_CONCURRENT;
-use crate::cluster_api::wire::{REPLICA, ReplicaResponse};
-use crate::identity::{Identity, IdentityError, server_name};
+use crate::cluster_api::wire::ReplicaResponse;
+use crate::identity::{Identity, IdentityError};
 
 /// The first round asks the nodes of the old intent, the second one those that their replicas name.
 const ROUNDS: usize = 2;
@@ -114,34 +111,16 @@ impl Inquiry {
     }
 }
 
-/// Returns the node that answers at `addr`, and its replica.
-pub(super) async fn ask(
-    tls: &Arc<ClientConfig>,
-    addr: SocketAddr,
-) -> Result<(NodeId, ReplicaResponse), ClientError> {
-    let mut connection = Connection::open(addr, tls, server_name()).await?;
-    let node = connection.node().ok_or_else(|| ClientError::NotSent("no node answers there".to_owned()))?;
-    Ok((node, connection.post(REPLICA, &()).await?))
-}
-
-/// Whether the error comes from a release that lacks the routes of recovery. To a stranger, it says that it is one.
-pub(super) const fn is_earlier_release(error: &ClientError) -> bool {
-    matches!(
-        error,
-        ClientError::Excluded(Exclusion::Unknown) | ClientError::Status { status: StatusCode::NOT_FOUND, .. }
-    )
-}
-
 fn describe(error: &ClientError) -> String {
     match error {
         ClientError::Untrusted(_) => {
-            "its certificate is from another CA; if the CA was rotated since, its endpoints \
-                                      keep running, and it needs a newer backup or must leave and join again"
+            "its certificate is from another CA; if the CA was rotated since, its endpoints keep running, and \
+             it needs a newer backup or must leave and join again"
                 .to_owned()
         }
         _ if is_earlier_release(error) => {
-            "its release cannot hand over its replica, and removes endpoints from \
-                                           networks that the managers do not have"
+            "its release cannot hand over its replica, and removes endpoints from networks that the \
+             managers do not have"
                 .to_owned()
         }
         _ => format!("it does not answer: {error}"),

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
-use super::inquiry::{ask, is_earlier_release};
+use super::client::{ask, is_earlier_release};
 use crate::clock::unix_seconds;
 use crate::cluster_api::client::Connection;
 use crate::cluster_api::peers::MAX_CONCURRENT;

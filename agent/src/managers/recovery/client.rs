@@ -1,0 +1,31 @@
+//! What the inquiry and the recall both ask of a node.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use hyper::StatusCode;
+use overlay::model::NodeId;
+use rustls::ClientConfig;
+
+use crate::cluster_api::Exclusion;
+use crate::cluster_api::client::{ClientError, Connection};
+use crate::cluster_api::wire::{REPLICA, ReplicaResponse};
+use crate::identity::server_name;
+
+/// Returns the node that answers at `addr`, and its replica.
+pub(super) async fn ask(
+    tls: &Arc<ClientConfig>,
+    addr: SocketAddr,
+) -> Result<(NodeId, ReplicaResponse), ClientError> {
+    let mut connection = Connection::open(addr, tls, server_name()).await?;
+    let node = connection.node().ok_or_else(|| ClientError::NotSent("no node answers there".to_owned()))?;
+    Ok((node, connection.post(REPLICA, &()).await?))
+}
+
+/// Whether the error comes from a release that lacks the routes of recovery. To a stranger, it says that it is one.
+pub(super) const fn is_earlier_release(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::Excluded(Exclusion::Unknown) | ClientError::Status { status: StatusCode::NOT_FOUND, .. }
+    )
+}
