@@ -55,7 +55,6 @@ pub struct Member {
     /// Makes the watch of the address look again.
     check_address: Arc<Notify>,
     follower: Arc<Follower>,
-    log: Arc<dyn IntentLog>,
     role: ManagerRole,
     role_task: ManagerRoleTask,
     server: Server,
@@ -169,7 +168,6 @@ impl Member {
             address,
             check_address,
             follower,
-            log,
             role,
             role_task,
             server,
@@ -247,7 +245,7 @@ impl Member {
 
     /// Returns whether a manager is reachable now.
     pub fn reaches_manager(&self) -> bool {
-        self.log.status().borrow().reachable
+        self.follower.status().borrow().reachable
     }
 
     /// Records that the kernel has this version of the intent, and wakes those who wait for it.
@@ -275,9 +273,9 @@ impl Member {
         MemberHandle {
             node: self.node,
             address: self.address.clone(),
-            log: Arc::clone(&self.log),
+            log: Arc::<Follower>::clone(&self.follower),
             facts: self.facts.clone(),
-            manager: self.log.status(),
+            manager: self.follower.status(),
             role: self.role.clone(),
             peers: Arc::clone(&self.peers),
             applied: self.applied.subscribe(),

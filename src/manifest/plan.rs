@@ -139,7 +139,7 @@ impl<'a> Planner<'a> {
                 return Ok(());
             }
             self.check_owner(["services", name.as_str()], &request.labels, &present.labels, &differences)?;
-            if present.follows_labels() && !follows_labels(&wanted.labels) {
+            if present.follows_labels() && !Service::marks_as_following(&wanted.labels) {
                 let (key, value) = Service::FOLLOWS_LABELS;
                 self.plan.warnings.push(format!(
                     "the service {name} no longer follows its containers' labels; the label `{key}: {value}` changes that"
@@ -164,7 +164,7 @@ impl<'a> Planner<'a> {
         request: &ServiceCreate,
         present: Option<&Service>,
     ) -> Result<ServiceCreate, ApiError> {
-        let follows = follows_labels(&request.labels);
+        let follows = Service::marks_as_following(&request.labels);
         if follows && !request.publish.is_empty() {
             let hint = format!("remove `publish`, or the label {}", Service::FOLLOWS_LABELS.0);
             let error = invalid("the service follows labels, so its containers publish its ports", hint);
@@ -237,7 +237,7 @@ impl<'a> Planner<'a> {
                 Publish::first_shared(&[*port], &taken).is_none() || self.members.is_open(service, port)
             };
             if let Some(put) = batch.put_services.iter_mut().find(|put| put.id == service.id) {
-                put.publish.retain(|port| !follows_labels(&put.labels) || keeps(port));
+                put.publish.retain(|port| !Service::marks_as_following(&put.labels) || keeps(port));
                 continue;
             }
             let Service { id, name, mut networks, mut publish, options, labels, .. } = service.clone();
@@ -294,9 +294,4 @@ impl<'a> Planner<'a> {
     fn report(&mut self, kind: ObjectKind, name: &Name, result: ApplyResult, differences: Vec<Difference>) {
         self.plan.objects.push(AppliedObject { kind, name: name.clone(), result, differences });
     }
-}
-
-fn follows_labels(labels: &Labels) -> bool {
-    let (key, value) = Service::FOLLOWS_LABELS;
-    labels.get(key).is_some_and(|found| found == value)
 }

@@ -41,8 +41,13 @@ impl Service {
 
     /// Whether its ports and networks are those that its containers declare. Otherwise it is an operator's.
     pub fn follows_labels(&self) -> bool {
+        Self::marks_as_following(&self.labels)
+    }
+
+    /// Whether a service with these labels of its own [follows those of containers](Self::follows_labels).
+    pub fn marks_as_following(labels: &Labels) -> bool {
         let (key, value) = Self::FOLLOWS_LABELS;
-        self.labels.get(key).is_some_and(|found| found == value)
+        labels.get(key).is_some_and(|found| found == value)
     }
 
     /// Whether a published port leads to a backend with this declaration. One that names no port serves them all.

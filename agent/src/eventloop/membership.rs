@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::api::ApiError;
-use overlay::attach;
 use overlay::facts::View;
 use overlay::intent::Intent;
 use overlay::model::NodeId;
@@ -40,11 +39,7 @@ impl EventLoop {
         }
         let store = self.store.clone();
         let changed = tokio::task::spawn_blocking(move || change(&store)).await;
-        // These hold the log of the stopped membership.
-        self.proposals.abort_all();
-        self.reclaims.abort_all();
-        self.majority_check.abort_all();
-        self.unused_grants = attach::UnusedGrants::default();
+        self.abandon_proposals();
         self.join(seeds).await?;
         changed.map_err(crate::error::internal)
     }
@@ -69,10 +64,7 @@ impl EventLoop {
             member.gossip().wait_until_pushed().await;
             member.stop(Duration::ZERO).await;
         }
-        self.proposals.abort_all();
-        self.majority_check.abort_all();
-        self.reclaims.abort_all();
-        self.unused_grants = attach::UnusedGrants::default();
+        self.abandon_proposals();
         (self.underlay, self.underlay_error, self.grace_end) = (None, None, None);
         self.is_serving = false;
         self.monitor.set_peers(None, &BTreeMap::new());

@@ -55,6 +55,14 @@ impl EventLoop {
         }
     }
 
+    /// Ends all requests that are under way. They hold the log of a membership that has stopped.
+    pub(super) fn abandon_proposals(&mut self) {
+        self.proposals.abort_all();
+        self.reclaims.abort_all();
+        self.majority_check.abort_all();
+        self.unused_grants = attach::UnusedGrants::default();
+    }
+
     /// Proposes these commands after a delay, and repeats each one until a manager accepts or refuses it.
     pub(super) fn propose(&mut self, commands: Vec<Command>, delay: Duration) {
         let Some(member) = &self.member else { return };

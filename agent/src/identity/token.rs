@@ -6,6 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use overlay::api::{ApiError, ErrorCode};
 use overlay::hex;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
@@ -115,6 +116,12 @@ impl TokenError {
     /// What to do about the error.
     pub const fn hint(self) -> &'static str {
         "copy the whole token that `overlayctl cluster init` printed"
+    }
+}
+
+impl From<TokenError> for ApiError {
+    fn from(error: TokenError) -> Self {
+        Self::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
     }
 }
 

@@ -16,6 +16,7 @@ pub mod preflight;
 pub mod tap;
 pub mod too_big;
 pub mod user_names;
+pub(crate) mod watchdog;
 
 #[cfg(test)]
 mod testing;
@@ -35,4 +36,3 @@ impl Problem {
         Self { cause: cause.into(), hint: hint.into() }
     }
 }
-pub(crate) mod watchdog;

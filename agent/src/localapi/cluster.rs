@@ -17,7 +17,6 @@ use super::{ApiResult, Body, Context, Json, parse, recovery};
 use crate::cluster_api::Exclusion;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
-use crate::identity::TokenError;
 use crate::intent_follower::{self, ProposeError};
 use crate::managers::init_cluster;
 use crate::state::MemberHandle;
@@ -62,9 +61,7 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
     if let Ok(member) = context.member() {
         return Err(not_for_members(&member));
     }
-    let token = request.token.parse().map_err(|error: TokenError| {
-        ApiError::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
-    })?;
+    let token = request.token.parse()?;
     let addresses =
         choose_addresses(context, (request.advertise_addr, request.listen_addr), Some(request.manager.ip()))
             .await?;

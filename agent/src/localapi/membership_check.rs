@@ -11,7 +11,7 @@ use overlay::model::{Node, Role};
 
 use super::{ApiResult, Body, Context, Json, managers, parse};
 use crate::error::not_member;
-use crate::identity::{Token, TokenError};
+use crate::identity::Token;
 use crate::state::MemberHandle;
 use crate::store::Key;
 
@@ -36,9 +36,7 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
 /// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
 pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
     let request: ClusterJoin = parse(&body)?;
-    let token: Token = request.token.parse().map_err(|error: TokenError| {
-        ApiError::new(ErrorCode::Invalid, error.to_string()).hint(error.hint())
-    })?;
+    let token: Token = request.token.parse()?;
     let member = context.member()?;
     let (node, intent) = (this_node(&member)?, member.intent());
     if !intent.cluster.iter().flat_map(|cluster| cluster.trusted()).any(|cert| token.ca.is_of_pem(cert)) {
