@@ -5,7 +5,7 @@ use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Lab, Node, Topology, eventually};
 
-use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
+use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping, wait_until_told};
 
 #[test]
 fn an_agent_waits_for_its_ipv4_address() {
@@ -90,12 +90,5 @@ fn missing_address_message(node: &Node) -> String {
 }
 
 fn wait_until_missing_address_is_reported(node: &Node) -> Result<()> {
-    eventually(&format!("{} waits for its address", node.name()), TIMEOUT, || {
-        let waiting_for = node.status()?.waiting_for;
-        ensure!(
-            waiting_for.iter().any(|what| what.contains(&missing_address_message(node))),
-            "{waiting_for:?}"
-        );
-        Ok(())
-    })
+    wait_until_told(node, &missing_address_message(node))
 }

@@ -5,9 +5,9 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use overlay::api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Node, ProbeMesh, Topology, command, eventually};
+use overlay_harness::{Lab, Node, ProbeMesh, Topology, command};
 
-use crate::steps::{TIMEOUT, attach_each, create_network, expect_error, wait_for_ping};
+use crate::steps::{attach_each, create_network, expect_error, wait_for_ping, wait_until_told};
 
 #[test]
 fn a_clone_says_what_it_is_and_leaves_without_its_original() {
@@ -40,13 +40,4 @@ fn a_clone_says_what_it_is_and_leaves_without_its_original() {
 /// Gives `clone` the state of `original`. Neither agent may run.
 pub(crate) fn copy_state(original: &Node, clone: &Node) -> Result<()> {
     command::output(Command::new("cp").arg("-aT").arg(original.state_dir()).arg(clone.state_dir())).map(drop)
-}
-
-/// Waits until the node's status says that it waits for this.
-pub(crate) fn wait_until_told(node: &Node, text: &str) -> Result<()> {
-    eventually(&format!("{} says {text:?}", node.name()), TIMEOUT, || {
-        let waiting_for = node.status()?.waiting_for;
-        ensure!(waiting_for.iter().any(|what| what.contains(text)), "{waiting_for:?}");
-        Ok(())
-    })
 }

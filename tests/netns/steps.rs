@@ -43,6 +43,15 @@ pub(crate) fn attach_each<const N: usize>(
     attached.try_into().map_err(|_| anyhow::anyhow!("not one endpoint on each node"))
 }
 
+/// Waits until the node's status says that it waits for this.
+pub(crate) fn wait_until_told(node: &Node, text: &str) -> Result<()> {
+    eventually(&format!("{} says {text:?}", node.name()), TIMEOUT, || {
+        let waiting_for = node.status()?.waiting_for;
+        ensure!(waiting_for.iter().any(|what| what.contains(text)), "{waiting_for:?}");
+        Ok(())
+    })
+}
+
 /// Creates a network, attaches two endpoints on the first node and one on each other node, and starts probes between
 /// all of them.
 pub(crate) fn start_probes(lab: &Lab, nodes: [&Node; 3]) -> Result<ProbeMesh> {

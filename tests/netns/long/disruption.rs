@@ -92,7 +92,7 @@ fn only_clients_of_a_removed_backend_are_disturbed(hook: Hook, expected_source: 
 
         for node in [n3, n2] {
             node.kill()?;
-            // The agent must restart before the other nodes declare it dead.
+            // The agent must be back before the other nodes give its new clients to other backends.
             conversations.wait_for_answers(ANSWERS / 4)?;
             node.start()?;
             node.wait_ready(READY_TIMEOUT)?;

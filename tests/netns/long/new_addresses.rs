@@ -5,8 +5,10 @@ use overlay::api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Node, ProbeMesh, Topology, eventually};
 
-use crate::clones::{copy_state, wait_until_told};
-use crate::steps::{TIMEOUT, attach_each, create_network, expect_error, pairs, wait_for_ping};
+use crate::clones::copy_state;
+use crate::steps::{
+    TIMEOUT, attach_each, create_network, expect_error, pairs, wait_for_ping, wait_until_told,
+};
 
 #[test]
 fn a_worker_takes_its_new_address_by_itself_and_the_only_manager_by_a_command() {
