@@ -54,6 +54,7 @@
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 
 mod cluster;
+mod doctor;
 mod flow;
 pub mod former;
 mod interface;
@@ -80,6 +81,7 @@ pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
     ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
 };
+pub use doctor::{Finding, PathRow, Place, Severity};
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;
 pub use manifest::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};

@@ -1,0 +1,65 @@
+//! What is wrong in the cluster, and how well the nodes reach each other.
+
+use serde::{Deserialize, Serialize};
+
+/// One fault, with its place, its effect and its cure. All texts may contain users' names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// The kind of fault, such as `data_port_blocked`. Programs may rely on it; later versions add kinds.
+    pub kind: String,
+    /// How bad it is.
+    pub severity: Severity,
+    /// Where it is.
+    pub place: Place,
+    /// What is wrong, in one sentence that also names the place.
+    pub summary: String,
+    /// What was observed.
+    pub evidence: Vec<String>,
+    /// For how many seconds it has been so, at least. Nothing if that is not known.
+    pub seconds: Option<u32>,
+    /// Who suffers from it.
+    pub affected: String,
+    /// What to do.
+    pub hint: String,
+}
+
+/// How bad a fault is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Little or nothing is lost so far.
+    Warning,
+    /// Traffic is lost, or the cluster cannot be changed.
+    Error,
+}
+
+/// Where a fault is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Place {
+    /// The host names of the nodes at which the cause is. None if it is in the cluster's settings.
+    pub nodes: Vec<String>,
+    /// The network's name.
+    pub network: Option<String>,
+    /// The service's name.
+    pub service: Option<String>,
+    /// The endpoints' names.
+    pub endpoints: Vec<String>,
+}
+
+/// What one node has measured on its path to another one, with echo requests to the data port.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct PathRow {
+    /// The host name of the node that sends the requests.
+    pub from: String,
+    /// The host name of the node that replies.
+    pub to: String,
+    /// Whether replies arrive. Here and below: nothing if it is not known.
+    pub answers: Option<bool>,
+    /// The latest round trip in microseconds.
+    pub round_trip_us: Option<u32>,
+    /// The share of the recent requests that got no reply, from 0 to 1.
+    pub loss: Option<f32>,
+    /// The largest IP packet that arrives, in bytes.
+    pub mtu: Option<u16>,
+}
