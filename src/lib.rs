@@ -26,6 +26,7 @@
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`reconcile`] | the desired state of the kernel, and the steps from the observed state to it |
+//! | [`redact`] | what an archive for a bug report must not have |
 //! | [`removal`] | whether a network may be removed |
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
 //! | [`traffic`] | the traffic counters of services |
@@ -53,6 +54,7 @@ pub mod model;
 pub mod names;
 pub mod reachability;
 pub mod reconcile;
+pub mod redact;
 pub mod removal;
 pub mod stack;
 pub mod traffic;

@@ -1,58 +1,11 @@
 //! The local API of the agent, for `overlayctl` and plugins: HTTP with JSON bodies on a Unix socket.
 //!
-//! | request | request body | response body |
-//! |---|---|---|
-//! | `GET /v1/status` | | [`Status`] |
-//! | `POST /v1/cluster/init` | [`ClusterInit`] | [`ClusterInitialized`] |
-//! | `POST /v1/cluster/join` | [`ClusterJoin`] | [`ClusterJoined`] |
-//! | `POST /v1/cluster/check-init`: succeeds if that request is fulfilled already | [`ClusterInit`] | [`ClusterInitialized`] |
-//! | `POST /v1/cluster/check-join`: the same | [`ClusterJoin`] | [`ClusterJoined`] |
-//! | `POST /v1/cluster/leave` | [`ClusterLeave`] | [`ClusterLeft`] |
-//! | `POST /v1/cluster/set-address` | [`ClusterSetAddress`] | [`ClusterAddressSet`] |
-//! | `POST /v1/cluster/join-token` | [`JoinTokenQuery`] | [`JoinToken`] |
-//! | `GET /v1/cluster/ca` | | [`Rotation`] |
-//! | `POST /v1/cluster/ca`: starts a rotation | | [`Rotation`] |
-//! | `GET /v1/cluster/key` | | [`Rotation`] |
-//! | `POST /v1/cluster/key`: starts a rotation | | [`Rotation`] |
-//! | `GET /v1/cluster/backup` | | [`Backup`] |
-//! | `POST /v1/cluster/restore` | [`ClusterRestore`] | [`ClusterInitialized`] |
-//! | `GET /v1/nodes` | | `[`[`NodeRow`]`]` |
-//! | `GET /v1/nodes/{host name or id}` | | [`NodeDetail`] |
-//! | `POST /v1/nodes/{host name or id}` | [`NodeUpdate`] | [`IntentVersion`] |
-//! | `POST /v1/nodes/{host name or id}/role` | [`NodeRole`] | [`IntentVersion`] |
-//! | `DELETE /v1/nodes/{host name or id}` | [`NodeRemove`] | [`NodeRow`] |
-//! | `POST /v1/local/prepare-shutdown` | | [`ShutdownPrepared`] |
-//! | `GET /v1/networks` | | `[`[`Network`]`]` |
-//! | `POST /v1/networks` | [`NetworkCreate`] | [`Network`] |
-//! | `GET /v1/networks/{name or id}` | | [`NetworkDetail`] |
-//! | `DELETE /v1/networks/{name or id}` | | [`Network`] |
-//! | `POST /v1/networks/{name or id}/remove-unused`: only if every node says that it has no use for it | | [`Network`] |
-//! | `GET /v1/endpoints` | | `[`[`EndpointRow`]`]` |
-//! | `POST /v1/endpoints` | [`EndpointAttach`] | [`EndpointRow`] |
-//! | `GET /v1/endpoints/{name, network/name or id}` | | [`EndpointRow`] |
-//! | `POST /v1/endpoints/{name, network/name or id}` | [`EndpointUpdate`] | [`EndpointRow`] |
-//! | `DELETE /v1/endpoints/{name, network/name or id}` | | [`EndpointRow`] |
-//! | `GET /v1/endpoints/{name, network/name or id}/interface`: only on its node | | [`EndpointInterface`] |
-//! | `GET /v1/local/networks`: those that this node knows | | `[`[`Network`]`]` |
-//! | `GET /v1/local/endpoints`: those on this node | | `[`[`EndpointRow`]`]` |
-//! | `POST /v1/local/address` | [`AddressQuery`] | an IP address |
-//! | `GET /v1/services` | | `[`[`ServiceRow`]`]` |
-//! | `POST /v1/services` | [`ServiceCreate`] | [`ServiceChanged`] |
-//! | `GET /v1/services/{name or id}` | | [`ServiceDetail`] |
-//! | `POST /v1/services/{name or id}` | [`ServiceUpdate`] | [`ServiceChanged`] |
-//! | `DELETE /v1/services/{name or id}` | | [`Service`](crate::model::Service) |
-//! | `POST /v1/apply` | [`Apply`] | [`Applied`] |
-//! | `POST /v1/backends/{service.endpoint}` | [`BackendUpdate`] | [`IntentVersion`] |
-//! | `POST /v1/confirm` | [`ConfirmRequest`] | [`ConfirmResponse`] |
-//! | `GET /v1/stats`, `GET /v1/stats/{service's name or id}` | | [`Stats`] |
-//! | `POST /v1/flows` | [`FlowQuery`] | [`FlowList`] |
-//! | `POST /v1/flows/flush` | [`FlowFlush`] | [`FlowsFlushed`] |
-//!
-//! Names and ids in a path are percent-encoded where necessary: the `/` in `network/name` becomes `%2F`. Every error is
-//! an [`ApiError`] with a 4xx or 5xx status. A request body must not contain unknown fields.
+//! `docs/reference/openapi.json` describes each route. `make reference` writes it from the agent's router, the doc
+//! comments of its handlers, and these types with their doc comments.
 //!
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 
+mod capture;
 mod cluster;
 mod doctor;
 mod flow;
@@ -77,6 +30,7 @@ use crate::model::{
 
 pub use crate::error::{ApiError, ErrorCode};
 pub use crate::intent::RecoveryReport;
+pub use capture::Capture;
 pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
     ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,

@@ -1,6 +1,7 @@
 //! The agent's kernel adapters. No other module of the agent talks to the kernel's networking or BPF interfaces.
 
 pub mod bpf;
+pub mod capture;
 pub mod docker_dns;
 mod driver;
 pub(crate) mod fd_store;

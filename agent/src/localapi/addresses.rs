@@ -10,6 +10,7 @@ use super::{ApiResult, Body, Context, Json, parse};
 use crate::error::internal;
 use crate::kernel::netlink::Netlink;
 
+/// Returns the IP address of this node that an interface's name or an address stands for.
 pub(super) async fn find(State(context): State<Context>, body: Body) -> ApiResult<IpAddr> {
     let AddressQuery { address, peer } = parse(&body)?;
     Ok(Json(resolve(&context, &address, peer).await?))

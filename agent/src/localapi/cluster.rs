@@ -24,6 +24,7 @@ use crate::state::MemberHandle;
 /// The time that `join` waits for the first facts from gossip.
 const GOSSIP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Creates a cluster with this node as its first manager, or recovers one that has lost its majority.
 pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterInit = parse(&body)?;
     if request.force_new_cluster {
@@ -51,6 +52,7 @@ fn not_for_members(member: &MemberHandle) -> ApiError {
     member.check_is_node().err().unwrap_or_else(|| already_member(&member.intent()))
 }
 
+/// Joins this node to a cluster.
 pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
     let request: ClusterJoin = parse(&body)?;
     Ok(Json(join_with(&context, request).await?))
@@ -79,6 +81,7 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
     Ok(ClusterJoined { node: id, role: if manager { Role::Manager } else { Role::Worker } })
 }
 
+/// Removes this node from its cluster.
 pub(super) async fn leave(State(context): State<Context>, body: Body) -> ApiResult<ClusterLeft> {
     let ClusterLeave { force } = parse(&body)?;
     let member = context.member()?;

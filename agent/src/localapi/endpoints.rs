@@ -35,6 +35,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between these attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Lists the endpoints of all nodes.
 pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
     let member = context.member()?;
     Ok(Json(rows(&context, &member)))
@@ -51,6 +52,7 @@ pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<
     Ok(Json(local.filter_map(|attachment| row_of(&context, member, attachment).ok()).collect()))
 }
 
+/// Attaches a network namespace of this node to a network.
 pub(super) async fn attach(State(context): State<Context>, body: Body) -> ApiResult<EndpointRow> {
     let mut request: EndpointAttach = parse(&body)?;
     let member = context.member()?;
@@ -105,6 +107,7 @@ pub(super) async fn attach(State(context): State<Context>, body: Body) -> ApiRes
     }
 }
 
+/// Returns an endpoint of any node.
 pub(super) async fn inspect(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -114,6 +117,7 @@ pub(super) async fn inspect(
     Ok(Json(row(&context, &member, node, endpoint)?))
 }
 
+/// Returns the interface of an endpoint of this node, as the kernel has it.
 pub(super) async fn interface(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -127,6 +131,7 @@ pub(super) async fn interface(
     Ok(Json(interface.ok_or(gone)?))
 }
 
+/// Changes an endpoint of this node.
 pub(super) async fn update(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -151,6 +156,7 @@ pub(super) async fn update(
     }
 }
 
+/// Detaches an endpoint of this node.
 pub(super) async fn detach(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -183,7 +189,7 @@ pub(super) fn rows(context: &Context, member: &MemberHandle) -> Vec<EndpointRow>
     rows
 }
 
-fn resolve(
+pub(super) fn resolve(
     state: &AgentState,
     member: &MemberHandle,
     reference: &str,
@@ -203,7 +209,7 @@ fn row_of(
     row(context, member, member.node, attachment.endpoint.clone())
 }
 
-fn row(
+pub(super) fn row(
     context: &Context,
     member: &MemberHandle,
     node: NodeId,

@@ -16,6 +16,7 @@ use crate::error::internal;
 use crate::kernel::bpf::Observer;
 use crate::state::MemberHandle;
 
+/// Lists the flows of this node.
 pub(super) async fn list(State(context): State<Context>, body: Body) -> ApiResult<FlowList> {
     let query: FlowQueryBody = parse(&body)?;
     let member = context.member()?;
@@ -41,6 +42,7 @@ pub(super) async fn list(State(context): State<Context>, body: Body) -> ApiResul
     Ok(Json(FlowList { flows: rows(&context, &member, &recent, &backends), total: recent.total() }))
 }
 
+/// Deletes flows of this node.
 pub(super) async fn flush(State(context): State<Context>, body: Body) -> ApiResult<FlowsFlushed> {
     let FlowFlush { all, service, backend } = parse(&body)?;
     let selects = service.is_some() || backend.is_some();

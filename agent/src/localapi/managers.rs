@@ -13,6 +13,7 @@ use crate::identity::{Authority, Secret, Token, TokenError};
 use crate::managers::{self, RaftRequestError};
 use crate::state::MemberHandle;
 
+/// Returns or replaces a join token. Only a manager can.
 pub(super) async fn join_token(State(context): State<Context>, body: Body) -> ApiResult<JoinToken> {
     let JoinTokenQuery { role, rotate } = parse(&body)?;
     let member = context.member()?;
@@ -50,6 +51,7 @@ fn own_addr(intent: &Intent, context: &Context, member: &MemberHandle) -> Result
     addr.ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))
 }
 
+/// Returns a backup of the managers' state, with its secrets. Only a manager can.
 pub(super) async fn backup(State(context): State<Context>) -> ApiResult<Backup> {
     let member = context.member()?;
     member.role.secrets().map_err(|error| not_a_manager(&member, &error))?;

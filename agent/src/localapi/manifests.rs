@@ -21,6 +21,7 @@ const ATTEMPTS: usize = 3;
 /// How many ports one question to the nodes has: as many as one service can publish.
 const PORTS_PER_QUESTION: usize = 100;
 
+/// Makes networks and services as a manifest says.
 pub(super) async fn apply(State(context): State<Context>, body: Body) -> ApiResult<Applied> {
     let Apply { file, content, name, prune, dry_run } = parse(&body)?;
     let mut manifest = spawn_blocking(move || manifest::read(&file, &content)).await.map_err(internal)??;

@@ -15,6 +15,7 @@ use crate::identity::Token;
 use crate::state::MemberHandle;
 use crate::store::Key;
 
+/// Succeeds if this request for `POST /v1/cluster/init` is fulfilled already. Changes nothing.
 pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterInit = parse(&body)?;
     let member = context.member()?;
@@ -33,6 +34,8 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     }))
 }
 
+/// Succeeds if this request for `POST /v1/cluster/join` is fulfilled already. Changes nothing.
+///
 /// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
 pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
     let request: ClusterJoin = parse(&body)?;

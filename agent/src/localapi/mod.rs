@@ -4,6 +4,7 @@
 
 mod addresses;
 mod audit;
+mod capture;
 mod cluster;
 mod consistency;
 mod declared;
@@ -70,6 +71,8 @@ struct Context {
     entering: Arc<Mutex<()>>,
     /// Why this node has not joined by itself, if its settings ask for that.
     first_join: watch::Sender<Option<String>>,
+    /// Whether the agent stops. Then a response that streams must end, because the agent waits for it.
+    stopping: watch::Sender<bool>,
 }
 
 /// The result of a handler: a JSON value or an error.
@@ -114,7 +117,7 @@ fn parse<T: DeserializeOwned>(body: &Body) -> Result<T, ApiError> {
     let body = if body.is_empty() { b"{}".as_slice() } else { body.as_ref() };
     let invalid = |error: &dyn std::fmt::Display| {
         ApiError::new(ErrorCode::Invalid, format!("the request's body is invalid for this path: {error}"))
-            .hint("use the overlayctl of the agent's version; src/api describes the bodies")
+            .hint("use the overlayctl of the agent's version; /usr/share/doc/overlayd/openapi.json describes the bodies")
     };
     let (mut json, mut unknown) = (serde_json::Deserializer::from_slice(body), None);
     let request = serde_ignored::deserialize(&mut json, |path| {
@@ -215,8 +218,14 @@ impl LocalApi {
         observer: Arc<Observer>,
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let (grant_lock, entering, first_join) = Default::default();
-        let context = Context { config, store, state, requests, observer, grant_lock, entering, first_join };
+        let (grant_lock, entering, first_join, stopping) = Default::default();
+        let context =
+            Context { config, store, state, requests, observer, grant_lock, entering, first_join, stopping };
+        let stopping = context.stopping.clone();
+        let stop = async move {
+            stop.await;
+            stopping.send_replace(true);
+        };
         tokio::spawn(first_join::run(context.clone()));
         let router = router(context);
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())
@@ -227,6 +236,7 @@ impl LocalApi {
     }
 }
 
+/// The doc comment of each handler is its description in `docs/reference/openapi.json`.
 fn router(context: Context) -> Router {
     let service_routes = Router::new()
         .route("/v1/services", get(services::list).post(services::create))
@@ -264,6 +274,7 @@ fn router(context: Context) -> Router {
             "/v1/endpoints/{reference}",
             get(endpoints::inspect).post(endpoints::update).delete(endpoints::detach),
         )
+        .route("/v1/endpoints/{reference}/capture", post(capture::stream))
         .route("/v1/endpoints/{reference}/interface", get(endpoints::interface))
         .route("/v1/local/address", post(addresses::find))
         .route("/v1/local/endpoints", get(endpoints::list_local))
@@ -301,5 +312,7 @@ fn group_id(name: &str) -> anyhow::Result<Gid> {
 async fn no_such_path(method: axum::http::Method, uri: Uri) -> ErrorResponse {
     let error =
         ApiError::new(ErrorCode::NotFound, format!("the local API has no path {method} {}", uri.path()));
-    ErrorResponse(error.hint("use the overlayctl of the agent's version; src/api lists the paths"))
+    ErrorResponse(error.hint(
+        "use the overlayctl of the agent's version; /usr/share/doc/overlayd/openapi.json lists the paths",
+    ))
 }

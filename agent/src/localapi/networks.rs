@@ -14,6 +14,7 @@ use crate::error::internal;
 use crate::needs;
 use crate::state::MemberHandle;
 
+/// Lists the networks.
 pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
     let mut networks: Vec<_> = context.member()?.intent().networks.values().cloned().collect();
     networks.sort_by(|a, b| a.name.cmp(&b.name));
@@ -26,6 +27,7 @@ pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<
     Ok(Json(networks.unwrap_or_default().into_values().map(NetworkBody::from).collect()))
 }
 
+/// Creates a network.
 pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<NetworkBody> {
     let request: NetworkCreateBody = parse(&body)?;
     let request = NetworkCreate::try_from(request)?;
@@ -45,6 +47,7 @@ pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiRes
     Ok(Json(network.into()))
 }
 
+/// Returns a network with its endpoints and services.
 pub(super) async fn inspect(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -59,6 +62,7 @@ pub(super) async fn inspect(
     Ok(Json(NetworkDetail { network, effective_mtu, endpoints, services }))
 }
 
+/// Removes a network.
 pub(super) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -66,6 +70,7 @@ pub(super) async fn remove(
     remove_unless(Keep::ForContainers, &context, &reference).await
 }
 
+/// Removes a network, but only if every node says that it has no use for it.
 pub(super) async fn remove_unused(
     State(context): State<Context>,
     Path(reference): Path<String>,

@@ -27,6 +27,7 @@ use crate::state::{AgentState, LocalState, MemberHandle};
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Lists the nodes.
 pub(super) async fn list(
     State(context): State<Context>,
     Extension(RaftStatus(raft_status)): Extension<RaftStatus>,
@@ -38,6 +39,7 @@ pub(super) async fn list(
     Ok(Json(rows))
 }
 
+/// Returns a node.
 pub(super) async fn inspect(
     State(context): State<Context>,
     Extension(RaftStatus(raft_status)): Extension<RaftStatus>,
@@ -56,6 +58,7 @@ pub(super) async fn inspect(
     }))
 }
 
+/// Changes the availability or the labels of a node.
 pub(super) async fn update(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -72,6 +75,7 @@ pub(super) async fn update(
     version_after(&member, is_applied).await
 }
 
+/// Drains this node, because its host shuts down.
 pub(super) async fn prepare_shutdown(State(context): State<Context>) -> ApiResult<ShutdownPrepared> {
     context.ask(Request::PrepareShutdown).await?;
     let state = context.state();
@@ -80,6 +84,7 @@ pub(super) async fn prepare_shutdown(State(context): State<Context>) -> ApiResul
     Ok(Json(ShutdownPrepared { wait: Seconds(wait.as_secs().try_into().unwrap_or_default()) }))
 }
 
+/// Promotes or demotes a node.
 pub(super) async fn set_role(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -115,6 +120,7 @@ async fn wait_for_role(member: &MemberHandle, node: NodeId, manager: bool) -> Re
     })
 }
 
+/// Removes a node from the cluster.
 pub(super) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,

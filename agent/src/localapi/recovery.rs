@@ -17,6 +17,7 @@ use crate::state::MemberHandle;
 /// The time that a recovery waits for the manager role to start.
 const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Restores a cluster from a backup, with this node as its only manager.
 pub(super) async fn restore(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterRestore = parse(&body)?;
     let _entering = context.entering.lock().await;

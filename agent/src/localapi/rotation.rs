@@ -11,6 +11,7 @@ use super::{ApiResult, Context, Json};
 use crate::error::not_member;
 use crate::identity::{Authority, CaDigest, IdentityError};
 
+/// Returns the progress of the CA's rotation.
 pub(super) async fn ca(State(context): State<Context>) -> ApiResult<Rotation> {
     let member = context.member()?;
     let intent = member.intent();
@@ -35,6 +36,7 @@ fn digest(cert: &str) -> Result<String, IdentityError> {
     Ok(CaDigest::of(&CertificateDer::from_pem_slice(cert.as_bytes())?).to_string())
 }
 
+/// Starts a rotation of the CA.
 pub(super) async fn rotate_ca(State(context): State<Context>) -> ApiResult<Rotation> {
     let member = context.member()?;
     let intent = member.intent();
@@ -45,10 +47,12 @@ pub(super) async fn rotate_ca(State(context): State<Context>) -> ApiResult<Rotat
     Ok(Json(Rotation { newest, under_way: true, waiting_for: Vec::new() }))
 }
 
+/// Returns the progress of the gossip key's rotation.
 pub(super) async fn key(State(context): State<Context>) -> ApiResult<Rotation> {
     Ok(Json(key_rotation(&context.member()?.intent())?))
 }
 
+/// Starts a rotation of the gossip key.
 pub(super) async fn rotate_key(State(context): State<Context>) -> ApiResult<Rotation> {
     let member = context.member()?;
     member.log.propose(Command::RequestGossipKeyRotation).await?;

@@ -21,6 +21,7 @@ use crate::cluster_api::wait_until_applied;
 use crate::error::internal;
 use crate::state::MemberHandle;
 
+/// Lists the services.
 pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<ServiceRow>> {
     let member = context.member()?;
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
@@ -39,6 +40,7 @@ pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<Servic
     Ok(Json(services))
 }
 
+/// Creates a service.
 pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<ServiceChanged> {
     let request: ServiceCreateBody = parse(&body)?;
     let request = ServiceCreate::try_from(request)?;
@@ -57,6 +59,7 @@ pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiRes
     Ok(Json(propose_service(&member, Command::CreateService(service), &publish).await?))
 }
 
+/// Changes a service.
 pub(super) async fn update(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -92,6 +95,7 @@ pub(super) async fn update(
     Ok(Json(changed))
 }
 
+/// Returns a service with its backends.
 pub(super) async fn inspect(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -110,6 +114,7 @@ pub(super) async fn inspect(
     Ok(Json(ServiceDetail { service, network_names, backends }))
 }
 
+/// Removes a service.
 pub(super) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -121,6 +126,7 @@ pub(super) async fn remove(
     Ok(Json(service.into()))
 }
 
+/// Drains a backend, given as `service.endpoint`, or lets it take new flows again.
 pub(super) async fn drain(
     State(context): State<Context>,
     Path(reference): Path<String>,
@@ -149,6 +155,7 @@ pub(super) async fn drain(
     version_after(&member, is_applied).await
 }
 
+/// Waits until all nodes that are alive have applied a change.
 pub(super) async fn confirm(State(context): State<Context>, body: Body) -> ApiResult<ConfirmResponse> {
     let ConfirmRequest { version, wait } = parse(&body)?;
     let member = context.member()?;

@@ -19,6 +19,7 @@ use crate::member::address::find_original;
 /// How long the command waits for the managers to accept the address. That may take an election.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Gives this node another address.
 pub(super) async fn set(State(context): State<Context>, body: Body) -> ApiResult<ClusterAddressSet> {
     let ClusterSetAddress { advertise_addr, listen_addr, manager } = parse(&body)?;
     let member = context.member()?;

@@ -13,6 +13,7 @@ use overlay_abi::DropReason;
 use super::{ApiResult, Context, Json, consistency, endpoints, flows, services};
 use crate::state::MemberHandle;
 
+/// Returns the traffic counters of all services.
 pub(super) async fn all(State(context): State<Context>) -> ApiResult<Stats> {
     let member = context.member()?;
     let mut services: Vec<_> = member.intent().services.values().cloned().collect();
@@ -20,6 +21,7 @@ pub(super) async fn all(State(context): State<Context>) -> ApiResult<Stats> {
     sum(&context, &member, &services).await
 }
 
+/// Returns the traffic counters of one service.
 pub(super) async fn one(State(context): State<Context>, Path(reference): Path<String>) -> ApiResult<Stats> {
     let member = context.member()?;
     let service =

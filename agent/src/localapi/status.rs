@@ -35,6 +35,7 @@ use crate::version;
 /// The maximum number of nodes or endpoints that one message names.
 const MAX_NAMES: usize = 5;
 
+/// Returns the state of this node.
 pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> {
     context.ask(Request::Refresh).await?;
     let state = context.state();

@@ -3,7 +3,7 @@
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
 use std::cell::RefCell;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -39,6 +39,11 @@ impl Client {
         Self { timeout: timeout.max(Duration::from_millis(1)), ..Self::new(&self.socket) }
     }
 
+    /// The agent's socket.
+    pub(crate) fn socket(&self) -> &Path {
+        &self.socket
+    }
+
     /// The reason why a response was possibly outdated, if any response was.
     pub(crate) fn stale(&self) -> Option<String> {
         self.stale.borrow().clone()
@@ -71,9 +76,35 @@ impl Client {
         self.request("DELETE", path, &serde_json::to_vec(body).map_err(io::Error::from)?)
     }
 
+    /// Sends a POST request whose response streams, and returns the connection at the start of the response's body. It has
+    /// the same errors as [`Client::get`].
+    pub(crate) fn stream(
+        &self,
+        path: &[&str],
+        body: &impl Serialize,
+    ) -> Result<BufReader<UnixStream>, Error> {
+        let request = encode("POST", path, &serde_json::to_vec(body).map_err(io::Error::from)?);
+        let failed = |source| self.connection_error(source);
+        let (mut stream, mut response) = (BufReader::new(self.send(&request).map_err(failed)?), Vec::new());
+        let mut head = (&mut stream).take(MAX_RESPONSE);
+        while !response.ends_with(b"\r\n\r\n") && head.read_until(b'\n', &mut response).map_err(failed)? > 0 {
+        }
+        if response.split(|byte| *byte == b' ').nth(1) != Some(b"200") {
+            head.read_to_end(&mut response).map_err(failed)?;
+        }
+        self.body_of("POST", path, &response)?;
+        Ok(stream)
+    }
+
     fn request<T: DeserializeOwned>(&self, method: &str, path: &[&str], body: &[u8]) -> Result<T, Error> {
         let response = self.exchange(&encode(method, path, body))?;
-        let HttpResponse { status, body, stale } = decode(&response)?;
+        serde_json::from_slice(self.body_of(method, path, &response)?)
+            .map_err(|error| Error::InvalidResponse { cause: error.to_string() })
+    }
+
+    /// Returns the body of a response, or the error that it has.
+    fn body_of<'a>(&self, method: &str, path: &[&str], response: &'a [u8]) -> Result<&'a [u8], Error> {
+        let HttpResponse { status, body, stale } = decode(response)?;
         if stale.is_some() {
             self.stale.replace(stale);
         }
@@ -85,17 +116,21 @@ impl Client {
                 Error::Api,
             ));
         }
-        serde_json::from_slice(body).map_err(|error| Error::InvalidResponse { cause: error.to_string() })
+        Ok(body)
+    }
+
+    fn send(&self, request: &[u8]) -> io::Result<UnixStream> {
+        let mut stream = UnixStream::connect(&self.socket)?;
+        stream.set_read_timeout(Some(self.timeout))?;
+        stream.set_write_timeout(Some(self.timeout))?;
+        stream.write_all(request)?;
+        Ok(stream)
     }
 
     fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
         let mut response = Vec::new();
-        let read = UnixStream::connect(&self.socket).and_then(|mut stream| {
-            stream.set_read_timeout(Some(self.timeout))?;
-            stream.set_write_timeout(Some(self.timeout))?;
-            stream.write_all(request)?;
-            stream.take(MAX_RESPONSE + 1).read_to_end(&mut response)
-        });
+        let read =
+            self.send(request).and_then(|stream| stream.take(MAX_RESPONSE + 1).read_to_end(&mut response));
         match read {
             Ok(length) if length as u64 > MAX_RESPONSE => Err(Error::TooLong { limit: MAX_RESPONSE }),
             Ok(_) => Ok(response),

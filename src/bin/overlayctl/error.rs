@@ -59,6 +59,12 @@ pub(crate) enum Error {
     /// A stack file cannot be converted.
     #[error("cannot convert {}: {cause}", .file.display())]
     InvalidStack { file: PathBuf, cause: StackError },
+    /// The agent has closed the connection of a capture, or has sent nothing for too long.
+    #[error("the capture has ended, because overlayd has stopped or hangs")]
+    CaptureEnded,
+    /// Binary output would go to a terminal.
+    #[error("the output is binary, and a terminal cannot show it")]
+    Terminal,
     /// The output could not be written.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
@@ -74,7 +80,7 @@ impl Error {
             Self::PermissionDenied { .. } => {
                 "run overlayctl as root, for example with `sudo`, or as a member of the group that `socket_group` sets in overlayd.toml"
             }
-            Self::Connection { .. } | Self::TimedOut { .. } | Self::Truncated { .. } => {
+            Self::Connection { .. } | Self::TimedOut { .. } | Self::Truncated { .. } | Self::CaptureEnded => {
                 "look at overlayd's log with `journalctl -u overlayd`, then try again"
             }
             Self::TooLong { .. } | Self::InvalidResponse { .. } => {
@@ -91,9 +97,13 @@ impl Error {
                 "check with `overlayctl status` that overlayd runs on these nodes, and that the port of the manager API (TCP 2377) is open between all nodes"
             }
             Self::File { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => {
-                "a backup never overwrites a file: choose another name, or move the existing file away"
+                "this command never overwrites a file: choose another name, or move the existing file away"
             }
             Self::File { source, .. } if source.kind() == io::ErrorKind::NotFound => "check the path",
+            Self::File { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+                "make room, or choose a file on another disk"
+            }
+            Self::Terminal => "name a file, or send the output through a pipe",
             Self::InvalidBackup { .. } => {
                 "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
             }

@@ -11,6 +11,11 @@ use overlay::model::{Attachment, MacAddr};
 use super::Netlink;
 
 impl Netlink {
+    /// The index that the far end of a veth pair of the host has in its namespace, if the pair exists.
+    pub(in crate::kernel) async fn far_end_index(&self, host_ifname: &str) -> Result<Option<u32>> {
+        Ok(self.find(host_ifname).await?.and_then(|device| device.peer))
+    }
+
     /// Reads the interface of an endpoint, if its namespace has one of that name.
     ///
     /// # Errors

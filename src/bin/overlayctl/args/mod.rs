@@ -1,6 +1,7 @@
 //! The definition of the command line, for clap. The doc comments of commands and arguments are the help texts that
 //! users read.
 
+mod capture;
 mod cluster;
 mod endpoint;
 mod flow;
@@ -10,6 +11,7 @@ mod node;
 mod parse;
 mod service;
 mod status;
+mod support;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +22,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use overlay::config::Config;
 use overlay::model::{Level, Name};
 
+pub(crate) use capture::CaptureArgs;
 pub(crate) use cluster::{
     BackupArgs, CaCommand, ClusterCommand, InitArgs, JoinArgs, JoinTokenArgs, KeyCommand, LeaveArgs,
     RestoreArgs, RotateArgs, SetAddressArgs,
@@ -35,6 +38,7 @@ pub(crate) use service::{
     WaitArgs,
 };
 pub(crate) use status::{StatusArgs, StatusFormat};
+pub(crate) use support::SupportArgs;
 
 /// Manage overlay networks, which connect containers on different Linux hosts
 ///
@@ -91,6 +95,18 @@ pub(crate) enum Command {
     Flow(FlowCommand),
     /// Show the state of this node and its problems
     Status(StatusArgs),
+    /// Write the packets that an endpoint sends and receives as pcap
+    ///
+    /// Run this on the endpoint's node. The packets are as the container sees them, and it needs no tools. The capture
+    /// runs until Ctrl-C, or until the endpoint is detached. If packets come faster than they are written, the capture
+    /// loses some and counts them. The endpoint loses none.
+    Capture(CaptureArgs),
+    /// Write an archive for a bug report
+    ///
+    /// It has the findings of "doctor", the lists of the cluster, and this node's settings, log, interfaces, routes and
+    /// firewall rules. It has no keys, no join tokens and no values of labels. This also works while the agent is stopped
+    /// or hangs. Run it as root, on each node that has the problem.
+    Support(SupportArgs),
     /// Make networks and services as a file says
     ///
     /// Run this on a manager. It makes all changes or none, and prints for each network and service whether it was

@@ -1,6 +1,7 @@
 //! The commands. There is one file for each noun, such as `network`, or verb, such as `status`. A command sends
 //! requests to the agent, and writes the output.
 
+mod capture;
 mod cluster;
 mod completion;
 mod confirm;
@@ -16,6 +17,7 @@ mod node;
 mod service;
 mod stats;
 mod status;
+mod support;
 
 use std::io::Write;
 
@@ -87,6 +89,8 @@ fn dispatch(
         Command::Flow(FlowCommand::Ls(args)) => flow::ls(client, args, out, progress),
         Command::Flow(FlowCommand::Flush(args)) => flow::flush(client, args, out),
         Command::Status(args) => status::status(client, args, out, progress),
+        Command::Capture(args) => capture::capture(client, args, out, progress),
+        Command::Support(args) => support::support(client.socket(), args, out, progress),
         Command::Apply(args) => manifest::apply(client, args, out, progress),
         Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::convert_stack(args, out, progress),

@@ -1,0 +1,95 @@
+//! `overlayctl support`: one archive for a bug report. What cannot be collected is named in it, and fails nothing.
+
+mod run;
+mod sources;
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, IsTerminal as _, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use self::sources::Part;
+use crate::args::SupportArgs;
+use crate::error::Error;
+
+const INTRODUCTION: &str = "\
+`overlayctl support` has collected these files on one node. They have names, addresses and firewall rules.
+They have no keys and no join tokens. REDACTED stands for the values of labels, the bodies of requests,
+the queries of URLs, and settings that the agent refuses.
+";
+
+pub(super) fn support(
+    socket: &Path,
+    args: &SupportArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = host.trim().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    let name = format!("overlay-support-{host}-{now}");
+    let file = args.file.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
+    let file_error = |source| Error::File { file: file.clone(), source };
+    let create =
+        || OpenOptions::new().write(true).create_new(true).mode(0o600).open(&file).map_err(file_error);
+    let is_stdout = file.as_os_str() == "-";
+    if !is_stdout {
+        // A wrong path is refused before the wait, and Ctrl-C during the wait leaves no empty file.
+        create()?;
+        fs::remove_file(&file).map_err(file_error)?;
+    } else if io::stdout().is_terminal() {
+        return Err(Error::Terminal);
+    }
+    writeln!(progress, "Collecting, for at most {} s.", run::TIMEOUT.as_secs())?;
+    let parts = sources::collect(socket, args);
+    let incomplete: Vec<_> =
+        parts.iter().filter(|part| part.problem.is_some()).map(|part| part.name).collect();
+    if !incomplete.is_empty() {
+        writeln!(
+            progress,
+            "warning: README.txt in the archive says why these are missing or incomplete: {}",
+            incomplete.join(", ")
+        )?;
+    }
+    if is_stdout {
+        return Ok(write_archive(out, &name, now, &parts)?);
+    }
+    let target = create()?;
+    if let Err(source) = write_archive(&target, &name, now, &parts).and_then(|()| target.sync_all()) {
+        // The disk may be full, which half an archive would not help.
+        fs::remove_file(&file).ok();
+        return Err(file_error(source));
+    }
+    Ok(writeln!(out, "{}", file.display())?)
+}
+
+fn write_archive(out: impl Write, folder: &str, now: u64, parts: &[Part]) -> io::Result<()> {
+    let readme = readme(parts);
+    let files = parts.iter().filter(|part| !part.content.is_empty()).map(|part| (part.name, &part.content));
+    let mut archive = tar::Builder::new(GzEncoder::new(out, Compression::default()));
+    for (name, content) in std::iter::once(("README.txt", &readme)).chain(files) {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(now);
+        header.set_uid(0);
+        header.set_gid(0);
+        archive.append_data(&mut header, format!("{folder}/{name}"), content.as_bytes())?;
+    }
+    archive.into_inner()?.finish()?.flush()
+}
+
+fn readme(parts: &[Part]) -> String {
+    let mut text = format!("{INTRODUCTION}\n");
+    for Part { name, origin, problem, .. } in parts {
+        text += &format!("{name:<24}{origin}\n");
+        for line in problem.iter().flat_map(|problem| problem.lines()) {
+            text += &format!("{:<24}! {line}\n", "");
+        }
+    }
+    text
+}

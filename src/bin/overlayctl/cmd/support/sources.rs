@@ -1,0 +1,148 @@
+//! What the archive has. Nothing here reads the agent's state directory, a backup, the keys of IPsec or WireGuard, or
+//! the command line or environment of a process; and all of it passes [`redact`].
+
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+use overlay::redact;
+
+use super::run::run;
+use crate::args::SupportArgs;
+
+/// The files with the JSON of a command of `overlayctl`. Each is a process, which can be ended if the agent hangs.
+const OVERLAYCTL: &[(&str, &str)] = &[
+    ("doctor.json", "doctor"),
+    ("status.json", "status"),
+    ("nodes.json", "node ls"),
+    ("networks.json", "network ls"),
+    ("endpoints.json", "endpoint ls"),
+    ("services.json", "service ls"),
+    ("service-stats.json", "service stats"),
+];
+
+/// The files with the output of the host's programs.
+const PROGRAMS: &[(&str, &str)] = &[
+    ("host/kernel.txt", "uname -a"),
+    ("host/time.txt", "date --rfc-3339=ns"),
+    ("host/disks.txt", "df --local --human-readable"),
+    ("host/links.txt", "ip -details -stats link"),
+    ("host/addresses.txt", "ip address"),
+    ("host/routes.txt", "ip route show table all"),
+    ("host/rules.txt", "ip -4 rule"),
+    ("host/rules6.txt", "ip -6 rule"),
+    ("host/neighbours.txt", "ip neighbour"),
+    ("host/ipsec-policies.txt", "ip xfrm policy"),
+    ("host/listeners.txt", "ss --listening --numeric --tcp --udp --processes"),
+    ("host/nftables.txt", "nft list ruleset"),
+    ("host/threads.txt", "ps -L -C overlayd -o pid,tid,stat,pcpu,rss,etimes,wchan:32,comm"),
+    (
+        "host/units.txt",
+        "systemctl show overlayd overlayd-docker -p Id,ActiveState,SubState,Result,NRestarts,ActiveEnterTimestamp",
+    ),
+    (
+        "host/kernel.log",
+        "journalctl --no-pager --dmesg --priority warning --lines 1000 --output short-iso-precise",
+    ),
+    ("version/overlayd.txt", "overlayd --version"),
+];
+
+/// The host's files.
+const FILES: &[(&str, &str)] = &[
+    ("host/os-release.txt", "/etc/os-release"),
+    ("host/memory.txt", "/proc/meminfo"),
+    ("host/load.txt", "/proc/loadavg"),
+    ("host/resolv.conf", "/etc/resolv.conf"),
+];
+
+const JOURNAL: &str =
+    "journalctl --no-pager --unit overlayd --unit overlayd-docker --lines 20000 --output short-iso-precise";
+
+/// How many bytes of a file are read at most. They are the last ones.
+const MAX_FILE: u64 = 8 << 20;
+
+/// A file of the archive.
+pub(super) struct Part {
+    pub(super) name: &'static str,
+    /// The command or the path that it comes from.
+    pub(super) origin: String,
+    pub(super) content: String,
+    /// Why it is missing or incomplete.
+    pub(super) problem: Option<String>,
+}
+
+impl Part {
+    fn new(name: &'static str, origin: &str, (content, problem): (String, Option<String>)) -> Self {
+        let problem = problem.map(|problem| redact::log(&problem));
+        Self { name, origin: redact::text(origin), content, problem }
+    }
+}
+
+/// Collects all parts at the same time.
+pub(super) fn collect(socket: &Path, args: &SupportArgs) -> Vec<Part> {
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for (name, line) in OVERLAYCTL {
+            threads.push(scope.spawn(move || json(name, line, socket)));
+        }
+        threads.push(scope.spawn(|| file("overlayd.toml", &args.config, redact::settings)));
+        threads.push(scope.spawn(|| match &args.log {
+            Some(path) => file("overlayd.log", path, |log| Ok(redact::log(log))),
+            None => program("overlayd.log", JOURNAL, redact::log),
+        }));
+        for (name, line) in PROGRAMS {
+            threads.push(scope.spawn(move || program(name, line, redact::text)));
+        }
+        let version = (<crate::args::Cli as clap::CommandFactory>::command().render_version(), None);
+        let mut others = vec![Part::new("version/overlayctl.txt", "overlayctl --version", version)];
+        others
+            .extend(FILES.iter().map(|(name, path)| file(name, Path::new(path), |it| Ok(redact::text(it)))));
+        threads.into_iter().filter_map(|thread| thread.join().ok()).chain(others).collect()
+    })
+}
+
+fn json(name: &'static str, line: &str, socket: &Path) -> Part {
+    // This path also works after an upgrade has replaced the program's file.
+    let mut command = Command::new("/proc/self/exe");
+    let (output, problem) =
+        run(command.arg("--socket").arg(socket).args(line.split(' ')).args(["-o", "json"]));
+    // Output that cannot be parsed cannot be redacted. With whole output, an exit code is a verdict, as that of `doctor`.
+    let outcome = match serde_json::from_str(&output) {
+        Ok(mut value) => {
+            redact::json(&mut value);
+            (format!("{value:#}\n"), None)
+        }
+        Err(error) => (String::new(), problem.or_else(|| Some(error.to_string()))),
+    };
+    Part::new(name, &format!("overlayctl {line} -o json"), outcome)
+}
+
+fn program(name: &'static str, line: &str, redact: fn(&str) -> String) -> Part {
+    let mut words = line.split(' ');
+    let (output, problem) = run(Command::new(words.next().unwrap_or_default()).args(words));
+    Part::new(name, line, (redact(&output), problem))
+}
+
+fn file(name: &'static str, path: &Path, redact: fn(&str) -> Result<String, String>) -> Part {
+    let outcome = match tail(path).map_err(|error| error.to_string()).and_then(|text| redact(&text)) {
+        Ok(content) => (content, None),
+        Err(problem) => (String::new(), Some(problem)),
+    };
+    Part::new(name, &path.display().to_string(), outcome)
+}
+
+/// Reads the last whole lines of a file. The end of a line alone would not show what has to be redacted in it.
+fn tail(path: &Path) -> io::Result<String> {
+    let metadata = path.metadata()?;
+    // A pipe or a device might never end.
+    if !metadata.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    let start = file.seek(SeekFrom::Start(metadata.len().saturating_sub(MAX_FILE)))?;
+    file.take(MAX_FILE).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy(&bytes);
+    Ok(if start == 0 { &text } else { text.split_once('\n').map_or("", |(_, rest)| rest) }.to_owned())
+}
