@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
-  rehearsal sim fuzz check bench clean record-interface
+  rehearsal sim fuzz check bench clean record-interface reference
 
 # Debug builds: the demo and the tests start seconds after a change.
 export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
@@ -97,6 +97,10 @@ rehearsal: build ## Upgrades Overlay and redeploys applications under load, and 
 
 record-interface: build ## Records new commands, flags, settings, routes and JSON fields, which then stay for good
 	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
+
+reference: ## Writes what is generated from the code: docs/reference and the man pages
+	@scripts/setup demo
+	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
 	cargo test --release -p overlayd --lib a_thousand_nodes -- --test-threads 1 --nocapture

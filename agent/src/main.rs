@@ -175,3 +175,8 @@ fn start(cli: Cli) -> anyhow::Result<()> {
         }
     }
 }
+
+#[test]
+fn the_reference_is_current() {
+    overlay_reference::check_program(<Cli as clap::CommandFactory>::command().name("overlayd"), "8");
+}

@@ -135,12 +135,17 @@ pub struct Publish {
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Publish")]
 struct Unchecked {
+    /// The port or the range of ports that clients connect to.
     published: PortRange,
+    /// The backends' port for the first published port.
     target: u16,
+    /// The protocol of the ports.
     #[serde(default)]
     protocol: Protocol,
+    /// Which nodes open the ports.
     #[serde(default)]
     mode: PublishMode,
+    /// The only address on which the ports are open. By default, they are open on all.
     #[serde(default)]
     address: Option<IpAddr>,
 }

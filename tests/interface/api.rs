@@ -4,14 +4,28 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use syn::visit::{self, Visit};
-use syn::{Expr, ExprMethodCall, ImplItem, Item, Pat, ReturnType, Stmt, Type, TypePath, UseTree, Visibility};
+use syn::{
+    Expr, ExprMethodCall, ImplItem, Item, ItemFn, Pat, ReturnType, Stmt, Type, TypePath, UseTree, Visibility,
+};
 
 use crate::Lines;
 use crate::fields::{self, Direction};
 use crate::source::{Source, last, literal, name_and_argument};
 
-pub(crate) fn lines(root: &Path) -> Result<Lines> {
-    let types = Source::read(
+/// A method and a path of the router, with what its handler says.
+pub(crate) struct Route {
+    pub(crate) method: String,
+    pub(crate) path: String,
+    pub(crate) handler: ItemFn,
+    /// The type that the handler parses.
+    pub(crate) request: Option<Type>,
+    /// The type that it returns as JSON.
+    pub(crate) response: Option<Type>,
+}
+
+/// The types of the bodies.
+pub(crate) fn types(root: &Path) -> Result<Source> {
+    Source::read(
         root,
         &[
             "src/api",
@@ -21,12 +35,28 @@ pub(crate) fn lines(root: &Path) -> Result<Lines> {
             "src/intent/recovery/mod.rs",
             "src/traffic.rs",
         ],
-    )?;
-    let mut lines = fields::lines(&types, "error", "ApiError", Direction::Out)?;
+    )
+}
+
+pub(crate) fn routes(root: &Path) -> Result<Vec<Route>> {
     let mut router = Router::default();
     Source::read(root, &["agent/src/localapi"])?.items.iter().for_each(|item| router.visit_item(item));
-    for (route, handler) in router.routes {
-        let (request, response) = bodies(root, &handler).with_context(|| route.clone())?;
+    let route = |(method, path, handler): (String, String, Expr)| {
+        let handler = function(root, &handler).with_context(|| format!("{method} {path}"))?;
+        let ReturnType::Type(_, result) = &handler.sig.output else { bail!("{path} returns nothing") };
+        let request = handler.block.stmts.iter().find_map(parsed_type);
+        let response = name_and_argument(result)?.1.cloned();
+        Ok(Route { method, path, handler, request, response })
+    };
+    router.routes.into_iter().map(route).collect()
+}
+
+pub(crate) fn lines(root: &Path) -> Result<Lines> {
+    let types = types(root)?;
+    let mut lines = fields::lines(&types, "error", "ApiError", Direction::Out)?;
+    for Route { method, path, request, response, .. } in routes(root)? {
+        let path = path.split('/').map(|part| if part.starts_with('{') { "*" } else { part });
+        let route = format!("{} {}", method.to_uppercase(), path.collect::<Vec<_>>().join("/"));
         if let Some(request) = request {
             lines.extend(fields::lines_of(&types, &format!("{route} takes"), &request, Direction::In)?);
         }
@@ -49,7 +79,7 @@ pub(crate) fn lines(root: &Path) -> Result<Lines> {
 /// Finds calls such as `.route("/path", get(handler).post(other))`.
 #[derive(Default)]
 struct Router {
-    routes: Vec<(String, Expr)>,
+    routes: Vec<(String, String, Expr)>,
 }
 
 impl Visit<'_> for Router {
@@ -58,11 +88,7 @@ impl Visit<'_> for Router {
         let Some(path) = call.args.first().and_then(literal).filter(|_| call.method == "route") else {
             return;
         };
-        let path = path.split('/').map(|part| if part.starts_with('{') { "*" } else { part });
-        let path = path.collect::<Vec<_>>().join("/");
-        let mut add = |method: String, handler: &Expr| {
-            self.routes.push((format!("{} {path}", method.to_uppercase()), handler.clone()));
-        };
+        let mut add = |method, handler: &Expr| self.routes.push((method, path.clone(), handler.clone()));
         let mut methods = &call.args[1];
         while let Expr::MethodCall(call) = methods {
             add(call.method.to_string(), &call.args[0]);
@@ -76,8 +102,8 @@ impl Visit<'_> for Router {
     }
 }
 
-/// The types that a handler parses and returns as JSON.
-fn bodies(root: &Path, handler: &Expr) -> Result<(Option<Type>, Option<Type>)> {
+/// The definition of a handler.
+fn function(root: &Path, handler: &Expr) -> Result<ItemFn> {
     let Expr::Path(handler) = handler else { bail!("the handler is not given as module::function") };
     let module = format!("agent/src/localapi/{}", handler.path.segments[0].ident);
     let function = Source::read(root, &[&module, &format!("{module}.rs")])?.items.into_iter().find_map(
@@ -86,9 +112,7 @@ fn bodies(root: &Path, handler: &Expr) -> Result<(Option<Type>, Option<Type>)> {
             _ => None,
         },
     );
-    let function = function.with_context(|| format!("the handler is not in {module}"))?;
-    let ReturnType::Type(_, result) = &function.sig.output else { bail!("the handler returns nothing") };
-    Ok((function.block.stmts.iter().find_map(parsed_type), name_and_argument(result)?.1.cloned()))
+    function.with_context(|| format!("the handler is not in {module}"))
 }
 
 /// The `T` of `let request: T = parse(&body)?;` or `let T { .. } = parse(&body)?;`.

@@ -14,6 +14,46 @@ pub(crate) enum Direction {
     Out,
 }
 
+impl Direction {
+    /// The type that serde uses in place of the declared one. `serialize_with` must name a function of that type.
+    pub(crate) fn stand_in(self, attributes: &[Attribute]) -> Result<Option<Type>> {
+        let keys = match self {
+            Self::In => ["from", "try_from", "with"],
+            Self::Out => ["into", "serialize_with", "with"],
+        };
+        let name = keys.into_iter().find_map(|key| serde(attributes, key));
+        Ok(name.as_deref().and_then(|name| name.split("::").next()).map(syn::parse_str).transpose()?)
+    }
+
+    /// The names of a field or a variant. One that serde skips has none.
+    pub(crate) fn names(
+        self,
+        container: &[Attribute],
+        own: &[Attribute],
+        ident: &Ident,
+    ) -> Result<Vec<String>> {
+        let (skip, aliases) = match self {
+            Self::In => ("skip_deserializing", attribute(own, "serde", "alias")),
+            Self::Out => ("skip_serializing", Vec::new()),
+        };
+        if serde(own, "skip").or(serde(own, skip)).is_some() {
+            return Ok(Vec::new());
+        }
+        let name = ident.to_string();
+        let name = match serde(container, "rename_all").as_deref() {
+            None => name,
+            Some("lowercase") => name.to_lowercase(),
+            Some("snake_case") => name.to_snake_case(),
+            Some("kebab-case") => name.to_kebab_case(),
+            Some("camelCase") => name.to_lower_camel_case(),
+            Some(other) => {
+                bail!("{name}: rename_all = {other:?} is unknown\nhint: add it in tests/interface")
+            }
+        };
+        Ok([vec![serde(own, "rename").unwrap_or(name)], aliases].concat())
+    }
+}
+
 /// Lists the type with this name. Each line starts with `prefix`.
 pub(crate) fn lines(source: &Source, prefix: &str, name: &str, direction: Direction) -> Result<Lines> {
     lines_of(source, prefix, &syn::parse_str(name)?, direction)
@@ -56,7 +96,7 @@ impl Walk<'_> {
         match self.source.find(name)? {
             Some(Item::Type(it)) => self.value(path, &it.ty),
             Some(Item::Enum(it)) => self.variants(path, it),
-            Some(Item::Struct(it)) => match self.stand_in(&it.attrs)? {
+            Some(Item::Struct(it)) => match self.direction.stand_in(&it.attrs)? {
                 Some(ty) => self.value(path, &ty),
                 None => self.fields(path, &it.attrs, &it.fields),
             },
@@ -64,25 +104,15 @@ impl Walk<'_> {
         }
     }
 
-    /// The type that serde uses in place of the declared one. `serialize_with` must name a function of that type.
-    fn stand_in(&self, attributes: &[Attribute]) -> Result<Option<Type>> {
-        let keys = match self.direction {
-            Direction::In => ["from", "try_from", "with"],
-            Direction::Out => ["into", "serialize_with", "with"],
-        };
-        let name = keys.into_iter().find_map(|key| serde(attributes, key));
-        Ok(name.as_deref().and_then(|name| name.split("::").next()).map(syn::parse_str).transpose()?)
-    }
-
     fn fields(&mut self, path: &str, container: &[Attribute], fields: &Fields) -> Result<()> {
         for field in fields {
             let has = |key| serde(&field.attrs, key).is_some();
-            let ty = self.stand_in(&field.attrs)?.unwrap_or_else(|| field.ty.clone());
+            let ty = self.direction.stand_in(&field.attrs)?.unwrap_or_else(|| field.ty.clone());
             let Some(ident) = field.ident.as_ref().filter(|_| !has("flatten")) else {
                 self.value(path, &ty)?;
                 continue;
             };
-            for name in self.names(container, &field.attrs, ident)? {
+            for name in self.direction.names(container, &field.attrs, ident)? {
                 let path = format!("{path}.{name}");
                 let has_default = has("default") || serde(container, "default").is_some();
                 match self.direction {
@@ -107,7 +137,7 @@ impl Walk<'_> {
             }
             let names = match variant.discriminant.as_ref().and_then(|(_, keyword)| literal(keyword)) {
                 Some(keyword) => vec![keyword],
-                None => self.names(&item.attrs, &variant.attrs, &variant.ident)?,
+                None => self.direction.names(&item.attrs, &variant.attrs, &variant.ident)?,
             };
             for name in names {
                 self.lines.extend(variant.fields.is_empty().then(|| format!("{path} = {name}")));
@@ -116,31 +146,9 @@ impl Walk<'_> {
         }
         Ok(())
     }
-
-    /// The names of a field or a variant. One that serde skips has none.
-    fn names(&self, container: &[Attribute], own: &[Attribute], ident: &Ident) -> Result<Vec<String>> {
-        let (skip, aliases) = match self.direction {
-            Direction::In => ("skip_deserializing", attribute(own, "serde", "alias")),
-            Direction::Out => ("skip_serializing", Vec::new()),
-        };
-        if serde(own, "skip").or(serde(own, skip)).is_some() {
-            return Ok(Vec::new());
-        }
-        let name = ident.to_string();
-        let name = match serde(container, "rename_all").as_deref() {
-            None => name,
-            Some("lowercase") => name.to_lowercase(),
-            Some("snake_case") => name.to_snake_case(),
-            Some("kebab-case") => name.to_kebab_case(),
-            Some("camelCase") => name.to_lower_camel_case(),
-            Some(other) => {
-                bail!("{name}: rename_all = {other:?} is unknown\nhint: add it in tests/interface")
-            }
-        };
-        Ok([vec![serde(own, "rename").unwrap_or(name)], aliases].concat())
-    }
 }
 
-fn serde(attributes: &[Attribute], key: &str) -> Option<String> {
+/// The value of a key in `#[serde(…)]`.
+pub(crate) fn serde(attributes: &[Attribute], key: &str) -> Option<String> {
     attribute(attributes, "serde", key).pop()
 }

@@ -8,7 +8,9 @@
 mod api;
 mod command_line;
 mod fields;
+mod openapi;
 mod runtimes;
+mod schema;
 mod source;
 
 use std::collections::BTreeSet;

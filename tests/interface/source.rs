@@ -7,8 +7,8 @@ use anyhow::{Context as _, Result, bail};
 use syn::parse::ParseStream;
 use syn::punctuated::Punctuated;
 use syn::{
-    Attribute, Expr, ExprLit, Field, GenericArgument, Item, Lit, LitStr, Meta, PathArguments, Token, Type,
-    parse_quote,
+    Attribute, Expr, ExprLit, Field, GenericArgument, Item, ItemEnum, Lit, LitStr, Meta, PathArguments,
+    Token, Type, parse_quote,
 };
 
 /// The items of some files, without those of tests.
@@ -67,10 +67,10 @@ fn expand(item: Item) -> syn::Result<Vec<Item>> {
     let Item::Macro(call) = &item else { return Ok(vec![item]) };
     match &*last(&call.mac.path) {
         "text_enum" | "words" => call.mac.parse_body_with(|input: ParseStream<'_>| {
-            Attribute::parse_outer(input)?;
+            let attrs = Attribute::parse_outer(input)?;
             input.parse::<LitStr>()?;
             input.parse::<Token![,]>()?;
-            Ok(vec![input.parse()?])
+            Ok(vec![Item::Enum(ItemEnum { attrs, ..input.parse()? })])
         }),
         "service_options" => call.mac.parse_body_with(|input: ParseStream<'_>| {
             let option = |input: ParseStream<'_>| {
@@ -80,8 +80,9 @@ fn expand(item: Item) -> syn::Result<Vec<Item>> {
             };
             let fields = input.parse_terminated(option, Token![,])?;
             Ok(vec![
-                parse_quote!(#[serde(default)] struct ServiceOptions { #fields }),
+                parse_quote!(#[doc = "How a service serves its clients."] #[serde(default)] struct ServiceOptions { #fields }),
                 parse_quote!(
+                    /// The options to set. The others keep their values, or get their defaults in a new service.
                     type ServiceOptionsChange = ServiceOptions;
                 ),
             ])
@@ -100,6 +101,20 @@ pub(crate) fn attribute(attributes: &[Attribute], name: &str, key: &str) -> Vec<
     let value =
         |meta: Meta| meta.require_name_value().ok().and_then(|it| literal(&it.value)).unwrap_or_default();
     all.filter(|meta| meta.path().is_ident(key)).map(value).collect()
+}
+
+/// A doc comment: a line for each paragraph, and without the links, which lead only to Rust's documentation.
+pub(crate) fn doc(attributes: &[Attribute]) -> String {
+    let lines = attributes.iter().filter(|it| it.path().is_ident("doc"));
+    let lines = lines.filter_map(|it| literal(&it.meta.require_name_value().ok()?.value));
+    let text = lines.map(|line| line.trim().to_owned()).collect::<Vec<_>>().join("\n");
+    let paragraphs =
+        text.split("\n\n").take_while(|it| !it.starts_with("# ")).map(|it| it.replace('\n', " "));
+    let mut text = paragraphs.collect::<Vec<_>>().join("\n\n");
+    while let Some((before, link)) = text.split_once("`](") {
+        text = format!("{before}`]{}", link.split_once(')').map_or("", |(_, after)| after));
+    }
+    text.replace("[`", "`").replace("`]", "`")
 }
 
 /// The value of a string or an integer.

@@ -22,6 +22,11 @@ fn snapshot_help(command: &mut clap::Command, path: &str) {
 }
 
 #[test]
+fn the_reference_is_current() {
+    overlay_reference::check_program(Cli::command(), "1");
+}
+
+#[test]
 fn definition_is_consistent() {
     Cli::command().debug_assert();
 }
