@@ -4,6 +4,7 @@
 mod addresses;
 mod automation;
 mod boot;
+mod bug_reports;
 mod cleanup;
 mod clones;
 mod cni;

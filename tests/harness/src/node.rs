@@ -338,11 +338,16 @@ impl Node {
         &self.folder
     }
 
-    pub(crate) fn log_path(&self) -> PathBuf {
+    /// The file with the agent's log.
+    pub fn log_path(&self) -> PathBuf {
         self.folder.join("overlayd.log")
     }
 
-    pub(crate) fn overlayctl(&self) -> Result<Command> {
+    /// `overlayctl` for this node's agent.
+    ///
+    /// # Errors
+    /// It cannot be built.
+    pub fn overlayctl(&self) -> Result<Command> {
         let mut command = Command::new(binaries::overlayctl()?);
         command.arg("--socket").arg(self.socket());
         Ok(command)
