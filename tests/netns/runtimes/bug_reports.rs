@@ -35,7 +35,7 @@ fn containers_are_captured_and_keep_their_secrets() {
             docker exec web ping -c 1 -p 42 db >/dev/null
             docker rm --force web >/dev/null
             wait
-            for network in front back; do grep -aoE 'B{40,}' /root/$network.pcap | wc -l; done",
+            for network in front back; do grep -aoE 'B{40,}' /root/$network.pcap | wc -l || true; done",
         )?;
         ensure!(said.split_whitespace().eq(["0", "2"]), "pings in front and back: {said}");
 

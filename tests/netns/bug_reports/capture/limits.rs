@@ -3,17 +3,20 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{Lab, LabEndpoint, Node, command, eventually};
 
-use super::{Capture, TIMEOUT, exchange, tshark};
+use super::{Capture, TIMEOUT, counts, exchange, tshark};
 use crate::steps::{expect_error, memory, name};
 
-/// As many captures as a node allows, none of which is read.
+/// As many captures as a node allows, none of which is read. Half of the programs are suspended.
 pub(crate) fn floods_cost_no_memory(node: &Node, here: &LabEndpoint, there: &LabEndpoint) -> Result<()> {
     let before = memory(node)?;
-    let captures: Vec<_> = (0..8).map(|_| Capture::start(node, here, &["-w", "-"])).collect::<Result<_>>()?;
+    let mut captures: Vec<_> =
+        (0..8).map(|_| Capture::start(node, here, &["-w", "-"])).collect::<Result<_>>()?;
     expect_error(node, &["capture", &name(here), "-w", "-"], &["8 captures"])?;
+    captures[..4].iter().try_for_each(|capture| capture.signal(Signal::SIGSTOP))?;
     tcp_transfer(&here.netns, &there.netns, there.ip4(), 200 << 20)?;
     tcp_transfer(&there.netns, &here.netns, here.ip6(), 200 << 20)?;
     exchange(here, there, 50_000)?;
@@ -21,11 +24,15 @@ pub(crate) fn floods_cost_no_memory(node: &Node, here: &LabEndpoint, there: &Lab
     println!("8 captures have taken {grown} kB of the agent's memory");
     ensure!(grown < 32 << 10, "the agent has grown by {grown} kB");
 
-    captures.iter().try_for_each(Capture::interrupt)?;
-    for capture in captures {
+    for capture in captures.split_off(4) {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", capture.child.id()))?;
+        let own = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap_or_default();
+        ensure!(own.trim().trim_end_matches(" kB").parse::<u32>()? < 32 << 10, "overlayctl has {own}");
+        capture.signal(Signal::SIGINT)?;
         let said = capture.end(1)?;
-        ensure!(said.contains("nobody reads"), "{said}");
+        ensure!(said.contains("nobody reads") && counts(&said)?.1 > 50_000, "{said}");
     }
+    drop(captures);
     eventually("the agent closes its packet sockets", TIMEOUT, || {
         let sockets = here.netns.output(Command::new("ss").args(["--packet", "--no-header"]))?;
         ensure!(sockets.is_empty(), "{sockets}");

@@ -46,8 +46,8 @@ impl Capture {
         self.child.stdout.take().context("no stdout")
     }
 
-    fn interrupt(&self) -> Result<()> {
-        Ok(kill(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGINT)?)
+    fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill(Pid::from_raw(self.child.id().cast_signed()), signal)?)
     }
 
     /// Waits for its end with this exit code, and returns what it has said.
@@ -85,7 +85,7 @@ pub(super) fn shows_both_directions(
         ensure!(copies == 2, "{copies} of 2");
         Ok(())
     })?;
-    capture.interrupt()?;
+    capture.signal(Signal::SIGINT)?;
     let said = capture.end(0)?;
 
     let packets =
@@ -122,17 +122,20 @@ pub(super) fn is_only_for_the_endpoints_node(lab: &Lab, node: &Node, other: &Nod
     Ok(())
 }
 
-/// Nobody reads the pipe until the traffic is over. Then the endpoint is detached, which ends the capture.
+/// First `overlayctl` reads nothing, and then only the reader of its pipe. At last, the endpoint is detached, which ends the capture.
 pub(super) fn a_slow_reader_loses_only_copies(
     lab: &Lab,
     node: &Node,
     here: &LabEndpoint,
     there: &LabEndpoint,
 ) -> Result<()> {
-    // Their bytes alone are more than all queues hold.
-    const EXCHANGES: usize = 5000;
+    // The bytes of each half are more than a queue holds.
+    const EXCHANGES: usize = 8000;
     let mut capture = Capture::start(node, here, &["-w", "-"])?;
-    exchange(here, there, EXCHANGES)?;
+    for signal in [Signal::SIGSTOP, Signal::SIGCONT] {
+        capture.signal(signal)?;
+        exchange(here, there, EXCHANGES / 2)?;
+    }
     node.ctl(&["endpoint", "detach", &name(here)])?;
     let file = lab.folder().join("slow.pcap");
     std::io::copy(&mut capture.stdout()?, &mut File::create(&file)?)?;
