@@ -160,17 +160,20 @@ fn manager_role_stops_and_restarts<D: FailingDisk>(
 
     disk.fail()?;
     let mut number = 0;
-    let cause = eventually("the victim's manager role stops", TIMEOUT * 3, || {
+    // The role is started again every few seconds, and its error changes with the step that fails. The first one may be
+    // that of a reader, which only hears that an earlier write has failed.
+    eventually("the victim's manager role stops", TIMEOUT * 3, || {
         number += 1;
         let label = format!("written={number}");
         others[0].ctl_output(&["node", "update", others[0].name(), "--label-add", &label])?;
-        role_error(victim)?.context("the role still runs")
+        let status = victim.status()?;
+        let cause = status.manager_role.as_ref().and_then(|role| role.error.as_ref());
+        ensure!(cause.is_some_and(|cause| cause.contains(D::ERROR)), "{status:?}");
+        ensure!(status.waiting_for.iter().any(|line| line.contains(D::ERROR)), "{status:?}");
+        let text = victim.ctl(&["status"])?;
+        ensure!(text.contains("manager, does not run"), "{text}");
+        Ok(())
     })?;
-    ensure!(cause.contains(D::ERROR), "the role's error is: {cause}");
-    let status = victim.status()?;
-    ensure!(status.waiting_for.iter().any(|line| line.contains(&cause)), "{status:?}");
-    let text = victim.ctl(&["status"])?;
-    ensure!(text.contains("manager, does not run"), "{text}");
     create_network_eventually(others[1], "meanwhile")?;
     wait_for_network(&nodes, "meanwhile")?;
     probes.wait_for_traffic()?;
@@ -192,8 +195,4 @@ fn manager_role_stops_and_restarts<D: FailingDisk>(
     wait_for_network(&[victim], "after")?;
     wait_for_ping(&late, &endpoints[1])?;
     probes.stop_without_loss()
-}
-
-fn role_error(node: &Node) -> Result<Option<String>> {
-    Ok(node.status()?.manager_role.and_then(|role| role.error))
 }
