@@ -75,6 +75,18 @@ impl Conversation {
         Ok(Self { local, target, expected_source: ExpectedSource::Client, socket })
     }
 
+    /// Sets how long each reply may take.
+    ///
+    /// # Errors
+    /// The time is zero.
+    pub fn waiting(self, timeout: Duration) -> Result<Self> {
+        match &self.socket {
+            Socket::Tcp(stream) => stream.set_read_timeout(Some(timeout))?,
+            Socket::Udp(socket) => socket.set_read_timeout(Some(timeout))?,
+        }
+        Ok(self)
+    }
+
     /// Sets the source address that the server must see. The default is [`ExpectedSource::Client`].
     #[must_use]
     pub fn expecting(self, expected_source: ExpectedSource) -> Self {

@@ -1,6 +1,7 @@
 //! Clients that send requests while a test causes a failure. Some keep their conversations open, others open a new one
 //! for each request. They record which server answered when, and which requests failed.
 
+use std::io;
 use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,9 +24,12 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const MAX_TCP_REQUEST: usize = 6000;
 const MAX_UDP_REQUEST: usize = 1200;
 
-/// How long a short conversation waits for the connect, and for the reply. TCP sends a lost SYN again after one second
-/// (RFC 6298), so a conversation whose SYN was lost counts as failed.
-const SHORT_TIMEOUT: Duration = Duration::from_millis(900);
+/// How long a short conversation waits for the connect. TCP sends a lost SYN again after one second (RFC 6298), so a
+/// conversation whose SYN was lost counts as failed.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// How long it waits for the reply. Unlike the connect, that needs a thread of the server, which a busy machine may delay.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The number of threads that run short conversations, and how long each thread waits between two conversations.
 const SHORT_THREADS: usize = 8;
@@ -52,7 +56,7 @@ pub struct ConversationReport {
     pub target: SocketAddr,
     /// The names of the servers that answered, in order.
     pub servers: Vec<String>,
-    /// The errors of failed requests. A TCP conversation ends with its first error.
+    /// The errors of failed requests. A TCP conversation ends with its first error, or with the next one after a timeout.
     pub failures: Vec<String>,
 }
 
@@ -188,7 +192,8 @@ fn run_long_conversation(
             }
             Err(error) => {
                 report.failures.push(format!("request {round}: {error:#}"));
-                if protocol == Protocol::Tcp {
+                // A server that went away after it had acknowledged the request shows only when the client sends again.
+                if protocol == Protocol::Tcp && (report.failures.len() > 1 || !is_timeout(&error)) {
                     return;
                 }
             }
@@ -196,6 +201,10 @@ fn run_long_conversation(
         drop(report);
         std::thread::sleep(REQUEST_INTERVAL);
     }
+}
+
+fn is_timeout(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
 /// A stream of new conversations. Each one sends a single request and ends.
@@ -273,7 +282,8 @@ fn run_short_conversations(
             break;
         }
         let started = start.elapsed();
-        let answer = Conversation::open(protocol, target, SHORT_TIMEOUT)
+        let answer = Conversation::open(protocol, target, CONNECT_TIMEOUT)
+            .and_then(|conversation| conversation.waiting(REPLY_TIMEOUT))
             .and_then(|conversation| {
                 conversation.expecting(expected_source).ask(&request(number, MAX_UDP_REQUEST))
             })
