@@ -15,6 +15,7 @@
 //! | [`backends`] | a container as one backend: its primary endpoint, and the ports that it is fit for |
 //! | [`declared`] | services that the labels of containers declare |
 //! | [`docker_api`] | the containers of all nodes, as Docker's API shows them to proxies |
+//! | [`doctor`] | what is wrong in a cluster: findings, from what the nodes observe |
 //! | [`error`] | the error that a user sees |
 //! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
 //! | [`firewall`] | what the host's firewall does to endpoints' packets, and where the agent's rules belong |
@@ -41,6 +42,7 @@ pub mod codec;
 pub mod config;
 pub mod declared;
 pub mod docker_api;
+pub mod doctor;
 pub mod error;
 pub mod facts;
 pub mod firewall;

@@ -17,6 +17,7 @@ use tracing::info;
 use crate::attachments::Attachments;
 use crate::docker;
 use crate::docker_api;
+use crate::doctor::{self, Examiner};
 use crate::error::with_hint;
 use crate::eventloop::EventLoop;
 use crate::gateway::Gateway;
@@ -25,7 +26,7 @@ use crate::kernel::bpf::{self, DataPath};
 use crate::kernel::netlink::Netlink;
 use crate::kernel::preflight;
 use crate::localapi::LocalApi;
-use crate::member::Member;
+use crate::member::{Lookups, Member};
 use crate::needs;
 use crate::reachability::Monitor;
 use crate::reconciler::Reconciler;
@@ -71,11 +72,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let load = async {
         tokio::task::spawn_blocking(|| data_path.load_needed()).await?.context("cannot load the data path")
     };
-    let need = needs::lookup(store.clone());
+    let (examine, questions) = doctor::channel();
+    let lookups = Lookups { need: needs::lookup(store.clone()), examine: Arc::clone(&examine) };
     let start_member = async {
-        anyhow::Ok(
-            Member::start(&config, &store, Vec::new(), Arc::clone(&observer), Arc::clone(&need)).await?,
-        )
+        anyhow::Ok(Member::start(&config, &store, Vec::new(), Arc::clone(&observer), lookups.clone()).await?)
     };
     // While the programs of an earlier run still work, the membership starts at the same time as the kernel verifies
     // the new programs, so that the other nodes do not take this one for dead. After a boot, the programs are loaded
@@ -89,14 +89,18 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     })?;
     let mark = guard_mark(&store)?;
     let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port);
+    let probes = data_path.echo_client()?;
     let mut next_hops = data_path.next_hops()?;
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
 
-    let api = LocalApi::bind(&config.socket, config.socket_group.as_deref())?;
+    let api = LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?;
     let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (events, state) =
-        EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, need);
+        EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, lookups);
+    let examiner =
+        Examiner::new(&config, state.clone(), requests.clone(), Arc::clone(&observer), probes, mark);
+    tokio::spawn(examiner.run(questions));
     let containers = docker::neighbours::watch(state.clone());
     tokio::spawn(Gateway::new(&config, state.clone(), containers, requests.clone())?.run());
     tokio::spawn(docker::attached::follow(requests.clone(), state.clone()));

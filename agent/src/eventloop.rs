@@ -16,21 +16,20 @@ use overlay::attach;
 use overlay::config::Config;
 use overlay::facts::View;
 use overlay::intent::{Command, Intent};
-use overlay::model::{Attachment, Endpoint, EndpointId, Health, NetnsId, NetnsRef};
+use overlay::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::attachments::Attachments;
-use crate::cluster_api::NeedLookup;
 use crate::kernel::docker_dns::DockerDns;
 use crate::kernel::netlink::NetlinkEvent;
-use crate::member::Member;
+use crate::member::{Lookups, Member};
 use crate::reachability::Monitor;
-use crate::reconciler::Reconciler;
+use crate::reconciler::{Audit, Reconciler};
 use crate::resolv_conf::NetnsFiles;
-use crate::state::AgentState;
+use crate::state::{AgentState, Examinations};
 use crate::store::Store;
 use endpoints::EndpointChanges;
 
@@ -61,6 +60,10 @@ pub enum Request {
     PrepareShutdown(Reply<()>),
     /// Publishes the current state, with current counters.
     Refresh(Reply<()>),
+    /// Runs a pass with an audit, and returns the services whose tables it has found changed.
+    Audit(Audit, Reply<Vec<Name>>),
+    /// The node has examined itself.
+    Examined(Arc<Examinations>),
     /// Docker has started a container that a user has attached by hand.
     ContainerStarted {
         /// The container's id.
@@ -116,7 +119,7 @@ pub struct EventLoop {
     member: Option<Member>,
     attachments: Attachments,
     /// For the membership, which may start later.
-    need: NeedLookup,
+    lookups: Lookups,
     resolv_conf: NetnsFiles,
     docker_dns: DockerDns,
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
@@ -133,9 +136,10 @@ pub struct EventLoop {
     grace_end: Option<Instant>,
     /// The intent, the facts, and whether these were complete, in the last pass.
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
-    /// See [`crate::state::LocalState`], also for the next field.
+    /// See [`crate::state::LocalState`], also for the next two fields.
     is_serving: bool,
     shuts_down: bool,
+    examined: Arc<Examinations>,
     state: watch::Sender<Arc<AgentState>>,
 }
 
@@ -148,7 +152,7 @@ impl EventLoop {
         monitor: Monitor,
         member: Option<Member>,
         attachments: Attachments,
-        need: NeedLookup,
+        lookups: Lookups,
     ) -> (Self, watch::Receiver<Arc<AgentState>>) {
         let (state, receiver) = watch::channel(Arc::default());
         let (unused_grants, proposals, majority_check, reclaims) = Default::default();
@@ -161,7 +165,7 @@ impl EventLoop {
             monitor,
             member,
             attachments,
-            need,
+            lookups,
             resolv_conf: NetnsFiles::default(),
             docker_dns: DockerDns::start(),
             unused_grants,
@@ -174,6 +178,7 @@ impl EventLoop {
             last_input,
             is_serving,
             shuts_down: false,
+            examined: Arc::default(),
             state,
         };
         // Readers need the membership even before the first pass is done.
@@ -254,6 +259,8 @@ impl EventLoop {
                     self.reconcile().await;
                     drop(reply.send(Ok(())));
                 }
+                Request::Audit(audit, reply) => drop(reply.send(Ok(self.audit(audit).await))),
+                Request::Examined(examined) => self.set_examined(examined),
                 Request::Refresh(reply) => {
                     self.publish();
                     drop(reply.send(Ok(())));

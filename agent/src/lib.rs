@@ -15,6 +15,7 @@
 //! | [`managers`] | what managers do: the Raft log, admission of nodes, recovery |
 //! | [`gossip`] | spreads facts between the nodes |
 //! | [`reachability`] | checks which peers VXLAN packets reach |
+//! | [`doctor`] | observes this node, to find out what is wrong |
 //! | [`gateway`] | what comes from the gateway address of each network: DNS, and the checks of backends |
 //! | [`granted`] | filters the announced facts by what the intent grants each node |
 //! | `needs` | finds out whether this node needs a network that is to be removed |
@@ -36,6 +37,7 @@ pub mod clock;
 pub mod cluster_api;
 pub mod docker;
 pub mod docker_api;
+pub mod doctor;
 pub mod error;
 pub mod eventloop;
 pub mod gateway;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use overlay::address::Addresses;
 use overlay::api::ApiError;
 use overlay::config::Config;
-use overlay::facts::NodeFact;
+use overlay::facts::{NodeFact, Report};
 use overlay::hex;
 use overlay::intent::{Command, Intent};
 use overlay::model::{Node, NodeId};
@@ -23,7 +23,7 @@ use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
 use crate::clock;
-use crate::cluster_api::{LocalAnswers, NeedLookup, Peers, Server};
+use crate::cluster_api::{Examine, LocalAnswers, NeedLookup, Peers, Server};
 use crate::error::internal;
 use crate::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
 use crate::granted::GrantedFacts;
@@ -46,6 +46,15 @@ const VERSION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time in which a node that is being removed tries to reach the other nodes.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What answers other nodes' questions outside of the membership.
+#[derive(Clone)]
+pub struct Lookups {
+    /// See [`LocalAnswers::need`].
+    pub need: NeedLookup,
+    /// See [`LocalAnswers::examine`].
+    pub examine: Examine,
+}
 
 /// The running membership.
 pub struct Member {
@@ -71,7 +80,7 @@ pub struct Member {
 
 impl Member {
     /// Starts the stored membership; returns `None` if the store has none. `seeds` are managers to follow, in addition
-    /// to those that the stored intent names. Other nodes can ask for the traffic that `observer` reads, and for `need`.
+    /// to those that the stored intent names. Other nodes can ask for the traffic that `observer` reads, and for the lookups.
     ///
     /// # Errors
     /// A port is in use, or the store cannot be read or written.
@@ -80,7 +89,7 @@ impl Member {
         store: &Store,
         seeds: Vec<SocketAddr>,
         observer: Arc<Observer>,
-        need: NeedLookup,
+        Lookups { need, examine }: Lookups,
     ) -> Result<Option<Self>, ApiError> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(None) };
         let node = identity.node;
@@ -98,6 +107,7 @@ impl Member {
             applied: applied.subscribe(),
             traffic: Arc::new(move || observer.traffic()),
             need,
+            examine,
         };
         let server = managers::serve(
             listen,
@@ -278,6 +288,7 @@ impl Member {
             manager: self.follower.status(),
             role: self.role.clone(),
             peers: Arc::clone(&self.peers),
+            pinger: self.gossip.pinger(),
             applied: self.applied.subscribe(),
             certificate_error: self.certificate_error.clone(),
         }
@@ -332,6 +343,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         version: version::current().to_owned(),
         unreached,
         shuts_down: false,
+        report: Report::default(),
     }
 }
 

@@ -5,6 +5,7 @@
 //! before the services are written, because services send clients to the endpoint. A step that fails is stored, and the
 //! next pass tries it again.
 
+mod audit;
 mod hooks;
 mod host_stack;
 mod links;
@@ -20,7 +21,7 @@ use overlay::api::FailedAction;
 use overlay::config::Config;
 use overlay::facts::View;
 use overlay::intent::Intent;
-use overlay::model::{Attachment, EndpointId, NodeId};
+use overlay::model::{Attachment, EndpointId, NodeId, ServiceId};
 use overlay::reachability::ReachabilityReport;
 use overlay::reconcile::desired;
 use overlay::reconcile::links::{FarEnd, Underlay};
@@ -28,6 +29,7 @@ use overlay::reconcile::mesh::Mesh;
 use overlay::reconcile::tables::{Program, ServiceTables, Tables};
 use tracing::warn;
 
+pub use self::audit::Audit;
 use self::observation::ToNodes;
 use crate::kernel::bpf::DataPath;
 use crate::kernel::firewall::Firewall;
@@ -94,6 +96,9 @@ pub struct Reconciler {
     far_ends: BTreeMap<String, FarEnd>,
     /// How often their links had flapped when this agent last repaired them.
     repaired: BTreeMap<String, u32>,
+    /// What passes do in addition at the moment, and the services whose tables it has found changed.
+    audit: Option<Audit>,
+    damaged_tables: BTreeSet<ServiceId>,
 }
 
 impl Reconciler {
@@ -121,6 +126,8 @@ impl Reconciler {
             veths,
             far_ends,
             repaired,
+            audit: None,
+            damaged_tables: BTreeSet::new(),
         }
     }
 

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay::address::{Addresses, Standing};
 use overlay::api::{ApiError, ErrorCode, FailedAction, FirewallProblem};
+use overlay::doctor::History;
 use overlay::intent::Intent;
 use overlay::model::NodeId;
 use overlay::reachability::ReachabilityReport;
@@ -15,7 +17,7 @@ use tokio::sync::watch;
 
 use crate::attachments::Endpoints;
 use crate::cluster_api::Peers;
-use crate::gossip::Snapshot;
+use crate::gossip::{Pinger, Snapshot};
 use crate::granted::GrantedFacts;
 use crate::intent_follower::{IntentLog, ManagerLink};
 use crate::managers::ManagerRole;
@@ -54,6 +56,26 @@ pub struct LocalState {
     pub is_serving: bool,
     /// Whether the host is about to shut down.
     pub shuts_down: bool,
+    /// What the node has found when it examined itself.
+    pub examined: Arc<Examinations>,
+}
+
+/// The results of this node's examinations of itself.
+#[derive(Default)]
+pub struct Examinations {
+    /// What is wrong.
+    pub history: History,
+    /// The measurements of the paths to the peers.
+    pub paths: BTreeMap<NodeId, MeasuredPath>,
+}
+
+/// The latest measurements of a path.
+#[derive(Clone, Copy)]
+pub struct MeasuredPath {
+    /// The round trip, if a reply has come.
+    pub round_trip: Option<Duration>,
+    /// The share of the echoes without a reply.
+    pub loss: Option<f32>,
 }
 
 /// The node's addresses, and what this host is to the node.
@@ -93,6 +115,8 @@ pub struct MemberHandle {
     pub role: ManagerRole,
     /// A client for requests to other nodes.
     pub peers: Arc<Peers>,
+    /// Tries the gossip port of other nodes.
+    pub pinger: Pinger,
     /// The version of the intent that this node has applied to the kernel.
     pub applied: watch::Receiver<u64>,
     /// Why this node's certificate cannot be renewed, if renewal fails.
@@ -110,6 +134,11 @@ impl MemberHandle {
             Some((cause, hint)) => Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint)),
             None => Ok(state.addresses),
         }
+    }
+
+    /// Whether other nodes take this host's word for that of the node. They do not take a clone's or a removed node's.
+    pub fn speaks_for_node(&self) -> bool {
+        self.address.borrow().problem().is_none() && self.manager.borrow().excluded.is_none()
     }
 
     /// The newest intent that this node has.

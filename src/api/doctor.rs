@@ -2,6 +2,30 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::UnconfirmedNode;
+use crate::model::Severity;
+
+/// Asks all nodes to examine themselves.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DoctorRequest {
+    /// First makes the kernel hold what it should: on all nodes if this one is a manager, and otherwise on this one.
+    pub repair: bool,
+}
+
+/// The result of an examination of the cluster. It is healthy if there are no findings and no unexamined nodes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Diagnosis {
+    /// The faults, the worst first.
+    pub findings: Vec<Finding>,
+    /// The number of nodes that have examined themselves.
+    pub examined: usize,
+    /// The nodes that have not. What they have announced before counts, but they may have more faults.
+    pub unexamined: Vec<UnconfirmedNode>,
+    /// What was repaired, as texts for users.
+    pub repaired: Vec<String>,
+}
+
 /// One fault, with its place, its effect and its cure. All texts may contain users' names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
@@ -21,16 +45,6 @@ pub struct Finding {
     pub affected: String,
     /// What to do.
     pub hint: String,
-}
-
-/// How bad a fault is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Severity {
-    /// Little or nothing is lost so far.
-    Warning,
-    /// Traffic is lost, or the cluster cannot be changed.
-    Error,
 }
 
 /// Where a fault is.

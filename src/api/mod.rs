@@ -30,12 +30,13 @@ use crate::model::{
 
 pub use crate::error::{ApiError, ErrorCode};
 pub use crate::intent::RecoveryReport;
+pub use crate::model::Severity;
 pub use capture::Capture;
 pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
     ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
 };
-pub use doctor::{Finding, PathRow, Place, Severity};
+pub use doctor::{Diagnosis, DoctorRequest, Finding, PathRow, Place};
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;
 pub use manifest::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};

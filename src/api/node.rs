@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use super::Finding;
 use crate::model::{Availability, Labels, NodeId, Role, Seconds};
 
 /// A node, as `node ls` shows it.
@@ -36,6 +37,9 @@ pub struct NodeRow {
     pub mtu: Option<u16>,
     /// The version of the node's agent.
     pub version: String,
+    /// The faults of the node and of its paths, without those of single containers and services.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
 }
 
 /// Whether a node is alive, as the other nodes see it.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use super::Finding;
 use crate::model::{Level, NodeId};
 
 /// The status of the node that responds.
@@ -21,6 +22,9 @@ pub struct Status {
     pub ready: bool,
     /// The reasons why the node is not ready, one line each.
     pub waiting_for: Vec<String>,
+    /// The faults of the whole cluster, as far as this node has heard of them. They do not keep it from being ready.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub findings: Vec<Finding>,
     /// The manager that the node follows.
     pub manager: Option<ManagerStatus>,
     /// The state of the manager on this node, if the node is a manager.

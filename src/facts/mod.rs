@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `endpoint`, `annex`, `restart` | the record types and their encoding |
+//! | `node`, `endpoint`, `annex`, `restart`, `report` | the record types and their encoding |
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
 //! | `view`, `granted` | the decoded facts, and the check of endpoints against the managers' grants |
@@ -59,6 +59,7 @@ mod granted;
 mod node;
 mod presence;
 mod record;
+mod report;
 mod restart;
 mod store;
 #[cfg(test)]
@@ -70,6 +71,7 @@ pub use granted::{GrantedView, UngrantedEndpoints};
 pub use node::{MAX_UNREACHED, NodeFact};
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
+pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
 pub use store::{FactStore, MergeOutcome, RETENTION};
 pub use view::{NodeView, View};
 

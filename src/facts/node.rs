@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::RecordKey;
+use super::{RecordKey, Report};
 use crate::model::NodeId;
 
 pub(super) const KIND: u8 = 1;
@@ -25,6 +25,8 @@ pub struct NodeFact {
     pub unreached: BTreeMap<NodeId, u64>,
     /// Whether the node's host is about to shut down.
     pub shuts_down: bool,
+    /// What the node has found wrong. It travels in records of its own.
+    pub report: Report,
 }
 
 /// The largest number of unreached peers that a node announces. A node that is cut off need not list 1,000 peers.
@@ -42,7 +44,7 @@ struct EncodedNode {
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
-    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down } = fact;
+    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, report: _ } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     super::encode(&EncodedNode {
         vtep: *vtep,
@@ -56,7 +58,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
     let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down } = super::decode(body)?;
     let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
-    Some(NodeFact { vtep, underlay_mtu, version, unreached, shuts_down })
+    Some(NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, report: Report::default() })
 }
 
 #[cfg(test)]
@@ -73,6 +75,7 @@ mod tests {
             version: "0.1.0".into(),
             unreached: BTreeMap::from([(NodeId::from_bytes([7; 16]), 300)]),
             shuts_down: true,
+            report: Report::default(),
         };
         let bytes = encode(&fact);
         assert_eq!(decode(&bytes), Some(fact));
@@ -96,6 +99,7 @@ mod tests {
             version: "9".into(),
             unreached: BTreeMap::new(),
             shuts_down: false,
+            report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::digest::{self, Version};
 use super::generation::GenerationRecords;
-use super::{Delta, NodeFact, NodeView, Pull, View, endpoint, node, restart};
+use super::{Delta, NodeFact, NodeView, Pull, View, endpoint, node, report, restart};
 use crate::model::{Endpoint, NodeId};
 
 /// How long a node keeps tombstones, and the facts of nodes that are not alive.
@@ -73,6 +73,7 @@ impl FactStore {
     /// Sets the facts that this node announces, and returns the changes since the last call.
     pub fn announce(&mut self, fact: &NodeFact, endpoints: &[Endpoint]) -> Option<Delta> {
         let mut wanted = BTreeMap::from([(node::KEY, node::encode(fact))]);
+        wanted.extend(report::encode(&fact.report));
         wanted.extend(endpoints.iter().flat_map(endpoint::encode));
         let owner = self.owners.entry(self.me).or_default();
         let own = owner.generations_mut().entry(self.generation).or_default();

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{NodeFact, Presence, RecordKey, endpoint, node, restart};
+use super::{NodeFact, Presence, RecordKey, endpoint, node, report, restart};
 use crate::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 /// The facts of all nodes that are alive.
@@ -151,6 +151,12 @@ impl NodeView {
                     view.endpoints.extend(endpoint.map(|endpoint| (endpoint.id, endpoint)));
                 }
                 restart::KIND => view.restart_hold = restart::decode(body),
+                // The node's own record has a lower type, so it has been read.
+                kind @ (report::SYMPTOM | report::PATH) => {
+                    if let Some(fact) = &mut view.fact {
+                        report::decode_into(&mut fact.report, kind, body);
+                    }
+                }
                 _ => {}
             }
         }

@@ -183,6 +183,13 @@ impl Intent {
         ungranted.is_some_and(|ungranted| ungranted < self.nodes.len() as u128)
     }
 
+    /// The number of addresses that nodes hold for endpoints in a subnet, if no other one is left.
+    pub fn granted_if_exhausted(&self, network: &Network, subnet: &Subnet) -> Option<usize> {
+        let blocks = &self.grants.get(&network.id)?.blocks;
+        let granted = blocks.iter().flat_map(Block::addresses).filter(|address| subnet.is_endpoint(*address));
+        self.free_ranges(network, subnet).is_empty().then(|| granted.count())
+    }
+
     /// The host name of a node, or its short id if it is not a member.
     pub fn hostname(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| node.short(), |node| node.hostname.clone())

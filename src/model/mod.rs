@@ -21,6 +21,7 @@ mod role;
 mod seconds;
 mod service;
 mod service_options;
+mod severity;
 mod subnet;
 mod text_enum;
 mod vni;
@@ -47,6 +48,7 @@ pub use service::{Service, ServiceMembership, Vip, Weight};
 pub use service_options::{
     Affinity, EndpointMode, ReturnPath, ServiceOptions, ServiceOptionsChange, SourceIp, Unavailable,
 };
+pub use severity::Severity;
 pub use subnet::Subnet;
 pub use vni::Vni;
 

@@ -119,6 +119,7 @@ impl ReconcileBench {
                 version: text(),
                 unreached: BTreeMap::new(),
                 shuts_down: false,
+                report: Default::default(),
             });
             node_view.endpoints =
                 (0..ENDPOINTS).map(|it| endpoint(number, it)).map(|it| (it.id, it)).collect();

@@ -449,6 +449,7 @@ fn delta() -> Delta {
         version: "0.1.0".to_owned(),
         unreached: BTreeMap::new(),
         shuts_down: false,
+        report: Default::default(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")
 }

@@ -11,6 +11,7 @@ mod cni;
 mod connectivity;
 mod data_port_guard;
 mod docker_api;
+mod doctor;
 mod egress;
 mod errors;
 mod excluded_nodes;

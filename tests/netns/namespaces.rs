@@ -90,7 +90,7 @@ fn an_endpoint_is_attached_again_when_its_namespace_reappears() {
         web.netns.delete()?;
         wait_until_missing(n2, &web)?;
         n2.ctl(&["endpoint", "detach", "web"])?;
-        n2.wait_ready(TIMEOUT)?;
+        wait_until_none_is_missing(n2)?;
         lab.namespace("blue-web")?;
         let again = lab.attach(n2, "blue", "other", &[])?;
         wait_for_ping(&a, &again)?;
@@ -118,7 +118,7 @@ fn a_new_endpoint_replaces_a_missing_one_of_the_same_name() {
             let netns = lab.namespace(&format!("container{number}"))?;
             let moved = LabEndpoint { row: node.attach(&netns, "blue", "web", &[])?, netns };
             wait_for_ping(&a, &moved)?;
-            n2.wait_ready(TIMEOUT)?;
+            wait_until_none_is_missing(n2)?;
             node.ctl(&["endpoint", "detach", "web"])?;
             wait_for_endpoints(&nodes, &["blue/n1", "blue/n2"])?;
         }
@@ -126,14 +126,27 @@ fn a_new_endpoint_replaces_a_missing_one_of_the_same_name() {
     });
 }
 
-/// Waits until the endpoint's node lists the endpoint as missing, and waits for its namespace.
+/// Waits until the endpoint's node lists the endpoint as missing, and has a finding about it.
 fn wait_until_missing(node: &Node, endpoint: &LabEndpoint) -> Result<()> {
     let (name, netns) = (&endpoint.row.endpoint.name, endpoint.netns.name());
-    let reason = format!("endpoint {name}: network namespace {netns} does not exist");
-    eventually(&format!("{name} is missing"), TIMEOUT, || {
+    let reason = format!("network namespace {netns} does not exist");
+    eventually(&format!("{name} is missing"), TIMEOUT * 3, || {
         let status = node.status()?;
-        ensure!(!status.ready && status.waiting_for.contains(&reason), "{:?}", status.waiting_for);
+        ensure!(status.ready, "{:?}", status.waiting_for);
+        ensure!(
+            status.findings.iter().any(|finding| finding.evidence.contains(&reason)),
+            "{:?}",
+            status.findings
+        );
         ensure!(inspect(node, name.as_str())?.is_missing());
+        Ok(())
+    })
+}
+
+fn wait_until_none_is_missing(node: &Node) -> Result<()> {
+    eventually("no endpoint is missing", TIMEOUT, || {
+        let rows: Vec<EndpointRow> = node.ctl_json(&["endpoint", "ls"])?;
+        ensure!(!rows.iter().any(EndpointRow::is_missing), "{rows:?}");
         Ok(())
     })
 }

@@ -92,6 +92,12 @@ pub(crate) async fn get(
     Ok(response.map_err(|_| ClientError::NoResponse("no answer".to_owned()))??.into_body())
 }
 
+/// Opens a TCP connection within a few seconds.
+pub(super) async fn connect(addr: SocketAddr) -> std::io::Result<TcpStream> {
+    let late = |_| std::io::Error::other(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs()));
+    timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(late)?
+}
+
 /// A connection for one request after the other. It cannot be used any more after an error, except
 /// [`ClientError::Status`].
 pub(crate) struct Connection {
@@ -108,10 +114,17 @@ impl Connection {
         tls: &Arc<ClientConfig>,
         name: ServerName<'static>,
     ) -> Result<Self, ClientError> {
-        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await;
-        let stream = stream
-            .map_err(|_| ClientError::NotSent(format!("no answer within {} s", CONNECT_TIMEOUT.as_secs())))?
-            .map_err(|error| ClientError::NotSent(error.to_string()))?;
+        let stream = connect(addr).await.map_err(|error| ClientError::NotSent(error.to_string()))?;
+        Self::over(stream, addr, tls, name).await
+    }
+
+    /// As [`Connection::open`], over a TCP connection to `addr`.
+    pub(super) async fn over(
+        stream: TcpStream,
+        addr: SocketAddr,
+        tls: &Arc<ClientConfig>,
+        name: ServerName<'static>,
+    ) -> Result<Self, ClientError> {
         stream.set_nodelay(true).map_err(|error| ClientError::NotSent(error.to_string()))?;
         let handshake = TlsConnector::from(Arc::clone(tls)).connect(name, stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake)

@@ -9,6 +9,7 @@
 //! | `access` | who sends a request, and which routes are open to members only |
 //! | `body` | decodes request bodies and encodes responses |
 //! | `peers` | what any node may ask any other node |
+//! | `examination` | what nodes ask each other to find faults |
 //!
 //! The server serves the routes that its caller hands it. It knows nothing of Raft: the routes that need the managers'
 //! role are in `managers`.
@@ -16,11 +17,13 @@
 pub(crate) mod access;
 pub(crate) mod body;
 pub(crate) mod client;
+mod examination;
 mod exclusion;
 pub(crate) mod peers;
 pub(crate) mod server;
 pub(crate) mod wire;
 
+pub use examination::{Examine, ExamineRequest, Examined};
 pub use exclusion::Exclusion;
 pub use peers::{LocalAnswers, NeedLookup, Peers, ports_in_use, wait_until_applied};
 pub use server::{ListenError, Server};

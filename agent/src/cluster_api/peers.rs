@@ -25,6 +25,7 @@ use tokio::time::timeout;
 
 use super::body::{HttpError, decode, encode};
 use super::client::{ClientError, Connection};
+use super::examination::{self, Examine};
 use super::wire::{APPLIED, AppliedRequest, MAX_QUERY, NEED, NeedRequest, PORTS_IN_USE, PortInUse, TRAFFIC};
 use crate::identity::{Credentials, server_name};
 use crate::kernel::ports::{self, PortHolder};
@@ -38,7 +39,7 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// Asks other nodes.
 pub struct Peers {
-    credentials: Arc<Credentials>,
+    pub(super) credentials: Arc<Credentials>,
 }
 
 impl Peers {
@@ -83,7 +84,7 @@ impl Peers {
     }
 
     /// Sends the same request to each of `nodes`. The answers are sorted by host name.
-    async fn ask<Q: Serialize, A: DeserializeOwned>(
+    pub(super) async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         nodes: Vec<Node>,
         path: &str,
@@ -93,6 +94,9 @@ impl Peers {
         let one = async |node: Node| {
             let addr = node.api_addr();
             let answer = match timeout(limit, self.ask_one(node.id, addr, path, query)).await {
+                Ok(Err(ClientError::Status { status: StatusCode::NOT_FOUND, .. })) => {
+                    Err("its agent is older".to_owned())
+                }
                 Ok(answer) => answer.map_err(|error| error.to_string()),
                 Err(_) => Err(format!("no answer within {} s", limit.as_secs())),
             };
@@ -128,6 +132,8 @@ pub struct LocalAnswers {
     pub traffic: Arc<dyn Fn() -> anyhow::Result<Traffic> + Send + Sync>,
     /// Finds out whether this node needs a network.
     pub need: NeedLookup,
+    /// Has this node examine itself.
+    pub examine: Examine,
 }
 
 /// See [`LocalAnswers::need`].
@@ -135,6 +141,7 @@ pub type NeedLookup = Arc<dyn Fn(NeedRequest) -> BoxFuture<'static, Option<Need>
 
 /// The routes on which this node answers other nodes.
 pub(crate) fn router(answers: LocalAnswers) -> Router {
+    let examination = examination::router(Arc::clone(&answers.examine));
     Router::new()
         .route(PORTS_IN_USE, post(answer_ports_in_use))
         .route(APPLIED, post(answer_applied))
@@ -142,6 +149,7 @@ pub(crate) fn router(answers: LocalAnswers) -> Router {
         .route(NEED, post(answer_need))
         .layer(DefaultBodyLimit::max(MAX_QUERY))
         .with_state(answers)
+        .merge(examination)
 }
 
 async fn answer_ports_in_use(body: Bytes) -> Result<Response, HttpError> {

@@ -52,6 +52,8 @@ pub(crate) const PORTS_IN_USE: &str = "/v1/held";
 pub(crate) const APPLIED: &str = "/v1/applied";
 pub(crate) const TRAFFIC: &str = "/v1/traffic";
 pub(crate) const NEED: &str = "/v1/need";
+pub(crate) const EXAMINE: &str = "/v1/examine";
+pub(crate) const TIME: &str = "/v1/time";
 
 /// The longest pause between two messages from a manager to a follower.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::api::ApiError;
@@ -22,8 +21,7 @@ impl EventLoop {
             return Err(crate::error::already_member(&member.intent()));
         }
         let observer = self.reconciler.data_path().observer();
-        self.member =
-            Member::start(&self.config, &self.store, seeds, observer, Arc::clone(&self.need)).await?;
+        self.member = Member::start(&self.config, &self.store, seeds, observer, self.lookups.clone()).await?;
         self.reconcile().await;
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use overlay::facts::{NodeFact, View};
 use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay::model::{Name, NodeId};
 use overlay::reachability::Peer;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -13,8 +13,8 @@ use tracing::{info, warn};
 use super::EventLoop;
 use crate::clock;
 use crate::member::{Member, node_fact};
-use crate::reconciler::ReconcileInput;
-use crate::state::{AgentState, LocalState};
+use crate::reconciler::{Audit, ReconcileInput};
+use crate::state::{AgentState, Examinations, LocalState};
 
 impl EventLoop {
     /// Withdraws endpoints whose namespace is gone, runs a pass, and publishes the new state.
@@ -27,6 +27,28 @@ impl EventLoop {
             self.pass().await;
         }
         self.update_resolvers();
+        self.publish();
+    }
+
+    /// Runs a pass with an audit, and returns the services whose tables it has found changed.
+    pub(super) async fn audit(&mut self, audit: Audit) -> Vec<Name> {
+        self.reconciler.plan_audit(audit);
+        self.reconcile().await;
+        let intent = self.member.as_ref().map(Member::intent).unwrap_or_default();
+        self.reconciler
+            .end_audit()
+            .iter()
+            .filter_map(|id| Some(intent.services.get(id)?.name.clone()))
+            .collect()
+    }
+
+    /// Publishes what the node has found wrong, and tells the other nodes.
+    pub(super) fn set_examined(&mut self, examined: Arc<Examinations>) {
+        let has_news = examined.history.announced() != self.examined.history.announced();
+        self.examined = examined;
+        if let Some(intent) = self.member.as_ref().filter(|_| has_news).map(Member::intent) {
+            self.announce(&intent);
+        }
         self.publish();
     }
 
@@ -120,8 +142,11 @@ impl EventLoop {
         let endpoints = self.attachments.present().values().map(|attachment| attachment.endpoint.clone());
         let endpoints =
             endpoints.filter(|endpoint| intent.networks.contains_key(&endpoint.network)).collect();
-        let fact =
-            NodeFact { shuts_down: self.shuts_down, ..node_fact(underlay, self.monitor.unreached_since()) };
+        let fact = NodeFact {
+            shuts_down: self.shuts_down,
+            report: self.examined.history.announced(),
+            ..node_fact(underlay, self.monitor.unreached_since())
+        };
         member.gossip().announce(fact, endpoints);
     }
 
@@ -141,6 +166,7 @@ impl EventLoop {
                 drops,
                 is_serving: self.is_serving,
                 shuts_down: self.shuts_down,
+                examined: Arc::clone(&self.examined),
             },
         };
         self.state.send_replace(Arc::new(state));

@@ -33,6 +33,7 @@ use self::frame::Request;
 use self::health::HealthChecks;
 use self::resolver::{Answer, Origin, Resolver};
 use self::stack::{Listener, Stack};
+pub use self::upstream::try_resolvers;
 use crate::eventloop;
 use crate::kernel::tap::Tap;
 use crate::kernel::watchdog::Watchdog;

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::{Header, Message, MessageType, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use nix::net::if_::if_nametoindex;
 use overlay::model::NetnsRef;
@@ -29,6 +31,8 @@ const MAX_DATAGRAM: usize = 4096;
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// The last of the host's resolvers is asked within this time, because programs give up after 5 seconds.
 const FAILOVER_TIME: Duration = Duration::from_secs(4);
+/// A resolver that has not replied within this time counts as dead.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Docker gives each of up to three resolvers 4 seconds.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(13);
 
@@ -88,6 +92,17 @@ pub(super) async fn ask_host(conf: &ResolvConf, query: &[u8]) -> Option<Reply> {
         }
     }
     failure
+}
+
+/// Asks each of the host's resolvers for the root's name servers, and returns whether it replies.
+pub async fn try_resolvers(conf: &ResolvConf) -> Vec<(IpAddr, bool)> {
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::root(), RecordType::NS));
+    let query = query.to_vec().unwrap_or_default();
+    let replies = async |server: &NameServer| {
+        (server.address, Server::of_host(server, conf.use_tcp).ask(&query, TRIAL_TIMEOUT).await.is_some())
+    };
+    join_all(conf.servers.iter().map(replies)).await
 }
 
 impl Server<'_> {

@@ -118,6 +118,13 @@ impl Driver {
                     Some(Command::Announce(fact, endpoints)) => Input::Announce(fact, endpoints),
                     Some(Command::Leave(hold)) => Input::Leave(hold),
                     Some(Command::Liveness(liveness)) => Input::Liveness(liveness),
+                    Some(Command::Ping(node, since, reply)) => {
+                        let was_heard = self.node.heard_at(node).is_some_and(|at| self.started + at >= since);
+                        if reply.send(was_heard).is_err() || was_heard {
+                            continue;
+                        }
+                        Input::Ping(node)
+                    }
                     Some(Command::ExchangeServed) => Input::ExchangeServed,
                     Some(Command::Exchange(request)) => {
                         let outputs = self.node.handle_exchange(request, self.started.elapsed());

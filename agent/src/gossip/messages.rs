@@ -8,6 +8,7 @@ use overlay::model::{Endpoint, NodeId};
 use overlay::reachability::Liveness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::membership::MemberIdentity;
 use super::signing::FactsSignature;
@@ -20,6 +21,8 @@ pub(super) enum Command {
     Leave(Duration),
     /// Tells whether the other nodes' data paths answer.
     Liveness(BTreeMap<NodeId, Liveness>),
+    /// Returns whether a datagram of this node has arrived since that time. If not, it is asked for one.
+    Ping(NodeId, Instant, oneshot::Sender<bool>),
     /// A request from an exchange that is running.
     Exchange(ExchangeRequest),
     /// An exchange that another node started has succeeded.

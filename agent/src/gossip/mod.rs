@@ -43,6 +43,7 @@
 //! | `membership` | configures and wraps the SWIM library |
 //! | `timers` | orders the node's timers |
 //! | `messages` | defines the messages to the task that owns the node's state, and the data of an exchange |
+//! | `ping` | finds out whether datagrams pass to another node |
 //! | `node` | makes all decisions, as a state machine without sockets and clock |
 //! | `exchange` | speaks the anti-entropy protocol over any stream |
 //! | `server` | accepts exchanges from other nodes, and limits how many run at a time |
@@ -65,6 +66,7 @@ mod keys;
 mod membership;
 mod messages;
 mod node;
+mod ping;
 mod replay;
 #[cfg(any(test, feature = "fuzzing"))]
 mod samples;
@@ -95,6 +97,7 @@ use driver::Driver;
 pub use keys::Keys;
 use messages::Command;
 use node::push_pull::PUSH_DURATION;
+pub use ping::Pinger;
 pub use signing::{FactsKey, Signer};
 pub use snapshot::{Counters, Snapshot};
 
@@ -141,6 +144,11 @@ impl Gossip {
     /// Tells whether the other nodes' data paths answer. That decides whose facts are shown.
     pub fn set_liveness(&self, liveness: BTreeMap<NodeId, Liveness>) {
         let _ = self.commands.send(Command::Liveness(liveness));
+    }
+
+    /// Returns a way to try the gossip port of other nodes.
+    pub fn pinger(&self) -> Pinger {
+        Pinger(self.commands.downgrade())
     }
 
     /// The newest snapshot, and a notification of each change.

@@ -134,6 +134,8 @@ pub(super) struct Node {
     on_probation: BTreeMap<NodeId, Duration>,
     /// Whether the other nodes' data paths answer.
     liveness: BTreeMap<NodeId, Liveness>,
+    /// When the latest datagram of each listed node arrived.
+    heard_at: BTreeMap<NodeId, Duration>,
     /// The number of the last change that was pushed.
     pushed_head: u64,
     push_scheduled: bool,
@@ -198,6 +200,7 @@ impl Node {
             held_until: BTreeMap::new(),
             on_probation: BTreeMap::new(),
             liveness: BTreeMap::new(),
+            heard_at: BTreeMap::new(),
             pushed_head: 0,
             push_scheduled: false,
             pull_scheduled: false,
@@ -261,6 +264,7 @@ impl Node {
                 self.snapshot_outdated |= liveness != self.liveness;
                 self.liveness = liveness;
             }
+            Input::Ping(node) => self.ping(node),
             Input::Peers(peers) => self.set_intent(peers),
             Input::Keys(keys) => {
                 self.sealer.set_keys(&keys);
@@ -350,6 +354,9 @@ impl Node {
             Ok(opened) => opened,
             Err(error) => return self.refuse(error, from, now),
         };
+        if self.intent.contains_key(&sender) {
+            self.heard_at.insert(sender, now);
+        }
         match Payload::decode(payload) {
             Some(Payload::Swim(packet)) => {
                 if let Err(error) = self.membership.receive(packet) {

@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 use std::path::Path;
 
+use overlay::doctor::Listener;
 use overlay::model::{Protocol, Publish};
 
 /// The process that uses a port.
@@ -46,6 +48,15 @@ pub fn bound_udp_ports() -> BTreeSet<u16> {
     sockets(Protocol::Udp).into_iter().map(|socket| socket.port).collect()
 }
 
+/// The sockets that wait for clients.
+pub fn listeners() -> Vec<Listener> {
+    let of = |protocol| {
+        let unconnected = sockets(protocol).into_iter().filter(|socket| !socket.is_connected);
+        unconnected.map(move |Socket { address, port, .. }| Listener { protocol, address, port })
+    };
+    [Protocol::Tcp, Protocol::Udp].into_iter().flat_map(of).collect()
+}
+
 /// Describes a process for people.
 pub fn describe_process(process: i32) -> String {
     match fs::read_to_string(format!("/proc/{process}/comm")) {
@@ -60,6 +71,8 @@ struct Socket {
     address: IpAddr,
     port: u16,
     inode: u64,
+    /// Whether it is a UDP socket with a fixed peer, as clients have.
+    is_connected: bool,
 }
 
 impl Socket {
@@ -81,17 +94,18 @@ fn sockets(protocol: Protocol) -> Vec<Socket> {
     };
     let sockets = tables.into_iter().flat_map(|table| {
         // A kernel without IPv6 does not have the second table.
-        let text = fs::read_to_string(format!("/proc/thread-self/net/{table}")).unwrap_or_default();
-        parse(&text, protocol)
+        let file = fs::File::open(format!("/proc/thread-self/net/{table}"));
+        file.map(|file| parse(BufReader::new(file), protocol)).unwrap_or_default()
     });
     sockets.collect()
 }
 
 /// Reads the sockets that keep others from binding their port from a table in the format of proc_net_tcp(5).
-fn parse(table: &str, protocol: Protocol) -> Vec<Socket> {
+fn parse(table: impl BufRead, protocol: Protocol) -> Vec<Socket> {
     /// TCP_LISTEN. A connection does not keep others from listening on its local port.
     const LISTEN: &str = "0A";
-    let socket = |line: &str| {
+    const ESTABLISHED: &str = "01";
+    let socket = |line: String| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
             return None;
@@ -99,9 +113,16 @@ fn parse(table: &str, protocol: Protocol) -> Vec<Socket> {
         let blocks = protocol == Protocol::Udp || state == LISTEN;
         let (address, port) = local.rsplit_once(':').filter(|_| blocks)?;
         let port = u16::from_str_radix(port, 16).ok()?;
-        Some(Socket { address: parse_address(address)?, port, inode: inode.parse().ok()? })
+        Some(Socket {
+            address: parse_address(address)?,
+            port,
+            inode: inode.parse().ok()?,
+            is_connected: state == ESTABLISHED,
+        })
     };
-    table.lines().skip(1).filter_map(socket).collect()
+    let sockets = table.lines().map_while(Result::ok).skip(1).map(socket);
+    // The kernel lists the listeners first. It takes long to list the connections of a busy host.
+    sockets.take_while(|socket| protocol == Protocol::Udp || socket.is_some()).flatten().collect()
 }
 
 /// Parses an address as the kernel prints it: in words of 32 bits in the host's byte order. An IPv4-mapped IPv6 address
@@ -155,16 +176,16 @@ mod tests {
     const TABLE: &str = "\
   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 00000000:0949 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 226 1 0 100 0 0 10 0
-   1: 0100007F:0949 0100007F:8000 01 00000000:00000000 00:00000000 00000000     0        0 227 1 0 100 0 0 10 0
    2: 00000000000000000000000001000000:094A 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0  0 228 1 0
    3: 0000000000000000FFFF00000200007F:094B 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0  0 229 1 0
    4: B80D0120000000000000000001000000:094C 00000000:0000 0A 00000000:00000000 00:00000000 00000000  0  0 230 1 0
+   5: 0100007F:0949 0100007F:8000 01 00000000:00000000 00:00000000 00000000     0        0 227 1 0 100 0 0 10 0
 ";
 
     #[test]
     fn tcp_connections_do_not_count_as_users_of_their_port() {
         let found = |protocol| -> Vec<(String, u16, u64)> {
-            let sockets = parse(TABLE, protocol).into_iter();
+            let sockets = parse(TABLE.as_bytes(), protocol).into_iter();
             sockets.map(|socket| (socket.address.to_string(), socket.port, socket.inode)).collect()
         };
         let listeners = [

@@ -8,6 +8,7 @@ mod capture;
 mod cluster;
 mod consistency;
 mod declared;
+mod doctor;
 mod earlier_clients;
 mod endpoints;
 mod entering;
@@ -48,6 +49,7 @@ use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::cluster_api::Examine;
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
 use crate::identity::Identity;
@@ -64,6 +66,7 @@ struct Context {
     state: watch::Receiver<Arc<AgentState>>,
     requests: mpsc::Sender<Request>,
     observer: Arc<Observer>,
+    examine: Examine,
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
@@ -172,6 +175,7 @@ impl Context {
 pub struct LocalApi {
     listener: UnixListener,
     socket: PathBuf,
+    examine: Examine,
 }
 
 impl LocalApi {
@@ -180,7 +184,7 @@ impl LocalApi {
     ///
     /// # Errors
     /// Another agent answers on the socket, the path cannot be used, or the group does not exist.
-    pub fn bind(socket: &Path, group: Option<&str>) -> anyhow::Result<Self> {
+    pub fn bind(socket: &Path, group: Option<&str>, examine: Examine) -> anyhow::Result<Self> {
         let group = group.map(group_id).transpose()?;
         if let Some(folder) = socket.parent() {
             std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
@@ -205,7 +209,7 @@ impl LocalApi {
             .with_context(|| format!("cannot set the group of {}", socket.display()))?;
         std::fs::set_permissions(socket, std::os::unix::fs::PermissionsExt::from_mode(0o660))
             .with_context(|| format!("cannot set the mode of {}", socket.display()))?;
-        Ok(Self { listener, socket: socket.to_owned() })
+        Ok(Self { listener, socket: socket.to_owned(), examine })
     }
 
     /// Serves requests until `stop` completes.
@@ -219,8 +223,18 @@ impl LocalApi {
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let (grant_lock, entering, first_join, stopping) = Default::default();
-        let context =
-            Context { config, store, state, requests, observer, grant_lock, entering, first_join, stopping };
+        let context = Context {
+            config,
+            store,
+            state,
+            requests,
+            observer,
+            examine: self.examine,
+            grant_lock,
+            entering,
+            first_join,
+            stopping,
+        };
         let stopping = context.stopping.clone();
         let stop = async move {
             stop.await;
@@ -260,6 +274,7 @@ fn router(context: Context) -> Router {
         .route_layer(from_fn_with_state(context.clone(), consistency::sync_before_read));
     Router::new()
         .route("/v1/status", get(status::status))
+        .route("/v1/doctor", post(doctor::examine))
         .route("/v1/cluster/init", post(cluster::init))
         .route("/v1/cluster/join", post(cluster::join))
         .route("/v1/cluster/check-init", post(membership_check::init))

@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Path, State};
 use overlay::api::{
-    ApiError, ErrorCode, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus,
-    NodeUpdate, ShutdownPrepared,
+    ApiError, ErrorCode, Finding, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow,
+    NodeStatus, NodeUpdate, ShutdownPrepared,
 };
 use overlay::intent::{Command, Intent, IntentError, NodeChange};
 use overlay::model::{Node, NodeId, Role, Seconds};
@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 use super::consistency::RaftStatus;
 use super::services::version_after;
 use super::{ApiResult, Body, Context, Json, consistency, parse};
-use crate::clock;
 use crate::cluster_api::RaftGroupStatus;
 use crate::eventloop::Request;
 use crate::gossip::Snapshot;
 use crate::state::{AgentState, LocalState, MemberHandle};
+use crate::{clock, doctor};
 
 /// The time that a node gets to become a manager or a worker, and the interval at which its role is checked.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -164,17 +164,16 @@ struct Rows<'a> {
     snapshot: Arc<Snapshot>,
     /// The state of the Raft group, if the managers could be asked.
     raft_status: Option<RaftGroupStatus>,
+    /// The findings that concern whole nodes.
+    findings: Vec<Finding>,
 }
 
 impl<'a> Rows<'a> {
     fn of(context: &Context, member: &'a MemberHandle, raft_status: Option<RaftGroupStatus>) -> Self {
-        Self {
-            state: context.state(),
-            member,
-            intent: member.intent(),
-            snapshot: member.snapshot(),
-            raft_status,
-        }
+        let state = context.state();
+        let mut findings = doctor::findings(&state);
+        findings.retain(|finding| finding.place.service.is_none() && finding.place.endpoints.is_empty());
+        Self { state, findings, member, intent: member.intent(), snapshot: member.snapshot(), raft_status }
     }
 
     fn manager(&self, node: &Node) -> ManagerState {
@@ -222,6 +221,12 @@ impl<'a> Rows<'a> {
             addr: node.addr,
             mtu: self.mtu(node),
             version: view.node(node.id).map_or(&node.version, |fact| &fact.version).clone(),
+            findings: self
+                .findings
+                .iter()
+                .filter(|it| it.place.nodes.contains(&node.hostname))
+                .cloned()
+                .collect(),
         }
     }
 }

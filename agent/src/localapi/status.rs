@@ -14,7 +14,7 @@ use overlay::api::{
 use overlay::facts::UngrantedEndpoints;
 use overlay::flows::FlowUser;
 use overlay::intent::{Claim, Intent};
-use overlay::model::{Attachment, Endpoint, Node, NodeId};
+use overlay::model::{Endpoint, Node, NodeId};
 use overlay::names;
 use overlay::reconcile::mesh::Mesh;
 
@@ -23,11 +23,12 @@ use super::{ApiResult, Context, Json, declared, first_join, flows};
 use crate::attachments::Endpoints;
 use crate::clock;
 use crate::docker;
+use crate::doctor;
 use crate::error::internal;
 use crate::eventloop::Request;
 use crate::gossip::{Counters, Snapshot};
 use crate::intent_follower::ManagerLink;
-use crate::kernel::{firewall, netns};
+use crate::kernel::firewall;
 use crate::member::description::hostname;
 use crate::state::{AgentState, LocalState, MemberHandle};
 use crate::version;
@@ -64,6 +65,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
         hostname: hostname(&context.config),
         ready: waiting_for.is_empty(),
         waiting_for,
+        findings: doctor::findings(&state),
         manager: member.map(|member| {
             let link = member.manager.borrow();
             let cause = link.last_error.clone();
@@ -101,7 +103,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
     }))
 }
 
-fn waiting_for(member: &MemberHandle, AgentState { missing, local, .. }: &AgentState) -> Vec<String> {
+fn waiting_for(member: &MemberHandle, AgentState { local, .. }: &AgentState) -> Vec<String> {
     let address = member.address.borrow().clone();
     if let Some((cause, hint)) = address.problem() {
         // Everything else follows from it, and its hints would mislead.
@@ -140,27 +142,7 @@ fn waiting_for(member: &MemberHandle, AgentState { missing, local, .. }: &AgentS
     waiting.extend(
         local.failures.iter().map(|failure| format!("the kernel: {}: {}", failure.action, failure.cause)),
     );
-    waiting.extend(waiting_for_endpoints(missing));
     waiting
-}
-
-/// Describes the endpoints whose network namespace does not exist.
-fn waiting_for_endpoints(missing: &Endpoints) -> Vec<String> {
-    let mut messages: Vec<_> = missing
-        .values()
-        .filter(|attachment| !attachment.netns.is_reservation())
-        .map(|Attachment { endpoint, netns, .. }| {
-            format!("endpoint {}: {} does not exist", endpoint.name, netns::display_name(&netns.path))
-        })
-        .collect();
-    messages.sort_unstable();
-    let more = messages.split_off(messages.len().min(MAX_NAMES)).len();
-    if more > 0 {
-        messages.push(format!(
-            "{more} more endpoints without a network namespace; `overlayctl endpoint ls --local` lists them"
-        ));
-    }
-    messages
 }
 
 /// Describes the facts that this node needs before it is ready. The manager that this node follows must be alive, even

@@ -14,7 +14,7 @@ impl Reconciler {
         pass: &mut Pass,
     ) -> anyhow::Result<OverlayDevices> {
         self.interfaces().await?;
-        let Some(interfaces) = &mut self.interfaces else { return Ok(OverlayDevices::default()) };
+        let Some(interfaces) = &self.interfaces else { return Ok(OverlayDevices::default()) };
         let observed = interfaces.overlay_devices(&self.config)?;
         let host = input.host(&self.config, self.mark);
         let desired = desired::links(&host, input.intent, input.view, input.attachments);
@@ -26,9 +26,10 @@ impl Reconciler {
         // An earlier run may have made the pair.
         let waiting = desired.veths.iter().filter(|(_, spec)| spec.far_end.handover_ifname.is_some());
         self.far_ends.extend(waiting.map(|(name, spec)| (name.clone(), spec.far_end.clone())));
-        if actions.is_empty() {
+        self.audit_interfaces(input, &desired, pass).await;
+        let (false, Some(interfaces)) = (actions.is_empty(), &mut self.interfaces) else {
             return Ok(observed);
-        }
+        };
         for action in &actions {
             info!(%action, "device");
             let result = self.netlink.apply(action).await;

@@ -91,6 +91,9 @@ impl Reconciler {
             now.apply(&action);
         }
         self.services = Some(now);
+        if complete {
+            self.audit_tables(&desired)?;
+        }
         Ok(complete)
     }
 }

@@ -100,6 +100,8 @@ pub mod map {
     pub const XDP_SENT: &str = "XDP_SENT";
     /// [`crate::VtepKey`] to the index (`u32`) of the VPN that the host's routes choose for this peer. It is not pinned.
     pub const PEER_VPNS: &str = "PEER_VPNS";
+    /// [`crate::VtepKey`] to [`crate::Probes`]. It is not pinned.
+    pub const PROBES: &str = "PROBES";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     /// Array of [`crate::layout::Field`]. No program reads it.
@@ -365,6 +367,16 @@ shared! {
 }
 
 shared! {
+    /// What the echoes of one peer have shown about the path. Times are in nanoseconds.
+    Probes: 24 {
+        /// The number of replies to probes, see [`overlay_packet::echo::is_probe`].
+        replies: u64 = 0,
+        /// The round trip of the latest one.
+        round_trip: u64 = 8,
+        /// When the peer's latest request arrived, since the host's boot.
+        last_request: u64 = 16,
+    }
+
     /// What XDP has sent on one CPU.
     XdpSent: 24 {
         /// Packets that the program has handed to a device.

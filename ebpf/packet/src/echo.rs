@@ -23,6 +23,16 @@ pub const KIND_AT: usize = ethernet::LEN;
 /// The offset of the sender from the start of the frame.
 pub const FROM_AT: usize = LEN - 16;
 
+/// The bits of an id that hold the time of its request.
+pub const TIME_MASK: u64 = (1 << 48) - 1;
+
+/// Whether the request with this id is a *probe*, which measures loss and round trip, and says nothing about liveness. Its id is
+/// only its time, in microseconds since the boot of the requesting host.
+#[inline(always)]
+pub const fn is_probe(id: u64) -> bool {
+    id <= TIME_MASK
+}
+
 /// The kind of an echo message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EchoKind {

@@ -21,17 +21,21 @@ const MAX_RESPONSE: u64 = 64 << 20;
 /// How long a read or write may take. The agent needs some seconds to join a cluster or to attach an endpoint.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// After this time without a response, a watchful client checks whether the agent is frozen. The check may take twice as long.
+const WATCH_INTERVAL: Duration = Duration::from_millis(2500);
+
 /// A client of the agent that listens on one socket.
 pub(crate) struct Client {
     socket: PathBuf,
     timeout: Duration,
+    is_watchful: bool,
     stale: RefCell<Option<String>>,
 }
 
 impl Client {
     /// Creates a client for the agent at `socket`. Each request opens its own connection.
     pub(crate) fn new(socket: &Path) -> Self {
-        Self { socket: socket.to_owned(), timeout: TIMEOUT, stale: RefCell::default() }
+        Self { socket: socket.to_owned(), timeout: TIMEOUT, is_watchful: false, stale: RefCell::default() }
     }
 
     /// Creates a client of the same agent with another timeout, which is at least one millisecond.
@@ -42,6 +46,11 @@ impl Client {
     /// The agent's socket.
     pub(crate) fn socket(&self) -> &Path {
         &self.socket
+    }
+
+    /// Creates a client of the same agent that waits only as long as the agent shows signs of life.
+    pub(crate) fn watchful(&self) -> Self {
+        Self { is_watchful: true, ..self.with_timeout(self.timeout) }
     }
 
     /// The reason why a response was possibly outdated, if any response was.
@@ -128,13 +137,29 @@ impl Client {
     }
 
     fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut response = Vec::new();
-        let read =
-            self.send(request).and_then(|stream| stream.take(MAX_RESPONSE + 1).read_to_end(&mut response));
-        match read {
-            Ok(length) if length as u64 > MAX_RESPONSE => Err(Error::TooLong { limit: MAX_RESPONSE }),
-            Ok(_) => Ok(response),
-            Err(source) => Err(self.connection_error(source)),
+        let interval = if self.is_watchful { WATCH_INTERVAL } else { self.timeout };
+        let sent =
+            self.send(request).and_then(|stream| stream.set_read_timeout(Some(interval)).map(|()| stream));
+        let mut stream = sent.map_err(|source| self.connection_error(source))?.take(MAX_RESPONSE + 1);
+        let (mut response, mut waited) = (Vec::new(), interval);
+        loop {
+            match stream.read_to_end(&mut response).map_err(|source| self.connection_error(source)) {
+                Ok(_) if response.len() as u64 > MAX_RESPONSE => {
+                    return Err(Error::TooLong { limit: MAX_RESPONSE });
+                }
+                Ok(_) => return Ok(response),
+                Err(Error::TimedOut { .. }) if waited < self.timeout => self.check_not_frozen()?,
+                Err(error) => return Err(error),
+            }
+            waited += interval;
+        }
+    }
+
+    /// Asks for a path that does not exist. An agent that is only busy refuses that at once.
+    fn check_not_frozen(&self) -> Result<(), Error> {
+        match self.with_timeout(WATCH_INTERVAL * 2).exchange(&encode("GET", &[], &[])) {
+            Err(Error::TimedOut { .. }) => Err(Error::Frozen { socket: self.socket.clone() }),
+            _ => Ok(()),
         }
     }
 

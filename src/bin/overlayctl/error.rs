@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay::api::{ApiError, ErrorCode};
+use overlay::api::{ApiError, ErrorCode, Severity};
 use overlay::stack::StackError;
 
 /// The reason why a command failed. `Display` prints the cause without the hint.
@@ -22,6 +22,12 @@ pub(crate) enum Error {
     /// The agent did not respond in time.
     #[error("overlayd did not respond within {timeout:.0?}")]
     TimedOut { timeout: Duration },
+    /// The agent's socket accepts connections, but not even the simplest request gets a response.
+    #[error("overlayd is frozen: {} accepts connections, but nothing responds", .socket.display())]
+    Frozen { socket: PathBuf },
+    /// `doctor` has printed findings, and this is the worst severity.
+    #[error("the cluster is not known to be healthy")]
+    Unhealthy(Severity),
     /// The connection ended before the response was complete.
     #[error("the response from overlayd is incomplete: the connection ended after {received} bytes")]
     Truncated { received: usize },
@@ -83,12 +89,15 @@ impl Error {
             Self::Connection { .. } | Self::TimedOut { .. } | Self::Truncated { .. } | Self::CaptureEnded => {
                 "look at overlayd's log with `journalctl -u overlayd`, then try again"
             }
+            Self::Frozen { .. } => {
+                "run `systemctl restart overlayd`; look for a lack of memory or a disk that hangs"
+            }
             Self::TooLong { .. } | Self::InvalidResponse { .. } => {
                 "check that overlayd listens on this socket, and that `overlayd --version` and `overlayctl --version` are the same"
             }
             Self::Api(error) => return error.hint.clone(),
             Self::NotReady { .. } => {
-                "`overlayctl status` shows the node's state, and `journalctl -u overlayd` shows its log"
+                "`overlayctl doctor` looks for the cause, and `journalctl -u overlayd` shows the agent's log"
             }
             Self::NotHealthy { .. } => {
                 "the service's option --health says what is checked; `overlayctl service ps` shows the state of its backends"
@@ -108,7 +117,7 @@ impl Error {
                 "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
             }
             Self::InvalidStack { cause, .. } => cause.hint(),
-            Self::Several(_) | Self::Output(_) | Self::File { .. } => return None,
+            Self::Several(_) | Self::Unhealthy(_) | Self::Output(_) | Self::File { .. } => return None,
         };
         Some(hint.to_owned())
     }
@@ -119,6 +128,7 @@ impl Error {
             Self::NotRunning { .. }
             | Self::Connection { .. }
             | Self::TimedOut { .. }
+            | Self::Frozen { .. }
             | Self::Truncated { .. } => true,
             Self::Api(error) => error.code == ErrorCode::Unavailable,
             _ => false,

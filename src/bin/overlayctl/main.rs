@@ -14,8 +14,10 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Parser;
+use overlay::api::Severity;
 
 use crate::args::Cli;
+use crate::error::Error;
 
 fn main() -> ExitCode {
     if let Some(run_plugin) = plugin::for_program(std::env::args_os().next().as_deref()) {
@@ -28,6 +30,8 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of a pipe may exit early, as in `overlayctl endpoint ls | head`. That is not an error.
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
+        Err(Error::Unhealthy(Severity::Warning)) => ExitCode::from(3),
+        Err(Error::Unhealthy(Severity::Error)) => ExitCode::from(4),
         Err(error) => {
             eprint!("{}", render::error(&error));
             ExitCode::FAILURE

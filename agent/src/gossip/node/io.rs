@@ -26,6 +26,8 @@ pub(in crate::gossip) enum Input {
     Leave(Duration),
     /// Whether the other nodes' data paths answer.
     Liveness(BTreeMap<NodeId, Liveness>),
+    /// Asks this node for a datagram.
+    Ping(NodeId),
     /// The nodes that the intent lists.
     Peers(Vec<GossipPeer>),
     /// The cluster's gossip keys.

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use foca::OwnedNotification;
+use overlay::model::NodeId;
 use rand::seq::IteratorRandom as _;
 
 use super::{Node, PULL_INTERVAL, Timer};
@@ -24,6 +25,7 @@ impl Node {
     pub(super) fn set_intent(&mut self, peers: Vec<GossipPeer>) {
         self.intent = peers.into_iter().map(|peer| (peer.node, peer)).collect();
         self.intent.remove(&self.me);
+        self.heard_at.retain(|node, _| self.intent.contains_key(node));
         self.membership.set_cluster_size(self.intent.len() + 1);
         self.opener.set_members(self.intent.keys().copied().collect());
         self.snapshot_outdated = true;
@@ -40,6 +42,18 @@ impl Node {
         for (node, addr) in chosen {
             self.membership.join_via(node, addr);
         }
+    }
+
+    /// Asks a node for a datagram. Every release answers a request to join, also that of a member.
+    pub(super) fn ping(&mut self, node: NodeId) {
+        if let Some(peer) = self.intent.get(&node) {
+            self.membership.join_via(node, peer.addr);
+        }
+    }
+
+    /// When the latest datagram of a node arrived.
+    pub(in crate::gossip) fn heard_at(&self, node: NodeId) -> Option<Duration> {
+        self.heard_at.get(&node).copied()
     }
 
     /// Does what the SWIM library has asked for. The notifications come first, because handling them can cause further

@@ -13,19 +13,34 @@ use aya::maps::{HashMap, Map, MapData, MapError};
 use nix::sys::socket::{setsockopt, sockopt};
 use overlay::reachability::{Reply, Requests};
 use overlay::reconcile::links::Underlay;
-use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES};
+use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
 use overlay_abi::{Address, VtepKey, mark_to_route};
-use overlay_packet::echo::{Echo, EchoKind, LEN, VNI};
+use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI};
 use overlay_packet::{ethernet, vxlan};
 
 use super::encode::Encode as _;
 use super::tables;
+use crate::clock;
 
 /// Inserts an entry only if the key does not exist (`linux/bpf.h`).
 const BPF_NOEXIST: u64 = 1;
 
 /// The length of the time in a request's id.
-const TIME_BITS: u32 = 48;
+const TIME_BITS: u32 = TIME_MASK.count_ones();
+
+/// The size of a probe in bytes.
+const PROBE_SIZE: u16 = 120;
+
+/// What the programs have recorded of the echoes of one peer.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Probes {
+    /// The number of replies to probes.
+    pub replies: u64,
+    /// The round trip of the latest one.
+    pub round_trip: Duration,
+    /// When the peer's latest request arrived, since the host's boot.
+    pub last_request: Duration,
+}
 
 /// Sends echo requests to peers' data ports.
 pub struct EchoClient {
@@ -33,6 +48,7 @@ pub struct EchoClient {
     socket: OwnedFd,
     replies: HashMap<MapData, VtepKey, u64>,
     direct_replies: HashMap<MapData, VtepKey, u64>,
+    probes: HashMap<MapData, VtepKey, overlay_abi::Probes>,
 }
 
 impl EchoClient {
@@ -46,7 +62,8 @@ impl EchoClient {
         }
         // SAFETY: the descriptor was just opened, and nothing else owns it.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };
-        Ok(Self { socket, replies: open(ECHO_REPLIES)?, direct_replies: open(DIRECT_REPLIES)? })
+        let probes = HashMap::try_from(Map::HashMap(tables::duplicate(ebpf, PROBES)?))?;
+        Ok(Self { socket, replies: open(ECHO_REPLIES)?, direct_replies: open(DIRECT_REPLIES)?, probes })
     }
 
     /// Sends requests to the data port of a peer, and a direct request of the smallest size if one is due. `mark` is the mark of the data
@@ -67,8 +84,13 @@ impl EchoClient {
             return Ok(());
         }
         let key = VtepKey { address: peer.encode() };
-        for replies in [&mut self.replies, &mut self.direct_replies] {
-            match replies.insert(key, 0, BPF_NOEXIST) {
+        let inserted = [
+            self.replies.insert(key, 0, BPF_NOEXIST),
+            self.direct_replies.insert(key, 0, BPF_NOEXIST),
+            self.probes.insert(key, overlay_abi::Probes::default(), BPF_NOEXIST),
+        ];
+        for result in inserted {
+            match result {
                 Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::AlreadyExists => {}
                 result => result.context("writing to the BPF map for a peer's replies")?,
             }
@@ -82,6 +104,31 @@ impl EchoClient {
                 .with_context(|| format!("sending to {peer} through {}", underlay.device))?;
         }
         Ok(())
+    }
+
+    /// Sends one probe to a peer that gets requests. [`EchoClient::probes`] counts the reply.
+    ///
+    /// # Errors
+    /// The kernel refuses the packet.
+    pub fn probe(&self, underlay: &Underlay, data_port: u16, mark: u32, peer: IpAddr) -> Result<()> {
+        if peer.is_ipv4() != underlay.vtep.is_ipv4() {
+            return Ok(());
+        }
+        setsockopt(&self.socket, sockopt::Mark, &mark_to_route(mark)).context("marking a packet socket")?;
+        let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
+        let packet =
+            packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, PROBE_SIZE);
+        Ok(self.send(underlay.ifindex, peer.is_ipv4(), &packet)?)
+    }
+
+    /// Returns what the programs have recorded of a peer's echoes.
+    ///
+    /// # Errors
+    /// The peer gets no requests.
+    pub fn probes(&self, peer: IpAddr) -> Result<Probes> {
+        let raw = self.probes.get(&VtepKey { address: peer.encode() }, 0)?;
+        let [round_trip, last_request] = [raw.round_trip, raw.last_request].map(Duration::from_nanos);
+        Ok(Probes { replies: raw.replies, round_trip, last_request })
     }
 
     /// Sends an IP packet through the device, without a next hop. The program `tc_guard` makes the kernel find the next
@@ -129,8 +176,10 @@ impl EchoClient {
     /// # Errors
     /// The map cannot be written.
     pub fn forget(&mut self, peer: IpAddr) -> Result<()> {
-        for replies in [&mut self.replies, &mut self.direct_replies] {
-            match replies.remove(&VtepKey { address: peer.encode() }) {
+        let key = VtepKey { address: peer.encode() };
+        for result in [self.replies.remove(&key), self.direct_replies.remove(&key), self.probes.remove(&key)]
+        {
+            match result {
                 Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::NotFound => {}
                 result => result.context("removing from the BPF map for a peer's replies")?,
             }
@@ -146,7 +195,7 @@ fn request_id(Reply { sent_at, size }: Reply) -> u64 {
 }
 
 fn reply(id: u64) -> Reply {
-    Reply { sent_at: Duration::from_millis(id & ((1 << TIME_BITS) - 1)), size: (id >> TIME_BITS) as u16 }
+    Reply { sent_at: Duration::from_millis(id & TIME_MASK), size: (id >> TIME_BITS) as u16 }
 }
 
 /// Builds the IP packet of a request, with the VXLAN header and the inner frame.

@@ -62,6 +62,17 @@ pub(super) fn write(array: &MapData, offset: usize, bytes: &[u8]) -> Result<()> 
     Ok(())
 }
 
+/// Returns whether the array has these bytes at `offset`. Only the agent may write them.
+pub(super) fn holds(array: &MapData, offset: usize, bytes: &[u8]) -> Result<bool> {
+    let start = offset - offset % ALIGNMENT;
+    let mapping = Mapping::open(array, start, offset + bytes.len() - start, ProtFlags::PROT_READ)?;
+    // SAFETY: the kernel maps nothing beyond the array's last page, and the bytes stay mapped until `mapping` is dropped.
+    let held = unsafe {
+        std::slice::from_raw_parts(mapping.start.cast::<u8>().add(offset - start).as_ptr(), bytes.len())
+    };
+    Ok(held == bytes)
+}
+
 /// A mapped part of an array.
 struct Mapping {
     start: NonNull<c_void>,

@@ -30,11 +30,12 @@ use anyhow::{Context as _, Result};
 use aya::maps::{MapInfo, PerCpuArray};
 use aya::programs::{ProgramError, ProgramInfo, SchedClassifier, Xdp};
 use aya::{Ebpf, EbpfLoader};
+use overlay::lb::{BackendSlot, Region};
 use overlay::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
 use overlay_abi::{ABI_VERSION, DropReason, map, program};
 
 pub use bpffs::{ensure_bpffs, remove};
-pub use echo::EchoClient;
+pub use echo::{EchoClient, Probes};
 pub use flow_table::flows_for_memory;
 use handover::Handover;
 pub use handover::set_aside_other_size;
@@ -193,6 +194,14 @@ impl DataPath {
     /// As for [`DataPath::apply`].
     pub fn apply_service(&mut self, action: &ServiceAction) -> Result<()> {
         tables::apply_service(&mut self.ebpf, action)
+    }
+
+    /// Returns whether a region of the Maglev tables has these entries.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn holds_table(&self, region: Region, entries: &[BackendSlot]) -> Result<bool> {
+        tables::holds_table(&self.ebpf, region, entries)
     }
 
     /// Returns the observer, which reads flows and counters at the same time as this value is used.

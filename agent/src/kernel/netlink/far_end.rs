@@ -1,12 +1,15 @@
 //! Reads an endpoint's interface inside its network namespace.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
+use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
 use overlay::api::EndpointInterface;
-use overlay::model::{Attachment, MacAddr};
+use overlay::doctor::Interface;
+use overlay::model::{Attachment, MacAddr, NetnsRef};
 
 use super::Netlink;
 
@@ -32,6 +35,48 @@ impl Netlink {
             default_gateways: routes.iter().filter_map(default_gateway).collect(),
         }))
     }
+
+    /// Reads the other end of a veth pair, whatever name it has. Returns nothing while the pair is incomplete.
+    ///
+    /// # Errors
+    /// The namespace is gone, or the kernel refuses.
+    pub async fn observe_far_end(&self, host_ifname: &str, netns: &NetnsRef) -> Result<Option<Interface>> {
+        let inside = Self::open_in(netns).await?;
+        let Some(host) = self.find(host_ifname).await?.filter(|host| host.up) else { return Ok(None) };
+        let Some(far) = inside.far_end(&host).await? else { return Ok(None) };
+        let addresses = inside.addresses().await?.into_iter().filter(|address| address.index == far.index);
+        let routes = inside.dump_routes(AddressFamily::Unspec, None).context("listing the routes")?;
+        let routes = || routes.iter().filter(|route| route.header.table == RouteHeader::RT_TABLE_MAIN);
+        let through_it = routes().filter(|route| route.attributes.contains(&RouteAttribute::Oif(far.index)));
+        Ok(Some(Interface {
+            is_up: far.up,
+            addresses: addresses.map(|address| address.net.addr()).collect(),
+            routes: through_it.filter_map(destination).collect(),
+            has_default_route: routes().any(|route| route.header.destination_prefix_length == 0),
+        }))
+    }
+
+    /// The names of the veth devices whose other end is down.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub async fn veths_without_link(&self) -> Result<BTreeSet<String>> {
+        let devices = self.devices().await?.into_iter();
+        Ok(devices
+            .filter(|device| device.is_veth() && !device.operational)
+            .map(|device| device.name)
+            .collect())
+    }
+}
+
+/// The destination of a route, unless it is a default route.
+fn destination(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpNet> {
+    let address = attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(IpAddr::from(*address)),
+        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(IpAddr::from(*address)),
+        _ => None,
+    })?;
+    IpNet::new(address, header.destination_prefix_length).ok()
 }
 
 fn default_gateway(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpAddr> {

@@ -80,6 +80,21 @@ impl Netlink {
         inside.route_replies(spec, far.index).await
     }
 
+    /// Sets a far end up, and gives it its addresses and routes again.
+    ///
+    /// # Errors
+    /// The namespace is gone, or the kernel refuses.
+    pub async fn restore_veth(&self, spec: &VethSpec) -> Result<()> {
+        let (inside, _, far) = self.both_ends(spec).await?;
+        // The route to the subnet comes back only with the link.
+        for link in [LinkUnspec::new_with_index(far.index).down(), LinkUnspec::new_with_index(far.index).up()]
+        {
+            inside.set(link.build()).await.with_context(|| format!("bringing {} up", far.name))?;
+        }
+        self.repair_veth(spec).await?;
+        inside.wait_operational(spec, &far.name).await
+    }
+
     pub(super) async fn update_udp_replies(&self, spec: &VethSpec) -> Result<()> {
         let (inside, _, far) = self.both_ends(spec).await?;
         inside.route_udp_replies(spec, far.index).await
@@ -159,7 +174,7 @@ impl Netlink {
     }
 
     /// Finds the other end of a veth pair, if it is in this client's namespace. Both ends name each other's index.
-    async fn far_end(&self, host: &Device) -> Result<Option<Device>> {
+    pub(super) async fn far_end(&self, host: &Device) -> Result<Option<Device>> {
         let devices = self.devices().await?;
         Ok(devices.into_iter().find(|device| {
             device.is_veth() && host.peer == Some(device.index) && device.peer == Some(host.index)

@@ -241,5 +241,6 @@ fn answers(applied: watch::Receiver<u64>) -> LocalAnswers {
         applied,
         traffic: Arc::new(|| Ok(Traffic::default())),
         need: Arc::new(|_| Box::pin(async { None })),
+        examine: Arc::new(|_| Box::pin(async { Some(Default::default()) })),
     }
 }

@@ -1,14 +1,23 @@
 //! Echoes on the data port, see [`overlay_packet::echo`]. The program replies to peers' requests, and records their replies for
 //! the agent.
 
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
+use aya_ebpf::helpers::bpf_ktime_get_ns;
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::HashMap;
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{Address, DropReason, Node};
-use overlay_packet::echo::{Echo, EchoKind, FROM_AT, KIND_AT, LEN, VNI};
+use overlay_abi::map::VTEPS_SIZE;
+use overlay_abi::{Address, DropReason, Node, Probes, VtepKey};
+use overlay_packet::echo::{Echo, EchoKind, FROM_AT, KIND_AT, LEN, TIME_MASK, VNI, is_probe};
 use overlay_packet::{ethernet, vxlan};
 
-use crate::maps;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::next_hop;
+use crate::{atomic, maps};
+
+/// The agent makes the entries, for the peers that it asks.
+#[map]
+static PROBES: HashMap<VtepKey, Probes> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 
 /// Handles the frame in VNI 0 that starts at `at`, from the VTEP `sender`.
 ///
@@ -25,7 +34,9 @@ pub fn receive(ctx: &TcContext, at: usize, sender: &Address) -> Outcome {
         return Ok(Verdict::Consumed);
     }
     let node = maps::node().ok_or(DropReason::NoNode)?;
+    record(peer, echo.kind, echo.id);
     match echo.kind {
+        EchoKind::Reply if is_probe(echo.id) => return Ok(Verdict::Consumed),
         EchoKind::Request => reply(ctx, node, at, sender, &node.vtep, EchoKind::Reply, echo.id)?,
         EchoKind::DirectRequest => {
             reply(ctx, node, at, sender, sender, EchoKind::DirectReply, echo.id)?;
@@ -36,6 +47,22 @@ pub fn receive(ctx: &TcContext, at: usize, sender: &Address) -> Outcome {
         }
     }
     Ok(Verdict::Redirect)
+}
+
+/// Notes that a request has arrived, or the reply to a probe.
+#[inline(always)]
+fn record(peer: &Address, kind: EchoKind, id: u64) {
+    // SAFETY: a key is only an address.
+    let key = unsafe { &*core::ptr::from_ref(peer).cast::<VtepKey>() };
+    let Some(probes) = PROBES.get_ptr_mut(key) else { return };
+    // SAFETY: the entry stays until the program ends, and the helper only reads the clock.
+    let (probes, now) = unsafe { (&mut *probes, bpf_ktime_get_ns()) };
+    if kind == EchoKind::Request {
+        probes.last_request = now;
+    } else if kind == EchoKind::Reply && is_probe(id) {
+        probes.round_trip = ((now / 1000).wrapping_sub(id) & TIME_MASK) * 1000;
+        atomic::add(&mut probes.replies, 1);
+    }
 }
 
 /// Sends the frame back with new outer headers, by the route to the peer. The source port differs from request to request, so

@@ -3,6 +3,7 @@
 
 mod capture;
 mod cluster;
+mod doctor;
 mod endpoint;
 mod flow;
 mod manifest;
@@ -27,6 +28,7 @@ pub(crate) use cluster::{
     BackupArgs, CaCommand, ClusterCommand, InitArgs, JoinArgs, JoinTokenArgs, KeyCommand, LeaveArgs,
     RestoreArgs, RotateArgs, SetAddressArgs,
 };
+pub(crate) use doctor::DoctorArgs;
 pub(crate) use endpoint::{AttachArgs, DetachArgs, EndpointCommand, EndpointInspectArgs, EndpointLsArgs};
 pub(crate) use flow::{FlowCommand, FlowFlushArgs, FlowLsArgs};
 pub(crate) use manifest::{ApplyArgs, ExportArgs};
@@ -69,7 +71,7 @@ First steps:
   overlayctl cluster init               on the first node; prints the command for the others
   overlayctl network create mynet       once, on a manager
   overlayctl endpoint attach --netns NETNS --network mynet --name web
-  overlayctl status                     if something does not work
+  overlayctl doctor                     if something does not work
 
 \"overlayctl COMMAND --help\" shows examples for each command.";
 
@@ -107,6 +109,11 @@ pub(crate) enum Command {
     /// firewall rules. It has no keys, no join tokens and no values of labels. This also works while the agent is stopped
     /// or hangs. Run it as root, on each node that has the problem.
     Support(SupportArgs),
+    /// Find out what is wrong in the cluster, and where
+    ///
+    /// Run this on any node. All nodes examine themselves and their paths to each other. Each fault is named once, with its
+    /// evidence and its cure.
+    Doctor(DoctorArgs),
     /// Make networks and services as a file says
     ///
     /// Run this on a manager. It makes all changes or none, and prints for each network and service whether it was

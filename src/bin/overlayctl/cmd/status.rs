@@ -14,14 +14,20 @@ use crate::render;
 /// The time between two requests of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The last request of `--wait` gets this long, so that an agent that responds is not blamed.
+const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(super) fn status(
     client: &Client,
     args: &StatusArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let status =
-        if args.wait { wait(client, args.timeout, progress)? } else { client.get::<Status>(&["status"])? };
+    let status = if args.wait {
+        wait(client, args.timeout, progress)?
+    } else {
+        client.watchful().get::<Status>(&["status"])?
+    };
     let text = match args.format {
         StatusFormat::Text => render::status(&status),
         StatusFormat::Json => render::json(&status)?,
@@ -35,7 +41,7 @@ fn wait(client: &Client, timeout: Duration, progress: &mut dyn Write) -> Result<
     let start = Instant::now();
     let mut reported = Vec::new();
     loop {
-        let left = timeout.saturating_sub(start.elapsed());
+        let left = timeout.saturating_sub(start.elapsed()).max(MIN_REQUEST_TIMEOUT);
         let missing = match client.with_timeout(left).get::<Status>(&["status"]) {
             Ok(status) if status.ready => return Ok(status),
             Ok(status) if status.waiting_for.is_empty() => vec!["the node to be ready".to_owned()],

@@ -3,7 +3,7 @@
 use std::io;
 
 use overlay::api::former::NetworkBody;
-use overlay::api::{EndpointRow, ManagerState, NodeRow, NodeStatus};
+use overlay::api::{EndpointRow, ManagerState, NodeRow, NodeStatus, Severity};
 use overlay::model::{Availability, Network};
 use serde::Serialize;
 
@@ -21,13 +21,6 @@ pub(crate) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
         |node| node.id.to_string(),
         |node, id| {
             let mark = if node.this { " *" } else { "" };
-            let status = match node.status {
-                NodeStatus::Ready if node.answers == Some(false) => "Ready (no packets pass)",
-                NodeStatus::Down if node.answers == Some(true) => "Down (still forwards)",
-                NodeStatus::Ready => "Ready",
-                NodeStatus::Restarting => "Restarting",
-                NodeStatus::Down => "Down",
-            };
             let manager = match node.manager {
                 Some(ManagerState::Leader) => "Leader",
                 Some(ManagerState::Reachable) => "Reachable",
@@ -38,7 +31,7 @@ pub(crate) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
                 format!("{id}{mark}"),
                 node.hostname.clone(),
                 node.addr.to_string(),
-                status.to_owned(),
+                node_status(node),
                 if node.shuts_down { "Drain (shutdown)" } else { availability(node.availability) }.to_owned(),
                 manager.to_owned(),
                 node.mtu.map_or_else(|| "unknown".to_owned(), |mtu| mtu.to_string()),
@@ -46,6 +39,20 @@ pub(crate) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
             ]
         },
     )
+}
+
+fn node_status(node: &NodeRow) -> String {
+    match (node.status, node.answers, node.findings.first()) {
+        (NodeStatus::Ready, Some(false), _) => "Ready (no packets pass)".to_owned(),
+        (NodeStatus::Ready, _, Some(worst)) => {
+            let state = if worst.severity == Severity::Error { "Faulty" } else { "Ready" };
+            format!("{state} ({})", worst.kind.replace('_', " "))
+        }
+        (NodeStatus::Ready, _, None) => "Ready".to_owned(),
+        (NodeStatus::Restarting, ..) => "Restarting".to_owned(),
+        (NodeStatus::Down, Some(true), _) => "Down (still forwards)".to_owned(),
+        (NodeStatus::Down, ..) => "Down".to_owned(),
+    }
 }
 
 /// The words that Docker uses, too.

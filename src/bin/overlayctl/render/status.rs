@@ -11,6 +11,7 @@ use super::table::table;
 pub(crate) fn status(status: &Status) -> String {
     let mut text: String =
         facts(status).into_iter().map(|(what, value)| format!("{what:<11}{value}\n")).collect();
+    text.push_str(&super::findings::summaries(&status.findings));
     if !status.failures.is_empty() {
         text.push_str("\nFailed actions, which the agent retries:\n");
         text.push_str(&table(

@@ -31,6 +31,7 @@ const QUIET_NO_TRUNC: ListArgs = ListArgs { no_trunc: true, ..QUIET };
 
 fn node_rows() -> Vec<NodeRow> {
     let row = |byte, hostname: &str, addr: &str| NodeRow {
+        findings: vec![],
         id: NodeId::from_bytes([byte; 16]),
         hostname: hostname.into(),
         this: false,
@@ -262,6 +263,7 @@ fn status_of_a_ready_worker() -> Status {
         hostname: "web-2".into(),
         ready: true,
         waiting_for: vec![],
+        findings: vec![],
         manager: Some(ManagerStatus {
             addr: "10.0.0.1:2377".parse().unwrap(),
             reachable: true,

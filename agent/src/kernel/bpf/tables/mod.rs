@@ -5,7 +5,7 @@ mod services;
 
 pub(super) use counters::{counters, counters_for_cpus, service_drops};
 pub(super) use services::{
-    apply as apply_service, elements, is_backend, is_present, observe as observe_services,
+    apply as apply_service, elements, holds_table, is_backend, is_present, observe as observe_services,
 };
 
 use std::collections::BTreeMap;

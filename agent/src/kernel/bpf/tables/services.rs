@@ -137,12 +137,25 @@ fn port_of(index: u32) -> Result<PortKey> {
 }
 
 fn write_table(ebpf: &Ebpf, region: Region, slots: &[BackendSlot]) -> Result<()> {
+    mmap::write(data(map(ebpf, MAGLEV)?)?, region.offset() as usize * SLOT_SIZE, &table_bytes(slots)?)
+        .context("writing to the BPF map MAGLEV")
+}
+
+pub(in crate::kernel::bpf) fn holds_table(
+    ebpf: &Ebpf,
+    region: Region,
+    slots: &[BackendSlot],
+) -> Result<bool> {
+    mmap::holds(data(map(ebpf, MAGLEV)?)?, region.offset() as usize * SLOT_SIZE, &table_bytes(slots)?)
+        .context("reading the BPF map MAGLEV")
+}
+
+fn table_bytes(slots: &[BackendSlot]) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(slots.len() * SLOT_SIZE);
     for slot in slots {
         bytes.extend(u16::try_from(slot.get())?.to_ne_bytes());
     }
-    mmap::write(data(map(ebpf, MAGLEV)?)?, region.offset() as usize * SLOT_SIZE, &bytes)
-        .context("writing to the BPF map MAGLEV")
+    Ok(bytes)
 }
 
 /// The size of one slot of a Maglev table, in bytes.

@@ -1,0 +1,62 @@
+//! Looks into the network namespaces of this node's endpoints.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt as _, stream};
+use overlay::config::Config;
+use overlay::doctor::{Depth, EndpointObservation};
+use overlay::facts::Report;
+use overlay::model::{Attachment, HealthState};
+
+use crate::kernel::netlink::Netlink;
+use crate::kernel::{netns, ports};
+use crate::state::AgentState;
+
+/// How many namespaces are entered at a time.
+const MAX_CONCURRENT: usize = 8;
+
+/// Entering a namespace costs a thread, so a routine enters only those that are suspect.
+pub(super) async fn observe(
+    config: &Config,
+    state: &AgentState,
+    before: &Report,
+    depth: Depth,
+) -> Vec<(Attachment, EndpointObservation)> {
+    let missing = state.missing.values().filter(|it| !it.netns.is_reservation());
+    let mut observed: Vec<_> = missing
+        .map(|it| (it.clone(), EndpointObservation::Missing(netns::display_name(&it.netns.path))))
+        .collect();
+    let Some(netlink) = (!state.attachments.is_empty()).then(Netlink::open).and_then(Result::ok) else {
+        return observed;
+    };
+    let without_link = netlink.veths_without_link().await.unwrap_or_default();
+    let named: BTreeSet<&String> = before.symptoms.iter().flat_map(|symptom| &symptom.endpoints).collect();
+    let is_suspect = |it: &Attachment| {
+        let health = it.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
+        health.is_some_and(|health| health.state != HealthState::Healthy || !health.closed_ports.is_empty())
+            || without_link.contains(&it.host_ifname(&config.veth_prefix))
+            || named.contains(&it.endpoint.name.to_string())
+    };
+    let chosen = state
+        .attachments
+        .values()
+        .filter(|it| !it.awaits_handover && (depth == Depth::Thorough || is_suspect(it)));
+    let looks: Vec<_> = chosen.map(|it| look_inside(config, &netlink, it.clone())).collect();
+    observed
+        .extend(stream::iter(looks).buffered(MAX_CONCURRENT).collect::<Vec<_>>().await.into_iter().flatten());
+    observed
+}
+
+/// Returns nothing if the endpoint is just coming or going. What the reconciler cannot make is among its failures.
+async fn look_inside(
+    config: &Config,
+    netlink: &Netlink,
+    it: Attachment,
+) -> Option<(Attachment, EndpointObservation)> {
+    let interface = netlink.observe_far_end(&it.host_ifname(&config.veth_prefix), &it.netns).await.ok()??;
+    let listeners = match it.endpoint.service {
+        Some(_) => netns::run_in(&it.netns, || Ok(ports::listeners())).await.ok()?,
+        None => Vec::new(),
+    };
+    Some((it, EndpointObservation::Present { interface, listeners }))
+}

@@ -1,0 +1,179 @@
+//! Examines this node, one examination at a time, and hands the results to the event loop.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay::config::Config;
+use overlay::doctor::{Depth, History};
+use overlay::facts::Report;
+use overlay::model::{EndpointId, Name};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::host::Host;
+use super::{endpoints, paths};
+use crate::clock;
+use crate::cluster_api::{Examine, ExamineRequest, Examined};
+use crate::eventloop::Request;
+use crate::kernel::bpf::{EchoClient, Observer};
+use crate::reconciler::Audit;
+use crate::state::{AgentState, Examinations};
+
+/// The time between two routine examinations.
+const INTERVAL: Duration = Duration::from_secs(15);
+/// The same while something is wrong or suspect.
+const UNEASY_INTERVAL: Duration = Duration::from_secs(4);
+/// The shortest time between two routine examinations.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+/// An event loop that has not answered within this time hangs.
+const AUDIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many requests may wait. All of them get the result of one examination.
+const MAX_WAITING: usize = 64;
+
+type Question = (ExamineRequest, oneshot::Sender<Examined>);
+
+/// The requests for thorough examinations.
+pub struct Inbox(mpsc::Receiver<Question>);
+
+/// Returns a way to ask for thorough examinations, and the requests, which wait until an [`Examiner`] runs.
+pub fn channel() -> (Examine, Inbox) {
+    let (questions, inbox) = mpsc::channel(MAX_WAITING);
+    let examine: Examine = Arc::new(move |request| {
+        let questions = questions.clone();
+        Box::pin(async move {
+            let (reply, answer) = oneshot::channel();
+            questions.send((request, reply)).await.ok()?;
+            answer.await.ok()
+        })
+    });
+    (examine, Inbox(inbox))
+}
+
+/// Examines this node.
+pub struct Examiner {
+    state: watch::Receiver<Arc<AgentState>>,
+    requests: mpsc::Sender<Request>,
+    config: Config,
+    host: Host,
+    paths: paths::Prober,
+    history: History,
+    /// See [`known`], as of the last examination.
+    known: (usize, usize),
+}
+
+impl Examiner {
+    /// `mark` is the mark of the data path's own packets.
+    pub fn new(
+        config: &Config,
+        state: watch::Receiver<Arc<AgentState>>,
+        requests: mpsc::Sender<Request>,
+        observer: Arc<Observer>,
+        echo: EchoClient,
+        mark: u32,
+    ) -> Self {
+        let (host, paths) = (Host::new(config, observer), paths::Prober::new(echo, mark, config.data_port));
+        Self {
+            state,
+            requests,
+            config: config.clone(),
+            host,
+            paths,
+            history: History::default(),
+            known: (0, 0),
+        }
+    }
+
+    /// Runs until nobody can ask any more.
+    pub async fn run(mut self, Inbox(mut inbox): Inbox) {
+        let mut questions = Vec::new();
+        loop {
+            tokio::select! {
+                count = inbox.recv_many(&mut questions, MAX_WAITING) => if count == 0 { return },
+                () = self.routine() => continue,
+            }
+            let repair = questions.iter().any(|(request, _)| request.repair);
+            let repaired = if repair { self.repair().await } else { Vec::new() };
+            self.examine(Depth::Thorough).await;
+            for (_, reply) in questions.drain(..) {
+                drop(
+                    reply
+                        .send(Examined { report: self.history.latest().clone(), repaired: repaired.clone() }),
+                );
+            }
+        }
+    }
+
+    /// Examines when that is due, or when the agent has itself noticed a change.
+    async fn routine(&mut self) {
+        let is_uneasy = self.history.is_uneasy() || self.paths.has_suspects();
+        let due = Instant::now() + if is_uneasy { UNEASY_INTERVAL } else { INTERVAL };
+        sleep(MIN_INTERVAL).await;
+        tokio::select! {
+            () = sleep_until(due) => {}
+            Ok(_) = self.state.wait_for(|state| known(state) != self.known) => {}
+        }
+        self.examine(Depth::Routine).await;
+    }
+
+    async fn examine(&mut self, depth: Depth) {
+        let (state, before) = (self.state(), self.history.latest());
+        self.known = known(&state);
+        let has_differed = before.symptoms.iter().any(|symptom| symptom.kind == "kernel_differs");
+        let audit = async {
+            let is_due = depth == Depth::Thorough || has_differed;
+            if is_due { ask_for_audit(&self.requests, Audit::Compare).await } else { Some(Vec::new()) }
+        };
+        let (audited, mut host, endpoints, paths) = tokio::join!(
+            audit,
+            self.host.observe(&state, before, depth),
+            endpoints::observe(&self.config, &state, before, depth),
+            self.paths.probe(&self.state, before, depth),
+        );
+        (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
+        let (mut symptoms, now) = (host.symptoms(), clock::unix_seconds());
+        if let Some(intent) = state.member.as_ref().map(|member| member.intent()) {
+            symptoms.extend(
+                endpoints.iter().filter_map(|(it, observed)| observed.symptom(&intent, &it.endpoint, now)),
+            );
+        }
+        self.history.record(Report { symptoms, paths }, depth, now);
+        let examined = Examinations { history: self.history.clone(), paths: self.paths.measured().clone() };
+        // A loop that hangs must not keep the answer from those who ask.
+        drop(self.requests.try_send(Request::Examined(Arc::new(examined))));
+    }
+
+    /// Has the reconciler put back what it does not put back by itself. Returns what that was, as texts for users.
+    async fn repair(&self) -> Vec<String> {
+        let state = self.state();
+        let Some(intent) = state.member.as_ref().map(|member| member.intent()) else { return Vec::new() };
+        let observed = endpoints::observe(&self.config, &state, self.history.latest(), Depth::Thorough).await;
+        let changed = observed.iter().filter(|(it, observed)| observed.needs_repair(&intent, &it.endpoint));
+        let changed: BTreeMap<EndpointId, &Name> =
+            changed.map(|(it, _)| (it.endpoint.id, &it.endpoint.name)).collect();
+        let audit = Audit::Repair(changed.keys().copied().collect());
+        let Some(tables) = ask_for_audit(&self.requests, audit).await else { return Vec::new() };
+        let interfaces = changed.values().map(|name| format!("the interface of {name}"));
+        interfaces.chain(tables.iter().map(|name| format!("the table of the backends of {name}"))).collect()
+    }
+
+    fn state(&self) -> Arc<AgentState> {
+        Arc::clone(&self.state.borrow())
+    }
+}
+
+/// The numbers of the faults that the agent notices by itself.
+fn known(state: &AgentState) -> (usize, usize) {
+    let missing = state.missing.values().filter(|it| !it.netns.is_reservation());
+    (missing.count(), state.local.failures.len())
+}
+
+/// Returns the services whose tables were found changed, or nothing if the event loop does not answer.
+async fn ask_for_audit(requests: &mpsc::Sender<Request>, audit: Audit) -> Option<Vec<Name>> {
+    let (reply, answer) = oneshot::channel();
+    let ask = async {
+        requests.send(Request::Audit(audit, reply)).await.ok()?;
+        answer.await.ok()?.ok()
+    };
+    timeout(AUDIT_TIMEOUT, ask).await.ok()?
+}

@@ -1,0 +1,172 @@
+//! Observes the host and the agent.
+
+use std::fs;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use nix::sys::statvfs::{FsFlags, statvfs};
+use overlay::config::Config;
+use overlay::declared;
+use overlay::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
+use overlay::facts::Report;
+use overlay::intent::Intent;
+use overlay::model::{Publish, PublishMode, Service};
+use overlay::names::ResolvConf;
+use tokio::time::Instant;
+
+use crate::cluster_api::{PortInUse, ports_in_use};
+use crate::intent_follower::Majority;
+use crate::kernel::bpf::Observer;
+use crate::state::{AgentState, MemberHandle};
+use crate::{docker, gateway};
+
+/// How often a routine asks the host's resolvers, while they answer.
+const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
+
+/// Observes the host.
+pub(super) struct Host {
+    state_dir: PathBuf,
+    resolv_conf: PathBuf,
+    observer: Arc<Observer>,
+    /// The number of evicted flows at the last observation.
+    evicted: Option<u64>,
+    resolvers_asked: Instant,
+}
+
+impl Host {
+    pub(super) fn new(config: &Config, observer: Arc<Observer>) -> Self {
+        let (state_dir, resolv_conf) = (config.state_dir.clone(), config.resolv_conf.clone());
+        let evicted = evicted_flows(&observer);
+        Self { state_dir, resolv_conf, observer, evicted, resolvers_asked: Instant::now() }
+    }
+
+    pub(super) async fn observe(
+        &mut self,
+        state: &Arc<AgentState>,
+        before: &Report,
+        depth: Depth,
+    ) -> HostObservation {
+        let (state_dir, observer, shared) =
+            (self.state_dir.clone(), Arc::clone(&self.observer), Arc::clone(state));
+        let of_kernel = tokio::task::spawn_blocking(move || {
+            let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
+            (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), evicted_flows(&observer))
+        });
+        let (of_kernel, resolvers, docker) =
+            tokio::join!(of_kernel, self.resolvers(before, depth), docker::status());
+        let (disk, conntrack, held_ports, evicted) = of_kernel.unwrap_or_default();
+        let evicted_before = std::mem::replace(&mut self.evicted, evicted);
+        let not_member = || HostObservation {
+            not_member: Some((
+                "the agent is in no cluster".to_owned(),
+                "run `overlayctl cluster init` or `overlayctl cluster join`".to_owned(),
+            )),
+            ..HostObservation::default()
+        };
+        HostObservation {
+            disk,
+            conntrack,
+            held_ports,
+            resolvers,
+            docker,
+            evicted_flows: evicted.zip(evicted_before).map_or(0, |(now, before)| now.saturating_sub(before)),
+            failures: state.local.failures.clone(),
+            firewall: state.local.firewall.clone(),
+            ..state.member.as_ref().map_or_else(not_member, |member| of_member(member, state))
+        }
+    }
+
+    /// A host whose file names no resolver is meant to have none.
+    async fn resolvers(&mut self, before: &Report, depth: Depth) -> Vec<(IpAddr, bool)> {
+        let was_dead = before.symptoms.iter().any(|symptom| symptom.kind == "resolver_dead");
+        if depth == Depth::Routine && !was_dead && self.resolvers_asked.elapsed() < RESOLVER_INTERVAL {
+            return Vec::new();
+        }
+        self.resolvers_asked = Instant::now();
+        let text = fs::read(&self.resolv_conf).unwrap_or_default();
+        if !String::from_utf8_lossy(&text)
+            .lines()
+            .any(|line| line.contains("nameserver") && !line.starts_with(['#', ';']))
+        {
+            return Vec::new();
+        }
+        gateway::try_resolvers(&ResolvConf::parse(&text, "")).await
+    }
+}
+
+fn of_member(member: &MemberHandle, state: &AgentState) -> HostObservation {
+    let (intent, link) = (member.intent(), member.manager.borrow().clone());
+    let left = member.peers.certificate_end().duration_since(SystemTime::now()).unwrap_or_default();
+    let excluded = link.excluded.map(|excluded| (excluded.to_string(), excluded.hint().to_owned()));
+    let no_underlay = state.local.underlay_error.clone().map(|cause| {
+        (format!("there is no underlay: {cause}"), "check the host's addresses with `ip address`".to_owned())
+    });
+    HostObservation {
+        not_member: member.address.borrow().problem().or(excluded).or(no_underlay),
+        certificate: intent.cluster.as_ref().map(|cluster| Certificate {
+            left,
+            lifetime: cluster.cert_lifetime.duration(),
+            error: member.certificate_error.borrow().clone(),
+        }),
+        manager_error: member.role.status().borrow().last_error.clone(),
+        no_manager: link
+            .last_error
+            .filter(|_| !link.reachable)
+            .map(|cause| format!("{}: {cause}", link.addr)),
+        no_majority: match link.majority {
+            Majority::Lost { cause, .. } => Some(cause),
+            Majority::Answers | Majority::Unknown => None,
+        },
+        ignored_labels: state
+            .attachments
+            .values()
+            .filter_map(|it| {
+                let cause = declared::ignored(&intent, &it.endpoint)?;
+                Some(overlay::api::IgnoredLabels { container: it.endpoint.name.to_string(), cause })
+            })
+            .collect(),
+        ..HostObservation::default()
+    }
+}
+
+fn disk(state_dir: &Path) -> Option<Disk> {
+    let found = statvfs(state_dir).ok()?;
+    // The agent runs as root, so it may use the reserved blocks.
+    let free = if found.files() > 0 && found.files_free() == 0 { 0 } else { found.blocks_free() };
+    let [used, size] =
+        [found.blocks().saturating_sub(free), found.blocks()].map(|blocks| blocks * found.fragment_size());
+    let is_read_only = found.flags().contains(FsFlags::ST_RDONLY);
+    Some(Disk { path: state_dir.display().to_string(), space: Usage { used, size }, is_read_only })
+}
+
+fn conntrack() -> Option<Usage> {
+    let read = |name| {
+        fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok()
+    };
+    Some(Usage { used: read("count")?, size: read("max")? })
+}
+
+fn evicted_flows(observer: &Observer) -> Option<u64> {
+    Some(observer.evicted_flows().ok()?.values().sum())
+}
+
+fn held_ports(intent: &Intent, state: &AgentState) -> Vec<HeldPort> {
+    let is_open = |service: &Service, port: &Publish| {
+        port.mode() == PublishMode::Ingress
+            || state.attachments.values().any(|it| service.is_backend(&it.endpoint))
+    };
+    let open =
+        intent.services.values().flat_map(|service| service.publish.iter().map(move |port| (service, *port)));
+    let open: Vec<_> = open.filter(|(service, port)| is_open(service, port)).collect();
+    if open.is_empty() {
+        return Vec::new();
+    }
+    let held = |PortInUse { protocol, port, holder }| {
+        let (service, _) =
+            open.iter().find(|(_, it)| it.protocol() == protocol && it.published().contains(port))?;
+        Some(HeldPort { service: service.name.clone(), protocol, port, holder })
+    };
+    ports_in_use(&Vec::from_iter(open.iter().map(|(_, port)| *port))).into_iter().filter_map(held).collect()
+}

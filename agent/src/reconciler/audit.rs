@@ -1,0 +1,72 @@
+//! Compares and repairs, on request, what passes do not read because that costs too much: the content of the Maglev tables, and
+//! the endpoints' interfaces.
+
+use std::collections::BTreeSet;
+
+use overlay::lb::maglev;
+use overlay::model::{EndpointId, ServiceId};
+use overlay::reconcile::desired::{DesiredLinks, DesiredServices};
+use overlay::reconcile::tables::ServiceAction;
+use tracing::warn;
+
+use super::{Pass, ReconcileInput, Reconciler};
+
+/// What the next pass does in addition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Audit {
+    /// It compares the Maglev tables.
+    Compare,
+    /// It reads everything again, writes the Maglev tables that differ, and configures the interfaces of these endpoints.
+    Repair(BTreeSet<EndpointId>),
+}
+
+impl Reconciler {
+    /// Makes the next pass carry out `audit`.
+    pub fn plan_audit(&mut self, audit: Audit) {
+        if matches!(audit, Audit::Repair(_)) {
+            self.forget();
+        }
+        self.audit = Some(audit);
+    }
+
+    /// Ends the audit, and returns the services whose Maglev tables it has found changed.
+    pub fn end_audit(&mut self) -> BTreeSet<ServiceId> {
+        self.audit = None;
+        std::mem::take(&mut self.damaged_tables)
+    }
+
+    pub(super) async fn audit_interfaces(
+        &self,
+        input: &ReconcileInput<'_>,
+        desired: &DesiredLinks,
+        pass: &mut Pass,
+    ) {
+        let Some(Audit::Repair(endpoints)) = &self.audit else { return };
+        let attachments = endpoints.iter().filter_map(|id| input.attachments.get(id));
+        for spec in attachments.filter_map(|it| desired.veths.get(&it.host_ifname(&self.config.veth_prefix)))
+        {
+            warn!(device = spec.host_ifname, "repairing an endpoint's interface");
+            pass.record(
+                &format!("repair the interface behind {}", spec.host_ifname),
+                self.netlink.restore_veth(spec).await,
+            );
+        }
+    }
+
+    /// The pass must have written all of `desired`.
+    pub(super) fn audit_tables(&mut self, desired: &DesiredServices) -> anyhow::Result<()> {
+        let Some(audit) = &self.audit else { return Ok(()) };
+        for (table, inputs) in &desired.maglev {
+            let entries = maglev::table(inputs.service, &inputs.backends, table.region.size());
+            if self.data_path.holds_table(table.region, &entries)? {
+                continue;
+            }
+            self.damaged_tables.insert(inputs.service);
+            if matches!(audit, Audit::Repair(_)) {
+                warn!(service = %inputs.service.short(), "repairing a table of backends");
+                self.data_path.apply_service(&ServiceAction::WriteTable(table.region, entries))?;
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,69 @@
+//! The output of `doctor`, and the findings in `status`.
+
+use overlay::api::{Diagnosis, Finding, Severity};
+use overlay::model::Seconds;
+
+/// `doctor`: first the verdict, then each finding with its evidence and its cure.
+pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> String {
+    let Diagnosis { findings, unexamined, repaired, .. } = diagnosis;
+    let mut parts = vec![verdict(diagnosis)];
+    if !repaired.is_empty() {
+        parts.push(super::list("Repaired", repaired));
+    }
+    parts.extend(findings.iter().map(details));
+    if !unexamined.is_empty() {
+        let lines: Vec<_> =
+            unexamined.iter().map(|node| format!("{}: {}", node.hostname, node.cause)).collect();
+        parts.push(super::list("Unknown, because they could not be examined", &lines));
+    }
+    parts.join("\n")
+}
+
+/// One line for each finding, below a title. It is empty without findings.
+pub(super) fn summaries(findings: &[Finding]) -> String {
+    if findings.is_empty() {
+        return String::new();
+    }
+    let lines: Vec<_> = findings.iter().map(headline).collect();
+    format!("\n{}", super::list("Findings in the cluster; `overlayctl doctor` explains them", &lines))
+}
+
+fn verdict(Diagnosis { findings, examined, unexamined, .. }: &Diagnosis) -> String {
+    let counted = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
+    let found = [Severity::Error, Severity::Warning].into_iter().filter_map(|severity| {
+        let count = findings.iter().filter(|finding| finding.severity == severity).count();
+        (count > 0).then(|| counted(count, word(severity)))
+    });
+    let verdict = match found.collect::<Vec<_>>().join(" and ") {
+        found if !found.is_empty() => format!("Found {found}"),
+        _ if unexamined.is_empty() => "No faults found".to_owned(),
+        _ => "No faults found, but not all nodes have answered".to_owned(),
+    };
+    format!("{verdict} ({} examined).\n", counted(*examined, "node"))
+}
+
+fn headline(finding: &Finding) -> String {
+    format!("{}: {}", word(finding.severity), finding.summary)
+}
+
+fn details(finding: &Finding) -> String {
+    let since = finding
+        .seconds
+        .map_or_else(|| "unknown".to_owned(), |seconds| format!("{} ago or earlier", Seconds(seconds)));
+    let evidence = finding
+        .evidence
+        .iter()
+        .enumerate()
+        .map(|(number, line)| (if number == 0 { "seen:" } else { "" }, line));
+    let lines =
+        evidence.chain([("since:", &since), ("affects:", &finding.affected), ("hint:", &finding.hint)]);
+    let lines: String = lines.map(|(label, text)| format!("  {label:<9}{text}\n")).collect();
+    format!("{} [{}]\n{lines}", headline(finding), finding.kind)
+}
+
+const fn word(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Warning => "warning",
+        Severity::Error => "error",
+    }
+}

@@ -1,0 +1,147 @@
+//! Agents and hosts that do not answer. Whatever else is wrong with their paths follows from that.
+
+use std::collections::BTreeMap;
+
+use super::Examination;
+use super::text::list;
+use crate::api::Finding;
+use crate::facts::{Knock, Path};
+use crate::model::{Availability, NodeId, Severity};
+
+/// Why a node does not answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Absence {
+    /// Nothing of its host answers.
+    Down,
+    /// Its host refuses connections to the agent, or the agent has said that it stops.
+    Stopped,
+    /// Its host accepts connections, and the agent does not take them.
+    Frozen,
+    /// Only its data path answers, and the reason is not known.
+    Unheard,
+}
+
+/// The nodes that do not answer, and since when, if that is known.
+pub(super) type Absent = BTreeMap<NodeId, (Absence, Option<u64>)>;
+
+pub(super) fn find(examination: &Examination<'_>) -> Absent {
+    let (paths, mut leading_to) = (examination.paths(), BTreeMap::<NodeId, Vec<&Path>>::new());
+    paths.values().for_each(|path| leading_to.entry(path.to).or_default().push(path));
+    let others = examination.intent.nodes.keys().filter(|node| !examination.reports.contains_key(node));
+    let absent = others.filter_map(|node| {
+        let paths = leading_to.remove(node).unwrap_or_default();
+        let since = paths.iter().filter_map(|path| path.since).min();
+        Some((*node, (absence(examination, *node, &paths)?, since)))
+    });
+    absent.collect()
+}
+
+fn absence(examination: &Examination<'_>, node: NodeId, paths: &[&Path]) -> Option<Absence> {
+    let Examination { view, alive, is_settled, .. } = examination;
+    let any_knock = |knock| paths.iter().any(|path| path.knocks().contains(&knock));
+    let knocked: Vec<_> = paths.iter().filter(|path| path.api != Knock::Untried).collect();
+    let forwards = view.node(node).is_some() && view.presence(node).answers() || view.is_unattended(node);
+    // Gossip needs seconds to miss a host. A single node that misses it may have a fault of its own.
+    let witnesses = (examination.intent.nodes.len() - 1).min(2);
+    let is_cut_off = knocked.len() >= witnesses && knocked.iter().all(|path| path.is_silent);
+    if any_knock(Knock::Open) || any_knock(Knock::Untrusted) {
+        None
+    } else if any_knock(Knock::Stalls) {
+        Some(Absence::Frozen)
+    } else if knocked.iter().any(|path| [path.api, path.gossip_tcp] == [Knock::Refused; 2]) {
+        Some(Absence::Stopped)
+    } else if is_cut_off {
+        Some(Absence::Down)
+    } else if view.is_restarting(node) && forwards {
+        Some(Absence::Stopped)
+    } else if alive.contains(&node) || !is_settled && knocked.is_empty() {
+        None
+    } else {
+        Some(if forwards { Absence::Unheard } else { Absence::Down })
+    }
+}
+
+/// One finding for each kind of absence: hosts that fail together mostly have one cause.
+pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Finding> {
+    let mut by_kind = BTreeMap::<Absence, Vec<NodeId>>::new();
+    absent.iter().for_each(|(node, (absence, _))| by_kind.entry(*absence).or_default().push(*node));
+    let finding = |(absence, nodes): (Absence, Vec<NodeId>)| Finding {
+        seconds: examination.age(nodes.iter().map(|node| absent[node].1)),
+        ..match absence {
+            Absence::Down if nodes.len() >= 2 && nodes.len() + 1 == examination.intent.nodes.len() => {
+                cut_off(examination)
+            }
+            Absence::Down => down(examination, &nodes),
+            _ => without_agent(examination, absence, &nodes),
+        }
+    };
+    by_kind.into_iter().map(finding).collect()
+}
+
+fn cut_off(examination: &Examination<'_>) -> Finding {
+    let place = examination.place([examination.me]);
+    Finding {
+        kind: "node_cut_off".to_owned(),
+        severity: Severity::Error,
+        summary: format!("{} reaches no other node", list(&place.nodes)),
+        evidence: vec!["neither their agents nor their data paths answer".to_owned()],
+        seconds: None,
+        affected: format!("{} reach only each other", examination.endpoints_on([examination.me])),
+        hint: "check this host's network and firewall; if they are fine, the other hosts are down".to_owned(),
+        place,
+    }
+}
+
+fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
+    let place = examination.place(nodes.iter().copied());
+    let is_drained = |node| examination.intent.nodes[node].availability == Availability::Drain;
+    let verb = if nodes.len() == 1 { "is" } else { "are" };
+    Finding {
+        kind: "node_down".to_owned(),
+        severity: if nodes.iter().all(is_drained) { Severity::Warning } else { Severity::Error },
+        summary: format!("{} {verb} down or cut off", list(&place.nodes)),
+        evidence: vec!["neither the agent nor the data path answers".to_owned()],
+        seconds: None,
+        affected: "the containers there, and clients that connect to that host".to_owned(),
+        hint: "start the host or mend its network; if it is gone for good, run `overlayctl node rm` on a manager"
+            .to_owned(),
+        place,
+    }
+}
+
+fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeId]) -> Finding {
+    let (kind, state, evidence, hint) = match absence {
+        Absence::Frozen => (
+            "agent_frozen",
+            "is frozen",
+            "the host accepts connections, but the agent does not answer them",
+            "run `systemctl restart overlayd` there; look for a lack of memory or a disk that hangs",
+        ),
+        Absence::Stopped => (
+            "agent_away",
+            "does not run",
+            "the host answers, but the agent's ports are closed",
+            "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has ended",
+        ),
+        Absence::Unheard | Absence::Down => (
+            "agent_away",
+            "does not answer",
+            "the data path answers, but gossip hears nothing of the agent",
+            "run `overlayctl doctor` there: the agent is stopped or frozen, or a firewall blocks its ports",
+        ),
+    };
+    let place = examination.place(nodes.iter().copied());
+    Finding {
+        kind: kind.to_owned(),
+        severity: Severity::Error,
+        summary: format!("On {}, the agent {state}", list(&place.nodes)),
+        evidence: vec![evidence.to_owned()],
+        seconds: None,
+        affected: format!(
+            "{} find no names and get no checks, and no container can start",
+            examination.endpoints_on(nodes.iter().copied())
+        ),
+        hint: hint.to_owned(),
+        place,
+    }
+}

@@ -1,0 +1,209 @@
+//! What a node observes inside the network namespace of an endpoint, and which of that is a symptom.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+
+use super::host::symptom;
+use super::text::list;
+use crate::facts::Symptom;
+use crate::health::{Checks, Probe};
+use crate::intent::Intent;
+use crate::model::{ContainerState, Endpoint, Health, HealthState, Network, Protocol, Service, Severity};
+
+/// A backend that has just started may take this many seconds to open its ports in the right order.
+const START_GRACE: u64 = 5;
+
+/// Where Docker's own resolver listens in each container.
+const DOCKER_DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
+
+const REPAIR: &str =
+    "run `overlayctl doctor --repair`, unless a program in the container has done this on purpose";
+
+/// What a node has observed of one of its endpoints.
+#[derive(Debug, Clone)]
+pub enum EndpointObservation {
+    /// Its network namespace does not exist. This is its name, for users.
+    Missing(String),
+    /// Its network namespace exists.
+    Present {
+        /// The endpoint's interface.
+        interface: Interface,
+        /// The sockets that wait for clients, if the endpoint is a backend.
+        listeners: Vec<Listener>,
+    },
+}
+
+/// The interface of an endpoint, as the kernel has it.
+#[derive(Debug, Clone, Default)]
+pub struct Interface {
+    /// Whether it is up.
+    pub is_up: bool,
+    /// Its addresses.
+    pub addresses: Vec<IpAddr>,
+    /// The destinations of the routes through it.
+    pub routes: Vec<IpNet>,
+    /// Whether the namespace has a default route, through any interface.
+    pub has_default_route: bool,
+}
+
+/// A socket that waits for clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listener {
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// The address that it is bound to.
+    pub address: IpAddr,
+    /// Its port.
+    pub port: u16,
+}
+
+impl EndpointObservation {
+    /// What is wrong with the endpoint: the first fault on a packet's way to its program. `now` is in seconds since the Unix epoch.
+    pub fn symptom(&self, intent: &Intent, endpoint: &Endpoint, now: u64) -> Option<Symptom> {
+        let network = intent.networks.get(&endpoint.network)?;
+        let found = match self {
+            Self::Missing(netns) => Some(missing(netns)),
+            Self::Present { interface, listeners } => interface
+                .symptom(network, endpoint)
+                .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
+                .or_else(|| of_backend(intent, endpoint, listeners, now)),
+        };
+        found.map(|symptom| Symptom { endpoints: vec![endpoint.name.to_string()], ..symptom })
+    }
+
+    /// Whether the interface is not as the agent has made it.
+    pub fn needs_repair(&self, intent: &Intent, endpoint: &Endpoint) -> bool {
+        let Self::Present { interface, .. } = self else { return false };
+        intent
+            .networks
+            .get(&endpoint.network)
+            .is_some_and(|network| interface.symptom(network, endpoint).is_some())
+    }
+}
+
+fn missing(netns: &str) -> Symptom {
+    let texts = [
+        "the network namespace of an endpoint does not exist",
+        "that endpoint, which keeps its name and addresses",
+        "create the namespace again, or run `overlayctl endpoint detach` there",
+    ];
+    Symptom {
+        evidence: vec![format!("{netns} does not exist")],
+        ..symptom("namespace_missing", Severity::Warning, texts)
+    }
+}
+
+impl Interface {
+    fn symptom(&self, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {
+        let cut_off = format!("that container reaches nobody in {}, and nobody reaches it", network.name);
+        if !self.is_up {
+            return Some(symptom(
+                "interface_down",
+                Severity::Error,
+                ["the interface of a container is down", &cut_off, REPAIR],
+            ));
+        }
+        let lacks = network.interface_addresses(endpoint).into_iter().filter_map(|net| {
+            if !self.addresses.contains(&net.addr()) {
+                return Some(format!("{} lacks the address {net}", endpoint.name));
+            }
+            let is_routed = self.routes.iter().any(|route| route.contains(&net.trunc()));
+            (!is_routed).then(|| format!("{} lacks the route to {}", endpoint.name, net.trunc()))
+        });
+        let text = "the interface of a container has lost an address or a route";
+        let evidence: Vec<String> = lacks.collect();
+        if !evidence.is_empty() {
+            return Some(Symptom {
+                evidence,
+                ..symptom("interface_changed", Severity::Error, [text, &cut_off, REPAIR])
+            });
+        }
+        let texts = [
+            "a container has no default route",
+            "that container reaches nothing outside its networks",
+            REPAIR,
+        ];
+        (!self.has_default_route && !network.default_gateways(endpoint).is_empty())
+            .then(|| symptom("interface_changed", Severity::Warning, texts))
+    }
+}
+
+fn of_backend(intent: &Intent, endpoint: &Endpoint, listeners: &[Listener], now: u64) -> Option<Symptom> {
+    let membership = endpoint.service.as_ref().filter(|membership| membership.primary.is_none())?;
+    let service = intent.service_named(&membership.service).filter(|service| service.is_backend(endpoint))?;
+    let container = endpoint.container_info.as_ref();
+    let health = membership.health.as_ref();
+    let starts_since =
+        health.filter(|health| health.state == HealthState::Starting).map(|health| health.since);
+    if container.is_some_and(|it| it.state == ContainerState::Stopping)
+        || starts_since.is_some_and(|since| now < since + START_GRACE)
+    {
+        return None;
+    }
+    let failing =
+        health.filter(|health| health.state == HealthState::Unhealthy || !health.closed_ports.is_empty());
+    let wanted = wanted_ports(service, endpoint);
+    let misplaced = wanted.iter().find_map(|port| misplaced(service, endpoint, *port, &wanted, listeners));
+    let unhealthy = || {
+        let Health { error, .. } = failing.filter(|_| starts_since.is_none())?;
+        let text = format!("a backend of {} fails its checks", service.name);
+        let affected = format!("{} has one backend less; without any, it refuses its clients", service.name);
+        let hint = "look at the container's log; `overlayctl service ps` shows all backends";
+        let evidence = error.iter().map(|error| format!("{}: {error}", endpoint.name)).collect();
+        Some(Symptom { evidence, ..symptom("backend_unhealthy", Severity::Error, [&text, &affected, hint]) })
+    };
+    let since = failing.filter(|health| health.state != HealthState::Healthy).map(|health| health.since);
+    misplaced.or_else(unhealthy).map(|symptom| Symptom {
+        service: Some(service.name.to_string()),
+        since,
+        ..symptom
+    })
+}
+
+/// The single ports to which clients and checks are sent. Programs open the ports of a range only when they need them.
+fn wanted_ports(service: &Service, endpoint: &Endpoint) -> BTreeSet<(Protocol, u16)> {
+    let served = service.publish.iter().filter(|port| service.leads_to(port, endpoint.declaration()));
+    let single = served.filter(|port| port.targets().first() == port.targets().last());
+    let checked =
+        Checks::of(service, endpoint.container_info.as_ref()).into_iter().flat_map(|checks| checks.probes);
+    let checked = checked.map(|probe| match probe {
+        Probe::Published(port) | Probe::Connect(port) | Probe::Http { port, .. } => (Protocol::Tcp, port),
+        Probe::Dns(port) => (Protocol::Udp, port),
+    });
+    single.map(|port| (port.protocol(), port.targets().first())).chain(checked).collect()
+}
+
+/// Finds out where the program listens, if not where packets for this port arrive.
+fn misplaced(
+    service: &Service,
+    endpoint: &Endpoint,
+    (protocol, port): (Protocol, u16),
+    wanted: &BTreeSet<(Protocol, u16)>,
+    listeners: &[Listener],
+) -> Option<Symptom> {
+    let own = || listeners.iter().filter(|it| it.protocol == protocol && it.address != DOCKER_DNS);
+    let is_reached =
+        |it: &Listener| it.address.is_unspecified() || endpoint.addresses().any(|own| own == it.address);
+    if own().any(|it| it.port == port && is_reached(it)) {
+        return None;
+    }
+    let name = &service.name;
+    let affected = format!("clients of {name} on port {port}/{protocol}");
+    if let Some(Listener { address, .. }) = own().find(|it| it.port == port) {
+        let text = format!("a backend of {name} listens on port {port}/{protocol} only at {address}");
+        let hint = "let the program listen on 0.0.0.0, or on :: for IPv6 too";
+        return Some(symptom("backend_wrong_address", Severity::Error, [&text, &affected, hint]));
+    }
+    let others: BTreeSet<u16> =
+        own().map(|it| it.port).filter(|port| !wanted.contains(&(protocol, *port))).collect();
+    let others = Vec::from_iter(others);
+    let text =
+        format!("a backend of {name} listens on port {}, not on its target {port}/{protocol}", list(&others));
+    let hint = format!(
+        "make {} the target of the published port, or let the program listen on {port}",
+        others.first()?
+    );
+    Some(symptom("backend_wrong_port", Severity::Error, [&text, &affected, &hint]))
+}

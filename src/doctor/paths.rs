@@ -1,0 +1,210 @@
+//! Faults between nodes whose agents run.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Examination;
+use super::absent::Absent;
+use super::blame::{Blamed, Spot, blame};
+use super::text::list;
+use crate::api::Finding;
+use crate::facts::{Knock, Path};
+use crate::model::{Node, NodeId, Seconds, Severity};
+
+type Paths = BTreeMap<(NodeId, NodeId), Path>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Cut,
+    DataPort,
+    Loss,
+    Narrow,
+    GossipPort,
+    ApiPort,
+    Clock,
+    Untrusted,
+}
+
+impl Fault {
+    /// The faults of a path, without those that follow from another. `back` is the same path as the other node has found it.
+    fn all_of(path: &Path, back: Option<&Path>) -> Vec<Self> {
+        let either = |holds: fn(&Path) -> bool| holds(path) || back.is_some_and(holds);
+        if either(|path| path.is_silent && path.knocks().iter().all(|knock| knock.is_closed())) {
+            return vec![Self::Cut];
+        }
+        // Loss makes any other probe fail now and then.
+        let is_reliable = !either(|path| path.loss_percent.is_some());
+        let faults = [
+            (Self::DataPort, path.is_silent),
+            (Self::Loss, path.loss_percent.is_some() && !either(|path| path.is_silent)),
+            (Self::Narrow, is_reliable && path.narrow.is_some()),
+            (Self::GossipPort, is_reliable && (path.gossip_tcp.is_closed() || path.gossip_udp.is_closed())),
+            (Self::ApiPort, is_reliable && path.api.is_closed()),
+            (Self::Clock, path.clock_ahead.is_some()),
+            (Self::Untrusted, path.api == Knock::Untrusted),
+        ];
+        faults.into_iter().filter(|(_, holds)| *holds).map(|(fault, _)| fault).collect()
+    }
+
+    fn evidence(self, from: &str, to: &Node, path: &Path) -> String {
+        let name = to.display_name();
+        let closed = |knock, what: &str, port| match knock {
+            Knock::Refused => Some(format!("{what} {port} is refused")),
+            Knock::Silent => Some(format!("no answer on {what} {port}")),
+            _ => None,
+        };
+        let observed = match self {
+            Self::Cut => "no answer on any port".to_owned(),
+            Self::DataPort => format!("no reply to echoes on UDP {}", to.data_port),
+            Self::Loss => format!("{} % of the echoes get no reply", path.loss_percent.unwrap_or(0)),
+            Self::Narrow => format!("packets of more than {} bytes do not arrive", path.narrow.unwrap_or(0)),
+            Self::GossipPort => {
+                let both = [(path.gossip_udp, "UDP"), (path.gossip_tcp, "TCP")];
+                list(&Vec::from_iter(
+                    both.into_iter().filter_map(|(it, what)| closed(it, what, to.gossip_port)),
+                ))
+            }
+            Self::ApiPort => closed(path.api, "TCP", to.api_port).unwrap_or_default(),
+            Self::Clock => {
+                let ahead = path.clock_ahead.unwrap_or(0);
+                let by = Seconds(ahead.unsigned_abs().try_into().unwrap_or(u32::MAX));
+                format!("the clock there is {by} {}", if ahead > 0 { "ahead" } else { "behind" })
+            }
+            Self::Untrusted => "TLS fails because of a certificate".to_owned(),
+        };
+        format!("from {from} to {name}: {observed}")
+    }
+}
+
+pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Finding> {
+    let mut paths = examination.paths();
+    paths.retain(|(from, to), _| !absent.contains_key(from) && !absent.contains_key(to));
+    let mut pairs = BTreeMap::<Fault, Vec<_>>::new();
+    for ((from, to), path) in &paths {
+        for fault in Fault::all_of(path, paths.get(&(*to, *from))) {
+            pairs.entry(fault).or_default().push((*from, *to));
+        }
+    }
+    let present = examination.intent.nodes.len() - absent.len();
+    let causes = pairs
+        .into_iter()
+        .flat_map(|(fault, pairs)| blame(pairs, present).into_iter().map(move |blamed| (fault, blamed)));
+    causes.map(|(fault, blamed)| finding(examination, fault, &blamed, &paths)).collect()
+}
+
+fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: &Paths) -> Finding {
+    let nodes = &examination.intent.nodes;
+    let place = examination.place(blamed.nodes.iter().copied());
+    let at = match blamed.spot {
+        Spot::At => format!("at {}", list(&place.nodes)),
+        Spot::Between => format!("between {}", list(&place.nodes)),
+        Spot::Everywhere => "between all nodes".to_owned(),
+    };
+    let affected = || blamed.pairs.iter().map(|pair| &paths[pair]);
+    let Node { data_port, gossip_port, api_port, .. } = nodes[&blamed.pairs[0].1];
+    let traffic =
+        format!("traffic between {} and other hosts", examination.endpoints_on(blamed.nodes.clone()));
+    let allow = |port| {
+        format!("allow {port} between all nodes, in the hosts' firewalls and the cloud's security rules")
+    };
+    let (kind, severity, summary, affected_ones, hint) = match fault {
+        Fault::Cut => (
+            "path_blocked",
+            Severity::Error,
+            format!("No packets pass {at}"),
+            traffic,
+            "check the routes, and the firewalls on the way".to_owned(),
+        ),
+        Fault::DataPort => (
+            "data_port_blocked",
+            Severity::Error,
+            format!("UDP {data_port} is blocked {}", one_way(examination, blamed, paths).unwrap_or(at)),
+            traffic,
+            allow(format!("UDP {data_port}")),
+        ),
+        Fault::Loss => (
+            "packet_loss",
+            Severity::Error,
+            format!("Packets are lost {at}"),
+            format!("{traffic} is slow"),
+            "look for errors and drops on the way: `ip -s link`, `tc -s qdisc`, cables, rate limits"
+                .to_owned(),
+        ),
+        Fault::Narrow => {
+            let mtu = affected().filter_map(|path| path.narrow).min().unwrap_or(0);
+            (
+                "small_mtu",
+                Severity::Warning,
+                format!("The path carries only {mtu} bytes {at}, less than the hosts' devices"),
+                format!("{traffic} uses smaller packets, and large datagrams are fragmented"),
+                format!(
+                    "raise the MTU of the switch, router or tunnel on the way, or set the devices to {mtu}"
+                ),
+            )
+        }
+        Fault::GossipPort => (
+            "gossip_port_blocked",
+            if blamed.spot == Spot::Between { Severity::Warning } else { Severity::Error },
+            format!("The gossip port {gossip_port} is blocked {at}"),
+            "the nodes learn of each other's new containers late, or not at all".to_owned(),
+            allow(format!("UDP and TCP {gossip_port}")),
+        ),
+        Fault::ApiPort => {
+            let has_manager = blamed.pairs.iter().any(|(_, to)| nodes[to].manager);
+            let (severity, affected) = if has_manager {
+                (
+                    Severity::Error,
+                    "nodes that reach no manager learn of no changes, and get no more addresses",
+                )
+            } else {
+                (Severity::Warning, "commands that ask all nodes, such as `--wait` and `service stats`")
+            };
+            let summary = format!("TCP {api_port} is blocked {at}");
+            ("api_port_blocked", severity, summary, affected.to_owned(), allow(format!("TCP {api_port}")))
+        }
+        Fault::Clock => (
+            "wrong_clock",
+            Severity::Warning,
+            if blamed.spot == Spot::At {
+                format!("The clock is wrong {at}")
+            } else {
+                format!("The clocks disagree {at}")
+            },
+            "grace periods end at the wrong time, and certificates may be refused".to_owned(),
+            "synchronize the clock, for example with `timedatectl set-ntp true`".to_owned(),
+        ),
+        Fault::Untrusted => (
+            "certificate_refused",
+            Severity::Error,
+            format!("Certificates are refused {at}"),
+            "the nodes cannot follow the managers or exchange their facts".to_owned(),
+            "check the clock with `date`, and run `overlayctl doctor` there".to_owned(),
+        ),
+    };
+    let evidence = |pair @ (from, to): &(NodeId, NodeId)| {
+        fault.evidence(&nodes[from].hostname, &nodes[to], &paths[pair])
+    };
+    Finding {
+        kind: kind.to_owned(),
+        severity,
+        summary,
+        evidence: blamed.pairs.iter().map(evidence).collect(),
+        seconds: examination.age(affected().map(|path| path.since)),
+        affected: affected_ones,
+        hint,
+        place,
+    }
+}
+
+/// The direction in which the data port is blocked, as words, if it is open in the other one.
+fn one_way(examination: &Examination<'_>, blamed: &Blamed, paths: &Paths) -> Option<String> {
+    let (mut senders, mut receivers) = (BTreeSet::new(), BTreeSet::new());
+    for pair @ (from, to) in &blamed.pairs {
+        let (sender, receiver) = if paths[pair].hears? { (from, to) } else { (to, from) };
+        senders.insert(*sender);
+        receivers.insert(*receiver);
+    }
+    let is_one_way =
+        senders.is_disjoint(&receivers) && blamed.pairs.iter().any(|it| paths[it].hears == Some(true));
+    let [senders, receivers] = [senders, receivers].map(|nodes| list(&examination.place(nodes).nodes));
+    is_one_way.then(|| format!("from {senders} to {receivers}"))
+}

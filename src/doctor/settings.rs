@@ -1,0 +1,69 @@
+//! Faults that every node can read from the intent and the facts: subnets without a free address, and devices whose MTU is less
+//! than that of most nodes.
+
+use std::collections::BTreeMap;
+
+use super::Examination;
+use super::text::list;
+use crate::api::{Finding, Place};
+use crate::model::{Network, Severity, Subnet};
+
+pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
+    let subnets = examination.intent.networks.values().flat_map(|network| {
+        network.subnets.iter().filter_map(move |subnet| exhausted(examination, network, subnet))
+    });
+    subnets.chain(small_devices(examination)).collect()
+}
+
+fn exhausted(examination: &Examination<'_>, network: &Network, subnet: &Subnet) -> Option<Finding> {
+    let granted = examination.intent.granted_if_exhausted(network, subnet)?;
+    let endpoints = examination.view.endpoints().filter(|(_, endpoint)| endpoint.network == network.id);
+    let addresses = endpoints.flat_map(|(_, endpoint)| endpoint.addresses());
+    let used = addresses.filter(|address| subnet.net.contains(address)).count();
+    let mut evidence = vec![format!("running containers have {used} of its {granted} addresses")];
+    if used < granted {
+        evidence.push(
+            "the rest is kept for stopped containers, or by nodes that have not given it back".to_owned(),
+        );
+    }
+    Some(Finding {
+        kind: "subnet_exhausted".to_owned(),
+        severity: if used < granted { Severity::Warning } else { Severity::Error },
+        place: Place { network: Some(network.name.to_string()), ..Place::default() },
+        summary: format!("The subnet {} of the network {} has no free address", subnet.net, network.name),
+        evidence,
+        seconds: None,
+        affected: format!("new containers and services in {}", network.name),
+        hint: "remove containers that you do not need, or move them to a network with a larger subnet"
+            .to_owned(),
+    })
+}
+
+fn small_devices(examination: &Examination<'_>) -> Option<Finding> {
+    let mut counts = BTreeMap::<u16, usize>::new();
+    examination.view.nodes().for_each(|(_, fact)| *counts.entry(fact.underlay_mtu).or_default() += 1);
+    let (usual, _) = counts.into_iter().max_by_key(|(mtu, count)| (*count, *mtu))?;
+    let small: Vec<_> = examination.view.nodes().filter(|(_, fact)| fact.underlay_mtu < usual).collect();
+    let place = examination.place(small.iter().map(|(node, _)| *node));
+    let evidence = small.iter().map(|(node, fact)| {
+        format!(
+            "{} has an MTU of {}, most nodes have {usual}",
+            examination.intent.hostname(*node),
+            fact.underlay_mtu
+        )
+    });
+    (!small.is_empty()).then(|| Finding {
+        kind: "small_mtu".to_owned(),
+        severity: Severity::Warning,
+        summary: format!(
+            "On {}, the network device has a smaller MTU than on the other nodes",
+            list(&place.nodes)
+        ),
+        evidence: evidence.collect(),
+        seconds: None,
+        affected: "traffic to and from there uses smaller packets, and large datagrams are fragmented"
+            .to_owned(),
+        hint: format!("if that is not intended, run `ip link set DEVICE mtu {usual}` there"),
+        place,
+    })
+}

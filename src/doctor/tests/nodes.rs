@@ -1,0 +1,142 @@
+//! Faults that one node can see.
+
+use std::time::Duration;
+
+use super::{Cluster, NOW};
+use crate::api::DockerStatus;
+use crate::doctor::{Certificate, Depth, Disk, History, HostObservation, Usage};
+use crate::facts::{Knock, Path, Report, Symptom};
+use crate::fixtures::{fact, node_id};
+use crate::model::Severity;
+
+const GIB: u64 = 1 << 30;
+
+fn disk(free: u64) -> HostObservation {
+    let space = Usage { used: 100 * GIB - free, size: 100 * GIB };
+    HostObservation {
+        disk: Some(Disk { path: "/state".to_owned(), space, is_read_only: false }),
+        ..HostObservation::default()
+    }
+}
+
+fn certificate(days_left: u64, error: Option<&str>) -> HostObservation {
+    let [left, lifetime] = [days_left, 90].map(|days| Duration::from_secs(days * 86_400));
+    let certificate = Some(Certificate { left, lifetime, error: error.map(str::to_owned) });
+    HostObservation { certificate, ..HostObservation::default() }
+}
+
+fn kinds(host: &HostObservation) -> Vec<(String, Severity)> {
+    host.symptoms().into_iter().map(|symptom| (symptom.kind, symptom.severity)).collect()
+}
+
+#[test]
+fn a_host_has_symptoms_only_near_its_limits() {
+    let healthy = HostObservation::default;
+    let conntrack = |used| HostObservation { conntrack: Some(Usage { used, size: 1000 }), ..healthy() };
+    let resolvers = |second| HostObservation {
+        resolvers: vec![([192, 0, 2, 1].into(), false), ([192, 0, 2, 2].into(), second)],
+        ..healthy()
+    };
+    for fine in [disk(GIB), certificate(30, None), certificate(80, Some("no manager")), conntrack(900)] {
+        assert_eq!(kinds(&fine), []);
+    }
+    for (host, kind, severity) in [
+        (disk(GIB / 20), "disk_full", Severity::Warning),
+        (
+            HostObservation { manager_error: Some("no space".to_owned()), ..disk(0) },
+            "disk_full",
+            Severity::Error,
+        ),
+        (
+            HostObservation { manager_error: Some("damaged".to_owned()), ..disk(GIB) },
+            "manager_stopped",
+            Severity::Error,
+        ),
+        (certificate(30, Some("no manager")), "certificate_expires", Severity::Warning),
+        (certificate(3, None), "certificate_expires", Severity::Warning),
+        (certificate(0, None), "certificate_expires", Severity::Error),
+        (conntrack(990), "table_full", Severity::Error),
+        (HostObservation { evicted_flows: 1, ..healthy() }, "table_full", Severity::Error),
+        (resolvers(true), "resolver_dead", Severity::Warning),
+        (resolvers(false), "resolver_dead", Severity::Error),
+        (
+            HostObservation { docker: Some(DockerStatus::NoDriver), ..healthy() },
+            "docker_driver_away",
+            Severity::Error,
+        ),
+        (HostObservation { hangs: true, ..healthy() }, "agent_frozen", Severity::Error),
+    ] {
+        assert_eq!(kinds(&host), [(kind.to_owned(), severity)]);
+    }
+}
+
+#[test]
+fn the_same_symptom_on_several_nodes_is_one_finding() {
+    let mut cluster = Cluster::healthy(4);
+    cluster.report(2).symptoms = disk(0).symptoms();
+    cluster.report(4).symptoms = disk(5).symptoms();
+    cluster.report(3).symptoms = certificate(3, None).symptoms();
+    assert_eq!(cluster.named(), ["disk_full 2,4", "certificate_expires 3"]);
+}
+
+#[test]
+fn a_lost_manager_is_one_finding_and_not_one_for_each_worker() {
+    let lost = HostObservation { no_manager: Some("refused".to_owned()), ..HostObservation::default() };
+    let mut cluster = Cluster::healthy(3);
+    [2, 3].into_iter().for_each(|n| cluster.report(n).symptoms = lost.symptoms());
+    assert_eq!(cluster.named(), ["no_manager 2,3"]);
+    let cluster = cluster.with_paths(|_, to| to == 1, |path| path.api = Knock::Silent);
+    assert_eq!(cluster.named(), ["api_port_blocked 1"]);
+    assert!(cluster.findings()[0].affected.contains("changes to networks and services do not arrive"));
+}
+
+#[test]
+fn a_device_is_small_if_most_nodes_have_a_larger_one() {
+    let with_mtu = |mtu| {
+        let mut cluster = Cluster::healthy(3);
+        cluster.view.node_view_mut(node_id(2)).fact = Some(fact(2, mtu));
+        cluster.named()
+    };
+    assert_eq!(with_mtu(1400), ["small_mtu 2"]);
+    assert_eq!(with_mtu(9000), [""; 0]);
+}
+
+#[test]
+fn what_another_node_says_stays_one_short_line_about_that_node() {
+    let text = "\x1b[2J\nerror: ".repeat(1000);
+    let symptom = Symptom {
+        kind: text.clone(),
+        evidence: vec![text.clone(); 100],
+        hint: text.clone(),
+        text,
+        ..Symptom::default()
+    };
+    let mut cluster = Cluster::healthy(3);
+    cluster.report(2).symptoms = vec![symptom];
+    cluster.report(2).paths.push(Path { is_silent: true, ..Path::new(node_id(99)) });
+    let [finding] = &cluster.findings()[..] else { panic!("{:?}", cluster.named()) };
+    assert_eq!(finding.place.nodes, [cluster.intent.hostname(node_id(2))]);
+    assert!(finding.evidence.len() < 10);
+    for text in [&finding.kind, &finding.summary, &finding.hint, &finding.evidence[0]] {
+        assert!(text.len() < 1000 && !text.contains(char::is_control), "{text:?}");
+    }
+}
+
+#[test]
+fn a_fault_is_announced_once_it_has_lasted_and_not_again_for_each_measurement() {
+    let found = |free, loss| Report {
+        symptoms: disk(free).symptoms(),
+        paths: vec![Path { loss_percent: Some(loss), ..Path::new(node_id(2)) }],
+    };
+    let mut history = History::default();
+    history.record(found(50 << 20, 9), Depth::Routine, NOW);
+    assert_eq!((history.announced(), history.own().symptoms.len()), (Report::default(), 1));
+    history.record(found(40 << 20, 12), Depth::Routine, NOW + 5);
+    let announced = history.announced();
+    assert_eq!([announced.symptoms[0].since, announced.paths[0].since], [Some(NOW); 2]);
+    history.record(found(30 << 20, 8), Depth::Thorough, NOW + 10);
+    assert_eq!(history.announced(), announced);
+    assert_eq!(history.latest().paths[0].loss_percent, Some(8));
+    history.record(Report::default(), Depth::Routine, NOW + 15);
+    assert_eq!(history, History::default());
+}
