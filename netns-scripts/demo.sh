@@ -193,4 +193,12 @@ on n1 overlayctl network inspect mynet | grep '"vni"'
 say "How the node is"
 show n1 overlayctl status
 
+say "Something goes wrong in a container on n3, and n1 finds it"
+inside web3 ip link set eth0 down
+# Its exit code says that there are faults.
+{ show n1 overlayctl doctor || true; } | tee "$DIR/doctor"
+grep -q interface_down "$DIR/doctor" || die "doctor has not found the fault" "the agents' logs tell more"
+show n1 overlayctl doctor --repair || true
+reaches web1 "$(address web3 ip4)"
+
 say "That was it; everything is removed again"

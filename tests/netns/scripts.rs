@@ -19,6 +19,7 @@ fn the_demo_runs_and_shows_its_results() -> Result<()> {
         "sold bread to 198.51.100.100",
         "sold wine to [2001:",
         "xdp_redirect: ",
+        "On n3, the interface of a container is down: web3",
     ] {
         ensure!(output_text.contains(text), "the demo does not show {text:?}:\n{output_text}");
     }

@@ -8,10 +8,12 @@
 //! | `package` | installs a build, and checks which one runs |
 //! | `application` | nginx, PostgreSQL and the writers, started by Compose |
 //! | `load` | the clients |
+//! | `doctor` | checks what `overlayctl doctor` says |
 //! | `tally`, `budget`, `table` | count, judge and print the results; they do no I/O |
 
 mod application;
 mod budget;
+mod doctor;
 mod load;
 mod package;
 mod stage;
@@ -63,7 +65,7 @@ fn rehearse(lab: &Lab, steps: &[Step], rows: &mut Vec<Row>) -> Result<()> {
     let first_row = rows.len();
     for (step, number) in steps.iter().zip(1..) {
         progress(&format!("step {number} of {}: {}", steps.len(), step.name));
-        let done = (step.run)(&mut stage);
+        let done = (step.run)(&mut stage).and_then(|()| doctor::expect_quiet(&stage.hosts));
         let counted = stage.load.finish_step(&stage.hosts).map(|tally| {
             let mut faults = step.may_lose.exceeded_by(&tally);
             faults.extend(done.is_err().then(|| "the step did not finish".to_owned()));

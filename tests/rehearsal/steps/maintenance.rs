@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use overlay_harness::eventually;
 
-use crate::progress;
 use crate::stage::{Stage, TIMEOUT};
+use crate::{doctor, progress};
 
 /// Reboots each host in turn, and so the leader, too. The client follows the host's health check.
 pub(super) fn reboot_each(stage: &mut Stage) -> Result<()> {
@@ -35,6 +35,7 @@ pub(super) fn agent_away(stage: &mut Stage) -> Result<()> {
     let host = &stage.hosts[0];
     progress(&format!("  killing the agent of {} for {ABSENCE:?}", host.name()));
     host.run("systemctl kill --signal KILL overlayd; systemctl stop overlayd")?;
+    doctor::expect_finding(&stage.hosts[1], "agent_away", &[host.name()])?;
     std::thread::sleep(ABSENCE);
     host.run("systemctl start overlayd")?;
     stage.wait_until_whole()
