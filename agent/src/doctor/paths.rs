@@ -18,6 +18,10 @@ use crate::clock;
 use crate::kernel::bpf::{EchoClient, Probes};
 use crate::state::{AgentState, MeasuredPath, MemberHandle};
 
+/// The size of an echo that measures loss, in bytes.
+const SMALL: u16 = 120;
+/// How many echoes of full size show whether a path is still narrow.
+const FULL_SIZE_ECHOES: u32 = 5;
 /// The pause between two echoes to one peer. A burst should not be the cause of a loss.
 const PACE: Duration = Duration::from_millis(2);
 /// How long replies are awaited, and how often they are counted meanwhile.
@@ -41,12 +45,17 @@ pub(super) struct Prober {
 #[derive(Clone, Copy)]
 struct Echoes {
     vtep: IpAddr,
+    size: u16,
     sent: u32,
     before: Probes,
     after: Probes,
 }
 
 impl Echoes {
+    fn new(vtep: IpAddr, size: u16, sent: u32) -> Self {
+        Self { vtep, size, sent, before: Probes::default(), after: Probes::default() }
+    }
+
     fn received(&self) -> u32 {
         self.after.replies.saturating_sub(self.before.replies).min(self.sent.into()) as u32
     }
@@ -89,15 +98,10 @@ impl Prober {
         }
         self.round += 1;
         let chosen = doctor::peers_to_probe(member.node, &peers, &suspects, depth, self.round);
-        let is_measured =
-            |node| chosen.contains(node) && (depth == Depth::Thorough || suspects.contains(node));
         let counts = snapshot.view.nodes().filter(|(node, _)| *node != member.node).map(|(node, fact)| {
-            let sent = if peers.iter().find(|peer| **peer == node).is_some_and(is_measured) {
-                BURST
-            } else {
-                SAMPLE
-            };
-            (node, Echoes { vtep: fact.vtep, sent, before: Probes::default(), after: Probes::default() })
+            let is_measured =
+                chosen.contains(&node) && (depth == Depth::Thorough || suspects.contains(&node));
+            (node, Echoes::new(fact.vtep, SMALL, if is_measured { BURST } else { SAMPLE }))
         });
         let knocks = join_all(chosen.iter().map(|node| knock(member, &intent.nodes[node])));
         let (echoes, mut paths) = tokio::join!(self.send_echoes(underlay, counts.collect()), knocks);
@@ -107,41 +111,26 @@ impl Prober {
         let is_steady = |node: NodeId| answers(&state, node) && answers(&later, node);
         for path in &mut paths {
             let echoes = echoes.get(&path.to);
-            self.judge(path, echoes, &later, &snapshot.view, underlay);
+            judge(path, echoes, &later, &snapshot.view, underlay);
             path.loss_percent = echoes
                 .filter(|_| is_steady(path.to))
                 .and_then(|it| doctor::loss_percent(it.sent, it.received()));
         }
         self.remember(&echoes, is_steady);
+        self.check_narrow(&mut paths, &snapshot.view, underlay).await;
         paths
     }
 
-    /// Adds to `path` what the data port says.
-    fn judge(
-        &self,
-        path: &mut Path,
-        echoes: Option<&Echoes>,
-        state: &AgentState,
-        view: &View,
-        underlay: &Underlay,
-    ) {
-        let reachability = &state.local.reachability;
-        let is_lost = matches!(reachability.liveness.get(&path.to), Some(Liveness::Silent | Liveness::Lost));
-        path.is_silent = is_lost && echoes.is_none_or(|echoes| echoes.received() == 0);
-        let since = reachability.unreached.get(&path.to).filter(|_| path.is_silent);
-        if let Some(since) = since {
-            path.since = Some(
-                clock::since_epoch().saturating_sub(clock::since_boot().saturating_sub(*since)).as_secs(),
-            );
-            path.hears = echoes.map(|echoes| echoes.after.last_request > *since + IN_FLIGHT);
-        }
-        path.narrow = view.node(path.to).and_then(|fact| {
-            reachability
-                .path_mtus
-                .get(&fact.vtep)
-                .copied()
-                .filter(|mtu| *mtu < fact.underlay_mtu.min(underlay.mtu))
+    /// The search for a larger MTU runs only once a minute, so a path may have been mended since.
+    async fn check_narrow(&mut self, paths: &mut [Path], view: &View, underlay: &Underlay) {
+        let narrow = paths.iter().filter(|path| path.narrow.is_some()).filter_map(|path| {
+            let fact = view.node(path.to)?;
+            Some((path.to, Echoes::new(fact.vtep, fact.underlay_mtu.min(underlay.mtu), FULL_SIZE_ECHOES)))
         });
+        let echoes = self.send_echoes(underlay, narrow.collect()).await;
+        for path in paths.iter_mut().filter(|path| echoes.get(&path.to).is_some_and(|it| it.received() > 0)) {
+            path.narrow = None;
+        }
     }
 
     fn remember(&mut self, echoes: &BTreeMap<NodeId, Echoes>, is_steady: impl Fn(NodeId) -> bool) {
@@ -170,7 +159,9 @@ impl Prober {
         let most = all.values().map(|echoes| echoes.sent).max().unwrap_or(0);
         for number in 0..most {
             for echoes in all.values().filter(|echoes| number < echoes.sent) {
-                if let Err(error) = self.echo.probe(underlay, self.data_port, self.mark, echoes.vtep) {
+                if let Err(error) =
+                    self.echo.probe(underlay, self.data_port, self.mark, echoes.vtep, echoes.size)
+                {
                     tracing::debug!(error = format!("{error:#}"), "cannot send a probe");
                 }
             }
@@ -188,6 +179,28 @@ impl Prober {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Adds to `path` what the data port says.
+fn judge(path: &mut Path, echoes: Option<&Echoes>, state: &AgentState, view: &View, underlay: &Underlay) {
+    let reachability = &state.local.reachability;
+    let is_lost = matches!(reachability.liveness.get(&path.to), Some(Liveness::Silent | Liveness::Lost));
+    // A peer that is not watched is missed only after seconds. A burst shows it at once, if the programs count replies.
+    path.is_silent = echoes
+        .map_or(is_lost, |it| it.received() == 0 && (is_lost || it.sent == BURST && it.before.replies > 0));
+    let since = reachability.unreached.get(&path.to).filter(|_| path.is_silent);
+    if let Some(since) = since {
+        path.since =
+            Some(clock::since_epoch().saturating_sub(clock::since_boot().saturating_sub(*since)).as_secs());
+        path.hears = echoes.map(|echoes| echoes.after.last_request > *since + IN_FLIGHT);
+    }
+    path.narrow = view.node(path.to).and_then(|fact| {
+        reachability
+            .path_mtus
+            .get(&fact.vtep)
+            .copied()
+            .filter(|mtu| *mtu < fact.underlay_mtu.min(underlay.mtu))
+    });
 }
 
 fn answers(state: &AgentState, node: NodeId) -> bool {

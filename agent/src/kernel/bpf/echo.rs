@@ -28,9 +28,6 @@ const BPF_NOEXIST: u64 = 1;
 /// The length of the time in a request's id.
 const TIME_BITS: u32 = TIME_MASK.count_ones();
 
-/// The size of a probe in bytes.
-const PROBE_SIZE: u16 = 120;
-
 /// What the programs have recorded of the echoes of one peer.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Probes {
@@ -106,18 +103,24 @@ impl EchoClient {
         Ok(())
     }
 
-    /// Sends one probe to a peer that gets requests. [`EchoClient::probes`] counts the reply.
+    /// Sends one probe of `size` bytes to a peer that gets requests. [`EchoClient::probes`] counts the reply.
     ///
     /// # Errors
     /// The kernel refuses the packet.
-    pub fn probe(&self, underlay: &Underlay, data_port: u16, mark: u32, peer: IpAddr) -> Result<()> {
+    pub fn probe(
+        &self,
+        underlay: &Underlay,
+        data_port: u16,
+        mark: u32,
+        peer: IpAddr,
+        size: u16,
+    ) -> Result<()> {
         if peer.is_ipv4() != underlay.vtep.is_ipv4() {
             return Ok(());
         }
         setsockopt(&self.socket, sockopt::Mark, &mark_to_route(mark)).context("marking a packet socket")?;
         let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
-        let packet =
-            packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, PROBE_SIZE);
+        let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, size);
         Ok(self.send(underlay.ifindex, peer.is_ipv4(), &packet)?)
     }
 
