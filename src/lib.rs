@@ -13,6 +13,7 @@
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
 //! | [`address`] | whether a host is its node, a clone, or has a new address |
 //! | [`backends`] | a container as one backend: its primary endpoint, and the ports that it is fit for |
+//! | [`dashboard`] | the history of traffic, and the sums over all nodes that the dashboard shows |
 //! | [`declared`] | services that the labels of containers declare |
 //! | [`docker_api`] | the containers of all nodes, as Docker's API shows them to proxies |
 //! | [`doctor`] | what is wrong in a cluster: findings, from what the nodes observe |
@@ -40,6 +41,7 @@ pub mod attach;
 pub mod backends;
 pub mod codec;
 pub mod config;
+pub mod dashboard;
 pub mod declared;
 pub mod docker_api;
 pub mod doctor;
