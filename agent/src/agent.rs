@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 use crate::attachments::Attachments;
+use crate::dashboard;
 use crate::docker;
 use crate::docker_api;
 use crate::doctor::{self, Examiner};
@@ -63,6 +64,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     raise_file_limit()?;
     let store = Store::open(&config.state_dir)?;
     let health_checks = config.health_listen.map(health_check::bind).transpose()?;
+    let dashboard = config.dashboard_listen.map(dashboard::bind).transpose()?;
     bpf::ensure_bpffs(&config.bpf_dir)?;
     let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
     bpf::set_aside_other_size(&config.bpf_dir, flows)?;
@@ -94,7 +96,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
 
-    let api = LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?;
+    let api =
+        LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?.with_dashboard(dashboard);
     let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (events, state) =
         EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, lookups);

@@ -8,6 +8,8 @@
 //! | [`localapi`] | serves the local API on a Unix socket |
 //! | [`docker_api`] | serves the read-only part of Docker's API for the whole cluster, to proxies |
 //! | `health_check` | answers the health checks of load balancers |
+//! | `dashboard` | serves the dashboard and the metrics over HTTP; its folder `page` runs in the browser |
+//! | `metrics` | the names of the metrics, and the bound on their series |
 //! | [`member`] | runs this node's membership in a cluster: identity, intent and gossip together |
 //! | [`identity`] | has the cluster's CA, the node's certificate, the join token and TLS settings |
 //! | [`cluster_api`] | the API between nodes: client, server and wire format |
@@ -35,6 +37,7 @@ pub mod attachments;
 pub mod cleanup;
 pub mod clock;
 pub mod cluster_api;
+mod dashboard;
 pub mod docker;
 pub mod docker_api;
 pub mod doctor;
@@ -52,6 +55,7 @@ pub mod listen;
 pub mod localapi;
 pub mod managers;
 pub mod member;
+mod metrics;
 mod needs;
 pub mod reachability;
 pub mod reconciler;

@@ -23,7 +23,7 @@ use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
 use crate::clock;
-use crate::cluster_api::{Examine, LocalAnswers, NeedLookup, Peers, Server};
+use crate::cluster_api::{Examine, LocalAnswers, NeedLookup, Peers, ReportLookup, Server};
 use crate::error::internal;
 use crate::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
 use crate::granted::GrantedFacts;
@@ -68,6 +68,7 @@ pub struct Member {
     role_task: ManagerRoleTask,
     server: Server,
     peers: Arc<Peers>,
+    report: ReportLookup,
     /// The version of the intent that this node has applied to the kernel.
     applied: watch::Sender<u64>,
     gossip: Gossip,
@@ -103,11 +104,13 @@ impl Member {
         let (role, role_task) = ManagerRole::start(Arc::clone(&credentials), store.clone(), log.watch());
         let applied = watch::Sender::new(0);
         let facts_cell = Arc::new(OnceLock::new());
+        let report = ReportLookup::default();
         let answers = LocalAnswers {
             applied: applied.subscribe(),
             traffic: Arc::new(move || observer.traffic()),
             need,
             examine,
+            report: Arc::clone(&report),
         };
         let server = managers::serve(
             listen,
@@ -182,6 +185,7 @@ impl Member {
             role_task,
             server,
             peers,
+            report,
             applied,
             gossip,
             intent,
@@ -289,6 +293,7 @@ impl Member {
             role: self.role.clone(),
             peers: Arc::clone(&self.peers),
             pinger: self.gossip.pinger(),
+            report: Arc::clone(&self.report),
             applied: self.applied.subscribe(),
             certificate_error: self.certificate_error.clone(),
         }

@@ -16,7 +16,7 @@ use overlay_abi::DropReason;
 use tokio::sync::watch;
 
 use crate::attachments::Endpoints;
-use crate::cluster_api::Peers;
+use crate::cluster_api::{Peers, ReportLookup};
 use crate::gossip::{Pinger, Snapshot};
 use crate::granted::GrantedFacts;
 use crate::intent_follower::{IntentLog, ManagerLink};
@@ -117,6 +117,8 @@ pub struct MemberHandle {
     pub peers: Arc<Peers>,
     /// Tries the gossip port of other nodes.
     pub pinger: Pinger,
+    /// Where this node takes its answers to the dashboards of other nodes from.
+    pub report: ReportLookup,
     /// The version of the intent that this node has applied to the kernel.
     pub applied: watch::Receiver<u64>,
     /// Why this node's certificate cannot be renewed, if renewal fails.

@@ -7,6 +7,7 @@
 
 mod capture;
 mod cluster;
+mod dashboard;
 mod doctor;
 mod flow;
 pub mod former;
@@ -36,6 +37,7 @@ pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
     ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
 };
+pub use dashboard::{DASHBOARD_PROTOCOL, Dashboard};
 pub use doctor::{Diagnosis, DoctorRequest, Finding, PathRow, Place};
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;

@@ -40,6 +40,9 @@ pub enum ConfigError {
         "dns_zone is {zone:?}: use letters, digits and '-', in parts that dots separate, and at most 119 characters"
     )]
     Zone { zone: String },
+    /// An entry of `dashboard_hosts` is not a host name.
+    #[error("dashboard_hosts has {host:?}, which is not a host name")]
+    DashboardHost { host: String },
     /// The log filter selects nothing.
     #[error("log is {filter:?}, which is neither a level nor a module of the agent")]
     Log { filter: String },
@@ -66,6 +69,9 @@ impl ConfigError {
             Self::Log { .. } => Some(
                 "use error, warn, info, debug, trace or off, or a filter such as info,overlayd::gossip=debug"
                     .to_owned(),
+            ),
+            Self::DashboardHost { .. } => Some(
+                "write it like \"n1.example.org\", without a port; IP addresses need no entry".to_owned(),
             ),
             Self::SocketPath { .. } => Some("choose a shorter path".to_owned()),
             Self::AdvertiseAddr { .. } => Some(

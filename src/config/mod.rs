@@ -77,6 +77,10 @@ pub struct Config {
     pub restart_hold: u16,
     /// Where the agent answers the HTTP health checks of load balancers.
     pub health_listen: Option<SocketAddr>,
+    /// Where the agent serves the dashboard and the metrics.
+    pub dashboard_listen: Option<SocketAddr>,
+    /// The names under which they may be asked for, besides IP addresses, `localhost` and the node's host name.
+    pub dashboard_hosts: Vec<String>,
     /// The hook at which the routing mesh runs. The mesh forwards clients' packets for published ports to backends.
     pub mesh_hook: MeshHook,
     /// The devices behind which clients cannot use published ports: names, or starts of names with a `*` at the end.
@@ -117,6 +121,8 @@ impl Default for Config {
             resolv_conf: "/etc/resolv.conf".into(),
             restart_hold: 120,
             health_listen: None,
+            dashboard_listen: None,
+            dashboard_hosts: Vec::new(),
             mesh_hook: MeshHook::Auto,
             unpublished_devices: Vec::new(),
             log: "info".into(),
@@ -132,10 +138,12 @@ impl Config {
     pub const MAX_FLOWS_RANGE: RangeInclusive<u32> = 1024..=16_777_216;
 
     /// All keys that have an effect, sorted. A key inside of a table has the table's name and a dot in front.
-    pub const KEYS: [&'static str; 33] = [
+    pub const KEYS: [&'static str; 35] = [
         "advertise_addr",
         "api_port",
         "bpf_dir",
+        "dashboard_hosts",
+        "dashboard_listen",
         "data_port",
         "dns_ttl",
         "dns_zone",

@@ -43,6 +43,7 @@ fn the_list_of_keys_matches_the_struct() {
         join_listen_addr: Some("eth0".parse().unwrap()),
         max_flows: Some(4096),
         health_listen: Some("0.0.0.0:7947".parse().unwrap()),
+        dashboard_listen: Some("0.0.0.0:7948".parse().unwrap()),
         socket_group: Some("overlay".to_owned()),
         docker_api_socket: Some("/run/proxy/docker.sock".into()),
         docker_api_group: Some("proxy".to_owned()),
@@ -51,6 +52,16 @@ fn the_list_of_keys_matches_the_struct() {
     let table = toml::Table::try_from(&full).unwrap();
     assert_eq!(keys(&table), Config::KEYS);
     assert_eq!(Config::from_toml(&table.to_string()), Ok(full));
+}
+
+#[test]
+fn the_dashboard_needs_a_port_of_its_own_and_plain_names() {
+    assert!(refused("dashboard_listen = '0.0.0.0:0'").contains("dashboard_listen is 0"));
+    assert!(refused("dashboard_listen = '[::]:2377'").contains("api_port and dashboard_listen"));
+    for host in ["", "*", "http://a.example", "a.example:80"] {
+        assert!(refused(&format!("dashboard_hosts = ['{host}']")).contains("hint: "), "{host}");
+    }
+    Config::from_toml("dashboard_hosts = ['n1', 'status.example.org.']").unwrap();
 }
 
 #[test]
@@ -94,7 +105,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
 fn the_error_for_an_unknown_key_suggests_a_similar_one() {
     insta::assert_snapshot!(refused("dataport = 1"), @r#"
     unknown key `dataport`; did you mean `data_port`?
-    hint: the keys are advertise_addr, api_port, bpf_dir, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, join_listen_addr, join_managers, join_token_file, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
+    hint: the keys are advertise_addr, api_port, bpf_dir, dashboard_hosts, dashboard_listen, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, join_listen_addr, join_managers, join_token_file, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
     "#);
     assert!(refused("hello = 1").starts_with("unknown key `hello`\nhint: "));
     assert!(refused("veth-prefix = 1").contains("did you mean `veth_prefix`?"));

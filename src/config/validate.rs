@@ -23,6 +23,7 @@ impl Config {
         self.check_veth_prefix()?;
         self.check_paths()?;
         self.check_zone()?;
+        self.check_dashboard_hosts()?;
         self.idle.validate()?;
         if let Some(flows) = self.max_flows.filter(|flows| !Self::MAX_FLOWS_RANGE.contains(flows)) {
             return Err(ConfigError::MaxFlows { flows });
@@ -39,15 +40,15 @@ impl Config {
         let data = ("data_port", self.data_port);
         let gossip = ("gossip_port", self.gossip_port);
         let api = ("api_port", self.api_port);
-        let health = self.health_listen.map(|addr| ("health_listen", addr.port()));
-        if let Some((key, _)) = [data, gossip, api].into_iter().chain(health).find(|(_, port)| *port == 0) {
+        let optional = [("health_listen", self.health_listen), ("dashboard_listen", self.dashboard_listen)];
+        let optional = optional.into_iter().filter_map(|(key, addr)| Some((key, addr?.port())));
+        let tcp: Vec<_> = [gossip, api].into_iter().chain(optional).collect();
+        if let Some((key, _)) = [data].iter().chain(&tcp).find(|(_, port)| *port == 0) {
             return Err(ConfigError::PortZero { key });
         }
-        let with_health =
-            health.into_iter().flat_map(|health| [(gossip, health, "TCP"), (api, health, "TCP")]);
-        for (first, second, protocol) in
-            [(data, gossip, "UDP"), (gossip, api, "TCP")].into_iter().chain(with_health)
-        {
+        let tcp_pairs = (0..tcp.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
+        let tcp_pairs = tcp_pairs.map(|(first, second)| (tcp[first], tcp[second], "TCP"));
+        for (first, second, protocol) in [(data, gossip, "UDP")].into_iter().chain(tcp_pairs) {
             if first.1 == second.1 {
                 return Err(ConfigError::SamePort {
                     first: first.0,
@@ -110,6 +111,17 @@ impl Config {
             return Err(ConfigError::Zone { zone: self.dns_zone.clone() });
         }
         Ok(())
+    }
+
+    fn check_dashboard_hosts(&self) -> Result<(), ConfigError> {
+        match self
+            .dashboard_hosts
+            .iter()
+            .find(|host| !host.trim_end_matches('.').split('.').all(|label| label.parse::<Name>().is_ok()))
+        {
+            Some(host) => Err(ConfigError::DashboardHost { host: host.clone() }),
+            None => Ok(()),
+        }
     }
 
     fn check_paths(&self) -> Result<(), ConfigError> {

@@ -69,12 +69,16 @@ fn operation(route: &Route, schemas: &mut Schemas<'_>) -> Result<Value> {
     ensure!(!description.is_empty(), "no description\nhint: give the route's handler a doc comment");
     let summary = description.split('\n').next().and_then(|it| it.split(". ").next()).unwrap_or_default();
     let words = route.path.trim_start_matches("/v1").replace('{', "by ");
+    let (status, success) = match response(route, schemas)? {
+        Some(content) => ("200", json!({"description": "Success.", "content": content})),
+        None => ("101", json!({"description": "The connection has changed its protocol."})),
+    };
     let mut operation = json!({
         "operationId": format!("{} {words}", route.method).to_lower_camel_case(),
         "tags": [route.path.split('/').nth(2)],
         "summary": summary.trim_end_matches('.'),
         "responses": {
-            "200": {"description": "Success.", "content": response(route, schemas)?},
+            status: success,
             "default": {"$ref": "#/components/responses/Error"},
         },
     });
@@ -99,11 +103,13 @@ fn operation(route: &Route, schemas: &mut Schemas<'_>) -> Result<Value> {
     Ok(operation)
 }
 
-fn response(route: &Route, schemas: &mut Schemas<'_>) -> Result<Value> {
+/// The content of a successful response. There is none if the route changes the protocol.
+fn response(route: &Route, schemas: &mut Schemas<'_>) -> Result<Option<Value>> {
     let ReturnType::Type(_, result) = &route.handler.sig.output else { bail!("no result") };
     let (name, _) = name_and_argument(result)?;
     let stream = STREAMS.iter().find(|(stream, _)| *stream == name).map(|(_, media_type)| *media_type);
-    Ok(match (stream, &route.response) {
+    Ok(Some(match (stream, &route.response) {
+        _ if name == "Upgraded" => return Ok(None),
         (_, Some(ty)) => {
             json!({stream.unwrap_or("application/json"): {"schema": schemas.of(ty, Direction::Out)?}})
         }
@@ -111,7 +117,7 @@ fn response(route: &Route, schemas: &mut Schemas<'_>) -> Result<Value> {
         (None, None) => {
             bail!("the media type of {name} is unknown\nhint: add it to STREAMS in tests/interface")
         }
-    })
+    }))
 }
 
 /// The parameters in the path and in the query.

@@ -9,6 +9,7 @@ mod cleanup;
 mod clones;
 mod cni;
 mod connectivity;
+mod dashboard;
 mod data_port_guard;
 mod docker_api;
 mod doctor;

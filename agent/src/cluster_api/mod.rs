@@ -25,6 +25,6 @@ pub(crate) mod wire;
 
 pub use examination::{Examine, ExamineRequest, Examined};
 pub use exclusion::Exclusion;
-pub use peers::{LocalAnswers, NeedLookup, Peers, ports_in_use, wait_until_applied};
+pub use peers::{LocalAnswers, NeedLookup, Peers, ReportLookup, ports_in_use, wait_until_applied};
 pub use server::{ListenError, Server};
 pub use wire::{NeedRequest, PortInUse, RaftGroupStatus};

@@ -4,7 +4,7 @@
 //! Every answer is current, and arrives within a limited time. Nothing is cached.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -15,6 +15,7 @@ use axum::response::Response;
 use axum::routing::post;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
+use overlay::dashboard::NodeReport;
 use overlay::model::{Node, NodeId, Publish};
 use overlay::removal::Need;
 use overlay::traffic::Traffic;
@@ -26,7 +27,9 @@ use tokio::time::timeout;
 use super::body::{HttpError, decode, encode};
 use super::client::{ClientError, Connection};
 use super::examination::{self, Examine};
-use super::wire::{APPLIED, AppliedRequest, MAX_QUERY, NEED, NeedRequest, PORTS_IN_USE, PortInUse, TRAFFIC};
+use super::wire::{
+    APPLIED, AppliedRequest, MAX_QUERY, NEED, NeedRequest, PORTS_IN_USE, PortInUse, REPORT, TRAFFIC,
+};
 use crate::identity::{Credentials, server_name};
 use crate::kernel::ports::{self, PortHolder};
 
@@ -72,6 +75,12 @@ impl Peers {
     /// For each of `nodes`, the counters of its data path for services, or why they are unknown.
     pub async fn traffic(&self, nodes: Vec<Node>) -> Vec<(Node, Result<Traffic, String>)> {
         self.ask(nodes, TRAFFIC, &(), ANSWER_TIMEOUT).await
+    }
+
+    /// What a node has measured, for the dashboard, or why that is unknown.
+    pub async fn report(&self, node: Node) -> Result<NodeReport, String> {
+        let answer = self.ask(vec![node], REPORT, &(), ANSWER_TIMEOUT).await.pop();
+        answer.map_or_else(|| Err("it was not asked".to_owned()), |(_, answer)| answer)
     }
 
     /// For each of `nodes`, whether it needs the network, or why that is unknown. A node waits for its Docker.
@@ -134,7 +143,12 @@ pub struct LocalAnswers {
     pub need: NeedLookup,
     /// Has this node examine itself.
     pub examine: Examine,
+    /// Makes this node's report for a dashboard. It may block.
+    pub report: ReportLookup,
 }
+
+/// See [`LocalAnswers::report`]. It is set once the agent's state exists, which is after the server's start.
+pub type ReportLookup = Arc<OnceLock<Box<dyn Fn() -> anyhow::Result<NodeReport> + Send + Sync>>>;
 
 /// See [`LocalAnswers::need`].
 pub type NeedLookup = Arc<dyn Fn(NeedRequest) -> BoxFuture<'static, Option<Need>> + Send + Sync>;
@@ -146,6 +160,7 @@ pub(crate) fn router(answers: LocalAnswers) -> Router {
         .route(PORTS_IN_USE, post(answer_ports_in_use))
         .route(APPLIED, post(answer_applied))
         .route(TRAFFIC, post(answer_traffic))
+        .route(REPORT, post(answer_report))
         .route(NEED, post(answer_need))
         .layer(DefaultBodyLimit::max(MAX_QUERY))
         .with_state(answers)
@@ -179,6 +194,12 @@ async fn answer_traffic(State(answers): State<LocalAnswers>) -> Result<Response,
     let failed = |error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}"));
     let traffic = tokio::task::spawn_blocking(move || (answers.traffic)()).await;
     encode(&traffic.map_err(anyhow::Error::new).flatten().map_err(failed)?)
+}
+
+async fn answer_report(State(answers): State<LocalAnswers>) -> Result<Response, HttpError> {
+    let report = move || answers.report.get().ok_or_else(|| anyhow::anyhow!("its agent is starting"))?();
+    let report = tokio::task::spawn_blocking(report).await.map_err(anyhow::Error::new).flatten();
+    encode(&report.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")))?)
 }
 
 async fn answer_need(State(answers): State<LocalAnswers>, body: Bytes) -> Result<Response, HttpError> {

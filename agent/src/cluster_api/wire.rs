@@ -9,6 +9,7 @@
 //! | `POST /v1/held` | `Vec<(Protocol, PortRange)>` | `Vec<`[`PortInUse`]`>` |
 //! | `POST /v1/applied` | [`AppliedRequest`] | `u64` |
 //! | `POST /v1/traffic` | `()` | `Traffic` |
+//! | `POST /v1/dashboard` | `()` | `NodeReport` |
 //! | `POST /v1/need` | [`NeedRequest`] | `Option<Need>` |
 //! | `POST /v1/read` | `()` | [`RaftGroupStatus`] |
 //! | `POST /v1/replica` | `()` | [`ReplicaResponse`] |
@@ -17,7 +18,7 @@
 //! | `POST /v1/raft/append`, `vote`, `snapshot` | types of openraft | types of openraft |
 //! | `POST /v1/raft/propose`, `read` | as without `raft` | as without `raft`; only the leader answers |
 //!
-//! Every node answers `held`, `applied`, `traffic` and `need`, and with a manager's certificate `replica` and
+//! Every node answers `held`, `applied`, `traffic`, `dashboard` and `need`, and with a manager's certificate `replica` and
 //! `recall`. Only managers answer the others. Requests under `raft` are open
 //! to managers only, which keep their connections to each other. Only `/v1/join` is open to clients without a
 //! certificate. A response with any status but 200 has the cause as text. The status [`UNKNOWN_NODE`] means that the
@@ -51,6 +52,7 @@ pub(crate) const RENEW: &str = "/v1/renew";
 pub(crate) const PORTS_IN_USE: &str = "/v1/held";
 pub(crate) const APPLIED: &str = "/v1/applied";
 pub(crate) const TRAFFIC: &str = "/v1/traffic";
+pub(crate) const REPORT: &str = "/v1/dashboard";
 pub(crate) const NEED: &str = "/v1/need";
 pub(crate) const EXAMINE: &str = "/v1/examine";
 pub(crate) const TIME: &str = "/v1/time";

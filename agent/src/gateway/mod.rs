@@ -5,6 +5,7 @@
 //! container that asks, even if networks have the same subnet.
 
 mod clients;
+pub(crate) mod counters;
 mod dns;
 mod frame;
 pub mod fuzzing;

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::clients::{Client, ClientId, Clients, Permit};
+use super::counters::Outcome;
 use super::dns::{Response, Transport, Zone};
 use super::upstream;
 use crate::resolv_conf;
@@ -93,7 +94,11 @@ impl Resolver {
             }
             _ => self
                 .with_client(origin.client, |client, clients, _| clients.admit_query(client))
-                .map(Answer::Later),
+                .map(Answer::Later)
+                .or_else(|| {
+                    Outcome::Dropped.count();
+                    None
+                }),
         }
     }
 
@@ -173,10 +178,12 @@ impl Draft {
     fn finish(self, reply: Option<upstream::Reply>, transport: Transport) -> Option<Vec<u8>> {
         let own_code = self.response.message.response_code;
         let reply = reply.filter(|reply| !reply.is_failure() || own_code != ResponseCode::NXDomain);
-        if self.lacks_facts && reply.as_ref().map_or(own_code, upstream::Reply::code) != ResponseCode::NoError
-        {
+        let code = reply.as_ref().map_or(own_code, upstream::Reply::code);
+        if self.lacks_facts && code != ResponseCode::NoError {
+            Outcome::Dropped.count();
             return None;
         }
+        Outcome::of(code, reply.is_some()).count();
         match reply {
             Some(reply) => self.response.relay(reply.bytes, transport),
             None => self.response.encode(transport),

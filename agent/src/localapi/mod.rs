@@ -7,6 +7,7 @@ mod audit;
 mod capture;
 mod cluster;
 mod consistency;
+mod dashboard;
 mod declared;
 mod doctor;
 mod earlier_clients;
@@ -176,6 +177,7 @@ pub struct LocalApi {
     listener: UnixListener,
     socket: PathBuf,
     examine: Examine,
+    dashboard: Option<tokio::net::TcpListener>,
 }
 
 impl LocalApi {
@@ -209,7 +211,13 @@ impl LocalApi {
             .with_context(|| format!("cannot set the group of {}", socket.display()))?;
         std::fs::set_permissions(socket, std::os::unix::fs::PermissionsExt::from_mode(0o660))
             .with_context(|| format!("cannot set the mode of {}", socket.display()))?;
-        Ok(Self { listener, socket: socket.to_owned(), examine })
+        Ok(Self { listener, socket: socket.to_owned(), examine, dashboard: None })
+    }
+
+    /// Also serves the dashboard and the metrics on this port.
+    #[must_use]
+    pub fn with_dashboard(self, dashboard: Option<tokio::net::TcpListener>) -> Self {
+        Self { dashboard, ..self }
     }
 
     /// Serves requests until `stop` completes.
@@ -241,7 +249,8 @@ impl LocalApi {
             stopping.send_replace(true);
         };
         tokio::spawn(first_join::run(context.clone()));
-        let router = router(context);
+        let dashboard = dashboard::start(&context, self.dashboard);
+        let router = router(context).layer(axum::Extension(dashboard));
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())
             .with_graceful_shutdown(stop)
             .await
@@ -300,6 +309,8 @@ fn router(context: Context) -> Router {
         .route("/v1/confirm", post(services::confirm))
         .route("/v1/stats", get(stats::all))
         .route("/v1/stats/{reference}", get(stats::one))
+        .route("/v1/dashboard", get(dashboard::address))
+        .route("/v1/dashboard/connection", get(dashboard::connect))
         .merge(flow_routes)
         .route("/v1/flows/flush", post(flows::flush))
         .merge(intent_routes)

@@ -2,6 +2,8 @@
 //!
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
+mod upgrade;
+
 use std::cell::RefCell;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;

@@ -40,7 +40,7 @@ pub use flow_table::flows_for_memory;
 use handover::Handover;
 pub use handover::set_aside_other_size;
 pub use next_hops::NextHops;
-pub use observer::Observer;
+pub use observer::{MapUsage, Observer};
 use xdp_sent::XdpSent;
 
 /// The BPF object with all programs, built by `build.rs`.

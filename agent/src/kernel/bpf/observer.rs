@@ -1,6 +1,8 @@
 //! Reads the data that BPF programs write all the time: flows and counters. This runs in parallel to the reconciler,
 //! because it takes too long for the event loop.
 
+mod usage;
+
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::fd::AsFd as _;
@@ -17,6 +19,7 @@ use overlay_abi::DropReason;
 use overlay_abi::map::{BACKENDS, COUNTERS, ENDPOINTS, FLOW_SHARES, FLOWS, SERVICE_DROPS, SERVICES};
 use overlay_abi::services::{Counter, Flow, FlowKey};
 
+pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot};
 use super::{batch, flow_table, tables};
 use crate::clock;
@@ -30,6 +33,7 @@ pub struct Observer {
     backends: MapData,
     counters: Map,
     service_drops: Map,
+    hash_maps: Vec<(&'static str, MapData)>,
 }
 
 impl Observer {
@@ -43,6 +47,7 @@ impl Observer {
             backends: data(BACKENDS)?,
             counters: Map::PerCpuArray(data(COUNTERS)?),
             service_drops: Map::PerCpuHashMap(data(SERVICE_DROPS)?),
+            hash_maps: usage::hash_maps(ebpf)?,
         })
     }
 

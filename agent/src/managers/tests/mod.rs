@@ -240,6 +240,7 @@ fn answers(applied: watch::Receiver<u64>) -> LocalAnswers {
     LocalAnswers {
         applied,
         traffic: Arc::new(|| Ok(Traffic::default())),
+        report: Arc::default(),
         need: Arc::new(|_| Box::pin(async { None })),
         examine: Arc::new(|_| Box::pin(async { Some(Default::default()) })),
     }

@@ -3,6 +3,7 @@
 
 mod capture;
 mod cluster;
+mod dashboard;
 mod doctor;
 mod endpoint;
 mod flow;
@@ -28,6 +29,7 @@ pub(crate) use cluster::{
     BackupArgs, CaCommand, ClusterCommand, InitArgs, JoinArgs, JoinTokenArgs, KeyCommand, LeaveArgs,
     RestoreArgs, RotateArgs, SetAddressArgs,
 };
+pub(crate) use dashboard::DashboardArgs;
 pub(crate) use doctor::DoctorArgs;
 pub(crate) use endpoint::{AttachArgs, DetachArgs, EndpointCommand, EndpointInspectArgs, EndpointLsArgs};
 pub(crate) use flow::{FlowCommand, FlowFlushArgs, FlowLsArgs};
@@ -114,6 +116,12 @@ pub(crate) enum Command {
     /// Run this on any node. All nodes examine themselves and their paths to each other. Each fault is named once, with its
     /// evidence and its cure.
     Doctor(DoctorArgs),
+    /// Print the address of a page that shows the cluster
+    ///
+    /// The page shows what is wrong, the nodes, the paths between them, and the services. It changes nothing. Metrics for
+    /// Prometheus are at /metrics. The command serves both until you stop it, unless the agent's setting dashboard_listen
+    /// keeps them open.
+    Dashboard(DashboardArgs),
     /// Make networks and services as a file says
     ///
     /// Run this on a manager. It makes all changes or none, and prints for each network and service whether it was

@@ -6,6 +6,7 @@ mod cluster;
 mod completion;
 mod confirm;
 mod convert_stack;
+mod dashboard;
 mod doctor;
 mod endpoint;
 mod enter;
@@ -93,6 +94,7 @@ fn dispatch(
         Command::Capture(args) => capture::capture(client, args, out, progress),
         Command::Support(args) => support::support(client.socket(), args, out, progress),
         Command::Doctor(args) => doctor::doctor(client, args, out),
+        Command::Dashboard(args) => dashboard::dashboard(client, args, out, progress),
         Command::Apply(args) => manifest::apply(client, args, out, progress),
         Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::convert_stack(args, out, progress),

@@ -1,0 +1,85 @@
+// The documents that the agent makes in `localapi/dashboard/documents.rs`. Browsers never load this file.
+
+/**
+ * @typedef {object} Overview
+ * @property {string} node
+ * @property {string} version
+ * @property {Finding[]} findings
+ * @property {ClusterNode[]} nodes
+ * @property {Network[]} networks
+ * @property {Service[]} services
+ * @property {History} history
+ *
+ * @typedef {object} History
+ * @property {number} seconds The length of a step.
+ * @property {number} steps
+ * @property {number} known The steps that were measured.
+ *
+ * @typedef {object} Finding
+ * @property {string} kind
+ * @property {'warning' | 'error'} severity
+ * @property {{nodes: string[], network: ?string, service: ?string, endpoints: string[]}} place
+ * @property {string} summary
+ * @property {string[]} evidence
+ * @property {?number} seconds
+ * @property {string} affected
+ * @property {string} hint
+ *
+ * @typedef {object} ClusterNode
+ * @property {string} id
+ * @property {string} name
+ * @property {string} address
+ * @property {string} version
+ * @property {string} status
+ * @property {string} availability
+ * @property {boolean} manager
+ * @property {?string} unknown Why its paths and its traffic are not known.
+ *
+ * @typedef {object} Network
+ * @property {string} name
+ * @property {{net: string, used: number, size: number}[]} subnets
+ * @property {Record<string, number>} endpoints Their number by the node's id.
+ *
+ * @typedef {[flows: number, bytes: number, drops: number]} Rate Per second.
+ *
+ * @typedef {object} Service
+ * @property {string} name
+ * @property {string[]} networks
+ * @property {string[]} addresses
+ * @property {string[]} ports
+ * @property {Backend[]} backends
+ * @property {Record<string, number>} drops Packets by reason.
+ * @property {Rate[]} rates The newest step first. There are none without traffic.
+ *
+ * @typedef {object} Backend
+ * @property {string} name
+ * @property {string} node
+ * @property {string[]} addresses
+ * @property {number} weight
+ * @property {string} state
+ * @property {?{state: string, seconds: number, error: ?string}} health
+ * @property {?string} standby Why other backends are preferred.
+ * @property {number} open
+ * @property {Rate} rate
+ * @property {number} flows
+ * @property {number} bytes
+ *
+ * @typedef {[answers: ?boolean, microseconds: ?number, loss: ?number, mtu: ?number]} Path
+ * @typedef {{nodes: string[], rows: ((Path | null)[] | null)[]}} Matrix
+ *
+ * @typedef {object} Endpoint
+ * @property {string} name
+ * @property {string[]} aliases
+ * @property {string} network
+ * @property {string} node
+ * @property {string[]} addresses
+ * @property {string} mac
+ *
+ * @typedef {'ok' | 'warning' | 'error' | 'idle' | 'unknown'} Level
+ *
+ * @typedef {object} View What the visitor has chosen.
+ * @property {string} query The search, in lower case.
+ * @property {Set<string>} expanded The lists that are shown whole.
+ */
+
+export {};

@@ -1,0 +1,137 @@
+//! The JSON that the page loads. It is no API: only the page of the same build reads it, as `page/types.js` describes it. Each
+//! field is chosen here, so that labels and other secrets stay out.
+
+use std::collections::BTreeMap;
+
+use anyhow::Result;
+use overlay::api::{BackendRow, EndpointRow, NodeRow};
+use overlay::dashboard::{Path, Rate, STEP, STEPS, Sums};
+use overlay::flows::Backend;
+use overlay::intent::Intent;
+use overlay::model::{Network, NodeId, Service};
+use overlay::traffic::Counts;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::Sources;
+use super::reading::subnets;
+use crate::localapi::{Context, endpoints, services};
+use crate::member::description::hostname;
+use crate::{clock, doctor, version};
+
+pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> {
+    let state = sources.context.state();
+    let member = state.member.as_ref();
+    let intent = member.map(|member| member.intent()).unwrap_or_default();
+    let rows = member.map(|member| endpoints::rows(&sources.context, member)).unwrap_or_default();
+    let survey = sources.survey();
+    let sums = survey.sums(clock::since_boot());
+    let node = |row: &NodeRow| {
+        json!({
+            "id": row.id, "name": row.hostname, "address": row.addr, "version": row.version, "status": row.status,
+            "availability": row.availability, "manager": row.manager.is_some(), "unknown": survey.current(row.id).err(),
+        })
+    };
+    let nodes: Vec<_> = nodes.iter().map(node).collect();
+    drop(survey);
+    let mut networks: Vec<_> = intent.networks.values().collect();
+    networks.sort_by_key(|network| &network.name);
+    let mut services: Vec<_> = intent.services.values().collect();
+    services.sort_by_key(|service| &service.name);
+    let snapshot = member.map(|member| member.snapshot()).unwrap_or_default();
+    let service = |service: &Service| {
+        let backend = |row| {
+            let row: BackendRow = row;
+            backend(service, &row, snapshot.view.presence(row.node).doubt(), &sums)
+        };
+        let backends: Vec<_> = services::backends(&intent, &rows, service).into_iter().map(backend).collect();
+        self::service(&intent, service, &backends, &sums)
+    };
+    Ok(serde_json::to_vec(&json!({
+        "node": hostname(&sources.context.config),
+        "version": version::current(),
+        "findings": doctor::findings(&state),
+        "nodes": nodes,
+        "networks": networks.into_iter().map(|it| network(&intent, &rows, it)).collect::<Vec<_>>(),
+        "services": services.into_iter().map(service).collect::<Vec<_>>(),
+        "history": { "seconds": STEP.as_secs(), "steps": STEPS, "known": sums.steps },
+    }))?)
+}
+
+fn network(intent: &Intent, rows: &[EndpointRow], network: &Network) -> Value {
+    let mut endpoints = BTreeMap::<_, usize>::new();
+    for row in rows.iter().filter(|row| row.endpoint.network == network.id) {
+        *endpoints.entry(row.node.to_string()).or_default() += 1;
+    }
+    let subnets =
+        subnets(intent, rows, network).map(|it| json!({ "net": it.net, "used": it.used, "size": it.size }));
+    json!({ "name": network.name, "subnets": subnets.collect::<Vec<_>>(), "endpoints": endpoints })
+}
+
+fn service(intent: &Intent, service: &Service, backends: &[Value], sums: &Sums) -> Value {
+    let networks = service.networks.iter().filter_map(|id| Some(&intent.networks.get(id)?.name));
+    let ports = service
+        .publish
+        .iter()
+        .map(|port| format!("{}→{}/{}", port.published(), port.targets(), port.protocol()));
+    let drops = sums.traffic.drops.iter().filter(|((of, _), _)| *of == service.id);
+    json!({
+        "name": service.name,
+        "networks": networks.collect::<Vec<_>>(),
+        "addresses": service.vips.iter().map(|vip| vip.address).collect::<Vec<_>>(),
+        "ports": ports.collect::<Vec<_>>(),
+        "backends": backends,
+        "drops": drops.map(|((_, reason), packets)| (reason, packets)).collect::<BTreeMap<_, _>>(),
+        "rates": sums.services.get(&service.id).map_or(&[][..], |rates| &rates[..sums.steps]),
+    })
+}
+
+fn backend(service: &Service, row: &BackendRow, standby: Option<&str>, sums: &Sums) -> Value {
+    let (mut counts, mut rate, mut open) = (Counts::default(), Rate::default(), 0_u64);
+    for backend in row.endpoint_ids().map(|endpoint| Backend { service: service.id, endpoint }) {
+        counts += sums.traffic.backends.get(&backend).copied().unwrap_or_default();
+        rate += sums.backends.get(&backend).copied().unwrap_or_default();
+        open = open.saturating_add(sums.open.get(&backend).copied().unwrap_or_default());
+    }
+    let addresses = row.addresses.iter().chain(row.other_endpoints.iter().flat_map(|other| &other.addresses));
+    json!({
+        "name": row.name, "node": row.hostname, "addresses": addresses.collect::<Vec<_>>(), "weight": row.weight,
+        "state": row.state, "health": row.health, "standby": standby, "open": open, "rate": rate,
+        "flows": counts.flows, "bytes": counts.bytes,
+    })
+}
+
+/// The paths from each node to each node, in the order of `nodes`.
+#[derive(Serialize)]
+struct Matrix<'a> {
+    nodes: Vec<&'a str>,
+    /// A node that has not reported has no row.
+    rows: Vec<Option<Vec<Option<Path>>>>,
+}
+
+pub(super) fn paths(sources: &Sources) -> Result<Vec<u8>> {
+    let intent = sources.context.member().map(|member| member.intent()).unwrap_or_default();
+    let mut nodes: Vec<_> = intent.nodes.values().map(|node| (node.hostname.as_str(), node.id)).collect();
+    nodes.sort_unstable();
+    let (nodes, ids): (_, Vec<NodeId>) = nodes.into_iter().unzip();
+    let survey = sources.survey();
+    let row = |from: &NodeId| {
+        let report = survey.current(*from).ok()?;
+        Some(ids.iter().map(|to| report.paths.get(to).copied()).collect())
+    };
+    let rows = ids.iter().map(row).collect();
+    drop(survey);
+    Ok(serde_json::to_vec(&Matrix { nodes, rows })?)
+}
+
+pub(super) fn endpoints(context: &Context) -> Result<Vec<u8>> {
+    let rows = context.member().map(|member| endpoints::rows(context, &member)).unwrap_or_default();
+    let endpoint = |EndpointRow { endpoint, network_name, hostname, .. }: &EndpointRow| {
+        let aliases = endpoint.aliases.iter().map(|alias| alias.as_str()).chain(endpoint.dns_names());
+        json!({
+            "name": endpoint.name, "aliases": aliases.collect::<Vec<_>>(), "network": network_name, "node": hostname,
+            "addresses": endpoint.addresses().collect::<Vec<_>>(), "mac": endpoint.mac,
+        })
+    };
+    Ok(serde_json::to_vec(&rows.iter().map(endpoint).collect::<Vec<_>>())?)
+}

@@ -1,0 +1,119 @@
+//! Reads what the metrics show. It asks no other node, so a scrape of all nodes counts nothing twice.
+
+use anyhow::Result;
+use overlay::api::{EndpointRow, Majority, Status};
+use overlay::flows::Backend;
+use overlay::intent::Intent;
+use overlay::model::{Network, Service};
+use overlay::traffic::{Counts, Traffic};
+use overlay_abi::DropReason;
+use x509_parser::pem::parse_x509_pem;
+
+use super::Sources;
+use crate::dashboard::meter::FlowCount;
+use crate::doctor;
+use crate::gateway::counters;
+use crate::localapi::{endpoints, services};
+use crate::metrics::{BackendReading, Managers, Reading, ServiceReading, SubnetReading};
+use crate::state::MemberHandle;
+
+pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) -> Result<Reading> {
+    let (state, flows) = (context.state(), meter.flows()?);
+    // A counter that appears with its first packet would hide that packet from `rate()`.
+    let mut drops: std::collections::BTreeMap<_, _> =
+        DropReason::ALL.iter().map(|reason| (reason.name().to_owned(), 0)).collect();
+    drops.extend(status.drops.iter().map(|(reason, count)| (reason.clone(), count.packets)));
+    let mut reading = Reading {
+        node: status.hostname.clone(),
+        version: status.version.clone(),
+        ready: status.ready,
+        nodes: status.nodes_total,
+        nodes_alive: status.nodes_alive,
+        endpoints: status.endpoints_local,
+        findings: doctor::findings(&state),
+        paths: doctor::paths(&state),
+        drops,
+        dns: counters::read().collect(),
+        maps: context.observer.usage(flows.live)?,
+        evicted_flows: context.observer.evicted_total()?,
+        ..Reading::default()
+    };
+    let Some(member) = &state.member else { return Ok(reading) };
+    let (intent, rows, traffic) =
+        (member.intent(), endpoints::rows(context, member), context.observer.traffic()?);
+    reading.services =
+        intent.services.values().map(|it| service(&intent, &rows, it, &traffic, &flows)).collect();
+    reading.subnets = intent.networks.values().flat_map(|network| subnets(&intent, &rows, network)).collect();
+    reading.managers = Some(managers(member, status));
+    let own = context.identity(&intent).ok().and_then(|identity| expiry(&identity.chain));
+    let ca = intent.cluster.as_ref().and_then(|cluster| expiry(&cluster.ca_cert));
+    reading.certificates =
+        [("node", own), ("ca", ca)].into_iter().filter_map(|(of, at)| Some((of, at?))).collect();
+    Ok(reading)
+}
+
+fn service(
+    intent: &Intent,
+    rows: &[EndpointRow],
+    service: &Service,
+    traffic: &Traffic,
+    flows: &FlowCount,
+) -> ServiceReading {
+    let backends = services::backends(intent, rows, service).into_iter().map(|row| {
+        let (mut counts, mut open) = (Counts::default(), 0);
+        for backend in row.endpoint_ids().map(|endpoint| Backend { service: service.id, endpoint }) {
+            counts += traffic.backends.get(&backend).copied().unwrap_or_default();
+            open += flows.open.get(&backend).copied().unwrap_or_default();
+        }
+        BackendReading { name: row.name.to_string(), node: row.hostname, state: row.state, counts, open }
+    });
+    let drops = traffic.drops.iter().filter(|((of, _), _)| *of == service.id);
+    ServiceReading {
+        name: service.name.to_string(),
+        backends: backends.collect(),
+        drops: drops.map(|((_, reason), packets)| (reason.clone(), *packets)).collect(),
+    }
+}
+
+/// How many addresses the endpoints and services have in each subnet of a network.
+pub(super) fn subnets(
+    intent: &Intent,
+    rows: &[EndpointRow],
+    network: &Network,
+) -> impl Iterator<Item = SubnetReading> {
+    network.subnets.iter().map(move |subnet| {
+        let endpoints =
+            rows.iter().map(|row| &row.endpoint).filter(|endpoint| endpoint.network == network.id);
+        let vips = intent
+            .services
+            .values()
+            .flat_map(|service| &service.vips)
+            .filter(|vip| vip.network == network.id);
+        let addresses =
+            endpoints.flat_map(|endpoint| endpoint.addresses()).chain(vips.map(|vip| vip.address));
+        // Nobody gets the first address, the gateway's, or IPv4's broadcast address.
+        let reserved = if subnet.gateway.is_ipv4() { 3.0 } else { 2.0 };
+        SubnetReading {
+            network: network.name.to_string(),
+            net: subnet.net,
+            used: addresses.filter(|address| subnet.net.contains(address)).count(),
+            size: f64::from(subnet.net.max_prefix_len() - subnet.net.prefix_len()).exp2() - reserved,
+        }
+    })
+}
+
+fn managers(member: &MemberHandle, status: &Status) -> Managers {
+    let raft = member.role.status().borrow().clone();
+    Managers {
+        reachable: status.manager.as_ref().is_some_and(|manager| manager.reachable),
+        majority: status.manager.as_ref().map_or(Majority::Unknown, |manager| manager.majority),
+        intent_version: status.intent_version,
+        raft: raft.running.then(|| (raft.leader == Some(member.node), raft.term, raft.voters.len())),
+    }
+}
+
+/// The end of the first certificate in a PEM text, in seconds since the Unix epoch.
+fn expiry(pem: &str) -> Option<i64> {
+    let (_, pem) = parse_x509_pem(pem.as_bytes()).ok()?;
+    Some(pem.parse_x509().ok()?.validity().not_after.timestamp())
+}

@@ -1,0 +1,110 @@
+//! The metric families of one scrape, and the limit on their series.
+
+use std::sync::atomic::AtomicU64;
+
+use prometheus_client::encoding::prometheus_text;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge;
+use prometheus_client::registry::{Metric, Registry};
+
+type Labels = Vec<(&'static str, String)>;
+type Gauge = gauge::Gauge<f64, AtomicU64>;
+
+/// The families so far.
+pub(super) struct Families {
+    registry: Registry,
+    omitted: Labelled<Gauge, 1>,
+}
+
+/// A family with `N` labels.
+pub(super) struct Labelled<M, const N: usize> {
+    keys: [&'static str; N],
+    family: Family<Labels, M>,
+}
+
+impl Families {
+    /// Each series gets the label `node`.
+    pub(super) fn new(node: &str) -> Self {
+        let labels = [("node".into(), node.to_owned().into())];
+        let mut registry = Registry::with_prefix_and_labels("overlay", labels.into_iter());
+        let help = "Objects that have no series, because there are too many of their kind";
+        let omitted = register(&mut registry, "omitted_objects", help, ["kind"]);
+        Self { registry, omitted }
+    }
+
+    pub(super) fn single(&mut self, name: &str, help: &str, value: f64) {
+        self.gauge(name, help, []).set([], value);
+    }
+
+    pub(super) fn gauge<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        keys: [&'static str; N],
+    ) -> Labelled<Gauge, N> {
+        register(&mut self.registry, name, help, keys)
+    }
+
+    pub(super) fn counter<const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        keys: [&'static str; N],
+    ) -> Labelled<Counter, N> {
+        register(&mut self.registry, name, help, keys)
+    }
+
+    /// Returns the first `max` objects in the given order, and counts the others.
+    pub(super) fn limit<T, K: Ord>(
+        &self,
+        kind: &str,
+        max: usize,
+        objects: impl IntoIterator<Item = T>,
+        order: impl FnMut(&T) -> K,
+    ) -> Vec<T> {
+        let mut objects: Vec<_> = objects.into_iter().collect();
+        self.omitted.set([kind], objects.len().saturating_sub(max) as f64);
+        objects.sort_by_cached_key(order);
+        objects.truncate(max);
+        objects
+    }
+
+    pub(super) fn encode(&self) -> Result<String, std::fmt::Error> {
+        let mut text = String::new();
+        prometheus_text::encode(&mut text, &self.registry)?;
+        Ok(text)
+    }
+}
+
+fn register<M: Default, const N: usize>(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+    keys: [&'static str; N],
+) -> Labelled<M, N>
+where
+    Family<Labels, M>: Metric,
+{
+    let family = Family::default();
+    registry.register(name, help, family.clone());
+    Labelled { keys, family }
+}
+
+impl<M, const N: usize> Labelled<M, N> {
+    fn labels(&self, values: [&str; N]) -> Labels {
+        self.keys.into_iter().zip(values.map(str::to_owned)).collect()
+    }
+}
+
+impl<const N: usize> Labelled<Gauge, N> {
+    pub(super) fn set(&self, values: [&str; N], value: f64) {
+        self.family.get_or_create(&self.labels(values)).set(value);
+    }
+}
+
+impl<const N: usize> Labelled<Counter, N> {
+    pub(super) fn add(&self, values: [&str; N], count: u64) {
+        self.family.get_or_create(&self.labels(values)).inc_by(count);
+    }
+}

@@ -1,0 +1,68 @@
+//! What one node knows at the moment of a scrape.
+
+use std::collections::BTreeMap;
+
+use ipnet::IpNet;
+use overlay::api::{BackendState, Finding, Majority, PathRow};
+use overlay::traffic::Counts;
+
+use crate::kernel::bpf::MapUsage;
+
+#[derive(Default)]
+pub(crate) struct Reading {
+    /// The node's host name.
+    pub(crate) node: String,
+    pub(crate) version: String,
+    pub(crate) ready: bool,
+    pub(crate) nodes: usize,
+    pub(crate) nodes_alive: usize,
+    pub(crate) endpoints: usize,
+    pub(crate) findings: Vec<Finding>,
+    pub(crate) paths: Vec<PathRow>,
+    pub(crate) services: Vec<ServiceReading>,
+    pub(crate) subnets: Vec<SubnetReading>,
+    /// The dropped packets by reason.
+    pub(crate) drops: BTreeMap<String, u64>,
+    /// The DNS queries by result.
+    pub(crate) dns: Vec<(&'static str, u64)>,
+    pub(crate) maps: Vec<MapUsage>,
+    pub(crate) evicted_flows: u64,
+    /// Nothing if the node is in no cluster.
+    pub(crate) managers: Option<Managers>,
+    /// When each certificate ends, in seconds since the Unix epoch.
+    pub(crate) certificates: Vec<(&'static str, i64)>,
+}
+
+pub(crate) struct ServiceReading {
+    pub(crate) name: String,
+    /// The backends on all nodes, with the traffic that this node has forwarded.
+    pub(crate) backends: Vec<BackendReading>,
+    /// The packets that this node has dropped, by reason.
+    pub(crate) drops: BTreeMap<String, u64>,
+}
+
+pub(crate) struct BackendReading {
+    pub(crate) name: String,
+    /// The host name of the backend's node.
+    pub(crate) node: String,
+    pub(crate) state: BackendState,
+    pub(crate) counts: Counts,
+    /// The number of open connections.
+    pub(crate) open: u64,
+}
+
+pub(crate) struct SubnetReading {
+    pub(crate) network: String,
+    pub(crate) net: IpNet,
+    pub(crate) used: usize,
+    /// The number of addresses that can be used.
+    pub(crate) size: f64,
+}
+
+pub(crate) struct Managers {
+    pub(crate) reachable: bool,
+    pub(crate) majority: Majority,
+    pub(crate) intent_version: u64,
+    /// On a manager: whether it leads, the term, and the number of voters.
+    pub(crate) raft: Option<(bool, u64, usize)>,
+}

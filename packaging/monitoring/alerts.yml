@@ -1,0 +1,78 @@
+# Alert rules for Prometheus. OverlayAgentDown expects the job name "overlay".
+groups:
+  - name: overlay
+    rules:
+      # All nodes report the same findings, so "max by" makes one alert of each.
+      - alert: OverlayFault
+        expr: max by (job, kind, at, network, service) (overlay_finding{severity="error"})
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.kind }}: {{ $labels.at }} {{ $labels.network }} {{ $labels.service }}"
+          description: Traffic is lost, or the cluster cannot be changed. "overlayctl doctor" on any node tells the cause and the cure.
+
+      - alert: OverlayWarning
+        expr: max by (job, kind, at, network, service) (overlay_finding{severity="warning"})
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.kind }}: {{ $labels.at }} {{ $labels.network }} {{ $labels.service }}"
+          description: Little or nothing is lost so far. "overlayctl doctor" on any node tells the cause and the cure.
+
+      - alert: OverlayAgentDown
+        expr: up{job="overlay"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} gives no metrics"
+          description: Run "overlayctl doctor" on that host, and check its setting dashboard_listen and its firewall.
+
+      - alert: OverlayNodeNotReady
+        expr: overlay_ready == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.node }} is not ready"
+          description: Run "overlayctl status" on that node to see what it waits for.
+
+      - alert: OverlayServiceDown
+        expr: >-
+          max by (job, service) (overlay_service_backends{state="active"}) == 0
+          and max by (job, service) (overlay_service_backends{state="unhealthy"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The service {{ $labels.service }} has no healthy backend"
+          description: Run "overlayctl service ps {{ $labels.service }}" to see why the checks fail.
+
+      - alert: OverlaySubnetFilling
+        expr: max by (job, network, subnet) (overlay_subnet_addresses_used / overlay_subnet_addresses) > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The subnet {{ $labels.subnet }} of {{ $labels.network }} is {{ $value | humanizePercentage }} full"
+          description: Remove endpoints that you do not need, or move them to a network with a larger subnet.
+
+      - alert: OverlayMapFilling
+        expr: overlay_map_entries / overlay_map_capacity > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The map {{ $labels.map }} on {{ $labels.node }} is {{ $value | humanizePercentage }} full"
+          description: For flows, raise the setting max_flows. The other maps have fixed sizes.
+
+      - alert: OverlayLeaderChanges
+        expr: max by (job) (changes(overlay_raft_term[15m])) > 5
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The managers elect new leaders again and again
+          description: Check the disks, the load and the network of the managers.

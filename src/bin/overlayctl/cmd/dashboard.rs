@@ -1,0 +1,81 @@
+//! `overlayctl dashboard`. It passes the bytes of browsers on to the agent's dashboard, and interprets none of them.
+
+use std::io::{self, Read as _, Write};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
+
+use overlay::api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
+
+use crate::args::DashboardArgs;
+use crate::client::Client;
+use crate::error::Error;
+
+const DEFAULT_PORT: u16 = 7948;
+
+/// How long the agent may take to accept a connection, and a browser to take bytes.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause after a connection could not be accepted, mostly for lack of file descriptors.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+const NO_AGENT: &[u8] = b"HTTP/1.0 503 Service Unavailable\r\nContent-Type: text/plain\r\n\r\n\
+    overlayd does not answer\nhint: run overlayctl doctor\n";
+
+pub(super) fn dashboard(
+    client: &Client,
+    args: &DashboardArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let Dashboard { url } = client.with_timeout(TIMEOUT).get(&["dashboard"])?;
+    if let (Some(url), None) = (url, args.listen) {
+        return Ok(writeln!(out, "{url}")?);
+    }
+    let listener = bind(args.listen)?;
+    writeln!(out, "http://{}/", listener.local_addr()?)?;
+    out.flush()?;
+    writeln!(
+        progress,
+        "The page and /metrics are open until you press Ctrl-C. The setting dashboard_listen keeps them open."
+    )?;
+    loop {
+        let client = client.with_timeout(TIMEOUT);
+        let served = listener
+            .accept()
+            .and_then(|(browser, _)| thread::Builder::new().spawn(move || relay(&client, &browser)));
+        if let Err(error) = served {
+            writeln!(progress, "warning: cannot accept a connection: {error}")?;
+            thread::sleep(RETRY_INTERVAL);
+        }
+    }
+}
+
+fn bind(wanted: Option<SocketAddr>) -> Result<TcpListener, Error> {
+    let defaults = [DEFAULT_PORT, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let candidates = wanted.as_ref().map_or(&defaults[..], std::slice::from_ref);
+    TcpListener::bind(candidates).map_err(|error| {
+        let error = ApiError::new(ErrorCode::Invalid, format!("cannot listen on {}: {error}", candidates[0]));
+        error.hint("give --listen an address of this host and a free port").into()
+    })
+}
+
+/// Copies both directions until the agent closes the connection, which it does after one response or a timeout.
+fn relay(client: &Client, mut browser: &TcpStream) -> io::Result<()> {
+    browser.set_write_timeout(Some(TIMEOUT))?;
+    let Ok(agent) = client.upgrade(&["dashboard", "connection"], DASHBOARD_PROTOCOL) else {
+        // To close with the request unread would reset the connection, and the browser would not show the response.
+        browser.set_read_timeout(Some(TIMEOUT))?;
+        let _request = browser.read(&mut [0; 16 << 10])?;
+        return browser.write_all(NO_AGENT);
+    };
+    thread::scope(|scope| {
+        thread::Builder::new().spawn_scoped(scope, || {
+            let sent = io::copy(&mut { browser }, &mut &agent);
+            sent.and(agent.shutdown(Shutdown::Write))
+        })?;
+        let received = io::copy(&mut &agent, &mut { browser });
+        // This also ends the other thread.
+        received.and(browser.shutdown(Shutdown::Both)).and(agent.shutdown(Shutdown::Both))
+    })
+}
