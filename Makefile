@@ -23,7 +23,7 @@ export PROPTEST_RNG_SEED ?= 1
 FUZZ_SECONDS ?= 20
 
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
-  scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
+  scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
   scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version tests/rehearsal/application/*.sh \
   tests/fixtures/make
 
@@ -129,6 +129,7 @@ check: setup build ## Checks format, lints, scripts, dependencies, called progra
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
 	shellcheck -x $(SCRIPTS)
+	scripts/check-page
 	scripts/check-deps
 	scripts/check-programs
 	scripts/kernels load
