@@ -9,6 +9,7 @@ mod distance;
 mod earlier_programs;
 mod firewalls;
 mod level3;
+mod monitoring;
 mod names;
 mod new_addresses;
 mod partition;

@@ -1,0 +1,104 @@
+//! The page follows what happens in a cluster, without a reload.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::{Lab, Node, Topology, eventually, release};
+
+use super::Application;
+use super::browser::Browser;
+use crate::dashboard::{get, open_dashboard};
+use crate::reachability::filter;
+
+/// A host name that must stay text.
+const MARKUP: &str = "<i>n3</i>&amp;";
+
+#[test]
+fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
+    Lab::run(Topology::of(3), |lab| {
+        let [n1, n2, n3] = lab.nodes();
+        let mut application = Application::start(lab)?;
+        let sockets = n2.netns().output(Command::new("ss").arg("-Hltn"))?;
+        ensure!(sockets.lines().all(|line| line.contains(":2377 ") || line.contains(":7946 ")), "{sockets}");
+        let desk = lab.namespace("desk")?;
+        let (_command, url) = open_dashboard(&desk, n2, &[])?;
+        ensure!(url == "http://127.0.0.1:7948/", "{url}");
+        let browser = Browser::start(&desk, lab.folder())?;
+        browser.open(&url)?;
+        browser.wait_for("h1", "No faults found")?;
+        browser.wait_for(".service", "3 of 3 backends active")?;
+        browser.wait_for(".matrix", " ms")?;
+        eventually("the plot has the traffic through another node", READY_TIMEOUT, || {
+            application.use_it()?;
+            ensure!(browser.text("figure.traffic")?.contains("peak"));
+            Ok(())
+        })?;
+
+        application.servers.pop();
+        browser.wait_for(".service tr.error", "web-3")?;
+        browser.wait_for(".service", "2 of 3 backends active")?;
+        browser.wait_for(".finding", "web-3")?;
+
+        filter(lab, n1, n3)?;
+        browser.wait_for(".matrix .dead", "no answer")?;
+        browser.wait_for(".finding[data-kind=data_port_blocked]", "4789")?;
+        lab.switch()?.output(Command::new("nft").arg("flush ruleset"))?;
+
+        let endpoints = n1.network("blue")?.endpoints;
+        browser.type_into("#search", &endpoints[1].endpoint.ip4.expect("an address").to_string())?;
+        browser.wait_for("#results tbody", "web-2")?;
+        browser.open(&format!("{url}#"))?;
+
+        rename(n3, MARKUP)?;
+        browser.wait_for("#cluster", MARKUP)?;
+        browser.wait_for("#paths", MARKUP)?;
+        browser.expect_no_errors()?;
+
+        n1.kill()?;
+        browser.wait_for("#paths", "n1: its agent is away")?;
+        n2.kill()?;
+        browser.wait_for("#outage", "does not answer")?;
+        n2.start()?;
+        eventually("the page recovers", READY_TIMEOUT, || {
+            ensure!(browser.text("#outage")?.is_empty());
+            Ok(())
+        })?;
+
+        browser.run(include_str!("large_cluster.js"))?;
+        browser.wait_for("#cluster .tile:first-child", "node-217")?;
+        browser.wait_for("#paths tbody tr:first-child", "No answer")?;
+        let is_legible =
+            "return document.body.scrollWidth <= innerWidth && document.querySelectorAll('*').length < 5000";
+        ensure!(browser.run(is_legible)? == true);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_page_says_that_a_node_is_too_old_to_report() {
+    Lab::run(Topology::of(2), |lab| {
+        let [old, new] = lab.nodes();
+        old.install(release("98b5dfd")?.join("overlayd"));
+        new.start()?;
+        let desk = lab.namespace("desk")?;
+        let (_command, url) = open_dashboard(&desk, new, &[])?;
+        let metrics = get(&desk, &format!("{url}metrics"), &[])?;
+        ensure!(metrics.contains(r#"overlay_ready{node="n2"} 0"#), "outside a cluster: {metrics}");
+        get(&desk, &format!("{url}overview.json"), &[])?;
+        new.stop()?;
+        lab.form_cluster()?;
+        eventually("the page names the reason", READY_TIMEOUT, || {
+            let overview = get(&desk, &format!("{url}overview.json"), &[])?;
+            ensure!(overview.contains("its agent is older"), "{overview}");
+            Ok(())
+        })
+    });
+}
+
+fn rename(node: &Node, name: &str) -> Result<()> {
+    node.stop()?;
+    let config = std::fs::read_to_string(node.config())?;
+    std::fs::write(node.config(), config.replacen(&format!("{:?}", node.name()), &format!("{name:?}"), 1))?;
+    node.start()
+}
