@@ -93,6 +93,7 @@ pub(super) fn has_no_secret(lab: &Lab, node: &Node, mut secrets: Vec<String>) ->
         &running,
         &[
             ("status.json", "\"hostname\": \"n1\""),
+            ("doctor.json", "\"findings\""),
             ("nodes.json", "\"n2\""),
             ("networks.json", "\"password\": \"REDACTED\""),
             ("endpoints.json", "\"traefik.users\": \"REDACTED\""),
@@ -105,7 +106,7 @@ pub(super) fn has_no_secret(lab: &Lab, node: &Node, mut secrets: Vec<String>) ->
 
     node.kill()?;
     let dead = collect(lab, node, "dead")?;
-    expect(&dead, &[("README.txt", "overlayd is not running")])?;
+    expect(&dead, &[("README.txt", "overlayd is not running"), ("doctor.json", "agent_away")])?;
 
     let identity: Identity = Store::open(&node.state_dir())?.get(Key::Identity)?.context("no identity")?;
     secrets.extend(key_lines(&identity.key));
@@ -132,7 +133,7 @@ pub(super) fn works_with_a_frozen_agent(lab: &Lab, node: &Node) -> Result<()> {
     node.freeze(true)?;
     let files = collect(lab, node, "frozen");
     node.freeze(false)?;
-    expect(&files?, &[("README.txt", "did not")])
+    expect(&files?, &[("doctor.json", "agent_frozen")])
 }
 
 /// Writes an archive, and checks the files that need no agent.

@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -107,7 +108,7 @@ fn json(name: &'static str, line: &str, socket: &Path) -> Part {
     // This path also works after an upgrade has replaced the program's file.
     let mut command = Command::new("/proc/self/exe");
     let (output, problem) =
-        run(command.arg("--socket").arg(socket).args(line.split(' ')).args(["-o", "json"]));
+        run(command.arg0("overlayctl").arg("--socket").arg(socket).args(line.split(' ')).args(["-o", "json"]));
     // Output that cannot be parsed cannot be redacted. With whole output, an exit code is a verdict, as that of `doctor`.
     let outcome = match serde_json::from_str(&output) {
         Ok(mut value) => {
