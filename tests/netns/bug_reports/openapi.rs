@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 const REFERENCES: [(&str, &str); 5] =
     [("nodes", "n1"), ("networks", "blue"), ("endpoints", "web1"), ("services", "web"), ("stats", "web")];
 
-/// Asks for each path that has `GET` and JSON.
+/// The paths whose `POST` only reads, and needs no body.
+const QUERIES: [&str; 2] = ["/v1/doctor", "/v1/flows"];
+
+/// Asks for these, and for each path that has `GET` and JSON.
 pub(super) fn responses_match(lab: &Lab, node: &Node) -> Result<()> {
     let document: Value =
         serde_json::from_slice(&fs::read(binaries::workspace().join("docs/reference/openapi.json"))?)?;
@@ -19,14 +22,16 @@ pub(super) fn responses_match(lab: &Lab, node: &Node) -> Result<()> {
     forbid_other_fields(&mut schema["components"]["schemas"]);
     let mut responses = json!({});
     for (path, item) in document["paths"].as_object().context("no paths")? {
-        let Some(expected) = item.pointer("/get/responses/200/content/application~1json/schema") else {
+        let method = if QUERIES.contains(&path.as_str()) { "post" } else { "get" };
+        let Some(expected) = item[method].pointer("/responses/200/content/application~1json/schema") else {
             continue;
         };
         let path = REFERENCES.iter().fold(path.clone(), |path, (kind, name)| {
             path.replace(&format!("{kind}/{{reference}}"), &format!("{kind}/{name}"))
         });
         let mut curl = Command::new("curl");
-        curl.args(["--silent", "--fail-with-body", "--unix-socket"]).arg(node.socket());
+        curl.args(["--request", &method.to_uppercase(), "--silent", "--fail-with-body", "--unix-socket"])
+            .arg(node.socket());
         responses[&path] =
             serde_json::from_str(&command::output(curl.arg(format!("http://localhost{path}")))?)?;
         schema["properties"][&path] = expected.clone();

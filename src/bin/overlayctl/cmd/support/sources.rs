@@ -107,8 +107,12 @@ pub(super) fn collect(socket: &Path, args: &SupportArgs) -> Vec<Part> {
 fn json(name: &'static str, line: &str, socket: &Path) -> Part {
     // This path also works after an upgrade has replaced the program's file.
     let mut command = Command::new("/proc/self/exe");
-    let (output, problem) =
-        run(command.arg0("overlayctl").arg("--socket").arg(socket).args(line.split(' ')).args(["-o", "json"]));
+    let (output, problem) = run(command
+        .arg0("overlayctl")
+        .arg("--socket")
+        .arg(socket)
+        .args(line.split(' '))
+        .args(["-o", "json"]));
     // Output that cannot be parsed cannot be redacted. With whole output, an exit code is a verdict, as that of `doctor`.
     let outcome = match serde_json::from_str(&output) {
         Ok(mut value) => {
