@@ -31,7 +31,7 @@ fn prometheus_gets_clean_metrics_fires_alerts_and_answers_grafanas_queries() {
         )?;
         application.use_it()?;
         expect(r#"sum(rate(overlay_backend_connections_total{service="web"}[1m])) > 0"#, READY_TIMEOUT)?;
-        expect("sum(overlay_raft_leader) == 1 and absent(ALERTS{alertstate='firing'})", READY_TIMEOUT)?;
+        expect("sum(overlay_raft_leader) == 1 unless on() ALERTS{alertstate='firing'}", READY_TIMEOUT)?;
 
         filter(lab, n2, n3)?;
         application.servers.clear();
