@@ -18,6 +18,7 @@
 //! | [`docker_api`] | the containers of all nodes, as Docker's API shows them to proxies |
 //! | [`doctor`] | what is wrong in a cluster: findings, from what the nodes observe |
 //! | [`error`] | the error that a user sees |
+//! | [`events`] | drops, flows, DNS queries and changes of the cluster, with names |
 //! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
 //! | [`firewall`] | what the host's firewall does to endpoints' packets, and where the agent's rules belong |
 //! | [`flows`] | the entries of a node's flow table: their backends, and filters |
@@ -31,6 +32,7 @@
 //! | [`redact`] | what an archive for a bug report must not have |
 //! | [`removal`] | whether a network may be removed |
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
+//! | [`trace`] | the way of one packet, and why it ends where it does |
 //! | [`traffic`] | the traffic counters of services |
 //! | [`yaml`] | YAML for stack files and manifests, and its limits |
 #![forbid(unsafe_code)]
@@ -46,6 +48,7 @@ pub mod declared;
 pub mod docker_api;
 pub mod doctor;
 pub mod error;
+pub mod events;
 pub mod facts;
 pub mod firewall;
 pub mod flows;
@@ -61,6 +64,7 @@ pub mod reconcile;
 pub mod redact;
 pub mod removal;
 pub mod stack;
+pub mod trace;
 pub mod traffic;
 pub mod yaml;
 

@@ -21,6 +21,7 @@ use crate::docker_api;
 use crate::doctor::{self, Examiner};
 use crate::error::with_hint;
 use crate::eventloop::EventLoop;
+use crate::events::{self, Events};
 use crate::gateway::Gateway;
 use crate::health_check;
 use crate::kernel::bpf::{self, DataPath};
@@ -32,6 +33,7 @@ use crate::needs;
 use crate::reachability::Monitor;
 use crate::reconciler::Reconciler;
 use crate::store::{Key, Store};
+use crate::trace;
 use crate::version;
 
 /// The capacity of the event loop's request queue.
@@ -68,14 +70,16 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     bpf::ensure_bpffs(&config.bpf_dir)?;
     let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
     bpf::set_aside_other_size(&config.bpf_dir, flows)?;
-    let data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
+    let mut data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
     let observer = data_path.observer();
+    let packet_events = Events::new(data_path.packet_events()?);
     let is_running = !data_path.links()?.is_empty();
     let load = async {
         tokio::task::spawn_blocking(|| data_path.load_needed()).await?.context("cannot load the data path")
     };
     let (examine, questions) = doctor::channel();
-    let lookups = Lookups { need: needs::lookup(store.clone()), examine: Arc::clone(&examine) };
+    let routes = trace::routes(&packet_events).merge(events::routes(&packet_events));
+    let lookups = Lookups { need: needs::lookup(store.clone()), examine: Arc::clone(&examine), routes };
     let start_member = async {
         anyhow::Ok(Member::start(&config, &store, Vec::new(), Arc::clone(&observer), lookups.clone()).await?)
     };
@@ -104,8 +108,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let examiner =
         Examiner::new(&config, state.clone(), requests.clone(), Arc::clone(&observer), probes, mark);
     tokio::spawn(examiner.run(questions));
+    events::start(&packet_events, state.clone());
     let containers = docker::neighbours::watch(state.clone());
-    tokio::spawn(Gateway::new(&config, state.clone(), containers, requests.clone())?.run());
+    tokio::spawn(
+        Gateway::new(&config, state.clone(), containers, requests.clone(), Arc::clone(&packet_events))?.run(),
+    );
     tokio::spawn(docker::attached::follow(requests.clone(), state.clone()));
     docker_api::start(&config, state.clone());
     if let Some(listener) = health_checks {
@@ -120,10 +127,18 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let stop_requested = async move { drop(stopped.wait_for(|stop| *stop).await) };
     let (end, ended) = oneshot::channel();
     let events = tokio::spawn(events.run(queue, kernel_events, ended));
-    let mut api = tokio::spawn(api.serve(Arc::new(config), store, state, requests, observer, stop_requested));
+    let mut api = tokio::spawn(api.serve(
+        Arc::new(config),
+        store,
+        state,
+        requests,
+        (observer, Arc::clone(&packet_events)),
+        stop_requested,
+    ));
     wait_for_signal().await?;
     info!("stopping; the data path stays");
     stop.send_replace(true);
+    packet_events.close();
     match tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut api).await {
         Ok(served) => served.context("the local API panicked")??,
         Err(_) => api.abort(),

@@ -19,6 +19,8 @@
 //! | [`reachability`] | checks which peers VXLAN packets reach |
 //! | [`doctor`] | observes this node, to find out what is wrong |
 //! | [`gateway`] | what comes from the gateway address of each network: DNS, and the checks of backends |
+//! | [`events`] | collects drops, flows, DNS queries and changes for those who ask |
+//! | `trace` | sends one packet, and follows it through the nodes |
 //! | [`granted`] | filters the announced facts by what the intent grants each node |
 //! | `needs` | finds out whether this node needs a network that is to be removed |
 //! | [`reconciler`] | applies the core's plans to the kernel |
@@ -43,6 +45,7 @@ pub mod docker_api;
 pub mod doctor;
 pub mod error;
 pub mod eventloop;
+pub mod events;
 pub mod gateway;
 pub mod gossip;
 pub mod granted;
@@ -62,4 +65,5 @@ pub mod reconciler;
 pub mod resolv_conf;
 pub mod state;
 pub mod store;
+mod trace;
 pub mod version;

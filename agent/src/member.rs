@@ -54,6 +54,8 @@ pub struct Lookups {
     pub need: NeedLookup,
     /// See [`LocalAnswers::examine`].
     pub examine: Examine,
+    /// See [`LocalAnswers::routes`].
+    pub routes: axum::Router,
 }
 
 /// The running membership.
@@ -90,7 +92,7 @@ impl Member {
         store: &Store,
         seeds: Vec<SocketAddr>,
         observer: Arc<Observer>,
-        Lookups { need, examine }: Lookups,
+        Lookups { need, examine, routes }: Lookups,
     ) -> Result<Option<Self>, ApiError> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(None) };
         let node = identity.node;
@@ -111,6 +113,7 @@ impl Member {
             need,
             examine,
             report: Arc::clone(&report),
+            routes,
         };
         let server = managers::serve(
             listen,

@@ -9,6 +9,7 @@ mod capture;
 mod cluster;
 mod dashboard;
 mod doctor;
+mod event;
 mod flow;
 pub mod former;
 mod interface;
@@ -17,6 +18,7 @@ mod node;
 mod service;
 mod stats;
 mod status;
+mod trace;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -39,6 +41,7 @@ pub use cluster::{
 };
 pub use dashboard::{DASHBOARD_PROTOCOL, Dashboard};
 pub use doctor::{Diagnosis, DoctorRequest, Finding, PathRow, Place};
+pub use event::{Event, EventKind, EventQuery};
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;
 pub use manifest::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};
@@ -56,6 +59,7 @@ pub use status::{
     IgnoredLabels, Majority, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints, RoleStatus,
     SharedName, Status, UnderlayStatus, UnreachablePair,
 };
+pub use trace::{Trace, TraceQuery, TraceStage, TraceStep, TraceVerdict};
 
 // The names of 3b8f79e.
 pub use self::{

@@ -39,6 +39,7 @@ pub use self::history::History;
 pub use self::host::{Certificate, Disk, HeldPort, HostObservation, Usage};
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::symptoms::of_lone_host;
+pub(crate) use self::text::list;
 use crate::api::Finding;
 
 /// The faults of the cluster, the worst first.

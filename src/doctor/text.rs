@@ -9,7 +9,7 @@ const MAX_ITEMS: usize = 5;
 const MAX_LENGTH: usize = 600;
 
 /// Joins names as "a, b and c", or as "a, b, c, d, e and 7 more".
-pub(super) fn list(names: &[impl ToString]) -> String {
+pub(crate) fn list(names: &[impl ToString]) -> String {
     let mut shown: Vec<String> = names.iter().take(MAX_ITEMS).map(ToString::to_string).collect();
     if names.len() > MAX_ITEMS {
         shown.push(format!("{} more", names.len() - MAX_ITEMS));

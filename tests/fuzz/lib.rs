@@ -97,6 +97,8 @@ pub fn api(bytes: &[u8]) {
     body::<EndpointAttach>(bytes);
     body::<ServiceCreate>(bytes);
     body::<ServiceUpdate>(bytes);
+    body::<overlay::api::EventQuery>(bytes);
+    drop(String::from_utf8_lossy(bytes).parse::<overlay::trace::Target>());
 }
 
 /// Decodes a command for the managers, and applies it to the state of a small cluster.

@@ -29,7 +29,8 @@ const REFERENCE: &str = "A name, an id, or the start of an id. An endpoint may a
 slash.";
 
 /// The handlers' result types that are not one JSON value, and their media types.
-const STREAMS: &[(&str, &str)] = &[("PcapngResult", "application/x-pcapng")];
+const STREAMS: &[(&str, &str)] =
+    &[("PcapngResult", "application/x-pcapng"), ("JsonLinesResult", "application/x-ndjson")];
 
 #[test]
 fn the_reference_is_current() -> Result<()> {

@@ -15,5 +15,6 @@ mod new_addresses;
 mod partition;
 mod restores;
 mod syn_flood;
+mod tracing;
 mod transfers;
 mod upgrade;

@@ -47,6 +47,7 @@ mod service_tables;
 mod services;
 mod stats;
 mod steps;
+mod tracing;
 mod underlay;
 mod unusual_packets;
 mod upgrades;

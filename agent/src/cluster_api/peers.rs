@@ -93,7 +93,7 @@ impl Peers {
     }
 
     /// Sends the same request to each of `nodes`. The answers are sorted by host name.
-    pub(super) async fn ask<Q: Serialize, A: DeserializeOwned>(
+    pub(crate) async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         nodes: Vec<Node>,
         path: &str,
@@ -145,6 +145,8 @@ pub struct LocalAnswers {
     pub examine: Examine,
     /// Makes this node's report for a dashboard. It may block.
     pub report: ReportLookup,
+    /// Further routes for all members, whose handlers need more of the agent than this module knows.
+    pub routes: Router,
 }
 
 /// See [`LocalAnswers::report`]. It is set once the agent's state exists, which is after the server's start.
@@ -156,6 +158,7 @@ pub type NeedLookup = Arc<dyn Fn(NeedRequest) -> BoxFuture<'static, Option<Need>
 /// The routes on which this node answers other nodes.
 pub(crate) fn router(answers: LocalAnswers) -> Router {
     let examination = examination::router(Arc::clone(&answers.examine));
+    let further = answers.routes.clone();
     Router::new()
         .route(PORTS_IN_USE, post(answer_ports_in_use))
         .route(APPLIED, post(answer_applied))
@@ -165,6 +168,7 @@ pub(crate) fn router(answers: LocalAnswers) -> Router {
         .layer(DefaultBodyLimit::max(MAX_QUERY))
         .with_state(answers)
         .merge(examination)
+        .merge(further)
 }
 
 async fn answer_ports_in_use(body: Bytes) -> Result<Response, HttpError> {

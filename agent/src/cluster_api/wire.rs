@@ -11,6 +11,7 @@
 //! | `POST /v1/traffic` | `()` | `Traffic` |
 //! | `POST /v1/dashboard` | `()` | `NodeReport` |
 //! | `POST /v1/need` | [`NeedRequest`] | `Option<Need>` |
+//! | `POST /v1/trace/…`, `/v1/events` | see `events::question` | `Result<Answer, String>` |
 //! | `POST /v1/read` | `()` | [`RaftGroupStatus`] |
 //! | `POST /v1/replica` | `()` | [`ReplicaResponse`] |
 //! | `POST /v1/recall` | [`RecallRequest`] | `Option<Leftovers>`: `None` until the node follows |

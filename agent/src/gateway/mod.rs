@@ -10,6 +10,7 @@ mod dns;
 mod frame;
 pub mod fuzzing;
 mod health;
+mod report;
 mod resolver;
 mod stack;
 mod upstream;
@@ -36,6 +37,7 @@ use self::resolver::{Answer, Origin, Resolver};
 use self::stack::{Listener, Stack};
 pub use self::upstream::try_resolvers;
 use crate::eventloop;
+use crate::events::Events;
 use crate::kernel::tap::Tap;
 use crate::kernel::watchdog::Watchdog;
 use crate::state::AgentState;
@@ -78,8 +80,9 @@ impl Gateway {
         state: watch::Receiver<Arc<AgentState>>,
         docker: watch::Receiver<Arc<DockerContainers>>,
         requests: mpsc::Sender<eventloop::Request>,
+        events: Arc<Events>,
     ) -> anyhow::Result<Self> {
-        let resolver = Arc::new(Resolver::new(config, state.clone(), docker)?);
+        let resolver = Arc::new(Resolver::new(config, state.clone(), docker, events)?);
         Ok(Self {
             device: config.gateway_device.clone(),
             resolver,

@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep_until};
 use super::clients::{Client, ClientId, Clients, Permit};
 use super::counters::Outcome;
 use super::dns::{Response, Transport, Zone};
-use super::upstream;
+use super::{report, upstream};
+use crate::events::Events;
 use crate::resolv_conf;
 use crate::state::AgentState;
 
@@ -25,6 +26,7 @@ pub(super) struct Resolver {
     resolv_conf: PathBuf,
     state: watch::Receiver<Arc<AgentState>>,
     docker: watch::Receiver<Arc<DockerContainers>>,
+    events: Arc<Events>,
     /// The state of the last query. The next one brings it up to date.
     known: Mutex<(Directory, Clients)>,
 }
@@ -69,6 +71,7 @@ impl Resolver {
         config: &Config,
         state: watch::Receiver<Arc<AgentState>>,
         docker: watch::Receiver<Arc<DockerContainers>>,
+        events: Arc<Events>,
     ) -> anyhow::Result<Self> {
         let mut origin = Name::from_str_relaxed(&config.dns_zone)?;
         origin.set_fqdn(true);
@@ -77,6 +80,7 @@ impl Resolver {
             resolv_conf: config.resolv_conf.clone(),
             state,
             docker,
+            events,
             known: Mutex::new((Directory::default(), Clients::new())),
         })
     }
@@ -90,7 +94,7 @@ impl Resolver {
     pub(super) fn answer(&self, origin: Origin, query: &[u8]) -> Option<Answer> {
         match self.step(origin, query)? {
             Step::Respond(draft) if draft.docker.is_none() && !draft.asks_host => {
-                draft.finish(None, origin.transport).map(Answer::Now)
+                self.finish(draft, None, origin, query).map(Answer::Now)
             }
             _ => self
                 .with_client(origin.client, |client, clients, _| clients.admit_query(client))
@@ -128,7 +132,19 @@ impl Resolver {
         if draft.asks_host && reply.as_ref().is_none_or(upstream::Reply::is_failure) {
             reply = upstream::ask_host(&resolv_conf::of_host(&self.resolv_conf), query).await;
         }
-        draft.finish(reply, origin.transport)
+        self.finish(draft, reply, origin, query)
+    }
+
+    fn finish(
+        &self,
+        draft: Draft,
+        reply: Option<upstream::Reply>,
+        origin: Origin,
+        query: &[u8],
+    ) -> Option<Vec<u8>> {
+        let response = draft.finish(reply, origin.transport);
+        self.events.dns(|| report::describe(origin.client, query, response.as_deref()));
+        response
     }
 
     fn step(&self, origin: Origin, query: &[u8]) -> Option<Step> {

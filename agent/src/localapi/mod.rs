@@ -13,6 +13,7 @@ mod doctor;
 mod earlier_clients;
 mod endpoints;
 mod entering;
+mod events;
 mod first_join;
 mod flows;
 mod managers;
@@ -53,6 +54,7 @@ use tokio::time::Instant;
 use crate::cluster_api::Examine;
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
+use crate::events::Events;
 use crate::identity::Identity;
 use crate::kernel::bpf::Observer;
 use crate::listen;
@@ -68,6 +70,7 @@ struct Context {
     requests: mpsc::Sender<Request>,
     observer: Arc<Observer>,
     examine: Examine,
+    events: Arc<Events>,
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
@@ -227,7 +230,7 @@ impl LocalApi {
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
-        observer: Arc<Observer>,
+        (observer, events): (Arc<Observer>, Arc<Events>),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let (grant_lock, entering, first_join, stopping) = Default::default();
@@ -238,6 +241,7 @@ impl LocalApi {
             requests,
             observer,
             examine: self.examine,
+            events,
             grant_lock,
             entering,
             first_join,
@@ -311,6 +315,8 @@ fn router(context: Context) -> Router {
         .route("/v1/stats/{reference}", get(stats::one))
         .route("/v1/dashboard", get(dashboard::address))
         .route("/v1/dashboard/connection", get(dashboard::connect))
+        .route("/v1/trace", post(events::trace))
+        .route("/v1/events", post(events::stream))
         .merge(flow_routes)
         .route("/v1/flows/flush", post(flows::flush))
         .merge(intent_routes)

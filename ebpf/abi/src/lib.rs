@@ -37,6 +37,7 @@ macro_rules! shared {
 }
 
 mod drop_reason;
+pub mod events;
 pub mod layout;
 pub mod services;
 
@@ -70,6 +71,8 @@ pub mod program {
     pub const XDP_UNDERLAY: &str = "xdp_underlay";
     /// Attached nowhere. The agent runs it on a [`crate::services::CarriedFlow`], and it returns 1 if it has stored the flow.
     pub const CARRY_FLOW: &str = "carry_flow";
+    /// Attached nowhere. The agent runs it on a frame, and it returns 1 if the underlay device has received a copy.
+    pub const SEND_PROBE: &str = "send_probe";
     /// The tracepoints `xdp_exception` and `xdp_redirect_err`.
     pub const XDP_PACKET_LOST: &str = "xdp_packet_lost";
     /// The tracepoint `xdp_devmap_xmit`.

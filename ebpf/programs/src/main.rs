@@ -32,57 +32,69 @@ mod tunnel;
 use aya_ebpf::bindings::{TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC};
 use aya_ebpf::macros::{classifier, raw_tracepoint, xdp};
 use aya_ebpf::programs::{RawTracePointContext, TcContext, XdpContext};
+use overlay_abi::events::origin;
 
+use hook::report;
 use packet::skb::{Outcome, Verdict};
 
 #[classifier]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
-    conclude(hook::tc_endpoint::run(&ctx))
+    report::before(&ctx, origin::ENDPOINT);
+    conclude(&ctx, hook::tc_endpoint::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_underlay(ctx: TcContext) -> i32 {
-    conclude(hook::tc_underlay::run(&ctx))
+    report::before(&ctx, origin::DEVICE);
+    conclude(&ctx, hook::tc_underlay::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_overlay(ctx: TcContext) -> i32 {
-    conclude(hook::tc_overlay::run(&ctx))
+    report::before(&ctx, origin::TUNNEL);
+    conclude(&ctx, hook::tc_overlay::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_guard(ctx: TcContext) -> i32 {
-    conclude(hook::tc_guard::run(&ctx))
+    conclude_unchanged(&ctx, origin::HOST, hook::tc_guard::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_vpn_guard(ctx: TcContext) -> i32 {
-    conclude(hook::tc_vpn_guard::run(&ctx))
+    conclude_unchanged(&ctx, origin::VPN, hook::tc_vpn_guard::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_host(ctx: TcContext) -> i32 {
-    conclude(hook::tc_host::run(&ctx))
+    report::before(&ctx, origin::HOST);
+    conclude(&ctx, hook::tc_host::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_client(ctx: TcContext) -> i32 {
-    conclude(hook::tc_client::run(&ctx))
+    report::before(&ctx, origin::DEVICE);
+    conclude(&ctx, hook::tc_client::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_ethernet(ctx: TcContext) -> i32 {
-    conclude(hook::tc_ethernet::run(&ctx))
+    conclude_unchanged(&ctx, origin::VPN, hook::tc_ethernet::run(&ctx))
 }
 
 #[classifier]
 pub fn tc_gateway(ctx: TcContext) -> i32 {
-    conclude(hook::tc_gateway::run(&ctx))
+    conclude_unchanged(&ctx, origin::HOST, hook::tc_gateway::run(&ctx))
 }
 
 #[classifier]
 pub fn carry_flow(ctx: TcContext) -> i32 {
     hook::carry_flow::run(&ctx).into()
+}
+
+#[classifier]
+pub fn send_probe(ctx: TcContext) -> i32 {
+    hook::send_probe::run(&ctx).into()
 }
 
 #[xdp(frags)]
@@ -102,16 +114,32 @@ pub fn xdp_batch_sent(event: RawTracePointContext) -> i32 {
     0
 }
 
+/// Returns the kernel's verdict, and reports the packet if the agent asks for that.
+#[inline(always)]
+fn conclude(ctx: &TcContext, outcome: Outcome) -> i32 {
+    report::after(ctx, verdict(outcome))
+}
+
+/// The same for a program that reports only drops. It has not changed such a packet, so the packet can be read afterwards.
+#[inline(always)]
+fn conclude_unchanged(ctx: &TcContext, origin: u8, outcome: Outcome) -> i32 {
+    if outcome.is_ok() {
+        return verdict(outcome);
+    }
+    report::before(ctx, origin);
+    conclude(ctx, outcome)
+}
+
 /// Turns an outcome into the kernel's verdict, and counts a drop.
 #[inline(always)]
-fn conclude(outcome: Outcome) -> i32 {
+fn verdict(outcome: Outcome) -> i32 {
     match outcome {
         // At a tcx hook, "unspecified" means that the next program runs.
         Ok(Verdict::Pass) => TC_ACT_UNSPEC,
         Ok(Verdict::Redirect) => TC_ACT_REDIRECT as i32,
         Ok(Verdict::Consumed) => TC_ACT_SHOT as i32,
         Err(reason) => {
-            maps::count_drop(reason);
+            state::events::count_drop(reason);
             TC_ACT_SHOT as i32
         }
     }

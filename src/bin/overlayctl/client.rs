@@ -2,6 +2,7 @@
 //!
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
+mod lines;
 mod upgrade;
 
 use std::cell::RefCell;

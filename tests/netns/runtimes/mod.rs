@@ -32,6 +32,8 @@ mod removal;
 #[cfg(feature = "runtimes")]
 mod stacks;
 #[cfg(feature = "runtimes")]
+mod tracing;
+#[cfg(feature = "runtimes")]
 mod udp_start;
 #[cfg(feature = "runtimes")]
 mod voting;

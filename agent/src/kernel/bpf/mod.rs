@@ -9,6 +9,7 @@ mod batch;
 mod bpffs;
 mod echo;
 mod encode;
+mod events;
 mod filters;
 mod flow_table;
 mod handover;
@@ -36,6 +37,7 @@ use overlay_abi::{ABI_VERSION, DropReason, map, program};
 
 pub use bpffs::{ensure_bpffs, remove};
 pub use echo::{EchoClient, Probes};
+pub use events::{PacketEvents, PacketKinds, Reported};
 pub use flow_table::flows_for_memory;
 use handover::Handover;
 pub use handover::set_aside_other_size;
@@ -215,6 +217,15 @@ impl DataPath {
     /// The kernel refuses a packet socket.
     pub fn echo_client(&self) -> Result<EchoClient> {
         EchoClient::of(&self.ebpf)
+    }
+
+    /// Returns a handle to what the programs report about single packets. There may be only one.
+    ///
+    /// # Errors
+    /// A map cannot be opened, or the kernel refuses the program that sends probes.
+    pub fn packet_events(&mut self) -> Result<PacketEvents> {
+        load(&mut self.ebpf, program::SEND_PROBE)?;
+        PacketEvents::of(&self.ebpf)
     }
 
     /// Returns a handle to the next hops that the programs have learned.

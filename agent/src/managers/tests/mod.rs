@@ -243,5 +243,6 @@ fn answers(applied: watch::Receiver<u64>) -> LocalAnswers {
         report: Arc::default(),
         need: Arc::new(|_| Box::pin(async { None })),
         examine: Arc::new(|_| Box::pin(async { Some(Default::default()) })),
+        routes: axum::Router::new(),
     }
 }

@@ -13,8 +13,13 @@
 //! | `tc_gateway` | ingress of the gateway device | what the agent sends to endpoints from their gateways |
 //! | `xdp_underlay` | XDP on the underlay device | the common cases of published ports, before the kernel allocates a packet |
 //! | `carry_flow` | none; the agent runs it | flows from the maps of another version or size |
+//! | `send_probe` | none; the agent runs it | the packet with which `overlayctl trace` stands in for a client |
+//!
+//! `report` is no program: it tells the agent what the others do.
 
 pub mod carry_flow;
+pub mod report;
+pub mod send_probe;
 pub mod tc_client;
 pub mod tc_endpoint;
 pub mod tc_ethernet;

@@ -62,7 +62,7 @@ fn receive_from_peer(
 /// Returns the VNI of the tunnel that the packet came through, and sets the VTEP of the peer at its other end. Not inlined, so that the
 /// tunnel key's memory on the stack is free again afterwards.
 #[inline(never)]
-fn read_tunnel(ctx: &TcContext, node: &Node, peer: &mut Address) -> Result<u32, DropReason> {
+pub fn read_tunnel(ctx: &TcContext, node: &Node, peer: &mut Address) -> Result<u32, DropReason> {
     let v4 = node.vtep.is_v4();
     // SAFETY: all zero is a valid key.
     let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };

@@ -13,6 +13,7 @@ use overlay_packet::{ethernet, ip, vxlan};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
+use crate::state::events;
 use crate::state::flow;
 use crate::state::next_hop::{self, ClientNextHop, XDP_RENEWAL_INTERVAL};
 use crate::{clock, maps};
@@ -76,7 +77,7 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     }
     flow::track(flow, &reply.transport);
     if !xdp::decrement_hop_limit(ctx, at, &reply.header) || !decap(ctx, room, next_hop) {
-        maps::count_drop(DropReason::DecapFailed);
+        events::count_drop(DropReason::DecapFailed);
         return Some(xdp_action::XDP_DROP);
     }
     Some(next_hop::transmit_from_xdp(node, next_hop.device))

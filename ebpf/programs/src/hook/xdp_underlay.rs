@@ -11,13 +11,13 @@ use overlay_abi::DropReason;
 use overlay_abi::services::{Backend, FlowKey, Port, scope};
 use overlay_packet::{ethernet, ip, vxlan};
 
-use super::xdp_snat_reply;
+use super::{report, xdp_snat_reply};
 use crate::packet::outer::{self, Fields, Template};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
-use crate::state::flow;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
+use crate::state::{events, flow};
 use crate::{clock, maps};
 
 /// The offset of the IP header.
@@ -47,6 +47,17 @@ struct Selected {
 
 #[inline(always)]
 pub fn run(ctx: &XdpContext) -> xdp_action::Type {
+    report::before_xdp(ctx);
+    let action = forward(ctx);
+    // tc reports the packets that pass.
+    if action != xdp_action::XDP_PASS {
+        report::after_xdp(ctx, action != xdp_action::XDP_DROP);
+    }
+    action
+}
+
+#[inline(always)]
+fn forward(ctx: &XdpContext) -> xdp_action::Type {
     // Each address family has its own copy of the code, because the compiler knows most bytes of an IPv4 address.
     match xdp::load(ctx, 12).map(u16::from_be) {
         Some(ethernet::IPV4) if xdp_snat_reply::is_vxlan(ctx, true) => xdp_snat_reply::forward4(ctx),
@@ -85,7 +96,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
         false => encap::<false>(ctx, backend, packet, &next_hop.headers),
     };
     if !encapped {
-        maps::count_drop(DropReason::EncapFailed);
+        events::count_drop(DropReason::EncapFailed);
         return Some(xdp_action::XDP_DROP);
     }
     maps::count_packets(slot, 1, length as u64);

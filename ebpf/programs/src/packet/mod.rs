@@ -15,6 +15,7 @@
 //! | `checksum` | updates checksums through the kernel |
 //! | `mss` | clamps TCP's maximum segment size |
 //! | `outer` | writes the outer headers of VXLAN |
+//! | `summary` | reads the headers that an event tells of |
 
 pub mod address;
 pub mod checksum;
@@ -27,5 +28,6 @@ pub mod mss;
 pub mod outer;
 pub mod rewrite;
 pub mod skb;
+pub mod summary;
 pub mod transport;
 pub mod xdp;

@@ -22,6 +22,7 @@ use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
 use crate::packet::{checksum as packet_checksum, skb};
+use crate::state::events;
 
 /// The average distance between ICMP errors, on each CPU.
 const ERROR_INTERVAL: u64 = MILLISECOND;
@@ -71,7 +72,7 @@ pub fn service_packet(
     } else {
         error(ctx, packet.ip(), 0).map_err(|_| reason)?;
     }
-    maps::count_drop(reason);
+    events::count_drop(reason);
     maps::count_service_drop(service_slot, reason);
     Ok(())
 }

@@ -10,8 +10,10 @@
 //! | `nat` | the ports that NAT has given to flows |
 //! | `next_hop` | the MAC addresses of next hops |
 //! | `route` | the devices that the host's routes choose |
+//! | `events` | what the agent wants to hear of, and the flows that it has heard of |
 
 pub mod affinity;
+pub mod events;
 pub mod flow;
 pub mod flow_table;
 pub mod fragment;

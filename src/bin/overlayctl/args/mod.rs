@@ -16,6 +16,7 @@ mod status;
 mod support;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::path::PathBuf;
 use std::sync::LazyLock;
@@ -43,6 +44,7 @@ pub(crate) use service::{
 };
 pub(crate) use status::{StatusArgs, StatusFormat};
 pub(crate) use support::SupportArgs;
+pub(crate) use trace::{MonitorArgs, MonitorFormat, TraceArgs};
 
 /// Manage overlay networks, which connect containers on different Linux hosts
 ///
@@ -99,6 +101,15 @@ pub(crate) enum Command {
     Flow(FlowCommand),
     /// Show the state of this node and its problems
     Status(StatusArgs),
+    /// Follow one packet, and show why it does or does not arrive
+    ///
+    /// Sends a real packet from FROM, which needs no tools for that, and prints each step: the name, the service, the
+    /// backend, the nodes, who listens there, and the reply. Only a manager can send from other nodes.
+    Trace(TraceArgs),
+    /// Show drops, new flows, DNS queries and changes of the cluster as they happen
+    ///
+    /// On a manager, it shows the packets of all nodes; on a worker, those of that node. Times are in UTC.
+    Monitor(MonitorArgs),
     /// Write the packets that an endpoint sends and receives as pcap
     ///
     /// Run this on the endpoint's node. The packets are as the container sees them, and it needs no tools. The capture

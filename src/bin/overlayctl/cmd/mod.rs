@@ -20,6 +20,7 @@ mod service;
 mod stats;
 mod status;
 mod support;
+mod trace;
 
 use std::io::Write;
 
@@ -95,6 +96,8 @@ fn dispatch(
         Command::Support(args) => support::support(client.socket(), args, out, progress),
         Command::Doctor(args) => doctor::doctor(client, args, out),
         Command::Dashboard(args) => dashboard::dashboard(client, args, out, progress),
+        Command::Trace(args) => trace::trace(client, args, out),
+        Command::Monitor(args) => trace::monitor(client, args, out, progress),
         Command::Apply(args) => manifest::apply(client, args, out, progress),
         Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::convert_stack(args, out, progress),

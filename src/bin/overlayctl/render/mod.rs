@@ -10,6 +10,7 @@ mod status;
 mod table;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,6 +27,7 @@ pub(crate) use lists::{endpoints, networks, nodes};
 pub(crate) use services::{backends, services};
 pub(crate) use stats::{rates, stats};
 pub(crate) use status::status;
+pub(crate) use trace::{event, hint, trace};
 
 /// Indented JSON with a final newline.
 pub(crate) fn json(value: &impl Serialize) -> io::Result<String> {

@@ -39,6 +39,7 @@ pub(super) fn data(map: &Map) -> Result<&MapData> {
         | Map::HashMap(data)
         | Map::LruHashMap(data)
         | Map::LpmTrie(data)
+        | Map::RingBuf(data)
         | Map::PerCpuArray(data)
         | Map::PerCpuHashMap(data) => Ok(data),
         other => anyhow::bail!("the data path has no maps of this kind: {other:?}"),

@@ -1,0 +1,125 @@
+//! The events that the agent asks for, and the memory in which one is put together. Nothing here decides what becomes of a packet.
+
+use aya_ebpf::bindings::{BPF_RB_AVAIL_DATA, BPF_RB_NO_WAKEUP};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::{Array, PerCpuArray, RingBuf};
+use overlay_abi::DropReason;
+use overlay_abi::events::map::EVENTS_SIZE;
+use overlay_abi::events::{PacketEvent, PacketSummary, Watch, kind};
+use overlay_packet::transport::flow_hash;
+
+use crate::clock::{self, SECOND};
+use crate::packet::summary::Buffer;
+
+/// The part of the ring buffer that other events than probes may fill, in bytes. So a trace works during a flood.
+const SHARED_ROOM: u64 = EVENTS_SIZE as u64 / 4 * 3;
+const SEEN_FLOWS_SIZE: u32 = 32_768;
+/// A flow without packets for so many seconds is new again.
+const FLOW_IDLE: u32 = 30;
+
+#[unsafe(no_mangle)]
+static mut WATCH: Watch = Watch { kinds: 0, until: 0 };
+
+#[map]
+static EVENTS: RingBuf = RingBuf::with_byte_size(EVENTS_SIZE, 0);
+#[map]
+static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
+#[map]
+static EVENT_DRAFT: PerCpuArray<Draft> = PerCpuArray::with_max_entries(1, 0);
+/// The flows that were reported, by their hash. One that loses its place to another is reported again.
+#[map]
+static SEEN_FLOWS: Array<SeenFlow> = Array::with_max_entries(SEEN_FLOWS_SIZE, 0);
+
+/// The event of the packet that this CPU handles.
+pub struct Draft {
+    pub event: PacketEvent,
+    pub buffer: Buffer,
+    /// Whether the event is about this packet. The agent may start to watch while a program runs.
+    pub is_open: bool,
+}
+
+struct SeenFlow {
+    hash: u32,
+    /// The time of its latest packet, in seconds.
+    seen: u32,
+}
+
+/// The [kinds](kind) of events that the agent wants. While it wants none, reading this number is all that a packet costs.
+#[inline(always)]
+pub fn wanted() -> u32 {
+    // SAFETY: a number of this size is read and written at once.
+    unsafe { (&raw const WATCH.kinds).read_volatile() }
+}
+
+/// Stops the events if the agent has not asked for them in time. Returns whether they go on.
+#[inline(always)]
+pub fn is_current() -> bool {
+    // SAFETY: as in `wanted`.
+    unsafe {
+        let is_current = seconds() <= (&raw const WATCH.until).read_volatile();
+        if !is_current {
+            (&raw mut WATCH.kinds).write_volatile(0);
+        }
+        is_current
+    }
+}
+
+#[inline(always)]
+pub fn draft() -> Option<&'static mut Draft> {
+    // SAFETY: no other program runs on this CPU until this one ends.
+    EVENT_DRAFT.get_ptr_mut(0).map(|draft| unsafe { &mut *draft })
+}
+
+/// Counts a dropped packet, and puts the reason into its event.
+#[inline(always)]
+pub fn count_drop(reason: DropReason) {
+    crate::maps::count_drop(reason);
+    if wanted() != 0 {
+        set_reason(reason);
+    }
+}
+
+#[inline(never)]
+fn set_reason(reason: DropReason) {
+    if let Some(draft) = draft() {
+        draft.event.reason = reason as u32;
+    }
+}
+
+/// Remembers the packet's flow, in both directions. Returns whether it is new.
+#[inline(never)]
+pub fn remember_flow(packet: &PacketSummary) -> bool {
+    let source = hash_end(&packet.source, packet.source_port, packet.protocol);
+    let destination = hash_end(&packet.destination, packet.destination_port, packet.protocol);
+    // The sequence number tells a repeated SYN from the next connection between the same ports.
+    let hash = source.wrapping_add(destination) ^ packet.sequence;
+    let Some(flow) = SEEN_FLOWS.get_ptr_mut(hash % SEEN_FLOWS_SIZE) else { return false };
+    // SAFETY: the memory is the map's. If two CPUs write at once, a flow is reported twice at worst.
+    let (flow, now) = (unsafe { &mut *flow }, seconds());
+    let is_new = flow.hash != hash || now > flow.seen + FLOW_IDLE;
+    *flow = SeenFlow { hash, seen: now };
+    is_new
+}
+
+#[inline(never)]
+fn hash_end(address: &overlay_abi::Address, port: u16, protocol: u8) -> u32 {
+    flow_hash(address, &overlay_abi::Address::NONE, port.into(), protocol)
+}
+
+/// Hands the event to the agent, or counts it as lost. The agent looks by itself, so no packet pays for waking it.
+#[inline(always)]
+pub fn report(event: &PacketEvent) {
+    let has_room = event.kinds & kind::PROBE != 0 || EVENTS.query(BPF_RB_AVAIL_DATA.into()) < SHARED_ROOM;
+    if has_room && EVENTS.output::<PacketEvent>(event, BPF_RB_NO_WAKEUP.into()).is_ok() {
+        return;
+    }
+    if let Some(lost) = EVENTS_LOST.get_ptr_mut(0) {
+        // SAFETY: no other program uses this CPU's counter until this one ends.
+        unsafe { *lost += 1 };
+    }
+}
+
+#[inline(always)]
+fn seconds() -> u32 {
+    (clock::now() / SECOND) as u32
+}

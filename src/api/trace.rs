@@ -1,0 +1,83 @@
+//! The way of one packet, as `overlayctl trace` shows it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::text_enum;
+
+/// Sends one packet, and follows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TraceQuery {
+    /// The sender: an endpoint's name, `network/name`, id or address, a node, or the address of a client outside.
+    pub from: String,
+    /// The destination: `HOST`, `HOST:PORT` or `:PORT`, where `/udp` may follow the port. `HOST` is a name, an address or a node.
+    pub to: String,
+}
+
+text_enum! {
+    /// How a trace, or one of its steps, has ended.
+    "verdict",
+    pub enum TraceVerdict {
+        /// It works.
+        Ok = "ok",
+        /// It does not work.
+        Failed = "failed",
+        /// The evidence is missing.
+        #[default]
+        Unknown = "unknown",
+    }
+}
+
+text_enum! {
+    /// What a step is about.
+    "stage",
+    pub enum TraceStage {
+        /// The sender looks the name up.
+        Name = "name",
+        /// The packet leaves the sender.
+        #[default]
+        Send = "send",
+        /// The packet is for a virtual address or a published port.
+        Service = "service",
+        /// A backend is selected, or is not fit to be.
+        Backend = "backend",
+        /// A node sends the packet on, receives it or drops it.
+        Node = "node",
+        /// The packet enters its destination.
+        Delivery = "delivery",
+        /// Who listens there.
+        Listener = "listener",
+        /// The way back.
+        Reply = "reply",
+    }
+}
+
+/// What became of a packet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trace {
+    /// Whether the sender reaches the destination.
+    pub verdict: TraceVerdict,
+    /// The verdict and its reason, for people.
+    pub summary: String,
+    /// What to do about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+    /// The evidence, in the order of the packet's way.
+    pub steps: Vec<TraceStep>,
+}
+
+/// One step of a packet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TraceStep {
+    /// What it is about.
+    pub stage: TraceStage,
+    /// Whether it works.
+    pub verdict: TraceVerdict,
+    /// The host name of its node.
+    pub hostname: String,
+    /// What happened, for people.
+    pub message: String,
+    /// The time since the packet was sent, in microseconds; for a name, the time of the lookup. On another node than the sender's,
+    /// it assumes that both directions take equally long.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub micros: Option<u64>,
+}

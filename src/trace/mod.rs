@@ -1,0 +1,36 @@
+//! Traces: who sends which packet where, and what the nodes' reports about it mean.
+//!
+//! The agent carries a trace out in the order of these modules.
+//!
+//! | module | has |
+//! |---|---|
+//! | `evidence` | what nodes are asked, what they answer, and what a worker may see of it |
+//! | `target` | the destination as users write it |
+//! | `sender` | the sender that a user means |
+//! | `report` | the steps so far, and the verdict |
+//! | `name` | the first step: from a name to an address |
+//! | `plan` | the packet, and the nodes that may see it |
+//! | `listeners` | whether a program listens where the packet arrives |
+//! | `path` | the packet's way, from the events of the nodes |
+//! | `verdict` | why the way ends where it does |
+
+mod evidence;
+mod listeners;
+mod name;
+mod path;
+mod plan;
+mod report;
+mod sender;
+mod target;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+pub use self::evidence::{
+    FIRST_PROBE_PORT, Inspection, Inspections, Lookup, Outcome, Probe, Sent, Sightings, Source, visible_to,
+};
+pub use self::path::Path;
+pub use self::plan::Plan;
+pub use self::report::Report;
+pub use self::sender::Sender;
+pub use self::target::{Host, Target};

@@ -1,0 +1,98 @@
+//! The steps of a trace so far, and its verdict.
+
+use std::time::Duration;
+
+use super::sender::Sender;
+use crate::api::{Trace, TraceStage, TraceStep, TraceVerdict};
+use crate::events::Roster;
+use crate::model::{Endpoint, NodeId};
+
+/// A trace that is under way.
+pub struct Report<'a> {
+    pub(super) roster: &'a Roster<'a>,
+    pub(super) sender: Sender<'a>,
+    /// What messages call the sender.
+    pub(super) from: String,
+    /// The destination as the user wrote it.
+    to: String,
+    steps: Vec<TraceStep>,
+}
+
+/// Why something does not work, and what to do.
+pub(super) struct Fault {
+    pub(super) cause: String,
+    pub(super) hint: String,
+}
+
+impl Fault {
+    pub(super) fn new(cause: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { cause: cause.into(), hint: hint.into() }
+    }
+
+    pub(super) fn interface_down(endpoint: &Endpoint) -> Self {
+        Self::new(
+            format!("the interface of {} is down", endpoint.name),
+            format!(
+                "set it up in the container, or restart the container; `overlayctl endpoint inspect {}` on its node names it",
+                endpoint.name
+            ),
+        )
+    }
+}
+
+impl<'a> Report<'a> {
+    /// Starts a trace.
+    pub fn new(roster: &'a Roster<'a>, sender: Sender<'a>, to: &str) -> Self {
+        Self { roster, from: sender.name(roster), sender, to: to.to_owned(), steps: Vec::new() }
+    }
+
+    /// The sender.
+    pub const fn sender(&self) -> &Sender<'a> {
+        &self.sender
+    }
+
+    pub(super) fn hostname(&self, node: NodeId) -> String {
+        self.roster.intent.hostname(node)
+    }
+
+    /// Adds a step that works.
+    pub(super) fn step(&mut self, stage: TraceStage, node: NodeId, time: Option<Duration>, message: String) {
+        self.add(TraceVerdict::Ok, stage, node, message);
+        if let Some(step) = self.steps.last_mut() {
+            step.micros = time.map(|time| time.as_micros().try_into().unwrap_or(u64::MAX));
+        }
+    }
+
+    pub(super) fn add(&mut self, verdict: TraceVerdict, stage: TraceStage, node: NodeId, message: String) {
+        self.steps.push(TraceStep { stage, verdict, hostname: self.hostname(node), message, micros: None });
+    }
+
+    /// Ends the trace with a step that fails.
+    pub(super) fn fail(&mut self, stage: TraceStage, node: NodeId, fault: Fault) -> Trace {
+        self.add(TraceVerdict::Failed, stage, node, fault.cause.clone());
+        self.failed(fault)
+    }
+
+    pub(super) fn failed(&mut self, Fault { cause, hint }: Fault) -> Trace {
+        let summary = format!("{} does not reach {}: {cause}", self.from, self.to);
+        self.finish(TraceVerdict::Failed, summary, Some(hint))
+    }
+
+    pub(super) fn unknown(&mut self, Fault { cause, hint }: Fault) -> Trace {
+        let summary = format!("nothing proves whether {} reaches {}: {cause}", self.from, self.to);
+        self.finish(TraceVerdict::Unknown, summary, Some(hint))
+    }
+
+    pub(super) fn reached(&mut self, hint: Option<String>) -> Trace {
+        self.finish(TraceVerdict::Ok, format!("{} reaches {}", self.from, self.to), hint)
+    }
+
+    fn finish(&mut self, verdict: TraceVerdict, summary: String, hint: Option<String>) -> Trace {
+        Trace { verdict, summary, hint, steps: std::mem::take(&mut self.steps) }
+    }
+}
+
+/// Joins words as findings do.
+pub(super) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
+    crate::doctor::list(&items.into_iter().collect::<Vec<_>>())
+}
