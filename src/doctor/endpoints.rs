@@ -1,5 +1,6 @@
 //! What a node observes inside the network namespace of an endpoint, and which of that is a symptom.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -60,7 +61,7 @@ pub struct Listener {
 }
 
 impl EndpointObservation {
-    /// What is wrong with the endpoint: the first fault on a packet's way to its program. `now` is in seconds since the Unix epoch.
+    /// What is wrong with the endpoint: the first of the worst faults on a packet's way to its program. `now` is in seconds since the Unix epoch.
     pub fn symptom(&self, intent: &Intent, endpoint: &Endpoint, now: u64) -> Option<Symptom> {
         let network = intent.networks.get(&endpoint.network)?;
         let found = match self {
@@ -68,7 +69,9 @@ impl EndpointObservation {
             Self::Present { interface, listeners } => interface
                 .symptom(network, endpoint)
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
-                .or_else(|| of_backend(intent, endpoint, listeners, now)),
+                .into_iter()
+                .chain(of_backend(intent, endpoint, listeners, now))
+                .min_by_key(|symptom| Reverse(symptom.severity)),
         };
         found.map(|symptom| Symptom { endpoints: vec![endpoint.name.to_string()], ..symptom })
     }

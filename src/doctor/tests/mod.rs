@@ -1,5 +1,6 @@
 //! A cluster in which tests seed faults, and read the findings.
 
+mod endpoints;
 mod nodes;
 mod paths;
 

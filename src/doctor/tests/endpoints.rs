@@ -1,0 +1,69 @@
+//! Faults inside containers.
+
+use super::NOW;
+use crate::doctor::{EndpointObservation, Interface, Listener};
+use crate::fixtures::{attachment, cluster, create, create_service, network, service};
+use crate::intent::Intent;
+use crate::model::{Endpoint, Health, HealthState, Protocol, ServiceMembership, Weight};
+
+/// A backend of a service whose targets are TCP port 80 and UDP port 53.
+fn backend() -> (Intent, Endpoint) {
+    let mut intent = cluster(1);
+    let blue = network(&mut intent, create(1, "blue", &["10.1.0.0/24"])).unwrap();
+    let ports = ["8080:80", "5353:53/udp"].map(|port| port.parse().unwrap());
+    let web = service(&mut intent, create_service(1, "web", &[1], &ports)).unwrap();
+    let service = Some(ServiceMembership::new(web.name, Weight::default()));
+    (intent, Endpoint { service, ..attachment(1, &blue, [10, 1, 0, 9]).endpoint })
+}
+
+fn intact() -> Interface {
+    let (addresses, routes) = (vec![[10, 1, 0, 9].into()], vec!["10.1.0.0/24".parse().unwrap()]);
+    Interface { is_up: true, addresses, routes, has_default_route: true }
+}
+
+/// The kind and the text of the symptom, if the backend has these sockets and this health.
+fn symptom(interface: Interface, tcp: &[&str], udp: &[&str], health: Option<Health>) -> String {
+    let (intent, mut endpoint) = backend();
+    endpoint.service.as_mut().unwrap().health = health;
+    let of = |protocol, sockets: &[&str]| {
+        let sockets = sockets.iter().map(|socket| socket.parse::<std::net::SocketAddr>().unwrap());
+        Vec::from_iter(sockets.map(|socket| Listener { protocol, address: socket.ip(), port: socket.port() }))
+    };
+    let listeners = [of(Protocol::Tcp, tcp), of(Protocol::Udp, udp)].concat();
+    let found = EndpointObservation::Present { interface, listeners }.symptom(&intent, &endpoint, NOW);
+    found.map(|symptom| format!("{}: {}", symptom.kind, symptom.text)).unwrap_or_default()
+}
+
+#[test]
+fn a_backend_that_listens_elsewhere_is_told_where() {
+    let listening = |tcp, udp| symptom(intact(), tcp, udp, None);
+    assert_eq!(listening(&["[::]:80", "127.0.0.1:9000"], &["10.1.0.9:53"]), "");
+    assert!(listening(&["[::1]:80"], &["[::]:53"]).ends_with("listens on port 80/tcp only at ::1"));
+    assert!(listening(&["[::]:80"], &["127.0.0.1:53"]).ends_with("listens on port 53/udp only at 127.0.0.1"));
+    let other_ports = listening(&["0.0.0.0:8000", "0.0.0.0:9000", "127.0.0.11:40000"], &["[::]:53"]);
+    assert!(
+        other_ports.ends_with("listens on port 8000 and 9000, not on its target 80/tcp"),
+        "{other_ports}"
+    );
+}
+
+#[test]
+fn a_backend_that_starts_is_no_fault() {
+    let with =
+        |state, age, tcp| symptom(intact(), tcp, &[], Some(Health { state, ..Health::starting(NOW - age) }));
+    assert_eq!(with(HealthState::Starting, 1, &["[::]:9000"]), "");
+    assert_eq!(with(HealthState::Starting, 20, &["127.0.0.11:40000"]), "");
+    assert!(with(HealthState::Unhealthy, 1, &[]).starts_with("backend_unhealthy"));
+}
+
+#[test]
+fn a_broken_interface_explains_the_failed_checks() {
+    let unhealthy = Health { state: HealthState::Unhealthy, ..Health::starting(NOW) };
+    for (interface, kind) in [
+        (Interface::default(), "interface_down"),
+        (Interface { addresses: Vec::new(), ..intact() }, "interface_changed"),
+        (Interface { routes: Vec::new(), ..intact() }, "interface_changed"),
+    ] {
+        assert!(symptom(interface, &[], &[], Some(unhealthy.clone())).starts_with(kind));
+    }
+}
