@@ -48,6 +48,17 @@ impl<'a> Members<'a> {
         self.by_service.contains_key(&service.name)
     }
 
+    /// The backends that the service would lose if it were only in these networks.
+    pub fn left_behind(&self, service: &Service, networks: &[NetworkId]) -> BTreeSet<&'a Name> {
+        let backends = || self.in_service(service).map(|(_, endpoint)| endpoint);
+        let stays = backends().filter(|it| networks.contains(&it.network));
+        let stays: BTreeSet<_> = stays.map(Endpoint::backend_id).collect();
+        backends()
+            .filter(|it| service.is_backend(it) && !stays.contains(&it.backend_id()))
+            .map(|it| &it.name)
+            .collect()
+    }
+
     /// The service's networks in which it has containers, or will have: a container joins its networks one after the other.
     pub(super) fn used_networks(&self, service: &Service) -> BTreeSet<NetworkId> {
         let of = |(_, endpoint): (NodeId, &Endpoint)| {

@@ -146,6 +146,7 @@ impl<'a> Planner<'a> {
                 ));
             }
             self.report(kind, name, ApplyResult::Changed, differences);
+            self.warn_of_lost_backends(present, &networks);
             open = self.members.open_ports(present);
         } else {
             self.report(kind, name, ApplyResult::Created, Settings::of_service(request).into_new());
@@ -156,6 +157,16 @@ impl<'a> Planner<'a> {
         let ServiceCreate { name, publish, options, labels, .. } = wanted;
         self.plan.batch.put_services.push(CreateService { id, name, networks, publish, options, labels });
         Ok(())
+    }
+
+    fn warn_of_lost_backends(&mut self, service: &Service, networks: &[NetworkId]) {
+        let lost = self.members.left_behind(service, networks);
+        if let Some(example) = lost.first() {
+            let (name, count) = (&service.name, lost.len());
+            self.plan
+                .warnings
+                .push(format!("the service {name} loses {count} of its running backends, such as {example}"));
+        }
     }
 
     /// The containers of a service that follows labels decide about its ports and networks.
@@ -206,7 +217,10 @@ impl<'a> Planner<'a> {
         let mut services: Vec<&Service> =
             intent.services.values().filter(|it| is_own(&it.labels) && !listed.contains(&it.name)).collect();
         services.sort_by_key(|service| &service.name);
-        services.into_iter().for_each(|service| self.remove_service(service));
+        for service in services {
+            self.warn_of_lost_backends(service, &[]);
+            self.remove_service(service);
+        }
 
         let listed: BTreeSet<&Name> = manifest.networks.iter().map(|network| &network.name).collect();
         let mut networks: Vec<&Network> =

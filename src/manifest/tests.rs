@@ -5,9 +5,9 @@ use super::settings::fields;
 use super::*;
 use crate::api::{ApplyResult, NetworkCreate, ServiceCreate};
 use crate::declared::Members;
-use crate::fixtures::{apply, cluster, create, create_service, network, node, publish, service};
+use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node, publish, service};
 use crate::intent::{Batch, Command, Intent, State};
-use crate::model::{Level, NetworkOptions, Node, Service, ServiceOptions};
+use crate::model::{Level, NetworkOptions, Node, Service, ServiceMembership, ServiceOptions, Weight};
 
 /// It has each option with another value than its default.
 const EVERYTHING: &str = r#"
@@ -289,6 +289,24 @@ fn services_that_follow_labels_stay_with_their_containers() {
     );
     cluster.apply("name: shop\nservices: {taker: {networks: front, labels: [overlay.apply=shop]}}").unwrap();
     assert!(cluster.run("name: shop", true).unwrap().ends_with("front removed, app removed"));
+}
+
+#[test]
+fn a_service_that_loses_running_backends_is_a_warning() {
+    let Cluster { intent, .. } = Cluster::with(SHOP);
+    let mut backend = attachment(1, intent.network("front").unwrap(), [10, 1, 0, 9]).endpoint;
+    backend.service = Some(ServiceMembership::new("web".parse().unwrap(), Weight::default()));
+    let members = Members::of(&intent, std::iter::once((node(1).id, &backend)));
+    let warnings = |services: &str| {
+        let file = format!(
+            "name: shop\nnetworks: {{front: {{subnets: 10.1.0.0/24}}, back: }}\nservices: {{{services}}}"
+        );
+        plan(&read("c.yaml", &file).unwrap(), true, &intent, &members, || [7; 16]).unwrap().warnings
+    };
+    let lost = [format!("the service web loses 1 of its running backends, such as {}", backend.name)];
+    assert_eq!(warnings("web: {networks: [front, back]}"), [""; 0]);
+    assert_eq!(warnings("web: {networks: back}"), lost);
+    assert_eq!(warnings(""), lost);
 }
 
 #[test]
