@@ -21,7 +21,11 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     let member = context.member()?;
     let node = this_node(&member)?;
     let mut differences = addresses(&context, &node, request.advertise_addr, request.listen_addr)?;
-    differences.extend(difference("its role", role(&node), Some(Role::Manager)));
+    if let Err(error) = check(&Vec::from_iter(difference("its role", role(&node), Some(Role::Manager)))) {
+        return Err(error
+            .hint("run `cluster init` on a manager only; `overlayctl node promote` makes this node one")
+            .into());
+    }
     let lifetime = member.intent().cluster.as_ref().map(|cluster| cluster.cert_lifetime);
     differences.extend(lifetime.and_then(|it| difference("--cert-lifetime", it, request.cert_lifetime)));
     check(&differences)?;
