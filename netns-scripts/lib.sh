@@ -86,6 +86,8 @@ hostname = "$node"
 state_dir = "$dir/state"
 socket = "$dir/overlayd.sock"
 bpf_dir = "$dir/bpf"
+# The machine's resolvers cannot be reached from here.
+resolv_conf = "$dir/resolv.conf"
 mesh_hook = "${MESH_HOOK:-auto}"
 max_flows = 60000
 TOML
