@@ -60,23 +60,16 @@ buys() {
     [[ $answer = "shop"[23]" sold $what to $client" ]] || die "that is not to $client" "the agents' logs tell more"
 }
 
-# Runs a command until this script ends.
-beside() {
-    setpriv --pdeathsig TERM "$@" &
-    disown
-}
-
-# In a terminal, offers the dashboard of n1. Its namespace has no link to this machine, so a Unix socket leads there.
+# In a terminal, offers the dashboard of n1. It is served outside of n1's namespace, where a browser reaches it.
 offer_dashboard() {
-    local answer n1 port=7948
-    n1=/run/netns/$(netns n1)
+    local answer
     [ -t 0 ] && [ -t 1 ] || return 0
     read -r -t 20 -p "Do you want to see that in your browser? [y/N] " answer || echo
     [[ ${answer:-} = [yY]* ]] || return 0
-    beside nsenter --net="$n1" "$OVERLAY_BIN_DIR/overlayctl" --socket "$DIR/n1/overlayd.sock" dashboard --listen "127.0.0.1:$port" &>/dev/null
-    beside nsenter --net="$n1" socat "UNIX-LISTEN:$DIR/dashboard,fork" "TCP:127.0.0.1:$port" 2>/dev/null
-    beside socat "TCP-LISTEN:$port,bind=127.0.0.1,reuseaddr,fork" "UNIX:$DIR/dashboard"
-    read -r -p "Open http://127.0.0.1:$port/, and press Enter here when you have seen enough. " || true
+    echo "Open this address, and press Enter here when you have seen enough:"
+    setpriv --pdeathsig TERM "$OVERLAY_BIN_DIR/overlayctl" --socket "$DIR/n1/overlayd.sock" dashboard 2>/dev/null &
+    disown
+    read -r || true
 }
 
 say "Three machines (network namespaces) on one link, an agent on each"
