@@ -20,6 +20,9 @@ const REPLY: u16 = 2;
 const DIRECT_REQUEST: u16 = 3;
 const DIRECT_REPLY: u16 = 4;
 
+/// The id of a request that is no probe: its size and its time.
+const ID: u64 = 120 << 48 | 78;
+
 /// An echo packet in VNI 0 with this id and this many bytes of padding. A reply contains the VTEP that sends it.
 fn echo_payload(packet_type: u16, id: u64, padding: usize) -> Vec<u8> {
     echo_from(Address::NONE, packet_type, id, padding)
@@ -77,8 +80,8 @@ fn a_peers_request_gets_a_reply_of_the_same_size() {
 fn a_reply_is_stored_only_for_peers_that_the_agent_probes() {
     for v6 in [false, true] {
         let mut node = TestNode::new(v6);
-        let reply = case("reply", from_vtep(2, v6, &echo_payload(REPLY, 78, 0)), Expect::Pass);
-        let direct = from_vtep(1, v6, &echo_from(key(2, v6).address, DIRECT_REPLY, 78, 0));
+        let reply = case("reply", from_vtep(2, v6, &echo_payload(REPLY, ID, 0)), Expect::Pass);
+        let direct = from_vtep(1, v6, &echo_from(key(2, v6).address, DIRECT_REPLY, ID, 0));
         let direct = case("direct reply", direct, Expect::Pass);
         for (reply, map) in [(reply, ECHO_REPLIES), (direct, DIRECT_REPLIES)] {
             let mut replies = replies(&node, map);
@@ -103,7 +106,7 @@ fn check_replies(
             "the program consumes a reply without counting a drop: {:?}",
             output.dropped
         );
-        assert_eq!(replies.get(&peer, 0).ok(), is_probed.then_some(78));
+        assert_eq!(replies.get(&peer, 0).ok(), is_probed.then_some(ID));
     }
 }
 
