@@ -241,8 +241,10 @@ impl EventLoop {
     async fn handle(&mut self, requests: Vec<Request>) {
         let mut changes = EndpointChanges::default();
         for request in requests {
-            // If nobody waits for an answer any more, the result of the request stays.
+            // If nobody waits for the answer of a request that has begun, its result stays.
             match request {
+                // Whoever has given up may have looked for the endpoint since, and would never detach it.
+                Request::Attach(_, reply) if reply.is_closed() => {}
                 Request::Attach(request, reply) => self.attach(*request, reply, &mut changes).await,
                 Request::Update(id, change, reply) => self.update(id, &change, reply, &mut changes),
                 Request::Detach(id, reply) => self.detach(id, reply, &mut changes),

@@ -80,6 +80,8 @@ pub(super) async fn attach(State(context): State<Context>, body: Body) -> ApiRes
             true => BTreeSet::new(),
             false => Netlink::interfaces_in(&netns).await.map_err(internal)?,
         };
+        // That may have blocked for long, on a lock of the kernel. Here the server drops the request if its client has gone.
+        tokio::task::yield_now().await;
         let params = AttachRequest { endpoint: request.clone(), netns: netns.clone(), ifnames, random };
         match (context.ask(|reply| Request::Attach(Box::new(params), reply)).await?, &mut grant_lock) {
             (AttachOutcome::Attached(attachment), _) => {
