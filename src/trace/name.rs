@@ -64,10 +64,12 @@ impl Report<'_> {
             Lookup::Failed(cause) => match &self.sender {
                 Sender::Container { down, .. } if !down.is_empty() => Fault::interface_down(down[0]),
                 _ => self.elsewhere(name).unwrap_or_else(|| {
-                    Fault::new(
-                        format!("the lookup of {name} fails: {cause}"),
-                        format!("names outside of the cluster need the resolvers of {}", self.hostname(node)),
-                    )
+                    let hint = format!(
+                        "`overlayctl doctor` examines the interface of {}, and the resolvers of {}",
+                        self.from,
+                        self.hostname(node)
+                    );
+                    Fault::new(format!("the lookup of {name} fails: {cause}"), hint)
                 }),
             },
         };
@@ -129,6 +131,7 @@ impl Report<'_> {
             format!("nothing in {networks} is named {name}, and no other resolver knows the name"),
             hint,
         )
+        .or_on_down_node(self.roster)
     }
 
     /// The networks in which an endpoint or a service has this name. The network's own name may follow it.

@@ -82,6 +82,14 @@ impl Case {
 const DB: (&str, &str) = ("c1", "db:80");
 
 #[test]
+fn what_is_absent_may_be_on_a_node_that_is_down() {
+    let mut case = Case::new();
+    *case.world.view.node_view_mut(node_id(2)) = Default::default();
+    (case.sent, case.sightings) = (Ok(Outcome::Silence), Sightings::new());
+    case.expect(("c1", SERVER), TraceVerdict::Failed, "but host-2 cannot be reached");
+}
+
+#[test]
 fn each_step_has_a_line_and_a_time_by_the_senders_clock() {
     let case = Case::new();
     let trace = case.trace("c1", "db:80");

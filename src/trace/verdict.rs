@@ -51,11 +51,11 @@ impl Report<'_> {
         if sent.outcome == Outcome::Answered {
             return match (&path.request.end, plan.goal) {
                 (End::Answered, Goal::Vip(service)) if plan.receivers.is_empty() => {
-                    self.fail(TraceStage::Backend, node, no_backends(service))
+                    self.fail(TraceStage::Backend, node, no_backends(service).or_on_down_node(self.roster))
                 }
                 (End::Answered, Goal::Vip(service)) => {
-                    let hint = format!("no backend has seen the ping; add a port, as in {}:80", service.name);
-                    self.answered(plan, sent, Some(hint))
+                    let hint = format!("add a port, as in {}:80", service.name);
+                    self.unknown(Fault::new("no backend has seen the ping", hint))
                 }
                 _ => self.answered(plan, sent, None),
             };
@@ -214,7 +214,12 @@ impl Report<'_> {
     /// The end of a packet that nobody could follow to its destination.
     fn unanswered(&mut self, plan: &Plan<'_>, sent: &Sent) -> Trace {
         let (to, hostname) = (plan.probe.to, self.hostname(plan.node));
+        let networks = self.sender.networks(self.roster);
+        let is_isolated = !networks.is_empty() && networks.iter().all(|network| network.options.internal);
         let hint = match plan.goal {
+            Goal::Outside | Goal::Node(..) if is_isolated => {
+                format!("{} is only in networks with --internal, which have no way out", self.from)
+            }
             Goal::Outside | Goal::Node(_, None) => {
                 format!(
                     "try the same from {hostname} itself; `overlayctl status` there names firewall rules that stop containers"
@@ -266,7 +271,7 @@ impl Report<'_> {
                 Some(Fault::new(
                     format!("nothing in the network {} has the address {address}", network.name),
                     "use a name, because addresses change; `overlayctl monitor --since 1h` shows who has gone",
-                ))
+                ).or_on_down_node(roster))
             }
             Goal::Outside => {
                 let has_it = |id| {
@@ -368,7 +373,7 @@ impl Report<'_> {
                 format!("no backend of {} takes the packet: {cause}", service.name),
                 hint,
             )),
-            None => self.fail(TraceStage::Backend, node, no_backends(service)),
+            None => self.fail(TraceStage::Backend, node, no_backends(service).or_on_down_node(self.roster)),
         }
     }
 
