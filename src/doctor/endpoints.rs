@@ -11,7 +11,9 @@ use super::text::list;
 use crate::facts::Symptom;
 use crate::health::{Checks, Probe};
 use crate::intent::Intent;
-use crate::model::{ContainerState, Endpoint, Health, HealthState, Network, Protocol, Service, Severity};
+use crate::model::{
+    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, Protocol, Service, Severity,
+};
 
 /// A backend that has just started may take this many seconds to open its ports in the right order.
 const START_GRACE: u64 = 5;
@@ -19,6 +21,7 @@ const START_GRACE: u64 = 5;
 /// Where Docker's own resolver listens in each container.
 const DOCKER_DNS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
+const LOOK_AT_LOG: &str = "look at the container's log; `overlayctl service ps` shows all backends";
 const REPAIR: &str =
     "run `overlayctl doctor --repair`, unless a program in the container has done this on purpose";
 
@@ -148,17 +151,34 @@ fn of_backend(intent: &Intent, endpoint: &Endpoint, listeners: &[Listener], now:
     let failing =
         health.filter(|health| health.state == HealthState::Unhealthy || !health.closed_ports.is_empty());
     let wanted = wanted_ports(service, endpoint);
-    let misplaced = wanted.iter().find_map(|port| misplaced(service, endpoint, *port, &wanted, listeners));
+    // A port may pass its check without a socket, by NAT in the container.
+    let passes = |(protocol, port): &&(Protocol, u16)| {
+        let is_open = |it: &Health| it.state == HealthState::Healthy && !it.closed_ports.contains(port);
+        *protocol == Protocol::Tcp
+            && service.options.health == HealthCheck::Ports
+            && health.is_some_and(is_open)
+    };
+    let doubtful = || wanted.iter().filter(|port| !passes(port));
+    let misplaced = doubtful().find_map(|port| misplaced(service, endpoint, *port, &wanted, listeners));
+    let deaf = || {
+        let has_socket = |port: &&_| listeners.iter().any(|it| (it.protocol, it.port) == **port);
+        let (protocol, port) = doubtful().find(|port| starts_since.is_none() && !has_socket(port))?;
+        let text = format!("in a backend of {}, nothing listens on port {port}/{protocol}", service.name);
+        let affected = format!("the clients of {} that get this backend", service.name);
+        Some(symptom("backend_unhealthy", Severity::Error, [&text, &affected, LOOK_AT_LOG]))
+    };
     let unhealthy = || {
         let Health { error, .. } = failing.filter(|_| starts_since.is_none())?;
         let text = format!("a backend of {} fails its checks", service.name);
         let affected = format!("{} has one backend less; without any, it refuses its clients", service.name);
-        let hint = "look at the container's log; `overlayctl service ps` shows all backends";
         let evidence = error.iter().map(|error| format!("{}: {error}", endpoint.name)).collect();
-        Some(Symptom { evidence, ..symptom("backend_unhealthy", Severity::Error, [&text, &affected, hint]) })
+        Some(Symptom {
+            evidence,
+            ..symptom("backend_unhealthy", Severity::Error, [&text, &affected, LOOK_AT_LOG])
+        })
     };
     let since = failing.filter(|health| health.state != HealthState::Healthy).map(|health| health.since);
-    misplaced.or_else(unhealthy).map(|symptom| Symptom {
+    misplaced.or_else(unhealthy).or_else(deaf).map(|symptom| Symptom {
         service: Some(service.name.to_string()),
         since,
         ..symptom

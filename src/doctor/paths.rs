@@ -56,7 +56,9 @@ impl Fault {
             Self::Cut => "no answer on any port".to_owned(),
             Self::DataPort => format!("no reply to echoes on UDP {}", to.data_port),
             Self::Loss => format!("{} % of the echoes get no reply", path.loss_percent.unwrap_or(0)),
-            Self::Narrow => format!("packets of more than {} bytes do not arrive", path.narrow.unwrap_or(0)),
+            Self::Narrow => {
+                format!("packets of {} bytes arrive, and those of full size do not", path.narrow.unwrap_or(0))
+            }
             Self::GossipPort => {
                 let both = [(path.gossip_udp, "UDP"), (path.gossip_tcp, "TCP")];
                 list(&Vec::from_iter(
@@ -119,7 +121,9 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             Severity::Error,
             format!("UDP {data_port} is blocked {}", one_way(examination, blamed, paths).unwrap_or(at)),
             traffic,
-            allow(format!("UDP {data_port}")),
+            format!(
+                "allow UDP {data_port} between all nodes, in the firewalls on the way and the cloud's security rules"
+            ),
         ),
         Fault::Loss => (
             "packet_loss",
@@ -134,7 +138,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             (
                 "small_mtu",
                 Severity::Warning,
-                format!("The path carries only {mtu} bytes {at}, less than the hosts' devices"),
+                format!("The path carries only about {mtu} bytes {at}, less than the hosts' devices"),
                 format!("{traffic} uses smaller packets, and large datagrams are fragmented"),
                 format!(
                     "raise the MTU of the switch, router or tunnel on the way, or set the devices to {mtu}"

@@ -194,7 +194,8 @@ fn judge(path: &mut Path, echoes: Option<&Echoes>, state: &AgentState, view: &Vi
             Some(clock::since_epoch().saturating_sub(clock::since_boot().saturating_sub(*since)).as_secs());
         path.hears = echoes.map(|echoes| echoes.after.last_request > *since + IN_FLIGHT);
     }
-    path.narrow = view.node(path.to).and_then(|fact| {
+    // Where nothing passes, nobody can tell whether the path is still narrow.
+    path.narrow = view.node(path.to).filter(|_| !path.is_silent).and_then(|fact| {
         reachability
             .path_mtus
             .get(&fact.vtep)

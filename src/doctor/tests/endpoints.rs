@@ -40,11 +40,18 @@ fn a_backend_that_listens_elsewhere_is_told_where() {
     assert_eq!(listening(&["[::]:80", "127.0.0.1:9000"], &["10.1.0.9:53"]), "");
     assert!(listening(&["[::1]:80"], &["[::]:53"]).ends_with("listens on port 80/tcp only at ::1"));
     assert!(listening(&["[::]:80"], &["127.0.0.1:53"]).ends_with("listens on port 53/udp only at 127.0.0.1"));
+    assert!(listening(&["[::]:80"], &[]).ends_with("nothing listens on port 53/udp"));
     let other_ports = listening(&["0.0.0.0:8000", "0.0.0.0:9000", "127.0.0.11:40000"], &["[::]:53"]);
     assert!(
         other_ports.ends_with("listens on port 8000 and 9000, not on its target 80/tcp"),
         "{other_ports}"
     );
+}
+
+#[test]
+fn a_port_that_passes_its_check_needs_no_socket() {
+    let healthy = Health { state: HealthState::Healthy, ..Health::starting(NOW) };
+    assert_eq!(symptom(intact(), &["[::]:8080"], &["[::]:53"], Some(healthy)), "");
 }
 
 #[test]
