@@ -7,7 +7,7 @@ use crate::model::{Level, Node};
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
     /// nodes would not know it.
-    pub const fn level(&self) -> Level {
+    pub fn level(&self) -> Level {
         match self {
             Self::RaiseLevel(level) => *level,
             Self::Batch(_) => Level::THIRD,

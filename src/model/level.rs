@@ -16,8 +16,10 @@ impl Level {
     pub const BASE: Self = Self(2);
     /// The level of commands that change several networks and services at once.
     pub const THIRD: Self = Self(3);
+    /// The level of encryption, of constraints, and of the limits on workers.
+    pub const FOURTH: Self = Self(4);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::THIRD;
+    pub const SUPPORTED: Self = Self::FOURTH;
 
     const IN_VERSION: &str = ".level";
 
