@@ -170,7 +170,7 @@ pub struct Underlay {
     pub ifindex: u32,
     /// Further devices that lead to other nodes.
     pub others: Vec<Uplink>,
-    /// The VPNs that lead to other nodes.
+    /// The VPNs that lead to other nodes. `device` is among them if it is one.
     pub vpns: Vec<Vpn>,
     /// The kind of virtual device, as `ip -details link` shows it; `None` for a physical device.
     pub kind: Option<String>,
@@ -191,6 +191,11 @@ pub struct Underlay {
 impl Underlay {
     /// The most bytes that IPsec adds to a packet: a second IPv6 header, one for UDP, and ESP's own parts.
     const IPSEC_OVERHEAD: u16 = 120;
+
+    /// Whether `device` is a VPN. Then only VPNs lead to other nodes.
+    pub fn is_vpn(&self) -> bool {
+        self.vpns.iter().any(|vpn| vpn.ifindex == self.ifindex)
+    }
 
     /// The VPN that leads to a VTEP, if one does.
     pub fn vpn_to(&self, vtep: IpAddr) -> Option<&Vpn> {

@@ -52,6 +52,9 @@ impl Mesh {
         if config.is_unpublished(device) {
             return in_tc(format!("{device} is one of unpublished_devices"));
         }
+        if underlay.is_vpn() {
+            return in_tc(format!("{device} is a VPN, into which XDP cannot send"));
+        }
         if underlay.ipsec {
             return in_tc("IPsec protects packets to other nodes, and XDP would bypass it".to_owned());
         }
@@ -103,6 +106,7 @@ pub fn is_turn(earlier: usize, nodes: usize, now: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::reconcile::links::Vpn;
 
     fn underlay(kind: Option<&str>, driver: &str) -> Underlay {
         Underlay {
@@ -164,6 +168,14 @@ mod tests {
     fn xdp_is_not_used_beside_vlans() {
         let underlay = Underlay { has_vlans: true, ..underlay(None, "igb") };
         assert!(!Mesh::decide(&Config::default(), true, Some(&underlay), READY).is_xdp());
+    }
+
+    #[test]
+    fn xdp_is_not_used_on_a_vpn() {
+        let vpn = Vpn { device: "eth0".to_owned(), ifindex: 2, vteps: [].into() };
+        let underlay = Underlay { vpns: vec![vpn], ..underlay(Some("tun"), "tun") };
+        let config = Config { mesh_hook: MeshHook::Xdp, ..Config::default() };
+        assert!(!Mesh::decide(&config, true, Some(&underlay), READY).is_xdp());
     }
 
     #[test]

@@ -20,7 +20,7 @@ fn examine(at: &Node) -> Result<(Option<i32>, Diagnosis)> {
 }
 
 /// Waits until the only finding has this kind, is on exactly these nodes, and says all of `words`.
-fn expect_finding(at: &Node, kind: &str, nodes: &[&Node], words: &[&str]) -> Result<Finding> {
+pub(crate) fn expect_finding(at: &Node, kind: &str, nodes: &[&Node], words: &[&str]) -> Result<Finding> {
     eventually(&format!("doctor on {} finds only {kind}", at.name()), TIMEOUT * 4, || {
         let (code, Diagnosis { findings, .. }) = examine(at)?;
         let [finding] = &findings[..] else { anyhow::bail!("{findings:#?}") };
@@ -33,7 +33,7 @@ fn expect_finding(at: &Node, kind: &str, nodes: &[&Node], words: &[&str]) -> Res
     })
 }
 
-fn expect_quiet(at: &Node) -> Result<()> {
+pub(crate) fn expect_quiet(at: &Node) -> Result<()> {
     eventually(&format!("doctor on {} is quiet", at.name()), TIMEOUT * 4, || {
         let (code, diagnosis) = examine(at)?;
         ensure!(code == Some(0) && diagnosis.findings.is_empty(), "{code:?}: {diagnosis:#?}");

@@ -15,9 +15,6 @@ fn error_messages_name_the_cause_and_give_a_hint() {
         n1.netns().ip("route add default via 198.51.100.254")?;
         let public = ["cluster", "init", "--advertise-addr", "203.0.113.1"];
         expect_error(n1, &public, &["203.0.113.1 is on no interface", "--listen-addr 198.51.100.1"])?;
-        n1.netns().ip("tuntap add vpn0 mode tun")?;
-        n1.netns().ip("address add 203.0.113.1/32 dev vpn0")?;
-        expect_error(n1, &public, &["203.0.113.1 is on vpn0", "without Ethernet headers"])?;
         n1.init_cluster()?;
         n1.wait_ready(overlay_harness::lab::READY_TIMEOUT)?;
         let again = ["cluster", "init", "--advertise-addr", &n1.addr().to_string()];

@@ -37,6 +37,7 @@ mod names_after_restart;
 mod names_outside;
 mod namespaces;
 mod nodes;
+mod on_vpn;
 mod podman;
 mod reachability;
 mod repair;

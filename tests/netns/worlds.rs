@@ -120,7 +120,24 @@ fn network_cards() {
 /// Together, these would make `make test` too slow.
 #[cfg(feature = "long")]
 mod long_hosts {
+    use overlay_harness::world::VpnSetup;
+
     use super::{World, check_all};
+
+    #[test]
+    fn the_address_on_a_vpn_like_tailscale() {
+        check_all(World::WireGuard(VpnSetup::Tailscale));
+    }
+
+    #[test]
+    fn the_address_on_wireguard() {
+        check_all(World::WireGuard(VpnSetup::Subnet));
+    }
+
+    #[test]
+    fn addresses_routed_through_wireguard() {
+        check_all(World::WireGuard(VpnSetup::Routed));
+    }
 
     #[test]
     fn firewalld_with_iptables() {
@@ -206,6 +223,12 @@ fn containers_reach_each_other(cluster: &Cluster<'_>) -> Result<()> {
                 let largest = row.mtu.context("the MTU is not known")? - 50;
                 Ping::to(address).packet_size(largest).all_answered(&from.netns)
             })?;
+            // No host sends smaller IPv6 packets, whatever the path carries.
+            if address.is_ipv6() {
+                eventually("packets of IPv6's minimum MTU arrive", TIMEOUT, || {
+                    Ping::to(address).packet_size(1280).all_answered(&from.netns)
+                })?;
+            }
             eventually("a datagram that does not fit one packet arrives", TIMEOUT, || {
                 ensure!(who_answers(&from.netns, address, 4000)? == peer.name());
                 Ok(())

@@ -107,6 +107,8 @@ impl Reconciler {
             let uplinks = underlay.others.iter();
             others
                 .extend(uplinks.map(|uplink| HostDevice { name: uplink.device.clone(), has_ethernet: true }));
+            let vpns = underlay.vpns.iter();
+            others.extend(vpns.map(|vpn| HostDevice { name: vpn.device.clone(), has_ethernet: false }));
             others.retain(|device| device.name != underlay.device);
         }
         let host = input.host(&self.config, self.mark);

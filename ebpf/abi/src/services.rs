@@ -99,6 +99,8 @@ pub mod node_flag {
     pub const BOUND_PORTS: u16 = 4;
     /// Clients behind the underlay device may use published ports.
     pub const UNDERLAY_CLIENTS: u16 = 8;
+    /// The underlay device is a VPN, and packets to peers leave by no network card.
+    pub const VPN_ONLY: u16 = 64;
 }
 
 /// Bits of [`Port::flags`].

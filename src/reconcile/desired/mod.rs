@@ -74,7 +74,8 @@ pub fn hooks(
     let gateway = observed.gateway.iter().map(|gateway| (Program::TcGateway, gateway.name.clone()));
     let underlay = host.underlay.into_iter().flat_map(|underlay| {
         let xdp = mesh.is_xdp().then(|| (Program::XdpUnderlay, underlay.device.clone()));
-        let devices = underlay.others.iter().map(|uplink| &uplink.device).chain([&underlay.device]);
+        let card = (!underlay.is_vpn()).then_some(&underlay.device);
+        let devices = underlay.others.iter().map(|uplink| &uplink.device).chain(card);
         let on = |device: &String| {
             [Program::TcUnderlay, Program::TcGuard].map(|program| (program, device.clone()))
         };

@@ -53,6 +53,9 @@ pub struct Lookups {
     pub bound_ports: bool,
     /// Whether to look up ports for clients behind the underlay device.
     pub underlay_clients: bool,
+    /// Whether to look up no routes to peers, because the node's address is on a VPN. If that goes, the default route must not
+    /// take its place.
+    pub vpn_only: bool,
 }
 
 /// A published port of this node.

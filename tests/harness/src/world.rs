@@ -2,6 +2,7 @@
 
 mod hosts;
 mod networks;
+mod wireguard;
 
 use std::net::IpAddr;
 use std::process::Command;
@@ -17,6 +18,7 @@ use self::networks::{
     SMALL_MTU, add_uplinks, bond_cards, filter_icmp_errors, lengthen_cable, translate_address,
 };
 pub use self::networks::{drop_foreign_sources, insert_routers};
+pub use self::wireguard::{VpnSetup, WireGuard};
 use crate::external::ExternalNetwork;
 use crate::firewalld::Firewalld;
 use crate::lab::Lab;
@@ -70,6 +72,8 @@ pub enum World {
     /// A VPN's rules come before the host's main routing table, as those of Tailscale with an exit node. Only the subnet of the nodes
     /// is not behind the VPN.
     ExitNode,
+    /// The nodes are connected by WireGuard, which is set up in this way.
+    WireGuard(VpnSetup),
     /// The round trip between any two nodes takes 300 ms.
     FarApart,
     /// The nodes' address is on a VLAN, and their two cards are bonded. The router is in the same VLAN.
@@ -106,6 +110,11 @@ impl World {
             Self::PriorityTags => "a switch that adds priority tags",
             Self::Vpn => "a VPN to everything outside",
             Self::ExitNode => "a VPN's exit node",
+            Self::WireGuard(VpnSetup::Subnet) => "the address on WireGuard",
+            Self::WireGuard(VpnSetup::Tailscale) => "the address on a VPN like Tailscale, MTU 1,280",
+            Self::WireGuard(VpnSetup::Routed) => {
+                "the other nodes' addresses routed through WireGuard, MTU 1,280"
+            }
             Self::FarApart => "hosts far apart: 300 ms of round trip",
             Self::BondedVlan => "a VLAN on two bonded cards",
             Self::Ipsec => "IPsec between the nodes",
@@ -116,7 +125,9 @@ impl World {
     /// The address under which a client outside reaches the node.
     pub fn public_address(self, node: &Node, ipv6: bool) -> IpAddr {
         match self {
-            Self::TwoCards | Self::NarrowSwitch => underlay::second_address(node.number(), ipv6),
+            Self::TwoCards | Self::NarrowSwitch | Self::WireGuard(VpnSetup::Subnet | VpnSetup::Tailscale) => {
+                underlay::second_address(node.number(), ipv6)
+            }
             Self::Vpn | Self::ExitNode => vpn_address(node.number(), ipv6),
             _ => node.address(ipv6),
         }
@@ -202,6 +213,10 @@ impl World {
                         _ => lead_to_vpn_like_tailscale(node.netns())?,
                     }
                 }
+            }
+            Self::WireGuard(setup) => {
+                let vpn = WireGuard::connect(lab, &external, setup)?;
+                external.keep(vpn);
             }
             Self::FarApart => {
                 for node in nodes {

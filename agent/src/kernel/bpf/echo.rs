@@ -92,12 +92,12 @@ impl EchoClient {
                 result => result.context("writing to the BPF map for a peer's replies")?,
             }
         }
-        setsockopt(&self.socket, sockopt::Mark, &mark_to_route(mark)).context("marking a packet socket")?;
+        let device = self.prepare(underlay, mark, peer)?;
         let direct = sizes.first().filter(|_| direct).map(|smallest| (EchoKind::DirectRequest, *smallest));
         for (kind, size) in sizes.iter().map(|size| (EchoKind::Request, *size)).chain(direct) {
             let id = request_id(Reply { sent_at, size });
             let packet = packet(kind, underlay.vtep.encode(), key.address, data_port, id, size);
-            self.send(underlay.ifindex, peer.is_ipv4(), &packet)
+            self.send(device, peer.is_ipv4(), &packet)
                 .with_context(|| format!("sending to {peer} through {}", underlay.device))?;
         }
         Ok(())
@@ -118,10 +118,10 @@ impl EchoClient {
         if peer.is_ipv4() != underlay.vtep.is_ipv4() {
             return Ok(());
         }
-        setsockopt(&self.socket, sockopt::Mark, &mark_to_route(mark)).context("marking a packet socket")?;
+        let device = self.prepare(underlay, mark, peer)?;
         let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
         let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, size);
-        Ok(self.send(underlay.ifindex, peer.is_ipv4(), &packet)?)
+        Ok(self.send(device, peer.is_ipv4(), &packet)?)
     }
 
     /// Returns what the programs have recorded of a peer's echoes.
@@ -134,8 +134,19 @@ impl EchoClient {
         Ok(Probes { replies: raw.replies, round_trip, last_request })
     }
 
-    /// Sends an IP packet through the device, without a next hop. The program `tc_guard` makes the kernel find the next
-    /// hop.
+    /// Marks the socket for a packet to `peer`, and returns the index of the device to send it to. On a network card,
+    /// `tc_guard` makes the kernel route the packet and find its next hop. A VPN needs neither.
+    fn prepare(&self, underlay: &Underlay, mark: u32, peer: IpAddr) -> Result<u32> {
+        let (mark, device) = if underlay.is_vpn() {
+            (mark, underlay.vpn_to(peer).map_or(underlay.ifindex, |vpn| vpn.ifindex))
+        } else {
+            (mark_to_route(mark), underlay.ifindex)
+        };
+        setsockopt(&self.socket, sockopt::Mark, &mark).context("marking a packet socket")?;
+        Ok(device)
+    }
+
+    /// Sends an IP packet through the device, without a next hop.
     fn send(&self, ifindex: u32, v4: bool, packet: &[u8]) -> io::Result<()> {
         let protocol = if v4 { ethernet::IPV4 } else { ethernet::IPV6 };
         // SAFETY: a `sockaddr_ll` of zeros is valid.

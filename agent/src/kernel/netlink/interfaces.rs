@@ -129,34 +129,42 @@ impl Interfaces {
         let device = self.devices.get(&holder.index);
         let device = device.with_context(|| format!("the interface that held {address} is gone"))?;
         let routed = to_nodes.iter().filter_map(|(index, vteps)| Some((self.devices.get(index)?, vteps)));
-        let vpns = routed.clone().filter(|(device, _)| device.mac.is_empty());
-        let to_nodes: Vec<_> = routed
+        let mut vpns: Vec<_> = routed.clone().filter(|(device, _)| device.mac.is_empty()).collect();
+        let mut cards: Vec<_> = routed
             .map(|(device, _)| device)
             .filter(|device| !device.loopback && device.mac.len() == MAC_LENGTH)
             .collect();
         // Hosts with several equal ways to the others have their address on none of these.
         let device = if device.leads_nowhere() {
-            *to_nodes.first().with_context(|| {
-                format!("{address} is on {}, and no network card leads to other nodes", device.name)
+            cards.first().copied().or(vpns.first().map(|(vpn, _)| *vpn)).with_context(|| {
+                format!("{address} is on {}, and no network card or VPN leads to other nodes", device.name)
             })?
         } else {
             device
         };
-        if device.mac.len() != MAC_LENGTH {
+        let no_vteps = BTreeSet::new();
+        if device.mac.is_empty() {
+            // A card leads to a node only because the VPN's route is missing, and must neither send nor accept its packets.
+            cards.clear();
+            if vpns.iter().all(|(vpn, _)| vpn.index != device.index) {
+                vpns.push((device, &no_vteps));
+            }
+        } else if device.mac.len() != MAC_LENGTH {
             return Err(with_hint(
                 format!(
-                    "{address} is on {}, a VPN or a tunnel without Ethernet headers, which cannot be the underlay",
+                    "{address} is on {}, whose headers are not Ethernet's, so it cannot be the underlay",
                     device.name
                 ),
-                "use an address of a network card",
+                "use an address of a network card, or of a VPN such as WireGuard",
             ));
         }
-        let others = to_nodes.iter().filter(|other| other.index != device.index);
-        let all = to_nodes.iter().copied().chain(vpns.clone().map(|(vpn, _)| vpn));
+        let others = cards.iter().filter(|other| other.index != device.index);
+        let all = cards.iter().copied().chain(vpns.iter().map(|(vpn, _)| *vpn));
         let kind = device.kind();
         Ok(Underlay {
             mtu: all.map(Device::mtu16).fold(device.mtu16(), u16::min),
             vpns: vpns
+                .into_iter()
                 .map(|(vpn, vteps)| Vpn {
                     device: vpn.name.clone(),
                     ifindex: vpn.index,

@@ -10,6 +10,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::{HashMap, PerCpuArray};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
+use overlay_abi::services::node_flag;
 use overlay_abi::{Address, Node, VtepKey};
 use overlay_packet::ip;
 
@@ -33,9 +34,17 @@ static ROUTE: PerCpuArray<Route> = PerCpuArray::with_max_entries(1, 0);
 #[inline(always)]
 pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
     match vpn_to_peer(peer) {
+        0 if node.flags & node_flag::VPN_ONLY != 0 => node.underlay_ifindex,
         0 => look_up::<true>(ctx, node, &node.vtep, peer, node.data_port),
         vpn => vpn,
     }
+}
+
+/// Whether the kernel would send a packet for a peer past the VPN that has the node's address, as it does while that is down.
+#[inline(always)]
+pub fn bypasses_vpn(ctx: &TcContext, node: &Node, peer: &Address) -> bool {
+    node.flags & node_flag::VPN_ONLY != 0
+        && look_up::<true>(ctx, node, &node.vtep, peer, node.data_port) != device_to_peer(ctx, node, peer)
 }
 
 /// The index of the device by which the host reaches the address `to` from the address `from`; 0 if there is none.

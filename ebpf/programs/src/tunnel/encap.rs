@@ -40,8 +40,26 @@ pub fn send(
 ) -> Result<(), DropReason> {
     match passage {
         Passage::Whole => global::from_number(send_to_peer(ctx.skb.skb, packet, vni, peer)),
-        Passage::Fragmented => send_by_device(ctx, packet, vni, peer, 0),
+        Passage::Fragmented => global::from_number(send_in_fragments(ctx.skb.skb, packet, vni, peer)),
     }
+}
+
+/// See [`global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn send_in_fragments(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    vni: u32,
+    peer: *const Address,
+) -> u32 {
+    // SAFETY: `send` passes references. The verifier demands the checks for null.
+    let (Some(packet), Some(peer)) = (unsafe { (packet.as_ref(), peer.as_ref()) }) else { return 0 };
+    let ctx = TcContext::new(skb);
+    if maps::node().is_some_and(|node| route::bypasses_vpn(&ctx, node, peer)) {
+        return global::to_number(Err(DropReason::NoRoute));
+    }
+    global::to_number(send_by_device(&ctx, packet, vni, peer, 0))
 }
 
 /// See [`global`].

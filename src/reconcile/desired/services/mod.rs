@@ -145,6 +145,7 @@ fn lookups(host: &Host<'_>, tables: &ServiceTables, observed: &ServiceTables) ->
         ports,
         bound_ports: tables.ports.keys().any(|key| key.address.is_some()),
         underlay_clients: ports && is_open,
+        vpn_only: host.underlay.map_or(observed.lookups.vpn_only, |underlay| underlay.is_vpn()),
     }
 }
 

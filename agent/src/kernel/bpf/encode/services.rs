@@ -37,6 +37,7 @@ impl Encode for Lookups {
             | flag(self.ports, node_flag::MESH)
             | flag(self.bound_ports, node_flag::BOUND_PORTS)
             | flag(self.underlay_clients, node_flag::UNDERLAY_CLIENTS)
+            | flag(self.vpn_only, node_flag::VPN_ONLY)
     }
 
     fn decode(raw: &u16) -> Result<Self> {
@@ -45,6 +46,7 @@ impl Encode for Lookups {
             ports: raw & node_flag::MESH != 0,
             bound_ports: raw & node_flag::BOUND_PORTS != 0,
             underlay_clients: raw & node_flag::UNDERLAY_CLIENTS != 0,
+            vpn_only: raw & node_flag::VPN_ONLY != 0,
         })
     }
 }
@@ -262,7 +264,13 @@ mod tests {
                 };
                 assert_round_trip(&entry);
                 let (vips, ports, bound_ports) = (snat, local_only, !snat);
-                assert_round_trip(&Lookups { vips, ports, bound_ports, underlay_clients: !local_only });
+                assert_round_trip(&Lookups {
+                    vips,
+                    ports,
+                    bound_ports,
+                    underlay_clients: !local_only,
+                    vpn_only: local_only,
+                });
             }
             for (affinity, unavailable) in
                 [("none", Unavailable::Reject), ("client-ip:10800", Unavailable::Drop)]
