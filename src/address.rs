@@ -9,6 +9,8 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::Nat;
+
 /// The numbers that tell machines apart. A clone may have the same ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MachineIds {
@@ -81,7 +83,8 @@ impl Host {
         known: Option<&Fingerprint>,
         configured: Option<IpAddr>,
     ) -> Standing {
-        let is_translated = node.listen != node.advertised;
+        // The agent itself gives a host the address of a node behind NAT, also a clone.
+        let is_translated = node.listen != node.advertised || Nat::is_granted(node.listen);
         let has_other_ids = known.is_some_and(|known| known.ids.contradict(&self.ids));
         if self.has(node.listen) {
             // A private address behind a router proves little. Any other address is the node's, also on new hardware.

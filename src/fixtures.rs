@@ -39,6 +39,7 @@ pub(crate) fn node(n: u8) -> Node {
         labels: BTreeMap::new(),
         ca_generation: 1,
         key: String::new(),
+        tunnel: None,
     }
 }
 
@@ -65,6 +66,7 @@ pub(crate) fn init() -> Command {
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
         level: Level::BASE,
+        encryption: Default::default(),
     };
     let ca = CaKeys { cert: text("certificate"), key: text("private").into() };
     let secrets = Secrets {

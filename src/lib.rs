@@ -34,6 +34,7 @@
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
 //! | [`trace`] | the way of one packet, and why it ends where it does |
 //! | [`traffic`] | the traffic counters of services |
+//! | [`tunnel`] | the WireGuard device of an encrypted cluster: its peers, and where they are |
 //! | [`yaml`] | YAML for stack files and manifests, and its limits |
 #![forbid(unsafe_code)]
 
@@ -66,6 +67,7 @@ pub mod removal;
 pub mod stack;
 pub mod trace;
 pub mod traffic;
+pub mod tunnel;
 pub mod yaml;
 
 #[cfg(test)]

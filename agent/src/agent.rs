@@ -19,6 +19,7 @@ use crate::dashboard;
 use crate::docker;
 use crate::docker_api;
 use crate::doctor::{self, Examiner};
+use crate::encryption::{self, Readiness};
 use crate::error::with_hint;
 use crate::eventloop::EventLoop;
 use crate::events::{self, Events};
@@ -78,7 +79,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         tokio::task::spawn_blocking(|| data_path.load_needed()).await?.context("cannot load the data path")
     };
     let (examine, questions) = doctor::channel();
-    let routes = trace::routes(&packet_events).merge(events::routes(&packet_events));
+    let readiness = Readiness::new(&config);
+    let routes =
+        trace::routes(&packet_events).merge(events::routes(&packet_events)).merge(readiness.routes());
     let lookups = Lookups { need: needs::lookup(store.clone()), examine: Arc::clone(&examine), routes };
     let start_member = async {
         anyhow::Ok(Member::start(&config, &store, Vec::new(), Arc::clone(&observer), lookups.clone()).await?)
@@ -95,7 +98,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     })?;
     let mark = guard_mark(&store)?;
     let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port);
-    let probes = data_path.echo_client()?;
+    let (probes, probes_in_clear) = (data_path.echo_client()?, data_path.echo_client()?);
     let mut next_hops = data_path.next_hops()?;
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
@@ -108,6 +111,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let examiner =
         Examiner::new(&config, state.clone(), requests.clone(), Arc::clone(&observer), probes, mark);
     tokio::spawn(examiner.run(questions));
+    encryption::start(&readiness, (&config, &store), state.clone(), probes_in_clear, mark);
     events::start(&packet_events, state.clone());
     let containers = docker::neighbours::watch(state.clone());
     tokio::spawn(
@@ -132,7 +136,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         store,
         state,
         requests,
-        (observer, Arc::clone(&packet_events)),
+        (observer, Arc::clone(&packet_events), readiness),
         stop_requested,
     ));
     wait_for_signal().await?;

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use overlay::config::Config;
 use overlay::model::Attachment;
 use overlay::reconcile::links::LinkAction;
+use overlay::tunnel::Step;
 
 use crate::error::with_hint;
 use crate::kernel::netlink::Netlink;
-use crate::kernel::{bpf, docker_dns, firewall, netns};
+use crate::kernel::{bpf, docker_dns, firewall, netns, wireguard};
 use crate::member::Member;
 use crate::store::{self, Key, Store, StoreError};
 use crate::{docker_api, listen, resolv_conf};
@@ -59,6 +60,12 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     let netlink = Netlink::open()?;
     for device in devices(config, &netlink).await? {
         report.step(&format!("device {device}"), netlink.apply(&LinkAction::Delete(device.clone())).await);
+    }
+    if let Some(result) = remove_tunnel(config, &netlink).await.transpose() {
+        report.step("the peers of the WireGuard in user space", result);
+    }
+    if let Err(error) = netlink.set_tunnel_routes(config.data_port, None).await {
+        report.step("the routes into the tunnel", Err(error));
     }
     let interfaces = netlink.interfaces().await?;
     report.step(
@@ -134,5 +141,16 @@ async fn remove_dns_settings(store: &Store) -> anyhow::Result<()> {
 
 async fn devices(config: &Config, netlink: &Netlink) -> anyhow::Result<Vec<String>> {
     let observed = netlink.observe(config).await?;
-    Ok(observed.ifindexes.into_keys().collect())
+    let foreign = observed.links.tunnel.filter(|tunnel| tunnel.in_user_space).map(|tunnel| tunnel.name);
+    Ok(observed.ifindexes.into_keys().filter(|name| Some(name) != foreign.as_ref()).collect())
+}
+
+/// Empties a tunnel that belongs to a program in user space. Returns `None` if there is none.
+async fn remove_tunnel(config: &Config, netlink: &Netlink) -> anyhow::Result<Option<()>> {
+    let Some((device, index)) = netlink.interfaces().await?.tunnel(&config.tunnel_device) else {
+        return Ok(None);
+    };
+    let steps: Vec<_> = wireguard::read(&device)?.peers.into_keys().map(Step::RemovePeer).collect();
+    wireguard::apply(&device, &steps)?;
+    netlink.set_tunnel_address(index, None).await.map(Some)
 }

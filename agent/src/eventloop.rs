@@ -15,7 +15,7 @@ use overlay::api::{ApiError, EndpointUpdate};
 use overlay::attach;
 use overlay::config::Config;
 use overlay::facts::View;
-use overlay::intent::{Command, Intent};
+use overlay::intent::{Command, Encryption, Intent};
 use overlay::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -132,12 +132,13 @@ pub struct EventLoop {
     underlay: Option<Underlay>,
     /// Why no underlay device was found.
     underlay_error: Option<String>,
-    /// The end of the next grace period of a drained backend.
-    grace_end: Option<Instant>,
+    /// When a pass is due without an event, as at the end of the grace period of a drained backend.
+    next_pass: Option<Instant>,
     /// The intent, the facts, and whether these were complete, in the last pass.
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
-    /// See [`crate::state::LocalState`], also for the next two fields.
+    /// See [`crate::state::LocalState`], also for the next three fields.
     is_serving: bool,
+    encryption: Encryption,
     shuts_down: bool,
     examined: Arc<Examinations>,
     state: watch::Sender<Arc<AgentState>>,
@@ -156,7 +157,7 @@ impl EventLoop {
     ) -> (Self, watch::Receiver<Arc<AgentState>>) {
         let (state, receiver) = watch::channel(Arc::default());
         let (unused_grants, proposals, majority_check, reclaims) = Default::default();
-        let (underlay, underlay_error, grace_end, last_input) = Default::default();
+        let (underlay, underlay_error, next_pass, last_input) = Default::default();
         let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
         let this = Self {
             config,
@@ -174,9 +175,10 @@ impl EventLoop {
             reclaims,
             underlay,
             underlay_error,
-            grace_end,
+            next_pass,
             last_input,
             is_serving,
+            encryption: Encryption::default(),
             shuts_down: false,
             examined: Arc::default(),
             state,
@@ -222,7 +224,7 @@ impl EventLoop {
                 () = self.monitor.changed() => {}
                 () = self.attachments.changed() => {}
                 () = self.reconciler.firewall_changed() => {}
-                () = sleep_until(self.grace_end) => {}
+                () = sleep_until(self.next_pass) => {}
                 _ = tick.tick() => {
                     self.reconciler.forget();
                     self.find_unused_grants();

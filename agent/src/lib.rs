@@ -16,6 +16,7 @@
 //! | [`intent_follower`] | follows a manager, and keeps a replica of the intent; the rest of the agent reads it there |
 //! | [`managers`] | what managers do: the Raft log, admission of nodes, recovery |
 //! | [`gossip`] | spreads facts between the nodes |
+//! | [`encryption`] | keeps the tunnel's key, and turns encryption on and off |
 //! | [`reachability`] | checks which peers VXLAN packets reach |
 //! | [`doctor`] | observes this node, to find out what is wrong |
 //! | [`gateway`] | what comes from the gateway address of each network: DNS, and the checks of backends |
@@ -43,6 +44,7 @@ mod dashboard;
 pub mod docker;
 pub mod docker_api;
 pub mod doctor;
+pub mod encryption;
 pub mod error;
 pub mod eventloop;
 pub mod events;

@@ -11,6 +11,7 @@ mod host_stack;
 mod links;
 mod observation;
 mod tables;
+mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -27,10 +28,12 @@ use overlay::reconcile::desired;
 use overlay::reconcile::links::{FarEnd, Underlay};
 use overlay::reconcile::mesh::Mesh;
 use overlay::reconcile::tables::{Program, ServiceTables, Tables};
+use overlay::tunnel::SecretKey;
 use tracing::warn;
 
 pub use self::audit::Audit;
 use self::observation::ToNodes;
+use self::tunnel::Tunnel;
 use crate::kernel::bpf::DataPath;
 use crate::kernel::firewall::Firewall;
 use crate::kernel::netlink::{Interfaces, Netlink};
@@ -51,6 +54,8 @@ pub struct ReconcileInput<'a> {
     pub underlay: Option<&'a Underlay>,
     /// What is known about the paths to the peers.
     pub reachability: &'a ReachabilityReport,
+    /// The private key for the tunnel, if the cluster has one.
+    pub tunnel_secret: Option<SecretKey>,
     /// The time since the Unix epoch, by this host's clock.
     pub now: Duration,
 }
@@ -90,6 +95,7 @@ pub struct Reconciler {
     /// The index of an underlay device on which XDP does not work, and the reason.
     xdp_failure: Option<(u32, String)>,
     firewall: Firewall,
+    tunnel: Tunnel,
     /// The host ends of veth pairs that existed at the end of the last pass.
     veths: BTreeSet<String>,
     /// The endpoints' interfaces as this agent has left them, by the names of the host ends.
@@ -123,6 +129,7 @@ impl Reconciler {
             mesh,
             xdp_failure,
             firewall,
+            tunnel: Tunnel::default(),
             veths,
             far_ends,
             repaired,
@@ -136,6 +143,7 @@ impl Reconciler {
     pub fn forget(&mut self) {
         (self.to_nodes, self.local_addresses) = Default::default();
         (self.tables, self.services, self.hooks) = Default::default();
+        self.tunnel.forget();
     }
 
     /// The failed steps, which the next pass tries again.
@@ -178,6 +186,7 @@ impl Reconciler {
     }
 
     async fn run_steps(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<bool> {
+        self.tunnel_device(input, pass).await?;
         let observed = self.links(input, pass).await?;
         let mut complete = self.tables(input, &observed.ifindexes, pass)?;
         self.attach_new_endpoints(input, &observed.links, pass);
@@ -188,6 +197,7 @@ impl Reconciler {
         });
         self.host_stack(&observed.links, pass).await?;
         self.programs(input, &observed, pass)?;
+        self.tunnel_peers(input, &observed, pass).await;
         Ok(complete)
     }
 }

@@ -1,17 +1,19 @@
 //! The state that the event loop publishes for readers, which are mostly handlers of the local API.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::address::{Addresses, Standing};
 use overlay::api::{ApiError, ErrorCode, FailedAction, FirewallProblem};
 use overlay::doctor::History;
-use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay::intent::{Encryption, Intent};
+use overlay::model::{NodeId, TunnelKey};
 use overlay::reachability::ReachabilityReport;
-use overlay::reconcile::links::Underlay;
+use overlay::reconcile::links::{TunnelDevice, Underlay};
 use overlay::reconcile::mesh::Mesh;
+use overlay::tunnel::Device;
 use overlay_abi::DropReason;
 use tokio::sync::watch;
 
@@ -48,6 +50,10 @@ pub struct LocalState {
     pub firewall: Vec<FirewallProblem>,
     /// The hook where the mesh program runs.
     pub mesh: Mesh,
+    /// The state of the cluster's encryption in the last pass that has completed the tables.
+    pub encryption: Encryption,
+    /// The tunnel, if this node has one.
+    pub tunnel: Option<TunnelState>,
     /// The peers whose data ports reply.
     pub reachability: ReachabilityReport,
     /// The number of dropped packets, by reason.
@@ -58,6 +64,17 @@ pub struct LocalState {
     pub shuts_down: bool,
     /// What the node has found when it examined itself.
     pub examined: Arc<Examinations>,
+}
+
+/// The tunnel as the last pass has left it.
+#[derive(Clone)]
+pub struct TunnelState {
+    /// Its device.
+    pub device: TunnelDevice,
+    /// WireGuard's state, which may be some seconds old.
+    pub wireguard: Arc<Device>,
+    /// Where the packets of each peer come from, as far as some do.
+    pub found: BTreeMap<TunnelKey, SocketAddr>,
 }
 
 /// The results of this node's examinations of itself.

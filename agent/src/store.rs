@@ -54,6 +54,8 @@ pub enum Key {
     GuardMark,
     /// The secret key with which this node signs its facts.
     FactsSecret,
+    /// The keys of this node's tunnel.
+    TunnelKeys,
     /// Present if this node has a Raft log, and so may have voted in elections.
     RaftLog,
     /// Present if this node is or has been in a cluster, and so does not join one by itself.
@@ -80,6 +82,7 @@ impl Key {
             Self::Generation => "generation",
             Self::GuardMark => "guard-mark",
             Self::FactsSecret => "facts-secret",
+            Self::TunnelKeys => "tunnel-keys",
             Self::RaftLog => "managers-log",
             Self::WasMember => "was-member",
             Self::Home => "home",

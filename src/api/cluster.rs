@@ -21,6 +21,9 @@ pub struct ClusterInit {
     /// Recovers the existing cluster after its managers have lost their majority: this manager becomes the only one.
     #[serde(default)]
     pub force_new_cluster: bool,
+    /// Encrypts all packets between the nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypt: bool,
 }
 
 /// The response to [`ClusterInit`] and [`ClusterRestore`].

@@ -9,6 +9,7 @@ mod capture;
 mod cluster;
 mod dashboard;
 mod doctor;
+mod encryption;
 mod event;
 mod flow;
 pub mod former;
@@ -41,6 +42,7 @@ pub use cluster::{
 };
 pub use dashboard::{DASHBOARD_PROTOCOL, Dashboard};
 pub use doctor::{Diagnosis, DoctorRequest, Finding, PathRow, Place};
+pub use encryption::{AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, TunnelStatus};
 pub use event::{Event, EventKind, EventQuery};
 pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
 pub use interface::EndpointInterface;

@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
-use crate::model::{Availability, Labels, NodeId, Role, Seconds};
+use crate::model::{Availability, Labels, NodeId, Role, Seconds, Tunnel};
 
 /// A node, as `node ls` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +82,9 @@ pub struct NodeDetail {
     pub data_port: u16,
     /// The subnets of the node's own interfaces.
     pub underlay: Vec<IpNet>,
+    /// Its end of the tunnel, in an encrypted cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<Tunnel>,
 }
 
 /// Changes a node. Fields that are left out do not change.

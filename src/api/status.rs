@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::Finding;
+use super::{EncryptionState, Finding, TunnelStatus};
 use crate::model::{Level, NodeId};
 
 /// The status of the node that responds.
@@ -50,6 +50,12 @@ pub struct Status {
     /// Whether VXLAN packets reach the other nodes.
     #[serde(default)]
     pub data_port: DataPortStatus,
+    /// Whether packets between the nodes are encrypted.
+    #[serde(default)]
+    pub encryption: EncryptionState,
+    /// The WireGuard device, if the cluster uses one and this node has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<TunnelStatus>,
     /// The hook at which the routing mesh runs; nothing while no port is published.
     #[serde(default)]
     pub mesh: Option<MeshStatus>,

@@ -48,6 +48,8 @@ pub struct Config {
     pub gossip_port: u16,
     /// The port of the manager API, TCP.
     pub api_port: u16,
+    /// The port of the tunnel in an encrypted cluster, UDP.
+    pub tunnel_port: u16,
     /// The address of this node for the other nodes. `cluster init` and `cluster join` use it unless they get another
     /// one.
     pub advertise_addr: Option<HostAddress>,
@@ -62,6 +64,8 @@ pub struct Config {
     pub vxlan_device: String,
     /// The name of the TAP device behind which the agent serves DNS to endpoints, at most 15 bytes.
     pub gateway_device: String,
+    /// The name of the WireGuard device in an encrypted cluster, at most 15 bytes.
+    pub tunnel_device: String,
     /// The prefix for the names of the endpoints' veth devices on the host, 1 to 4 bytes.
     pub veth_prefix: String,
     /// The domain that contains the names of endpoints and services. It should be the same on all nodes.
@@ -109,12 +113,14 @@ impl Default for Config {
             data_port: 4789,
             gossip_port: 7946,
             api_port: ManagerAddress::DEFAULT_PORT,
+            tunnel_port: 7947,
             advertise_addr: None,
             join_managers: Vec::new(),
             join_token_file: "/etc/overlay/join-token".into(),
             join_listen_addr: None,
             vxlan_device: "overlay0".into(),
             gateway_device: "overlay-gw".into(),
+            tunnel_device: "overlay-wg".into(),
             veth_prefix: "ovl".into(),
             dns_zone: "overlay.internal".into(),
             dns_ttl: 1,
@@ -138,7 +144,7 @@ impl Config {
     pub const MAX_FLOWS_RANGE: RangeInclusive<u32> = 1024..=16_777_216;
 
     /// All keys that have an effect, sorted. A key inside of a table has the table's name and a dot in front.
-    pub const KEYS: [&'static str; 35] = [
+    pub const KEYS: [&'static str; 37] = [
         "advertise_addr",
         "api_port",
         "bpf_dir",
@@ -171,6 +177,8 @@ impl Config {
         "socket",
         "socket_group",
         "state_dir",
+        "tunnel_device",
+        "tunnel_port",
         "unpublished_devices",
         "veth_prefix",
         "vxlan_device",

@@ -43,7 +43,10 @@ impl Config {
         let optional = [("health_listen", self.health_listen), ("dashboard_listen", self.dashboard_listen)];
         let optional = optional.into_iter().filter_map(|(key, addr)| Some((key, addr?.port())));
         let tcp: Vec<_> = [gossip, api].into_iter().chain(optional).collect();
-        if let Some((key, _)) = [data].iter().chain(&tcp).find(|(_, port)| *port == 0) {
+        // A conflict of the tunnel's port with another one matters only to an encrypted cluster, and is found then.
+        if let Some((key, _)) =
+            [data, ("tunnel_port", self.tunnel_port)].iter().chain(&tcp).find(|(_, port)| *port == 0)
+        {
             return Err(ConfigError::PortZero { key });
         }
         let tcp_pairs = (0..tcp.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
@@ -62,13 +65,21 @@ impl Config {
     }
 
     fn check_devices(&self) -> Result<(), ConfigError> {
-        for (key, name) in [("vxlan_device", &self.vxlan_device), ("gateway_device", &self.gateway_device)] {
+        for (key, name) in [
+            ("vxlan_device", &self.vxlan_device),
+            ("gateway_device", &self.gateway_device),
+            ("tunnel_device", &self.tunnel_device),
+        ] {
             check_ifname(name)
                 .map_err(|invalid| ConfigError::InterfaceName { key, what: invalid.to_string() })?;
         }
         if self.vxlan_device == self.gateway_device {
             let what = format!("{:?} is already the vxlan_device", self.gateway_device);
             return Err(ConfigError::InterfaceName { key: "gateway_device", what });
+        }
+        if [&self.vxlan_device, &self.gateway_device].contains(&&self.tunnel_device) {
+            let what = format!("{:?} is already the vxlan_device or the gateway_device", self.tunnel_device);
+            return Err(ConfigError::InterfaceName { key: "tunnel_device", what });
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! changes within a level: a new rule asks for [`Intent::level`].
 
 use super::{Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State};
-use super::{batch, levels, members, networks, services, trust};
+use super::{batch, encryption, levels, members, networks, services, trust};
 use crate::model::{Network, NetworkId, NodeId};
 
 /// Applies a command to the managers' state.
@@ -53,6 +53,10 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::AddCa(ca) => trust::add_ca(intent, secrets, ca),
         Command::UseCa { cert } => trust::use_ca(intent, secrets, cert),
         Command::DropCa { cert } => trust::drop_ca(intent, cert),
+        Command::SetEncryption { wanted } => encryption::set(intent, *wanted),
+        Command::AdvanceEncryption { step } => encryption::advance(intent, *step),
+        Command::SetTunnel(request) => encryption::set_tunnel(intent, request),
+        Command::LocateNode { node, public } => Ok(encryption::locate(intent, *node, *public)),
         Command::RaiseLevel(level) => levels::raise(intent, *level),
     };
     intent.version += u64::from(changed?);

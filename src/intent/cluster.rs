@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Encryption;
 use crate::model::{Level, Seconds};
 
 /// The cluster's identity and the keys and certificates that its nodes trust.
@@ -30,6 +31,9 @@ pub struct Cluster {
     /// The level whose rules [`super::apply`] follows.
     #[serde(default, skip_serializing_if = "Level::is_base")]
     pub level: Level,
+    /// Whether packets between the nodes are encrypted.
+    #[serde(default, skip_serializing_if = "Encryption::is_off")]
+    pub encryption: Encryption,
 }
 
 impl Cluster {

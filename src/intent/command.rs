@@ -1,11 +1,11 @@
 //! Commands. Intent changes only through them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, State};
+use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, SetTunnel, State};
 use crate::model::{
     Availability, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions, Node, NodeId,
     PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
@@ -116,6 +116,25 @@ pub enum Command {
     DropCa {
         /// The CA's certificate, PEM.
         cert: String,
+    },
+    /// Begins to turn encryption on or off.
+    SetEncryption {
+        /// `true` for on.
+        wanted: bool,
+    },
+    /// Ends a step of that change, which all nodes have confirmed.
+    AdvanceEncryption {
+        /// See [`super::Encryption::step`].
+        step: u64,
+    },
+    /// Records a node's end of the tunnel.
+    SetTunnel(SetTunnel),
+    /// Records where the packets of a node behind NAT come from.
+    LocateNode {
+        /// The node.
+        node: NodeId,
+        /// The address and port that its router gives them.
+        public: SocketAddr,
     },
     /// Creates a network.
     CreateNetwork(CreateNetwork),

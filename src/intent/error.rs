@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{ServiceError, TrustError};
+use super::{EncryptionError, ServiceError, TrustError};
 use crate::error::{ApiError, ErrorCode};
 use crate::model::{Level, MacAddr, Name, NodeId, Subnet};
 
@@ -52,6 +52,9 @@ pub enum IntentError {
     /// An error about certificates, keys, or the creation and recovery of the cluster.
     #[error(transparent)]
     Trust(#[from] TrustError),
+    /// An error about encryption, or about a node behind NAT.
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
     /// Another network has that name.
     #[error("a network called {name} exists already")]
     NetworkExists { name: Name },
@@ -150,6 +153,7 @@ impl IntentError {
         match self {
             Self::Service(error) => error.code(),
             Self::Trust(error) => error.code(),
+            Self::Encryption(_) => ErrorCode::Conflict,
             Self::NoSuchNetwork { .. } | Self::NoSuchNode { .. } | Self::NodeNotFound { .. } => {
                 ErrorCode::NotFound
             }
@@ -192,6 +196,7 @@ impl IntentError {
         let hint = match self {
             Self::Service(error) => return error.hint(),
             Self::Trust(error) => return error.hint(),
+            Self::Encryption(error) => error.hint(),
             Self::AlreadyInitialized => "join it from another node with `overlayctl cluster join`",
             Self::NotInitialized => {
                 "start one with `overlayctl cluster init`, or join one with `overlayctl cluster join`"

@@ -10,6 +10,10 @@ impl Command {
     pub fn level(&self) -> Level {
         match self {
             Self::RaiseLevel(level) => *level,
+            Self::SetEncryption { .. }
+            | Self::AdvanceEncryption { .. }
+            | Self::SetTunnel(_)
+            | Self::LocateNode { .. } => Level::FOURTH,
             Self::Batch(_) => Level::THIRD,
             Self::InitCluster { .. }
             | Self::Restore { .. }

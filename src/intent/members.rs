@@ -2,7 +2,7 @@
 
 use super::subnets::underlay_overlap;
 use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError};
-use super::{levels, services};
+use super::{encryption, levels, services};
 use crate::model::{Node, NodeId, UnderlayFamily};
 
 /// The largest number of managers in a cluster. More managers would slow down every change and add little resilience.
@@ -35,7 +35,8 @@ pub(super) fn admit(intent: &mut Intent, request: &AdmitNode) -> Result<bool, In
     if cluster.ca_cert != *issuer {
         return Err(TrustError::WrongCa.into());
     }
-    let node = Node { ca_generation: cluster.ca_generation, ..node.clone() };
+    levels::check_node(intent, node)?;
+    let node = encryption::admit(intent, Node { ca_generation: cluster.ca_generation, ..node.clone() })?;
     let replaced = replaces.and_then(|id| intent.nodes.get(&id));
     if let Some(manager) = replaced.filter(|node| node.manager) {
         return Err(IntentError::ManagerNotDemoted { hostname: manager.hostname.clone() });
@@ -56,6 +57,7 @@ pub(super) fn check_node(intent: &Intent, node: &Node, except: Option<NodeId>) -
         return Err(IntentError::NodeRemoved { node: node.id });
     }
     levels::check_node(intent, node)?;
+    encryption::check_node(intent, node)?;
     if known.is_none() && node.manager {
         check_manager_limit(intent)?;
     }
@@ -120,7 +122,10 @@ pub(super) fn set_role(intent: &mut Intent, id: NodeId, manager: bool) -> Result
     let node = intent.nodes.get(&id).ok_or(IntentError::NoSuchNode { node: id })?;
     match (node.manager, manager) {
         (true, false) => check_not_last_manager(intent, node)?,
-        (false, true) => check_manager_limit(intent)?,
+        (false, true) => {
+            check_manager_limit(intent)?;
+            encryption::check_node(intent, &Node { manager, ..node.clone() })?;
+        }
         (false, false) | (true, true) => return Ok(false),
     }
     intent.nodes.entry(id).and_modify(|node| node.manager = manager);

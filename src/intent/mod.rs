@@ -12,6 +12,7 @@
 //! | `subnets` | the subnets of networks, and whether they overlap |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
 //! | `drains` | which flows a drained backend serves |
+//! | `encryption` | whether the cluster encrypts; the nodes' keys, and the addresses of those behind NAT |
 //! | `levels` | the cluster's level, and which one a command needs |
 //! | `recovery` | what the nodes' replicas add to a backup |
 //! | `delta` | the difference between two intents |
@@ -24,6 +25,8 @@ mod cluster;
 mod command;
 mod delta;
 mod drains;
+mod encryption;
+mod encryption_error;
 mod error;
 mod levels;
 mod members;
@@ -54,6 +57,8 @@ pub use command::{
 };
 pub use delta::{IntentDelta, InvalidRevision, Revision, WrongBase};
 pub use drains::DrainState;
+pub use encryption::{Encryption, SetTunnel};
+pub use encryption_error::EncryptionError;
 pub use error::IntentError;
 pub use members::MAX_MANAGERS;
 pub use recovery::{Leftovers, Recovered, RecoveryReport, Witness, recover};

@@ -70,6 +70,8 @@ pub enum PortUse {
     Gossip,
     /// The manager API, which serves other nodes.
     Api,
+    /// The tunnel of an encrypted cluster.
+    Tunnel,
 }
 
 impl std::fmt::Display for PortUse {
@@ -78,6 +80,7 @@ impl std::fmt::Display for PortUse {
             Self::Data => "data port",
             Self::Gossip => "gossip port",
             Self::Api => "manager API's port",
+            Self::Tunnel => "tunnel's port",
         })
     }
 }

@@ -212,6 +212,7 @@ fn port_of_node(node: &Node, publish: &Publish) -> Option<(Protocol, u16, PortUs
         (Protocol::Tcp, node.api_port, PortUse::Api),
     ]
     .into_iter()
+    .chain(node.tunnel.as_ref().map(|tunnel| (Protocol::Udp, tunnel.port, PortUse::Tunnel)))
     .find(|(protocol, port, _)| publish.protocol() == *protocol && publish.published().contains(*port))
 }
 

@@ -46,7 +46,8 @@ pub(super) fn restore(
         members::delete(&mut next, replaced);
     }
     next.removed.remove(&node.id);
-    let node = Node { manager: false, ca_generation: generation, ..node.clone() };
+    let tunnel = next.nodes.get(&node.id).and_then(|known| known.tunnel.clone());
+    let node = Node { manager: false, ca_generation: generation, tunnel, ..node.clone() };
     members::check_node(&next, &node, None)?;
     let id = node.id;
     next.nodes.insert(id, node);

@@ -24,6 +24,7 @@ mod service_options;
 mod severity;
 mod subnet;
 mod text_enum;
+mod tunnel;
 mod vni;
 
 pub use allow_from::AllowFrom;
@@ -50,6 +51,7 @@ pub use service_options::{
 };
 pub use severity::Severity;
 pub use subnet::Subnet;
+pub use tunnel::{Nat, Tunnel, TunnelKey, TunnelStage};
 pub use vni::Vni;
 
 /// The error for a value that a type of the model does not accept. The message is written for the user who typed the

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Labels, NodeId, text_enum};
+use super::{Labels, Nat, NodeId, Tunnel, text_enum};
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +42,9 @@ pub struct Node {
     /// The SHA-256 hash of the public key that the node joined with, hexadecimal. It is empty for the first node of a
     /// cluster.
     pub key: String,
+    /// Its end of the tunnel, while the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tunnel: Option<Tunnel>,
 }
 
 impl Node {
@@ -55,6 +58,11 @@ impl Node {
         SocketAddr::new(self.addr, self.api_port)
     }
 
+    /// Where the node is, if it is behind NAT.
+    pub fn nat(&self) -> Option<&Nat> {
+        self.tunnel.as_ref()?.nat.as_ref()
+    }
+
     /// Takes the fields that the managers decide from `known`, and all others from `self`.
     pub fn with_managed_fields_of(self, known: &Self) -> Self {
         Self {
@@ -64,6 +72,7 @@ impl Node {
             labels: known.labels.clone(),
             ca_generation: known.ca_generation,
             key: known.key.clone(),
+            tunnel: known.tunnel.clone(),
             ..self
         }
     }

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::model::{DefaultRoute, MacAddr, NetnsRef, PortRange};
+use crate::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
+use crate::tunnel;
 
 /// The network devices of the agent on a node, either desired or observed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -14,6 +15,8 @@ pub struct Links {
     pub vxlan: Option<Vxlan>,
     /// The gateway device.
     pub gateway: Option<GatewayDevice>,
+    /// The WireGuard device.
+    pub tunnel: Option<TunnelDevice>,
     /// The host ends of the endpoints' veth pairs, by name.
     pub veths: BTreeMap<String, Veth>,
 }
@@ -36,6 +39,19 @@ pub struct GatewayDevice {
     pub name: String,
     /// Whether the device is up.
     pub up: bool,
+}
+
+/// The WireGuard device of an encrypted cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelDevice {
+    /// The device's name.
+    pub name: String,
+    /// Whether the device is up.
+    pub up: bool,
+    /// Its MTU in bytes.
+    pub mtu: u16,
+    /// Whether it belongs to a program in user space, and not to the kernel's WireGuard.
+    pub in_user_space: bool,
 }
 
 /// The host end of an endpoint's veth pair.
@@ -182,10 +198,12 @@ pub struct Underlay {
     pub vtep: IpAddr,
     /// The VTEP's address for the other nodes. It differs if a router or a cloud translates it.
     pub advertised: IpAddr,
-    /// The smallest MTU of all these devices in bytes, without the room for IPsec's headers.
+    /// The smallest MTU of all these devices in bytes, without the room for the headers of IPsec and of the tunnel.
     pub mtu: u16,
     /// Whether the host has an IPsec policy for packets to other nodes.
     pub ipsec: bool,
+    /// How far this node uses the cluster's tunnel.
+    pub tunnel: TunnelStage,
 }
 
 impl Underlay {
@@ -200,6 +218,16 @@ impl Underlay {
     /// The VPN that leads to a VTEP, if one does.
     pub fn vpn_to(&self, vtep: IpAddr) -> Option<&Vpn> {
         self.vpns.iter().find(|vpn| vpn.vteps.contains(&vtep))
+    }
+
+    /// The same underlay at this stage of the tunnel.
+    #[must_use]
+    pub fn with_tunnel(self, stage: TunnelStage) -> Self {
+        let mtu = match stage {
+            TunnelStage::Off => self.mtu,
+            _ => tunnel::mtu(self.mtu, UnderlayFamily::of(self.vtep)),
+        };
+        Self { mtu, tunnel: stage, ..self }
     }
 
     /// The same underlay, if IPsec protects packets to other nodes.

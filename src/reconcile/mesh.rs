@@ -121,6 +121,7 @@ mod tests {
             advertised: [192, 0, 2, 1].into(),
             mtu: 1500,
             ipsec: false,
+            tunnel: crate::model::TunnelStage::Off,
         }
     }
 

@@ -64,7 +64,11 @@ fn driver_options(path: &str, settings: &Value, conversion: &mut Conversion<'_>)
                 let invalid = |_| StackError::invalid(&path, format!("{mtu:?} is not a number of bytes"));
                 options.extend(["--opt".to_owned(), format!("mtu={}", mtu.parse::<u16>().map_err(invalid)?)]);
             }
-            "encrypted" => conversion.remark(&path, "Overlay does not encrypt containers' packets yet"),
+            "encrypted" if conversion.resolve(&path, Some(value))? == "false" => {}
+            "encrypted" => {
+                conversion.command(&["cluster", "encryption", "on"].map(str::to_owned));
+                options.extend(["--opt", "encrypted"].map(str::to_owned));
+            }
             _ => conversion.remark(&path, UNKNOWN),
         }
     }

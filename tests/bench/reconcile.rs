@@ -141,6 +141,7 @@ impl ReconcileBench {
             mtu: 1500,
             has_vlans: false,
             ipsec: false,
+            tunnel: overlay::model::TunnelStage::Off,
         };
         Ok(Self { intent: state.intent.into(), view, attachments, ifindexes, config, underlay })
     }
@@ -170,6 +171,7 @@ pub(crate) fn init_cluster() -> Command {
         gossip: GossipKeys::default(),
         cert_lifetime: Cluster::CERT_LIFETIME,
         level: Level::BASE,
+        encryption: Default::default(),
     };
     Command::InitCluster { cluster: cluster.into(), node: description(0), secrets: Box::default() }
 }
@@ -211,6 +213,7 @@ pub(crate) fn description(number: u32) -> Node {
         labels: Labels::new(),
         ca_generation: 1,
         key: String::new(),
+        tunnel: None,
     }
 }
 

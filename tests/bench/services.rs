@@ -133,6 +133,7 @@ impl ServiceCluster {
             mtu: 1500,
             has_vlans: false,
             ipsec: false,
+            tunnel: overlay::model::TunnelStage::Off,
         };
         let host = Host {
             me: NodeId::from_bytes(bytes(1)),
@@ -173,6 +174,7 @@ fn other_node() -> Node {
         labels: Labels::new(),
         ca_generation: 1,
         key: String::new(),
+        tunnel: None,
     }
 }
 

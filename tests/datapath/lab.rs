@@ -132,6 +132,7 @@ impl LabNode {
             ipsec: false,
             uplinks: [0; 4],
             idle: FlowTimeouts::default(),
+            tunnel: None,
         }));
         self.apply(TableAction::PutNetwork(
             vni(),

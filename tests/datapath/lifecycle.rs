@@ -28,6 +28,7 @@ fn node_entry(v6: bool) -> NodeEntry {
         ipsec: false,
         uplinks: [0; 4],
         idle,
+        tunnel: None,
     }
 }
 

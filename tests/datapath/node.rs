@@ -146,6 +146,7 @@ impl TestNode {
                 ipsec: false,
                 uplinks: [0; 4],
                 idle: FlowTimeouts::default(),
+                tunnel: None,
             }),
             TableAction::PutNetwork(
                 vni,

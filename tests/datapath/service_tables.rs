@@ -133,6 +133,7 @@ fn the_next_agent_can_read_and_remove_all_entries() {
         ipsec: false,
         uplinks: [0; 4],
         idle: FlowTimeouts::default(),
+        tunnel: None,
     };
     data_path.apply(&TableAction::PutNode(node)).unwrap();
     assert_eq!(data_path.observe_services().unwrap(), expected);

@@ -345,6 +345,7 @@ fn commands() -> Vec<Command> {
         labels: Labels::new(),
         ca_generation: 1,
         key: String::new(),
+        tunnel: None,
     };
     let text = |text: &str| text.to_owned();
     let cluster = overlay::intent::Cluster {
@@ -357,6 +358,7 @@ fn commands() -> Vec<Command> {
         gossip: GossipKeys::default(),
         cert_lifetime: overlay::intent::Cluster::CERT_LIFETIME,
         level: Level::BASE,
+        encryption: Default::default(),
     };
     let network = NetworkId::from_bytes([2; 16]);
     let create = CreateNetwork {

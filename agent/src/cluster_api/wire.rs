@@ -12,6 +12,7 @@
 //! | `POST /v1/dashboard` | `()` | `NodeReport` |
 //! | `POST /v1/need` | [`NeedRequest`] | `Option<Need>` |
 //! | `POST /v1/trace/…`, `/v1/events` | see `events::question` | `Result<Answer, String>` |
+//! | `POST /v1/tunnel` | `Encryption` | `Option<String>`: what keeps the node from that state |
 //! | `POST /v1/read` | `()` | [`RaftGroupStatus`] |
 //! | `POST /v1/replica` | `()` | [`ReplicaResponse`] |
 //! | `POST /v1/recall` | [`RecallRequest`] | `Option<Leftovers>`: `None` until the node follows |
@@ -56,6 +57,7 @@ pub(crate) const TRAFFIC: &str = "/v1/traffic";
 pub(crate) const REPORT: &str = "/v1/dashboard";
 pub(crate) const NEED: &str = "/v1/need";
 pub(crate) const EXAMINE: &str = "/v1/examine";
+pub(crate) const TUNNEL: &str = "/v1/tunnel";
 pub(crate) const TIME: &str = "/v1/time";
 
 /// The longest pause between two messages from a manager to a follower.

@@ -63,7 +63,7 @@ impl EventLoop {
             member.stop(Duration::ZERO).await;
         }
         self.abandon_proposals();
-        (self.underlay, self.underlay_error, self.grace_end) = (None, None, None);
+        (self.underlay, self.underlay_error, self.next_pass) = (None, None, None);
         self.is_serving = false;
         self.monitor.set_peers(None, &BTreeMap::new());
         managers::delete_membership(&self.store)?;
@@ -75,6 +75,7 @@ impl EventLoop {
             attachments: self.attachments.present(),
             underlay: None,
             reachability: &ReachabilityReport::default(),
+            tunnel_secret: None,
             now: clock::since_epoch(),
         };
         self.reconciler.run(&empty).await;

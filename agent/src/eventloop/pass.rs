@@ -1,20 +1,25 @@
 //! One pass: gathers the reconciler's input, runs it, and tells the other nodes and the rest of the agent the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay::facts::{NodeFact, View};
 use overlay::intent::Intent;
-use overlay::model::{Name, NodeId};
+use overlay::model::{Name, Nat, NodeId};
 use overlay::reachability::Peer;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::EventLoop;
 use crate::clock;
+use crate::encryption::keys;
 use crate::member::{Member, node_fact};
 use crate::reconciler::{Audit, ReconcileInput};
 use crate::state::{AgentState, Examinations, LocalState};
+
+/// The pause between two passes while encryption is turned on or off. Nothing reports a handshake.
+const TUNNEL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl EventLoop {
     /// Withdraws endpoints whose namespace is gone, runs a pass, and publishes the new state.
@@ -78,10 +83,14 @@ impl EventLoop {
                 attachments: self.attachments.present(),
                 underlay: self.underlay.as_ref(),
                 reachability: &reachability,
+                tunnel_secret: keys::for_tunnel(&self.store, &intent, member.node()),
                 now,
             };
-            self.grace_end = intent.next_grace_end(now).and_then(|end| Instant::now().checked_add(end - now));
+            let grace = intent.next_grace_end(now).map(|end| end - now);
+            let delay = grace.into_iter().chain(intent.encryption().step.map(|_| TUNNEL_INTERVAL)).min();
+            self.next_pass = delay.and_then(|delay| Instant::now().checked_add(delay));
             if self.reconciler.run(&input).await {
+                self.encryption = intent.encryption();
                 member.applied(intent.version);
                 self.is_serving |=
                     reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
@@ -104,8 +113,16 @@ impl EventLoop {
         // The programs must stay on the devices that lead to nodes whose facts have yet to come.
         let intent = member.intent();
         let awaited = intent.nodes.values().filter(|_| !snapshot.settled).map(|node| node.addr);
-        let vteps = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
-        let underlay = self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await;
+        let mut vteps: BTreeSet<_> = vteps.chain(awaited).filter(|vtep| *vtep != member.addr()).collect();
+        // Only the tunnel leads to these.
+        vteps.retain(|vtep| !Nat::is_granted(*vtep) || intent.encryption().is_off());
+        let underlay = if intent.nodes.get(&member.node()).is_some_and(|own| own.nat().is_some()) {
+            let manager = intent.managers().next().map(|manager| manager.addr);
+            self.reconciler.underlay_behind_nat(member.addr(), manager, vteps).await
+        } else {
+            self.reconciler.underlay(member.listen_addr(), member.addr(), vteps).await
+        };
+        let underlay = underlay.map(|underlay| underlay.with_tunnel(intent.encryption().stage));
         let (underlay, error) = match member.check_underlay(underlay) {
             Ok(underlay) => (Some(underlay), None),
             Err(error) => (None, Some(format!("{error:#}"))),
@@ -162,6 +179,8 @@ impl EventLoop {
                 failures: self.reconciler.failures(),
                 firewall: self.reconciler.firewall_problems(),
                 mesh: self.reconciler.mesh().clone(),
+                encryption: self.encryption,
+                tunnel: self.reconciler.tunnel().cloned(),
                 reachability: self.monitor.report(),
                 drops,
                 is_serving: self.is_serving,

@@ -35,6 +35,7 @@ pub(crate) fn node() -> Node {
         labels: Labels::new(),
         ca_generation: 0,
         key: String::new(),
+        tunnel: None,
     }
 }
 
@@ -69,6 +70,7 @@ pub(crate) fn initial() -> State {
         },
         cert_lifetime: Cluster::CERT_LIFETIME,
         level: Level::BASE,
+        encryption: Default::default(),
     };
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),

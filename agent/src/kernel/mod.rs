@@ -18,6 +18,7 @@ pub mod tap;
 pub mod too_big;
 pub mod user_names;
 pub(crate) mod watchdog;
+pub mod wireguard;
 
 #[cfg(test)]
 mod testing;
@@ -33,7 +34,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    fn new(cause: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn new(cause: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { cause: cause.into(), hint: hint.into() }
     }
 }

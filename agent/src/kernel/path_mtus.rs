@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use etherparse::icmpv4::DestUnreachableHeader::FragmentationNeeded;
 use etherparse::{Icmpv4Header, Icmpv4Type, PacketBuilder};
+use overlay::model::TunnelStage;
 use overlay::reconcile::links::Underlay;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -26,7 +27,7 @@ pub struct PathMtus {
 
 impl PathMtus {
     /// Tells the kernel those of the `measured` MTUs that are smaller than its devices'. It fragments no VXLAN packet over IPv6,
-    /// and the measurements do not hold for IPsec.
+    /// and the measurements do not hold for IPsec. Those inside of the tunnel are in its routes.
     ///
     /// # Errors
     /// The kernel refuses. The next attempt comes a minute later.
@@ -38,7 +39,9 @@ impl PathMtus {
     ) -> io::Result<()> {
         let (IpAddr::V4(own), false) = (underlay.vtep, underlay.ipsec) else { return Ok(()) };
         let small = measured.iter().filter_map(|(peer, mtu)| match peer {
-            IpAddr::V4(peer) if *mtu < underlay.mtu => Some((*peer, *mtu)),
+            IpAddr::V4(peer) if *mtu < underlay.mtu && underlay.tunnel < TunnelStage::Sending => {
+                Some((*peer, *mtu))
+            }
             _ => None,
         });
         let mut before = std::mem::replace(&mut self.told, small.collect());

@@ -9,15 +9,16 @@ use overlay::api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ErrorCode,
 };
-use overlay::intent::{Cluster, Command};
-use overlay::model::{NodeId, Role};
+use overlay::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlay::model::{Nat, Node, NodeId, Role, Tunnel};
 
 use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
 use super::{ApiResult, Body, Context, Json, parse, recovery};
 use crate::cluster_api::Exclusion;
+use crate::encryption::first_tunnel;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
-use crate::intent_follower::{self, ProposeError};
+use crate::intent_follower::{self, JoinError, ProposeError};
 use crate::managers::init_cluster;
 use crate::state::MemberHandle;
 
@@ -36,8 +37,13 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     }
     let lifetime = request.cert_lifetime.unwrap_or(Cluster::CERT_LIFETIME);
     let addresses = choose_addresses(&context, (request.advertise_addr, request.listen_addr), None).await?;
+    let tunnel =
+        if request.encrypt { Some(first_tunnel(&context.config, &context.store).await?) } else { None };
     let addr = store_listen_addr(&context, addresses)?;
-    let node = describe_this_node(&context, NodeId::from_bytes(rand::random()), addr, true).await?;
+    let node = Node {
+        tunnel,
+        ..describe_this_node(&context, NodeId::from_bytes(rand::random()), addr, true).await?
+    };
     let id = node.id;
     let store = context.store.clone();
     let created = tokio::task::spawn_blocking(move || init_cluster(&store, node, lifetime)).await;
@@ -70,7 +76,23 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
     let addr = store_listen_addr(context, addresses)?;
     let node = describe_this_node(context, NodeId::from_bytes(rand::random()), addr, false).await?;
     let id = node.id;
-    let joined = intent_follower::join(&token, request.manager, node).await?;
+    let joined = match intent_follower::join(&token, request.manager, node.clone()).await {
+        Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
+            let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
+                error: format!("the cluster encrypts, but {}", error.error),
+                ..error
+            })?;
+            // Whoever names the address to listen on knows how the node is reached.
+            let nat = request.listen_addr.is_none().then(Nat::default);
+            intent_follower::join(
+                &token,
+                request.manager,
+                Node { tunnel: Some(Tunnel { nat, ..tunnel }), ..node },
+            )
+            .await?
+        }
+        joined => joined?,
+    };
     let store = context.store.clone();
     tokio::task::spawn_blocking(move || joined.save(&store)).await.map_err(internal)??;
     start_membership(context, vec![request.manager]).await?;

@@ -6,6 +6,7 @@ use axum::extract::State;
 use overlay::api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, Difference, ErrorCode,
 };
+use overlay::intent::{EncryptionError, IntentError};
 use overlay::manifest::differs;
 use overlay::model::{Node, Role};
 
@@ -28,6 +29,9 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     }
     let lifetime = member.intent().cluster.as_ref().map(|cluster| cluster.cert_lifetime);
     differences.extend(lifetime.and_then(|it| difference("--cert-lifetime", it, request.cert_lifetime)));
+    if request.encrypt && !member.intent().encryption().wanted {
+        return Err(IntentError::from(EncryptionError::NotEncrypted).into());
+    }
     check(&differences)?;
     let token = managers::token(&context, &member, Role::Worker).await?;
     Ok(Json(ClusterInitialized {

@@ -11,6 +11,7 @@ mod dashboard;
 mod declared;
 mod doctor;
 mod earlier_clients;
+mod encryption;
 mod endpoints;
 mod entering;
 mod events;
@@ -52,6 +53,7 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::cluster_api::Examine;
+use crate::encryption::Readiness;
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
 use crate::events::Events;
@@ -71,6 +73,7 @@ struct Context {
     observer: Arc<Observer>,
     examine: Examine,
     events: Arc<Events>,
+    readiness: Arc<Readiness>,
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
@@ -230,7 +233,7 @@ impl LocalApi {
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
-        (observer, events): (Arc<Observer>, Arc<Events>),
+        (observer, events, readiness): (Arc<Observer>, Arc<Events>, Arc<Readiness>),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let (grant_lock, entering, first_join, stopping) = Default::default();
@@ -242,6 +245,7 @@ impl LocalApi {
             observer,
             examine: self.examine,
             events,
+            readiness,
             grant_lock,
             entering,
             first_join,
@@ -277,6 +281,7 @@ fn router(context: Context) -> Router {
     let intent_routes = Router::new()
         .route("/v1/cluster/ca", get(rotation::ca).post(rotation::rotate_ca))
         .route("/v1/cluster/key", get(rotation::key).post(rotation::rotate_key))
+        .route("/v1/cluster/encryption", get(encryption::progress).post(encryption::change))
         .route("/v1/nodes", get(nodes::list))
         .route("/v1/nodes/{reference}", get(nodes::inspect).post(nodes::update).delete(nodes::remove))
         .route("/v1/nodes/{reference}/role", post(nodes::set_role))
@@ -308,6 +313,7 @@ fn router(context: Context) -> Router {
         .route("/v1/local/endpoints", get(endpoints::list_local))
         .route("/v1/local/networks", get(networks::list_local))
         .route("/v1/local/prepare-shutdown", post(nodes::prepare_shutdown))
+        .route("/v1/local/rotate-key", post(encryption::rotate_key))
         .route("/v1/apply", post(manifests::apply))
         .route("/v1/backends/{reference}", post(services::drain))
         .route("/v1/confirm", post(services::confirm))

@@ -55,6 +55,7 @@ pub(super) async fn inspect(
         api_port: node.api_port,
         data_port: node.data_port,
         underlay: node.underlay.clone(),
+        tunnel: node.tunnel.clone(),
     }))
 }
 

@@ -35,6 +35,9 @@ async fn restore_on_new_node(
     let id = NodeId::from_bytes(rand::random());
     let node = describe_this_node(context, id, addresses.advertised, true).await?;
     let restoration = Restoration::new(&request.backup, node.clone())?;
+    if restoration.intent().encryption().needs_tunnel() {
+        crate::encryption::check_host(&context.config).await?;
+    }
     let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), None).await?;
     let orphans =
         Netlink::open().map_err(internal)?.observe(&context.config).await.map_err(internal)?.links.veths;

@@ -19,7 +19,7 @@ use overlay::names;
 use overlay::reconcile::mesh::Mesh;
 
 use self::managers::{majority, waiting_for_managers};
-use super::{ApiResult, Context, Json, declared, first_join, flows};
+use super::{ApiResult, Context, Json, declared, encryption, first_join, flows};
 use crate::attachments::Endpoints;
 use crate::clock;
 use crate::docker;
@@ -86,6 +86,10 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
             mtu: underlay.mtu,
         }),
         data_port,
+        encryption: intent.encryption().into(),
+        tunnel: member
+            .zip(state.local.tunnel.as_ref())
+            .map(|(member, tunnel)| encryption::status(&intent, member.node, tunnel)),
         mesh: mesh(&state.local.mesh),
         docker: docker::status().await,
         failures: state.local.failures.clone(),

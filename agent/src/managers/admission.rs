@@ -16,7 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use overlay::intent::{AdmitNode, Cluster, Command, Intent, IntentError, Secrets};
-use overlay::model::{Availability, Labels, Node, NodeId, Seconds};
+use overlay::model::{Availability, Labels, Nat, Node, NodeId, Seconds, Tunnel};
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::cluster_api::access::Requester;
@@ -110,6 +110,7 @@ async fn admit(
         labels: Labels::new(),
         ca_generation: 0,
         key,
+        tunnel: tunnel(&intent, from, &request.node),
         ..request.node
     };
     let replaces = replaced_member(&intent, from, &node);
@@ -127,6 +128,16 @@ async fn admit(
         Err(_) => return Err(RaftRequestError::NotManager.into()),
     };
     Ok(Ok(JoinResponse { chain, ca: authority.cert().to_owned(), intent }))
+}
+
+/// The new node's end of the tunnel, if the cluster has one. A node that allows it is behind NAT if its request comes from an
+/// address that it does not have.
+fn tunnel(intent: &Intent, from: IpAddr, node: &Node) -> Option<Tunnel> {
+    let tunnel = node.tunnel.clone().filter(|_| intent.encryption().needs_tunnel())?;
+    let is_translated = from != node.addr && !node.underlay.iter().any(|subnet| subnet.contains(&from));
+    let nat =
+        (tunnel.nat.is_some() && is_translated).then_some(Nat { private: Some(node.addr), public: None });
+    Some(Tunnel { nat, ..tunnel })
 }
 
 /// Signs a member's new key. It becomes a manager's certificate if the intent has the node as a manager, or if the Raft

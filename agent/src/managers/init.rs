@@ -1,7 +1,7 @@
 //! Creates a cluster with this node as its first member and only manager, and deletes a node's membership.
 
 use overlay::hex;
-use overlay::intent::{Cluster, Command, GossipKeys, Secrets, State, apply};
+use overlay::intent::{Cluster, Command, Encryption, GossipKeys, Secrets, State, apply};
 use overlay::model::{Level, Node, Seconds};
 
 use super::error::ClusterError;
@@ -24,7 +24,7 @@ pub struct NewCluster {
 }
 
 /// Creates a cluster: generates its keys, and stores its Raft log, its intent and this node's identity. `node`
-/// describes this node, which becomes a manager whatever the description says. Nodes' certificates will be valid for
+/// describes this node, which becomes a manager whatever the description says. If it has a tunnel, the cluster encrypts. Nodes' certificates will be valid for
 /// `cert_lifetime`. Blocks.
 ///
 /// # Errors
@@ -55,7 +55,8 @@ pub fn init_cluster(
         ca_generation: node.ca_generation,
         gossip: GossipKeys { current: 0, keys: [(0, key)].into(), rotated_at: now, wanted: false },
         cert_lifetime,
-        level: Level::BASE,
+        level: if node.tunnel.is_some() { Level::FOURTH } else { Level::BASE },
+        encryption: if node.tunnel.is_some() { Encryption::ON } else { Encryption::default() },
     };
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),
@@ -96,6 +97,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
         let keys = [
             Key::Identity,
             Key::FactsSecret,
+            Key::TunnelKeys,
             Key::ListenAddr,
             Key::Home,
             Key::RaftLog,

@@ -29,6 +29,7 @@ pub(super) fn may_propose(
         Command::UpdateNode { node, change, .. } => {
             *node == proposer && change.labels_rm.is_empty() && change.labels_add.is_empty()
         }
+        Command::SetTunnel(tunnel) => tunnel.node == proposer,
         Command::GrantBlock(grant) => grant.node == proposer,
         Command::GrantMac(grant) => grant.node == proposer,
         // Labels of a container may name a service that does not exist yet, on any node.

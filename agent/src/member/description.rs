@@ -44,5 +44,6 @@ pub async fn describe_node(
         labels: Labels::new(),
         ca_generation: 0,
         key: String::new(),
+        tunnel: None,
     })
 }

@@ -71,6 +71,21 @@ impl Reconciler {
         underlay.map(|underlay| if ipsec { underlay.with_ipsec() } else { underlay })
     }
 
+    /// The underlay of a node behind NAT. Its VTEP is on the tunnel, so the devices are those that lead to these VTEPs, of which
+    /// one is `manager`.
+    ///
+    /// # Errors
+    /// There is no route to the manager, or the kernel fails.
+    pub async fn underlay_behind_nat(
+        &mut self,
+        granted: IpAddr,
+        manager: Option<IpAddr>,
+        vteps: BTreeSet<IpAddr>,
+    ) -> anyhow::Result<Underlay> {
+        let private = self.netlink.source_towards(manager).await?;
+        Ok(Underlay { vtep: granted, advertised: granted, ..self.underlay(private, private, vteps).await? })
+    }
+
     pub(super) async fn interfaces(&mut self) -> anyhow::Result<&mut Interfaces> {
         let interfaces = match self.interfaces.take() {
             Some(interfaces) => interfaces,

@@ -134,6 +134,12 @@ reasons! {
         "This host has no route to a client or to another node, or a route forbids the packet; check `ip route get ADDRESS`.";
     ResetHeld = 53, "reset_held",
         "A backend refused a connection while others were healthy, so its client tries again and gets another one; this is normal while a container stops.";
+    InClear = 54, "in_clear",
+        "A packet of the overlay was about to enter or leave this node in clear, although the cluster encrypts; if it continues, somebody forges packets, or a removed node still runs.";
+    NoTunnel = 55, "no_tunnel",
+        "A packet for another node found no WireGuard device, or no route to it; the agent repairs both, and `overlayctl status` says if it cannot.";
+    NotForTunnel = 56, "not_for_tunnel",
+        "Another node sent a packet through the tunnel that was neither VXLAN nor for this node's agent; find the program on that node.";
 }
 
 #[cfg(test)]

@@ -105,6 +105,8 @@ pub mod map {
     pub const PEER_VPNS: &str = "PEER_VPNS";
     /// [`crate::VtepKey`] to [`crate::Probes`]. It is not pinned.
     pub const PROBES: &str = "PROBES";
+    /// Array of one [`crate::Tunnel`]. It is not pinned.
+    pub const TUNNEL: &str = "TUNNEL";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     /// Array of [`crate::layout::Field`]. No program reads it.
@@ -163,6 +165,13 @@ pub mod map {
 #[inline(always)]
 pub const fn mark_to_route(mark: u32) -> u32 {
     mark ^ 1 << 31
+}
+
+/// The mark of a packet that the VXLAN device sends into the tunnel. A routing rule leads it there, and no other device lets it
+/// out. `mark` is [`Node::mark`].
+#[inline(always)]
+pub const fn mark_for_tunnel(mark: u32) -> u32 {
+    mark ^ 1 << 7
 }
 
 /// The MAC address of a network's gateway. Its lower 24 bits are the VNI.
@@ -380,6 +389,18 @@ shared! {
         last_request: u64 = 16,
     }
 
+    /// The WireGuard device of an encrypted cluster. [`Node::flags`] decide whether it is used.
+    Tunnel: 24 {
+        /// Its index, or 0.
+        ifindex: u32 = 0,
+        /// This node's address inside of it. It differs from [`Node::vtep`] if a router translates that.
+        address: Address = 4,
+        /// The port of the gossip protocol.
+        gossip_port: u16 = 20,
+        /// The port of the manager API.
+        api_port: u16 = 22,
+    }
+
     /// What XDP has sent on one CPU.
     XdpSent: 24 {
         /// Packets that the program has handed to a device.
@@ -451,6 +472,18 @@ impl NeighbourKey {
 }
 
 impl Node {
+    /// See [`services::node_flag::TUNNEL_SENDS`].
+    #[inline(always)]
+    pub const fn sends_into_tunnel(&self) -> bool {
+        self.flags & services::node_flag::TUNNEL_SENDS != 0
+    }
+
+    /// See [`services::node_flag::TUNNEL_ONLY`].
+    #[inline(always)]
+    pub const fn refuses_clear(&self) -> bool {
+        self.flags & services::node_flag::TUNNEL_ONLY != 0
+    }
+
     /// Whether the device with this index leads to peers.
     #[inline(always)]
     pub fn is_uplink(&self, ifindex: u32) -> bool {

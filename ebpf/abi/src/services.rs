@@ -101,6 +101,12 @@ pub mod node_flag {
     pub const UNDERLAY_CLIENTS: u16 = 8;
     /// The underlay device is a VPN, and packets to peers leave by no network card.
     pub const VPN_ONLY: u16 = 64;
+    /// All VXLAN goes into the tunnel. If there is none, it does not leave.
+    pub const TUNNEL_SENDS: u16 = 16;
+    /// VXLAN is accepted only from the tunnel.
+    pub const TUNNEL_ONLY: u16 = 32;
+    /// The bits about the tunnel. The others are about services.
+    pub const TUNNEL: u16 = TUNNEL_SENDS | TUNNEL_ONLY;
 }
 
 /// Bits of [`Port::flags`].

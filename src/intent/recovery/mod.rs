@@ -24,9 +24,9 @@ use serde::{Deserialize, Serialize};
 pub use self::leftovers::Leftovers;
 pub use self::sources::Witness;
 use self::sources::{Candidate, Sources};
-use super::{Intent, Revision, services, subnets};
+use super::{Encryption, Intent, Revision, services, subnets};
 use crate::hex;
-use crate::model::{Name, Network, Node, NodeId, Service, Subnet};
+use crate::model::{Level, Name, Network, Node, NodeId, Service, Subnet};
 
 /// What a recovery has found on the nodes, as texts for users.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +70,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     grants::recover(&mut intent, &sources, &services, &mut report);
     recover_services(&mut intent, &services, &mut report);
     recover_gossip_keys(&mut intent, &sources);
+    recover_encryption(&mut intent, &sources, &mut report);
 
     report.compare("network", &old.networks, &intent.networks, |network| &network.name);
     report.compare("service", &old.services, &intent.services, |service| &service.name);
@@ -143,6 +144,21 @@ fn recover_gossip_keys(intent: &mut Intent, sources: &Sources<'_>) {
     if are_valid && theirs.gossip != cluster.gossip {
         cluster.gossip = theirs.gossip.clone();
         cluster.gossip.wanted = true;
+    }
+}
+
+/// A recovery never turns encryption off: the nodes would send in clear on the word of a witness, or of an old backup.
+fn recover_encryption(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
+    let theirs = sources.best().encryption();
+    let Some(cluster) = &mut intent.cluster else { return };
+    if theirs.needs_tunnel() && theirs != cluster.encryption && cluster.encryption != Encryption::ON {
+        // Some nodes may not have reached the stage yet.
+        cluster.encryption = Encryption { wanted: true, stage: theirs.stage, step: Some(0) };
+        cluster.level = cluster.level.max(Level::FOURTH);
+        report.recovered.push("encryption".to_owned());
+    }
+    if !cluster.encryption.needs_tunnel() {
+        intent.nodes.values_mut().for_each(|node| node.tunnel = None);
     }
 }
 

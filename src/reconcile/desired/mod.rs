@@ -18,7 +18,7 @@ use super::mesh::Mesh;
 use super::tables::Program;
 use crate::config::Config;
 use crate::facts::View;
-use crate::model::{Network, NodeId, UnderlayFamily};
+use crate::model::{Network, NodeId, TunnelStage, UnderlayFamily};
 
 /// The MTU of an endpoint while the underlay is unknown: the MTU of Ethernet less the overhead of VXLAN over IPv4.
 const MTU_UNKNOWN: u16 = 1500 - UnderlayFamily::V4.overhead();
@@ -85,6 +85,11 @@ pub fn hooks(
         });
         devices.flat_map(on).chain(vpns).chain(xdp)
     });
+    let has_tunnel = host.underlay.is_some_and(|underlay| underlay.tunnel != TunnelStage::Off);
+    let tunnel = observed.tunnel.iter().filter(|_| has_tunnel).flat_map(|tunnel| {
+        [Program::TcEthernet, Program::TcUnderlay, Program::TcVpnGuard]
+            .map(|program| (program, tunnel.name.clone()))
+    });
     let loopback = HostDevice { name: LOOPBACK.to_owned(), has_ethernet: true };
     let open = others.iter().chain([&loopback]).filter(|device| !host.config.is_unpublished(&device.name));
     let clients = open.filter(|_| *mesh != Mesh::Idle).flat_map(|device| {
@@ -92,5 +97,5 @@ pub fn hooks(
         [Program::TcClient].into_iter().chain(ethernet).map(|program| (program, device.name.clone()))
     });
     let clients: Vec<_> = clients.collect();
-    endpoints.chain(overlay).chain(gateway).chain(underlay).chain(clients).collect()
+    endpoints.chain(overlay).chain(gateway).chain(underlay).chain(tunnel).chain(clients).collect()
 }

@@ -14,9 +14,11 @@ use super::{Host, effective_mtu};
 use crate::facts::{NodeFact, NodeView, View};
 use crate::intent::Intent;
 use crate::model::{
-    Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, UnderlayFamily, Vni,
+    Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, TunnelStage, UnderlayFamily, Vni,
 };
-use crate::reconcile::tables::{Destination, NetworkEntry, NodeEntry, Source, Tables, VtepEntry};
+use crate::reconcile::tables::{
+    Destination, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
+};
 
 /// The tables that a node should have, and the state from which they were computed.
 #[derive(Debug, Clone, Default)]
@@ -241,8 +243,15 @@ fn node(host: &Host<'_>, ifindexes: &BTreeMap<String, u32>) -> Option<NodeEntry>
         data_port: host.config.data_port,
         mark: host.mark,
         xdp_tx: underlay.kind.is_none(),
-        ipsec: underlay.ipsec,
+        ipsec: underlay.ipsec && underlay.tunnel < TunnelStage::Sending,
         idle: host.config.idle,
+        tunnel: (underlay.tunnel != TunnelStage::Off).then(|| TunnelEntry {
+            stage: underlay.tunnel,
+            ifindex: index_of(&host.config.tunnel_device),
+            address: underlay.advertised,
+            gossip_port: host.config.gossip_port,
+            api_port: host.config.api_port,
+        }),
     })
 }
 

@@ -77,6 +77,7 @@ fn observed_links() -> impl Strategy<Value = Links> {
         vxlan,
         gateway,
         veths,
+        tunnel: None,
     })
 }
 
@@ -126,6 +127,7 @@ fn tables() -> impl Strategy<Value = Tables> {
         xdp_tx: false,
         ipsec: false,
         idle: FlowTimeouts::default(),
+        tunnel: None,
     }));
     let network = (1400u16..1402).prop_map(|mtu| NetworkEntry {
         mtu,
@@ -253,8 +255,7 @@ proptest! {
             vtep: IpAddr::from([192, 0, 2, 1]),
             advertised: IpAddr::from([192, 0, 2, 1]),
             mtu: 1500,
-            ipsec: false,
-        };
+            ipsec: false,tunnel: crate::model::TunnelStage::Off};
         let mut updated = DesiredTables::default();
         for change in changes {
             change.apply(&mut world, &mut underlay);

@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU32;
 
 use crate::config::FlowTimeouts;
-use crate::model::{MacAddr, Vni};
+use crate::model::{MacAddr, TunnelStage, Vni};
 
 /// The tables of endpoints, networks and peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -75,11 +75,28 @@ pub struct NodeEntry {
     pub ipsec: bool,
     /// The idle timeouts of flows.
     pub idle: FlowTimeouts,
+    /// The tunnel, in an encrypted cluster.
+    pub tunnel: Option<TunnelEntry>,
 }
 
 impl NodeEntry {
     /// How many devices can lead to peers, apart from the underlay device.
     pub const UPLINKS: usize = 4;
+}
+
+/// The tunnel's parameters for the BPF programs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TunnelEntry {
+    /// How far this node uses it.
+    pub stage: TunnelStage,
+    /// The interface index of its device, if the device exists.
+    pub ifindex: Option<NonZeroU32>,
+    /// This node's address inside of it, which is the advertised one.
+    pub address: IpAddr,
+    /// The port of the gossip protocol.
+    pub gossip_port: u16,
+    /// The port of the manager API.
+    pub api_port: u16,
 }
 
 /// The parameters of a network.

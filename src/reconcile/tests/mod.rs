@@ -31,6 +31,7 @@ fn underlay(mtu: u16) -> Underlay {
         advertised: vtep,
         mtu,
         ipsec: false,
+        tunnel: crate::model::TunnelStage::Off,
     }
 }
 
@@ -265,6 +266,7 @@ fn programs_are_attached_to_existing_devices() {
         vxlan: Some(Vxlan { name: "overlay0".to_owned(), port: 4789, up: true }),
         gateway: Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true }),
         veths: BTreeMap::from([("ovl1".to_owned(), Veth { mtu: 1450, up: true, flaps: 0 })]),
+        tunnel: None,
     };
     let on = |underlay, observed: &Links| -> Vec<String> {
         let host = Host { me: node_id(1), config: &config, underlay, path_mtus: &BTreeMap::new(), mark: 7 };
@@ -325,6 +327,7 @@ fn the_steps_for_devices_are_readable() {
         vxlan: Some(Vxlan { port: 4789, ..wanted.clone() }),
         gateway: None,
         veths: BTreeMap::from([("ovl00000000000".to_owned(), Veth { mtu: 1450, up: true, flaps: 0 })]),
+        tunnel: None,
     };
     let gateway = Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true });
     let desired = crate::reconcile::desired::DesiredLinks { vxlan: Some(wanted), gateway, veths };

@@ -54,6 +54,7 @@ fn intent_trusting(ca: &Authority, next: Option<&Authority>) -> Intent {
         gossip: GossipKeys::default(),
         cert_lifetime: HOUR,
         level: Level::BASE,
+        encryption: Default::default(),
     };
     Intent { cluster: Some(cluster), ..Intent::default() }
 }

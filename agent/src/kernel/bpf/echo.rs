@@ -3,7 +3,7 @@
 
 use std::io::{self, ErrorKind};
 use std::mem::size_of;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd};
 use std::time::Duration;
 
@@ -122,6 +122,19 @@ impl EchoClient {
         let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
         let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, size);
         Ok(self.send(device, peer.is_ipv4(), &packet)?)
+    }
+
+    /// Sends a small probe past the tunnel, by the host's routes.
+    ///
+    /// # Errors
+    /// The kernel refuses the packet.
+    pub fn probe_in_clear(underlay: &Underlay, data_port: u16, mark: u32, peer: IpAddr) -> Result<()> {
+        let socket = UdpSocket::bind((underlay.vtep, 0))?;
+        setsockopt(&socket, sockopt::Mark, &mark).context("marking a socket")?;
+        let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
+        let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, 0);
+        socket.send_to(&packet[packet.len() - LEN - vxlan::LEN..], (peer, data_port))?;
+        Ok(())
     }
 
     /// Returns what the programs have recorded of a peer's echoes.

@@ -3,6 +3,7 @@
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
+use overlay::reconcile::links::TunnelDevice;
 
 use crate::kernel::Problem;
 
@@ -53,6 +54,17 @@ impl Device {
 
     pub(in crate::kernel) fn is_veth(&self) -> bool {
         self.kind == Some(InfoKind::Veth)
+    }
+
+    /// This device as the tunnel, if it is of a kind that WireGuard makes.
+    pub(in crate::kernel) fn as_tunnel(&self) -> Option<TunnelDevice> {
+        let in_user_space = self.kind == Some(InfoKind::Tun) && self.mac.is_empty();
+        (in_user_space || self.kind == Some(InfoKind::Wireguard)).then(|| TunnelDevice {
+            name: self.name.clone(),
+            up: self.up,
+            mtu: self.mtu16(),
+            in_user_space,
+        })
     }
 
     /// The MTU, at most 65,535, which is the size of the largest IP packet. Loopback has an MTU of 65,536.

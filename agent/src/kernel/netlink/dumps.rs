@@ -5,7 +5,7 @@ use std::sync::PoisonError;
 
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
-use netlink_packet_route::route::RouteMessage;
+use netlink_packet_route::route::{RouteAttribute, RouteMessage};
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 
@@ -31,6 +31,15 @@ impl Netlink {
     ) -> io::Result<Vec<RouteMessage>> {
         let mut query = RouteMessage::default();
         (query.header.address_family, query.header.table) = (family, table.unwrap_or(libc::RT_TABLE_UNSPEC));
+        let request = Message::GetRoute(query);
+        self.dump(request, |message| if let Message::NewRoute(route) = message { Some(route) } else { None })
+    }
+
+    /// The routes of a table with any number.
+    pub(super) fn dump_table(&self, family: AddressFamily, table: u32) -> io::Result<Vec<RouteMessage>> {
+        let mut query = RouteMessage::default();
+        query.header.address_family = family;
+        query.attributes.push(RouteAttribute::Table(table));
         let request = Message::GetRoute(query);
         self.dump(request, |message| if let Message::NewRoute(route) = message { Some(route) } else { None })
     }

@@ -6,7 +6,7 @@
 use std::io::{self, ErrorKind};
 
 use netlink_packet_core::{
-    NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkMessage,
+    NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkMessage,
 };
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::LinkMessage;
@@ -50,6 +50,12 @@ impl Exchange {
         self.send(kind, 0, body)?;
         let answer = self.receive(false)?.and_then(|mut messages| messages.pop());
         answer.ok_or_else(|| ErrorKind::InvalidData.into())
+    }
+
+    /// Asks for a change.
+    pub(in crate::kernel) fn command(&self, kind: u16, body: &[u8]) -> io::Result<()> {
+        self.send(kind, NLM_F_ACK, body)?;
+        self.receive(false).map(drop)
     }
 
     /// Asks for a list.

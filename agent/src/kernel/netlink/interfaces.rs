@@ -9,8 +9,10 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay::config::Config;
-use overlay::model::Attachment;
-use overlay::reconcile::links::{GatewayDevice, HostDevice, Links, Underlay, Uplink, Veth, Vpn, Vxlan};
+use overlay::model::{Attachment, TunnelStage};
+use overlay::reconcile::links::{
+    GatewayDevice, HostDevice, Links, TunnelDevice, Underlay, Uplink, Veth, Vpn, Vxlan,
+};
 
 use super::routes::{Address, RoutedDevices};
 use super::{Device, Netlink, NetlinkEvent};
@@ -100,6 +102,10 @@ impl Interfaces {
             } else if device.name == config.gateway_device {
                 device.check_gateway()?;
                 observed.links.gateway = Some(GatewayDevice { name: device.name.clone(), up: device.up });
+            } else if device.name == config.tunnel_device
+                && let Some(tunnel) = device.as_tunnel()
+            {
+                observed.links.tunnel = Some(tunnel);
             } else if device.is_veth() && Attachment::is_host_ifname(&device.name, &config.veth_prefix) {
                 let veth =
                     Veth { mtu: device.mtu16(), up: device.up, flaps: device.carrier_ups.saturating_sub(1) };
@@ -180,7 +186,14 @@ impl Interfaces {
             vtep: address,
             advertised,
             ipsec: false,
+            tunnel: TunnelStage::Off,
         })
+    }
+
+    /// The WireGuard device with this name, and its index.
+    pub fn tunnel(&self, name: &str) -> Option<(TunnelDevice, u32)> {
+        let device = self.devices.values().find(|device| device.name == name)?;
+        Some((device.as_tunnel()?, device.index))
     }
 
     /// The entry of an address of this machine.
@@ -232,7 +245,10 @@ impl Interfaces {
     /// The addresses of all devices but Overlay's, by MAC address. That is empty for devices that lead nowhere.
     pub fn addresses_by_mac(&self, config: &Config) -> BTreeMap<Vec<u8>, BTreeSet<IpAddr>> {
         let mut cards: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for device in self.devices.values().filter(|device| !is_overlays(&device.name, config)) {
+        // The tunnel has the address of a node behind NAT.
+        let counts =
+            |device: &&Device| !is_overlays(&device.name, config) || device.name == config.tunnel_device;
+        for device in self.devices.values().filter(counts) {
             let held = self.addresses.iter().filter(|held| held.index == device.index);
             let mac = if device.leads_nowhere() { Vec::new() } else { device.mac.clone() };
             cards.entry(mac).or_default().extend(held.map(|held| held.net.addr()));
@@ -266,6 +282,7 @@ impl Interfaces {
 fn is_overlays(name: &str, config: &Config) -> bool {
     name == config.vxlan_device
         || name == config.gateway_device
+        || name == config.tunnel_device
         || Attachment::is_host_ifname(name, &config.veth_prefix)
 }
 

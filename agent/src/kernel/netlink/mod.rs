@@ -12,6 +12,8 @@
 //! | `veth` | creates and configures endpoints' veth pairs |
 //! | `far_end` | reads an endpoint's interface inside its namespace |
 //! | `gateway` | creates the gateway device |
+//! | `tunnel` | creates and configures the WireGuard device |
+//! | `tunnel_routes` | leads packets of the host's network stack into it |
 //! | `host_routes` | adds the host's routes to its endpoints |
 //! | `default_routes` | adds endpoints' default routes |
 //! | `routes` | asks for routes, source addresses and local addresses |
@@ -31,6 +33,8 @@ mod routes;
 mod rules;
 #[cfg(test)]
 mod tests;
+mod tunnel;
+mod tunnel_routes;
 mod veth;
 mod vxlan;
 
@@ -54,6 +58,7 @@ use exchange::Exchange;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
 pub use routes::RoutedDevices;
+pub use tunnel_routes::TunnelRoutes;
 
 /// A netlink client in one network namespace. It stays in that namespace.
 pub struct Netlink {

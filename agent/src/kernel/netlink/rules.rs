@@ -82,7 +82,7 @@ impl Netlink {
     }
 
     /// Adds a rule unless it exists. Returns false if the kernel has no rules.
-    async fn add_rule(&self, rule: RuleMessage) -> io::Result<bool> {
+    pub(super) async fn add_rule(&self, rule: RuleMessage) -> io::Result<bool> {
         let mut request = self.handle.rule().add();
         *request.message_mut() = rule;
         match request.execute().await.map_err(to_io_error) {

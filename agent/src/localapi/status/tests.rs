@@ -22,6 +22,7 @@ fn node(number: u8) -> Node {
         labels: overlay::model::Labels::new(),
         ca_generation: 0,
         key: String::new(),
+        tunnel: None,
     }
 }
 

@@ -4,7 +4,7 @@
 //! The program sees every packet that the host sends, so it passes each on at the first sign that it is of no interest.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{DropReason, Node, mark_to_route};
+use overlay_abi::{DropReason, Node, mark_for_tunnel, mark_to_route};
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::maps;
@@ -12,6 +12,7 @@ use crate::packet::context;
 use crate::packet::extension::{self, UpperLayer};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::next_hop;
+use crate::tunnel::wireguard;
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -24,6 +25,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
         // Other programs and rules must not mistake this mark for their own.
         ctx.set_mark(0);
         return Ok(Verdict::Pass);
+    }
+    if node.sends_into_tunnel() && mark == mark_for_tunnel(node.mark) {
+        return Err(DropReason::NoTunnel);
     }
     let Some(packet) = context::get() else { return Ok(Verdict::Pass) };
     if mark == mark_to_route(node.mark) {
@@ -41,10 +45,14 @@ pub fn run(ctx: &TcContext) -> Outcome {
 #[inline(always)]
 pub fn check<const START: usize>(ctx: &TcContext, node: &Node, header: &ip::Header) -> Outcome {
     // Later fragments may pass: without the first one, the receiver never reassembles the packet.
-    let Some(UpperLayer { protocol: ip::protocol::UDP, at }) =
-        extension::upper_layer_at::<START>(ctx, header)?
-    else {
-        return Ok(Verdict::Pass);
+    let at = match extension::upper_layer_at::<START>(ctx, header)? {
+        Some(UpperLayer { protocol: ip::protocol::UDP, at }) => at,
+        Some(UpperLayer { protocol: ip::protocol::ICMP | ip::protocol::ICMPV6, at })
+            if node.sends_into_tunnel() && wireguard::quotes_vxlan(ctx, node, header.is_v4(), at) =>
+        {
+            return Err(DropReason::InClear);
+        }
+        _ => return Ok(Verdict::Pass),
     };
     match skb::load(ctx, at) {
         // Other hosts may use the same port for something else.

@@ -18,7 +18,7 @@ use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, vip};
 use crate::tunnel::decap::{self, Kind};
-use crate::tunnel::echo;
+use crate::tunnel::{echo, wireguard};
 use crate::{maps, service};
 
 /// The fields of the outer headers that are needed later.
@@ -47,6 +47,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let Some(packet) = context::get() else { return Ok(Verdict::Pass) };
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
+    }
+    if node.refuses_clear() {
+        wireguard::refuse_clear(ctx, node, packet.ip())?;
     }
     match outer(ctx, node, &packet.headers) {
         Ok(outer) => {

@@ -2,17 +2,28 @@
 //! headers here, so there are no next hops to learn.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::{DropReason, mark_for_tunnel};
 use overlay_packet::ethernet;
 
 use super::tc_guard;
 use crate::maps;
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::state::route;
+use crate::tunnel::wireguard;
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
     let (Some(node), Some(packet)) = (maps::node(), context::get()) else { return Ok(Verdict::Pass) };
-    if skb::metadata(ctx).mark == node.mark {
+    let (mark, tunnel) = (skb::metadata(ctx).mark, route::this_tunnel(ctx));
+    let is_for_tunnel = mark == mark_for_tunnel(node.mark);
+    if is_for_tunnel && tunnel.is_none() && node.sends_into_tunnel() {
+        return Err(DropReason::NoTunnel);
+    }
+    if let Some(tunnel) = tunnel {
+        wireguard::send(ctx, node, tunnel)?;
+    }
+    if mark == node.mark || is_for_tunnel && tunnel.is_some() {
         ctx.set_mark(0);
         return Ok(Verdict::Pass);
     }

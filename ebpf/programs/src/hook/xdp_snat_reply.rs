@@ -56,7 +56,7 @@ pub fn forward6(ctx: &XdpContext) -> xdp_action::Type {
 #[inline(always)]
 fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     let room = if V4 { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
-    let node = maps::node()?;
+    let node = maps::node().filter(|node| !node.refuses_clear())?;
     let reply = read::<V4>(ctx, node, room)?;
     let now = reply.transport.now;
     let flow = flow::find(&reply.key, now)?;

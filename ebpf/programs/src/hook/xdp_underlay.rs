@@ -87,7 +87,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
         return None;
     }
     let node = maps::node()?;
-    let next_hop = next_hop::to_peer(&backend.vtep, packet.now, XDP_RENEWAL_INTERVAL)?;
+    let next_hop = next_hop::to_peer(node, &backend.vtep, packet.now, XDP_RENEWAL_INTERVAL)?;
     if snat_port != 0 && !translate(ctx, packet, snat_port) {
         return None;
     }

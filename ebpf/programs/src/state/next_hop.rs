@@ -69,9 +69,12 @@ pub type PeerNextHop = NextHop<Address, { vxlan::HEADERS6_WORDS }>;
 /// The next hop from an address of this host to a client's. A route may depend on both.
 pub type ClientNextHop = NextHop<(Address, Address), MAC_WORDS>;
 
-/// The next hop to a VTEP, unless the kernel shall find it.
+/// The next hop to a VTEP, unless the kernel shall find it. The tunnel has none.
 #[inline(always)]
-pub fn to_peer(vtep: &Address, now: u64, renewal_interval: u64) -> Option<&'static PeerNextHop> {
+pub fn to_peer(node: &Node, vtep: &Address, now: u64, renewal_interval: u64) -> Option<&'static PeerNextHop> {
+    if node.sends_into_tunnel() {
+        return None;
+    }
     let hop = peer(hash(&Address::NONE, vtep))?;
     if hop.is_usable(vtep, with_jumps(now), renewal_interval) { Some(hop) } else { None }
 }
@@ -174,10 +177,22 @@ pub fn transmit(ctx: &TcContext, node: &Node, device: u32) {
 #[inline(always)]
 pub fn transmit_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> Result<(), DropReason> {
     match route::device_to_peer(ctx, node, peer) {
+        0 if node.sends_into_tunnel() => return Err(DropReason::NoTunnel),
         0 => return Err(DropReason::NoRoute),
-        device => transmit_by_route(ctx, node, device),
+        device => transmit_vxlan(ctx, node, device),
     }
     Ok(())
+}
+
+/// Sends VXLAN by the device that [`route::device_to_peer`] has named. No route leads into the tunnel.
+#[inline(always)]
+pub fn transmit_vxlan(ctx: &TcContext, node: &Node, device: u32) {
+    if node.sends_into_tunnel() && device == route::tunnel_device() {
+        ctx.set_mark(node.mark);
+        skb::redirect_to(device);
+    } else {
+        transmit_by_route(ctx, node, device);
+    }
 }
 
 /// Sends a packet of the data path by a device that leads to peers. The kernel routes it, and `tc_guard` learns the next hop.

@@ -7,11 +7,11 @@ use aya_ebpf::bindings::{
 };
 use aya_ebpf::helpers::bpf_fib_lookup;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{HashMap, PerCpuArray};
+use aya_ebpf::maps::{Array, HashMap, PerCpuArray};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::services::node_flag;
-use overlay_abi::{Address, Node, VtepKey};
+use overlay_abi::{Address, Node, Tunnel, VtepKey};
 use overlay_packet::ip;
 
 use crate::maps;
@@ -26,13 +26,31 @@ const AF_INET6: u8 = 10;
 #[map]
 static PEER_VPNS: HashMap<VtepKey, u32> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 
+#[map]
+static TUNNEL: Array<Tunnel> = Array::with_max_entries(1, 0);
+
 /// The parameters of a lookup. On Linux 6.1, the stack has no room for them.
 #[map]
 static ROUTE: PerCpuArray<Route> = PerCpuArray::with_max_entries(1, 0);
 
+/// The tunnel, if it is the device that the program runs on.
+#[inline(always)]
+pub fn this_tunnel(ctx: &TcContext) -> Option<&'static Tunnel> {
+    TUNNEL.get(0).filter(|tunnel| tunnel.ifindex == skb::metadata(ctx).ifindex)
+}
+
+/// The index of the tunnel's device; 0 if there is none.
+#[inline(never)]
+pub fn tunnel_device() -> u32 {
+    TUNNEL.get(0).map_or(0, |tunnel| tunnel.ifindex)
+}
+
 /// The index of the device by which the host reaches a peer's data port; 0 if there is none.
 #[inline(always)]
 pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
+    if node.sends_into_tunnel() {
+        return tunnel_device();
+    }
     match vpn_to_peer(peer) {
         0 if node.flags & node_flag::VPN_ONLY != 0 => node.underlay_ifindex,
         0 => look_up::<true>(ctx, node, &node.vtep, peer, node.data_port),

@@ -12,7 +12,7 @@ use aya_ebpf::bindings::{
 };
 use aya_ebpf::helpers::{bpf_get_hash_recalc, bpf_skb_set_tunnel_key};
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{Address, DropReason, Node};
+use overlay_abi::{Address, DropReason, Node, mark_for_tunnel};
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::maps;
@@ -91,7 +91,7 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     } else {
         (vxlan::OUTER6_LEN, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6)
     };
-    let next_hop = next_hop::to_peer(peer, packet.transport.now, TC_RENEWAL_INTERVAL);
+    let next_hop = next_hop::to_peer(node, peer, packet.transport.now, TC_RENEWAL_INTERVAL);
     let device = match next_hop {
         Some(hop) => hop.device,
         None => route::device_to_peer(ctx, node, peer),
@@ -109,7 +109,7 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     packet.headers.write_encapped(ctx, v4)?;
     match next_hop {
         Some(_) => next_hop::transmit(ctx, node, device),
-        None => next_hop::transmit_by_route(ctx, node, device),
+        None => next_hop::transmit_vxlan(ctx, node, device),
     }
     Ok(())
 }
@@ -184,6 +184,9 @@ fn send_by_device(
     if node.vxlan_ifindex == 0 {
         return Err(DropReason::EncapFailed);
     }
+    if node.sends_into_tunnel() && route::tunnel_device() == 0 {
+        return Err(DropReason::NoTunnel);
+    }
     // SAFETY: all zero is a valid key.
     let mut key: bpf_tunnel_key = unsafe { core::mem::zeroed() };
     key.tunnel_id = vni;
@@ -205,7 +208,7 @@ fn send_by_device(
     if result != 0 {
         return Err(DropReason::EncapFailed);
     }
-    ctx.set_mark(node.mark);
+    ctx.set_mark(if node.sends_into_tunnel() { mark_for_tunnel(node.mark) } else { node.mark });
     skb::redirect_to(node.vxlan_ifindex);
     Ok(())
 }

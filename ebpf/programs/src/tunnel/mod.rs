@@ -7,9 +7,11 @@
 //! | `echo` | replies to peers that test whether VXLAN reaches this node |
 //! | `host` | exchanges packets between endpoints and the host's network stack |
 //! | `route_out` | sends a packet out of the overlay, to a host or to this host itself |
+//! | `wireguard` | guards the tunnel of an encrypted cluster, and keeps VXLAN inside of it |
 
 pub mod decap;
 pub mod echo;
 pub mod encap;
 pub mod host;
 pub mod route_out;
+pub mod wireguard;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use overlay::model::{HostAddress, ManagerAddress, Role, Seconds};
 
 use super::service::words;
@@ -36,6 +36,12 @@ pub(crate) enum ClusterCommand {
     /// The node keeps its id, its role and its endpoints. Do not run this on a clone of a node.
     #[command(after_help = SET_ADDRESS_EXAMPLES)]
     SetAddress(SetAddressArgs),
+    /// Turn the encryption of packets between the nodes on or off, or show its state
+    ///
+    /// Turn it on or off on a manager. Connections stay open. Each step waits for all nodes: start a node that is down, or
+    /// remove it. The change goes on if you interrupt the command.
+    #[command(after_help = ENCRYPTION_EXAMPLES)]
+    Encryption(EncryptionArgs),
     /// Replace the certificate authority (CA) of the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Ca(CaCommand),
@@ -66,9 +72,12 @@ pub(crate) struct InitArgs {
     /// Lifetime of the nodes' certificates, at least 1m; renewal is automatic [default: 2160h]
     #[arg(long, alias = "cert-expiry", value_name = "TIME")]
     pub(crate) cert_lifetime: Option<Seconds>,
+    /// Encrypt all packets between the nodes, with WireGuard
+    #[arg(long)]
+    pub(crate) encrypt: bool,
     /// Make this manager the only manager of its existing cluster. Use this only if the majority of the managers is
     /// permanently lost. Managers that come back become workers
-    #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime"])]
+    #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime", "encrypt"])]
     pub(crate) force_new_cluster: bool,
     /// Succeed if this node is a manager already, with the addresses and the lifetime that you give
     #[arg(long, conflicts_with = "force_new_cluster")]
@@ -81,6 +90,7 @@ pub(crate) struct InitArgs {
 const INIT_EXAMPLES: &str = "\
 Examples:
   overlayctl cluster init
+  overlayctl cluster init --encrypt
   overlayctl cluster init --advertise-addr 10.0.0.1
   overlayctl cluster init --advertise-addr eth0 --if-not-exists
   overlayctl cluster init --advertise-addr 203.0.113.1 --listen-addr 10.0.0.1
@@ -166,6 +176,28 @@ Examples:
   overlayctl cluster set-address
   overlayctl cluster set-address --advertise-addr 10.0.0.7
   overlayctl cluster set-address --manager 10.1.0.1";
+
+#[derive(Debug, Args)]
+pub(crate) struct EncryptionArgs {
+    /// New state [default: show the current one]
+    #[arg(value_name = "STATE", ignore_case = true)]
+    pub(crate) state: Option<Switch>,
+    /// Do not wait for the end of the change
+    #[arg(short, long, requires = "state")]
+    pub(crate) detach: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    On,
+    Off,
+}
+
+const ENCRYPTION_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster encryption
+  overlayctl cluster encryption on
+  overlayctl cluster encryption off --detach";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CaCommand {

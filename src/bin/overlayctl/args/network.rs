@@ -43,7 +43,8 @@ pub(crate) struct CreateArgs {
     /// Address of the gateway, at most one for each subnet [default: first address of the subnet]
     #[arg(long = "gateway", value_name = "IP")]
     pub(crate) gateways: Vec<IpAddr>,
-    /// Network option: mtu=BYTES sets the MTU of the endpoints [default: depends on the underlay]
+    /// Network option: mtu=BYTES sets the MTU of the endpoints [default: depends on the underlay]; "encrypted" checks
+    /// that the cluster encrypts
     #[arg(long = "opt", value_name = "KEY=VALUE", value_parser = parse::network_option)]
     options: Vec<NetworkOption>,
     /// Label for your own use; may be repeated

@@ -31,6 +31,11 @@ pub(crate) enum NodeCommand {
     /// health check for load balancers fails, until the agent starts again.
     #[command(after_help = PREPARE_SHUTDOWN_EXAMPLES)]
     PrepareShutdown,
+    /// Replace the key with which this node encrypts its packets
+    ///
+    /// Prints the new public key. The node's traffic pauses until the other nodes have it, for some seconds at most.
+    #[command(after_help = ROTATE_KEY_EXAMPLES)]
+    RotateKey,
     /// Promote workers to managers
     ///
     /// A cluster should have 1, 3 or 5 managers. It works as long as more than half of them are available.
@@ -46,6 +51,10 @@ pub(crate) enum NodeCommand {
     #[command(after_help = RM_EXAMPLES)]
     Rm(NodeRmArgs),
 }
+
+const ROTATE_KEY_EXAMPLES: &str = "\
+Examples:
+  overlayctl node rotate-key";
 
 const LS_EXAMPLES: &str = "\
 Examples:

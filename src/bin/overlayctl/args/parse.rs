@@ -10,6 +10,8 @@ use overlay::model::{Invalid, Name, parse_duration};
 pub(crate) enum NetworkOption {
     /// The endpoints' MTU in bytes.
     Mtu(u16),
+    /// Whether the cluster must encrypt.
+    Encrypted(bool),
 }
 
 /// Parses a subnet in CIDR notation.
@@ -29,16 +31,18 @@ pub(super) fn label(text: &str) -> Result<(String, String), String> {
 pub(super) fn network_option(text: &str) -> Result<NetworkOption, String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     match key {
-        "encrypted" => {
-            Err("Overlay does not encrypt containers' packets\nhint: use IPsec between the nodes".to_owned())
-        }
+        "encrypted" => match value {
+            "" | "true" | "1" => Ok(NetworkOption::Encrypted(true)),
+            "false" | "0" => Ok(NetworkOption::Encrypted(false)),
+            _ => Err("expected encrypted, encrypted=true or encrypted=false".to_owned()),
+        },
         "mtu" | "com.docker.network.driver.mtu" => value
             .parse()
             .map(NetworkOption::Mtu)
             .map_err(|_| format!("expected an MTU in bytes, at most {}, such as mtu=1400", u16::MAX)),
-        _ => {
-            Err(format!("unknown network option {key:?}\nhint: the only option is mtu, for example mtu=1400"))
-        }
+        _ => Err(format!(
+            "unknown network option {key:?}\nhint: the options are encrypted and mtu, for example mtu=1400"
+        )),
     }
 }
 

@@ -13,8 +13,8 @@ use overlay::api::{
 };
 use overlay::model::Role;
 
-use super::enter;
 use super::existing::{Outcome, create_or_find};
+use super::{encryption, enter};
 use crate::args::{
     BackupArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs, SetAddressArgs,
 };
@@ -38,12 +38,16 @@ pub(super) fn init(
         listen_addr,
         cert_lifetime: args.cert_lifetime,
         force_new_cluster: args.force_new_cluster,
+        encrypt: args.encrypt,
     };
     let post = |path| client.post::<ClusterInitialized>(&["cluster", path], &request);
     let find = || enter::is_member(client)?.then(|| post("check-init")).transpose();
     let outcome = create_or_find(args.if_not_exists, || post("init"), find)?;
     let is_new = matches!(outcome, Outcome::Created(_));
     let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
+    if is_new && !args.encrypt && !args.force_new_cluster {
+        encryption::warn_if_public(cluster.manager.ip(), progress)?;
+    }
     let text = match (args.quiet, is_new) {
         (true, _) => format!("{}\n", cluster.join_token),
         (false, true) => render::cluster_initialized(&cluster),

@@ -8,6 +8,7 @@ mod confirm;
 mod convert_stack;
 mod dashboard;
 mod doctor;
+mod encryption;
 mod endpoint;
 mod enter;
 mod existing;
@@ -63,6 +64,7 @@ fn dispatch(
         Command::Cluster(ClusterCommand::Key(KeyCommand::Rotate(args))) => {
             cluster::rotate(client, "key", *args, out, progress)
         }
+        Command::Cluster(ClusterCommand::Encryption(args)) => encryption::change(client, args, out, progress),
         Command::Cluster(ClusterCommand::Backup(args)) => cluster::backup(client, args, out),
         Command::Cluster(ClusterCommand::SetAddress(args)) => cluster::set_address(client, args, out),
         Command::Cluster(ClusterCommand::Restore(args)) => cluster::restore(client, args, out),
@@ -70,6 +72,7 @@ fn dispatch(
         Command::Node(NodeCommand::Inspect(args)) => node::inspect(client, args, out),
         Command::Node(NodeCommand::Update(args)) => node::update(client, args, out, progress),
         Command::Node(NodeCommand::PrepareShutdown) => node::prepare_shutdown(client, out, progress),
+        Command::Node(NodeCommand::RotateKey) => encryption::rotate_key(client, out),
         Command::Node(NodeCommand::Promote(args)) => node::set_role(client, args, Role::Manager, out),
         Command::Node(NodeCommand::Demote(args)) => node::set_role(client, args, Role::Worker, out),
         Command::Node(NodeCommand::Rm(args)) => node::rm(client, args, out),

@@ -9,7 +9,7 @@ use overlay::model::{Name, Network, NetworkOptions};
 use overlay::stack::RESERVED_NETWORKS;
 
 use super::existing::create_or_find;
-use super::for_each;
+use super::{encryption, for_each};
 use crate::args::{CreateArgs, ListArgs, NetworkInspectArgs, NetworkOption, NewFormat, RmArgs};
 use crate::client::Client;
 use crate::error::Error;
@@ -34,6 +34,8 @@ pub(super) fn create(
     for option in args.options() {
         match option {
             NetworkOption::Mtu(bytes) => options.mtu = Some(bytes),
+            NetworkOption::Encrypted(true) => encryption::check_is_on(client)?,
+            NetworkOption::Encrypted(false) => {}
         }
     }
     let request = NetworkCreate {

@@ -1,6 +1,7 @@
 //! Converts the agent's responses to text. The functions here have no side effects.
 
 mod applied;
+mod encryption;
 mod findings;
 mod flows;
 mod lists;
@@ -21,6 +22,7 @@ use serde::Serialize;
 use crate::error::Error;
 
 pub(crate) use applied::applied;
+pub(crate) use encryption::{awaited_nodes, encryption, encryption_step};
 pub(crate) use findings::diagnosis;
 pub(crate) use flows::flows;
 pub(crate) use lists::{endpoints, networks, nodes};

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use overlay::api::{DataPortStatus, DockerStatus, DropCount, Majority, ManagerStatus, RoleStatus, Status};
+use overlay::api::{
+    DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
+};
 use overlay::model::{ContainerInfo, Seconds};
 
 use super::table::table;
@@ -147,6 +149,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
         ),
         ("Underlay:", underlay),
         ("Data port:", data_port(status)),
+        ("Traffic:", super::encryption::traffic(status)),
         ("Mesh:", mesh),
     ];
     facts.extend(docker.map(|docker| ("Docker:", docker)));
@@ -184,6 +187,8 @@ fn replies(status: &Status) -> String {
     let DataPortStatus { reached, not_direct, .. } = status.data_port;
     match not_direct {
         0 => String::new(),
+        // The tunnel carries no packets with foreign source addresses.
+        _ if status.encryption != EncryptionState::Off => String::new(),
         returned => format!(
             "\n{:11}replies from {returned} of {reached} other nodes return through this node, because the underlay \
              drops packets with foreign source addresses",

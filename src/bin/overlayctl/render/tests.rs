@@ -296,6 +296,8 @@ fn status_of_a_ready_worker() -> Status {
         evicted_flows: vec![],
         gossip: GossipStatus { pushes_sent: 5, syncs: 7, ..GossipStatus::default() },
         ignored_labels: Vec::new(),
+        encryption: Default::default(),
+        tunnel: None,
     }
 }
 

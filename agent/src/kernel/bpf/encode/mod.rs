@@ -11,8 +11,9 @@ use std::num::NonZeroU32;
 
 use anyhow::{Context as _, Result};
 use overlay::config::FlowTimeouts;
-use overlay::model::{MacAddr, Vni};
-use overlay::reconcile::tables::{Destination, NetworkEntry, NodeEntry, Source, VtepEntry};
+use overlay::model::{MacAddr, TunnelStage, Vni};
+use overlay::reconcile::tables::{Destination, NetworkEntry, NodeEntry, Source, TunnelEntry, VtepEntry};
+use overlay_abi::services::node_flag;
 use overlay_abi::{self as abi, Address};
 
 /// Converts a core type to and from its raw representation in a BPF map.
@@ -63,6 +64,7 @@ impl Encode for Vni {
     }
 }
 
+/// Of the tunnel, it has only the flags. The rest is in a map of its own.
 impl Encode for NodeEntry {
     type Raw = abi::Node;
 
@@ -72,7 +74,11 @@ impl Encode for NodeEntry {
             mark: self.mark,
             vtep: self.vtep.encode(),
             data_port: self.data_port,
-            flags: 0,
+            flags: match self.tunnel.map(|tunnel| tunnel.stage).unwrap_or_default() {
+                TunnelStage::Off | TunnelStage::Receiving => 0,
+                TunnelStage::Sending => node_flag::TUNNEL_SENDS,
+                TunnelStage::Exclusive => node_flag::TUNNEL,
+            },
             vxlan_ifindex: self.vxlan_ifindex.map_or(0, NonZeroU32::get),
             idle: self.idle.encode(),
             gateway_ifindex: self.gateway_ifindex.map_or(0, NonZeroU32::get),
@@ -94,8 +100,35 @@ impl Encode for NodeEntry {
             ipsec: raw.ipsec != 0,
             uplinks: raw.uplinks,
             idle: FlowTimeouts::decode(&raw.idle)?,
+            tunnel: None,
         })
     }
+}
+
+pub(super) fn encode_tunnel(tunnel: Option<TunnelEntry>) -> abi::Tunnel {
+    tunnel.map_or_else(abi::Tunnel::default, |tunnel| abi::Tunnel {
+        ifindex: tunnel.ifindex.map_or(0, NonZeroU32::get),
+        address: tunnel.address.encode(),
+        gossip_port: tunnel.gossip_port,
+        api_port: tunnel.api_port,
+    })
+}
+
+pub(super) fn decode_tunnel(node: &abi::Node, raw: &abi::Tunnel) -> Option<TunnelEntry> {
+    let stage = match (node.sends_into_tunnel(), node.refuses_clear()) {
+        (_, true) => TunnelStage::Exclusive,
+        (true, false) => TunnelStage::Sending,
+        (false, false) if *raw == abi::Tunnel::default() => return None,
+        (false, false) => TunnelStage::Receiving,
+    };
+    let abi::Tunnel { ifindex, address, gossip_port, api_port } = *raw;
+    Some(TunnelEntry {
+        stage,
+        ifindex: NonZeroU32::new(ifindex),
+        address: address.into(),
+        gossip_port,
+        api_port,
+    })
 }
 
 impl Encode for FlowTimeouts {
@@ -298,6 +331,7 @@ mod tests {
                         udp: 5,
                         udp_stream: 6,
                     },
+                    tunnel: None,
                 });
             }
             for forward in [false, true] {

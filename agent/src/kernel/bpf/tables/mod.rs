@@ -17,11 +17,12 @@ use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::{Ebpf, Pod};
 use overlay::reconcile::tables::{NodeEntry, TableAction, Tables, VtepEntry};
-use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, NODE, PEER_VPNS, VTEPS};
+use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, NODE, PEER_VPNS, TUNNEL, VTEPS};
+use overlay_abi::services::node_flag;
 use overlay_abi::{self as abi, Neighbour, VtepKey};
 
 use super::batch;
-use super::encode::Encode;
+use super::encode::{Encode, decode_tunnel, encode_tunnel};
 
 /// Returns a map of the BPF object.
 pub(super) fn map<'a>(ebpf: &'a Ebpf, name: &str) -> Result<&'a Map> {
@@ -55,8 +56,13 @@ pub(super) fn duplicate(ebpf: &Ebpf, name: &str) -> Result<MapData> {
 pub(super) fn observe(ebpf: &Ebpf) -> Result<Tables> {
     let node: Array<_, abi::Node> = Array::try_from(map(ebpf, NODE)?)?;
     let node = node.get(&0, 0)?;
+    let tunnel = decode_tunnel(&node, &Array::try_from(map(ebpf, TUNNEL)?)?.get(&0, 0)?);
     Ok(Tables {
-        node: if node.underlay_ifindex == 0 { None } else { Some(NodeEntry::decode(&node)?) },
+        node: if node.underlay_ifindex == 0 {
+            None
+        } else {
+            Some(NodeEntry { tunnel, ..NodeEntry::decode(&node)? })
+        },
         networks: entries(ebpf, NETWORKS, Encode::decode, Encode::decode)?,
         fdb: entries(ebpf, FDB, Encode::decode, Encode::decode)?,
         neighbours: entries(ebpf, NEIGHBOURS, Encode::decode, |value: &Neighbour| {
@@ -80,7 +86,12 @@ fn vteps(ebpf: &Ebpf) -> Result<BTreeMap<IpAddr, VtepEntry>> {
 pub(super) fn apply(ebpf: &mut Ebpf, action: &TableAction) -> Result<()> {
     match action {
         TableAction::PutNode(entry) => {
-            change_node(ebpf, |node| *node = abi::Node { flags: node.flags, ..entry.encode() })
+            let tunnel = ebpf.map_mut(TUNNEL).context("the BPF object has no map TUNNEL")?;
+            Array::try_from(tunnel)?.set(0, encode_tunnel(entry.tunnel), 0)?;
+            let new = entry.encode();
+            change_node(ebpf, |node| {
+                *node = abi::Node { flags: node.flags & !node_flag::TUNNEL | new.flags, ..new }
+            })
         }
         TableAction::PutNetwork(vni, network) => put(ebpf, NETWORKS, vni.encode(), network.encode()),
         TableAction::DeleteNetwork(vni) => delete::<_, abi::Network>(ebpf, NETWORKS, vni.encode()),
@@ -113,7 +124,7 @@ pub(super) fn apply(ebpf: &mut Ebpf, action: &TableAction) -> Result<()> {
     }
 }
 
-/// Changes the node's entry. Its flags are written with the service tables, and all other fields with the node.
+/// Changes the node's entry. Its flags about services are written with the service tables, and all else with the node.
 fn change_node(ebpf: &mut Ebpf, change: impl FnOnce(&mut abi::Node)) -> Result<()> {
     let map = ebpf.map_mut(NODE).context("the BPF object has no map NODE")?;
     let mut array: Array<_, abi::Node> = Array::try_from(map)?;

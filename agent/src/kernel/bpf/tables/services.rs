@@ -10,7 +10,7 @@ use overlay_abi::map::{
     BACKENDS, BOUND_PORTS, CLIENTS, HOST_ADDRESSES, LOCAL_BACKENDS, MAGLEV, NODE, PORTS, SERVICES, VIPS,
 };
 use overlay_abi::services::{
-    self as abi, Backend, BoundPortKey, Port, Service, Vip, port_index, service_flag,
+    self as abi, Backend, BoundPortKey, Port, Service, Vip, node_flag, port_index, service_flag,
 };
 use overlay_abi::{Node, VtepKey};
 
@@ -87,7 +87,9 @@ pub(in crate::kernel::bpf) fn apply(ebpf: &mut Ebpf, action: &ServiceAction) -> 
         ServiceAction::DeleteAddress(address) => {
             delete::<_, u32>(ebpf, HOST_ADDRESSES, VtepKey { address: address.encode() })
         }
-        ServiceAction::SetLookups(lookups) => super::change_node(ebpf, |node| node.flags = lookups.encode()),
+        ServiceAction::SetLookups(lookups) => super::change_node(ebpf, |node| {
+            node.flags = node.flags & node_flag::TUNNEL | lookups.encode();
+        }),
     }
 }
 

@@ -239,6 +239,7 @@ fn initial() -> State {
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
         level: Level::BASE,
+        encryption: Default::default(),
     };
     let node = |number: u8| {
         let (hostname, addr) = (format!("n{number}"), [192, 0, 2, number].into());

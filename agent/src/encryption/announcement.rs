@@ -1,0 +1,66 @@
+//! Tells the managers this node's public key and port, and behind NAT its private address, whenever they have others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay::api::ApiError;
+use overlay::intent::{Command, SetTunnel};
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::keys;
+use crate::kernel::netlink::Netlink;
+use crate::state::{AgentState, MemberHandle};
+use crate::store::Store;
+
+/// The least time between two looks.
+const PAUSE: Duration = Duration::from_millis(200);
+/// The pause after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(port: u16, store: Store, mut state: watch::Receiver<Arc<AgentState>>) {
+    let mut last_error = None;
+    while state.changed().await.is_ok() {
+        let member = state.borrow_and_update().member.clone();
+        let Some(member) =
+            member.filter(|it| it.intent().encryption().needs_tunnel() && it.speaks_for_node())
+        else {
+            continue;
+        };
+        let announced = async {
+            if let Some(request) = request(port, &store, &member).await? {
+                member.log.propose(Command::SetTunnel(request)).await?;
+            }
+            Ok::<(), ApiError>(())
+        };
+        let error = announced.await.err().map(|error| error.error);
+        drop(member);
+        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+            warn!(error, "the managers do not have this node's end of the tunnel yet");
+        }
+        tokio::time::sleep(if error.is_some() { RETRY_INTERVAL } else { PAUSE }).await;
+        last_error = error;
+    }
+}
+
+/// What the managers should be told, unless they know it.
+///
+/// # Errors
+/// The store cannot be read or written.
+pub async fn request(port: u16, store: &Store, member: &MemberHandle) -> Result<Option<SetTunnel>, ApiError> {
+    let intent = member.intent();
+    let Some(own) = intent.nodes.get(&member.node) else { return Ok(None) };
+    let key = keys::newest(store, own.tunnel.as_ref().map(|tunnel| tunnel.key))?;
+    let known_private = own.nat().and_then(|nat| nat.private);
+    let private = match own.nat() {
+        Some(_) => {
+            let manager = intent.managers().next().map(|manager| manager.addr);
+            let source = async { Netlink::open()?.source_towards(manager).await };
+            source.await.ok().or(known_private)
+        }
+        None => None,
+    };
+    let is_known =
+        own.tunnel.as_ref().is_some_and(|it| (it.key, it.port, known_private) == (key, port, private));
+    Ok((!is_known).then_some(SetTunnel { node: own.id, key, port, private }))
+}

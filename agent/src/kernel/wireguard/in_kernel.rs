@@ -1,0 +1,146 @@
+//! The kernel's WireGuard, over generic netlink (`linux/wireguard.h`).
+
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use ipnet::IpNet;
+use netlink_packet_core::{Emitable, ParseableParametrized as _};
+use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
+use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
+use netlink_packet_generic::{GenlFamily, GenlHeader};
+use netlink_packet_wireguard::{
+    WireguardAddressFamily as Family, WireguardAllowedIp, WireguardAllowedIpAttr as AllowedAttribute,
+    WireguardAttribute as Attribute, WireguardCmd, WireguardMessage, WireguardPeer,
+    WireguardPeerAttribute as PeerAttribute, WireguardPeerFlags,
+};
+use netlink_sys::protocols::NETLINK_GENERIC;
+use overlay::model::TunnelKey;
+use overlay::tunnel::{Device, Peer, SecretKey, Step};
+
+use crate::kernel::netlink::exchange::{Exchange, attributes};
+
+/// The length of generic netlink's header.
+const HEADER: usize = 4;
+/// The steps in one request. An attribute has at most 64 KiB.
+const BATCH: usize = 128;
+
+/// Whether the kernel has WireGuard. The question makes it load the module.
+pub fn is_available() -> bool {
+    open().is_ok()
+}
+
+/// Returns a socket, and the number that the kernel has given to WireGuard's messages.
+fn open() -> io::Result<(Exchange, u16)> {
+    let exchange = Exchange::open(NETLINK_GENERIC)?;
+    let name = GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().to_owned());
+    let request = encode(&GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![name] });
+    let answer = exchange.get(libc::GENL_ID_CTRL as u16, &request)?;
+    let family = attributes(answer.body().get(HEADER..).unwrap_or_default())
+        .find(|(kind, _)| i32::from(*kind) == libc::CTRL_ATTR_FAMILY_ID)
+        .and_then(|(_, value)| value.first_chunk().copied());
+    Ok((exchange, u16::from_ne_bytes(family.ok_or(ErrorKind::InvalidData)?)))
+}
+
+fn encode(message: &(impl GenlFamily + Emitable)) -> Vec<u8> {
+    let mut bytes = vec![0; HEADER + message.buffer_len()];
+    GenlHeader { cmd: message.command(), version: message.version() }.emit(&mut bytes);
+    message.emit(&mut bytes[HEADER..]);
+    bytes
+}
+
+pub(super) fn read(name: &str) -> Result<Device> {
+    let (exchange, family) = open()?;
+    let request =
+        WireguardMessage { cmd: WireguardCmd::GetDevice, attributes: vec![Attribute::IfName(name.into())] };
+    let header = GenlHeader { cmd: request.command(), version: request.version() };
+    let mut device = Device::default();
+    for part in exchange.dump(family, &encode(&request))? {
+        let body = part.body().get(HEADER..).unwrap_or_default();
+        for attribute in WireguardMessage::parse_with_param(body, header)?.attributes {
+            match attribute {
+                Attribute::PrivateKey(secret) => device.secret = Some(SecretKey(secret)),
+                Attribute::ListenPort(port) => device.port = port,
+                Attribute::Peers(peers) => peers.into_iter().for_each(|peer| read_peer(&mut device, peer.0)),
+                _ => {}
+            }
+        }
+    }
+    Ok(device)
+}
+
+/// A peer may continue in the next part of the answer, with only its key and further addresses.
+fn read_peer(device: &mut Device, attributes: Vec<PeerAttribute>) {
+    let key = attributes.iter().find_map(|attribute| match attribute {
+        PeerAttribute::PublicKey(key) => Some(TunnelKey(*key)),
+        _ => None,
+    });
+    let Some(key) = key else { return };
+    let peer: &mut Peer = device.peers.entry(key).or_default();
+    for attribute in attributes {
+        match attribute {
+            PeerAttribute::Endpoint(endpoint) => peer.endpoint = Some(endpoint),
+            PeerAttribute::PersistentKeepalive(seconds) => peer.keepalive = seconds,
+            PeerAttribute::LastHandshake(time) if time.seconds > 0 => {
+                peer.handshake = Some(Duration::from_secs(time.seconds.unsigned_abs()));
+            }
+            PeerAttribute::RxBytes(bytes) => peer.received = bytes,
+            PeerAttribute::TxBytes(bytes) => peer.sent = bytes,
+            PeerAttribute::AllowedIps(allowed) => peer.allowed.extend(allowed.iter().filter_map(subnet)),
+            _ => {}
+        }
+    }
+}
+
+fn subnet(allowed: &WireguardAllowedIp) -> Option<IpNet> {
+    let (mut address, mut length) = (None, None);
+    for attribute in &allowed.0 {
+        match attribute {
+            AllowedAttribute::IpAddr(value) => address = Some(*value),
+            AllowedAttribute::Cidr(value) => length = Some(*value),
+            _ => {}
+        }
+    }
+    IpNet::new(address?, length?).ok()
+}
+
+pub(super) fn apply(name: &str, steps: &[Step]) -> Result<()> {
+    let (exchange, family) = open()?;
+    for batch in steps.chunks(BATCH) {
+        let (mut attributes, mut peers) = (vec![Attribute::IfName(name.into())], Vec::new());
+        for step in batch {
+            match *step {
+                Step::SetSecret(secret) => attributes.push(Attribute::PrivateKey(secret.0)),
+                Step::SetPort(port) => attributes.push(Attribute::ListenPort(port)),
+                Step::RemovePeer(key) => peers.push(peer(key, WireguardPeerFlags::RemoveMe, [])),
+                Step::PutPeer { key, allowed, endpoint, keepalive } => {
+                    let always = [PeerAttribute::PersistentKeepalive(keepalive), only(allowed)];
+                    let all = always.into_iter().chain(endpoint.map(PeerAttribute::Endpoint));
+                    peers.push(peer(key, WireguardPeerFlags::ReplaceAllowedIps, all));
+                }
+            }
+        }
+        attributes.push(Attribute::Peers(peers));
+        exchange.command(family, &encode(&WireguardMessage { cmd: WireguardCmd::SetDevice, attributes }))?;
+    }
+    Ok(())
+}
+
+fn peer(
+    key: TunnelKey,
+    flags: WireguardPeerFlags,
+    rest: impl IntoIterator<Item = PeerAttribute>,
+) -> WireguardPeer {
+    WireguardPeer(
+        [PeerAttribute::PublicKey(key.0), PeerAttribute::Flags(flags)].into_iter().chain(rest).collect(),
+    )
+}
+
+fn only(address: IpAddr) -> PeerAttribute {
+    PeerAttribute::AllowedIps(vec![WireguardAllowedIp(vec![
+        AllowedAttribute::Family(if address.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 }),
+        AllowedAttribute::IpAddr(address),
+        AllowedAttribute::Cidr(IpNet::from(address).prefix_len()),
+    ])])
+}

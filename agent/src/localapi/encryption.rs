@@ -1,0 +1,98 @@
+//! Turns encryption on and off, and replaces this node's key. The leader completes a change.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use overlay::api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
+use overlay::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
+use overlay::model::{Level, NodeId, Tunnel, TunnelStage};
+use overlay::tunnel::without_session;
+
+use super::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::clock;
+use crate::cluster_api::wait_until_applied;
+use crate::encryption::{announcement, keys};
+use crate::error::not_member;
+use crate::state::{MemberHandle, TunnelState};
+
+/// How long a new key may take to reach this node's device.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns the state of the cluster's encryption. During a change, all nodes are asked what they lack.
+pub(super) async fn progress(State(context): State<Context>) -> ApiResult<EncryptionProgress> {
+    let member = context.member()?;
+    let encryption = member.intent().encryption();
+    let laggards = match encryption.step {
+        Some(_) => context.readiness.laggards(&member, encryption).await,
+        None => Vec::new(),
+    };
+    let waiting_for = laggards.into_iter().map(|(node, answer)| AwaitedNode {
+        hostname: node.hostname,
+        cause: answer
+            .unwrap_or_else(|_| "its agent does not answer; start it, or remove the node".to_owned()),
+    });
+    Ok(Json(EncryptionProgress { waiting_for: waiting_for.collect(), ..without_nodes(encryption) }))
+}
+
+fn without_nodes(encryption: Encryption) -> EncryptionProgress {
+    EncryptionProgress { state: encryption.into(), stage: encryption.stage, waiting_for: Vec::new() }
+}
+
+/// Begins to turn encryption on or off. Nothing changes if a node answers that it cannot encrypt.
+pub(super) async fn change(State(context): State<Context>, body: Body) -> ApiResult<EncryptionProgress> {
+    let EncryptionChange { on } = parse(&body)?;
+    let member = context.member()?;
+    consistency::sync_replica(&member).await?;
+    let intent = member.intent();
+    if intent.encryption().wanted != on {
+        if on && intent.encryption().stage == TunnelStage::Off && intent.is_manager(member.node) {
+            intent.check_level(Level::FOURTH)?;
+            check_hosts(&context, &member).await?;
+        }
+        member.log.propose(Command::SetEncryption { wanted: on }).await?;
+    }
+    Ok(Json(without_nodes(member.intent().encryption())))
+}
+
+async fn check_hosts(context: &Context, member: &MemberHandle) -> Result<(), ApiError> {
+    let laggards =
+        context.readiness.laggards(member, Encryption { wanted: true, ..Encryption::default() }).await;
+    let unfit: Vec<_> =
+        laggards.into_iter().filter_map(|(node, answer)| Some((node.hostname, answer.ok()?))).collect();
+    let Some((_, first)) = unfit.first() else { return Ok(()) };
+    let alike: Vec<&str> =
+        unfit.iter().filter(|(_, lack)| lack == first).map(|(hostname, _)| &**hostname).collect();
+    let (cause, cure) = first.split_once("; ").unwrap_or((first, "see `overlayctl status`"));
+    let error = ApiError::new(ErrorCode::Conflict, format!("{} cannot encrypt: {cause}", alike.join(", ")));
+    Err(error.hint(format!(
+        "nothing has changed; on {}: {cure}",
+        if alike.len() == 1 { alike[0] } else { "each" }
+    )))
+}
+
+/// Replaces this node's key for the tunnel, and returns what the other nodes know of its tunnel now.
+pub(super) async fn rotate_key(State(context): State<Context>) -> ApiResult<Tunnel> {
+    let mut member = context.member()?;
+    member.check_is_node()?;
+    consistency::sync_replica(&member).await?;
+    let own = |intent: &Intent| intent.nodes.get(&member.node).and_then(|own| own.tunnel.clone());
+    let known = own(&member.intent()).ok_or(IntentError::from(EncryptionError::NotEncrypted))?;
+    keys::create(&context.store, Some(known.key))?;
+    if let Some(request) = announcement(context.config.tunnel_port, &context.store, &member).await? {
+        member.log.propose(Command::SetTunnel(request)).await?;
+    }
+    let intent = member.intent();
+    let tunnel = own(&intent).ok_or_else(not_member)?;
+    wait_until_applied(&mut member.applied, intent.version, APPLY_TIMEOUT).await;
+    Ok(Json(tunnel))
+}
+
+/// The tunnel of the node `me`, for `status`.
+pub(super) fn status(intent: &Intent, me: NodeId, tunnel: &TunnelState) -> TunnelStatus {
+    TunnelStatus {
+        device: tunnel.device.name.clone(),
+        in_user_space: tunnel.device.in_user_space,
+        announced: intent.nodes.get(&me).and_then(|own| own.tunnel.clone()),
+        without_session: without_session(intent, me, &tunnel.wireguard, clock::since_epoch()),
+    }
+}

@@ -1,0 +1,179 @@
+//! The reconciler's steps for the tunnel of an encrypted cluster. The device comes first, because the tables name it. Its peers
+//! come last, when programs guard it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use overlay::model::TunnelStage;
+use overlay::reconcile::links::{LinkAction, TunnelDevice};
+use overlay::tunnel::{Peers, Step};
+use overlay_abi::mark_for_tunnel;
+use tracing::{debug, info};
+
+use super::{Pass, ReconcileInput, Reconciler};
+use crate::clock;
+use crate::kernel::netlink::{OverlayDevices, TunnelRoutes};
+use crate::kernel::wireguard;
+use crate::state::TunnelState;
+
+/// The MTU of the device while the underlay is unknown. It allows IPv6.
+const MTU_UNKNOWN: u16 = 1280;
+
+/// What the reconciler remembers of the tunnel.
+#[derive(Default)]
+pub(super) struct Tunnel {
+    peers: Peers,
+    state: Option<TunnelState>,
+    /// The index of the device to which `state` belongs, unless that must be read again.
+    read_from: Option<u32>,
+    /// The index of the device that this agent has completed, and the address that it has given it.
+    completed: Option<(u32, Option<IpAddr>)>,
+    /// The routes, if they are known.
+    routes: Option<Option<TunnelRoutes>>,
+}
+
+impl Tunnel {
+    pub(super) fn forget(&mut self) {
+        self.read_from = None;
+        // Where there should be no routes, nobody makes any.
+        self.routes.take_if(|routes| routes.is_some());
+    }
+}
+
+impl Reconciler {
+    /// The tunnel, if this node has one.
+    pub const fn tunnel(&self) -> Option<&TunnelState> {
+        self.tunnel.state.as_ref()
+    }
+
+    /// Creates, completes or removes the device.
+    pub(super) async fn tunnel_device(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
+        let name = self.config.tunnel_device.clone();
+        let observed = self.interfaces().await?.tunnel(&name);
+        let is_wanted = input.intent.encryption().stage != TunnelStage::Off;
+        match (is_wanted, &observed) {
+            (true, None) => {
+                pass.record(
+                    &format!("create the WireGuard device {name}"),
+                    self.netlink.create_tunnel(&name).await,
+                );
+            }
+            (false, Some((device, _))) if !device.in_user_space => {
+                let action = LinkAction::Delete(name.clone());
+                info!(%action, "device");
+                pass.record(&action, self.netlink.apply(&action).await);
+            }
+            (false, None) => return Ok(()),
+            (_, Some(_)) => {}
+        }
+        let Some(interfaces) = &mut self.interfaces else { return Ok(()) };
+        if observed.is_none() || !is_wanted {
+            self.netlink.update_named(interfaces, &name).await?;
+        }
+        let Some((device, index)) = interfaces.tunnel(&name) else { return Ok(()) };
+        let own = input.intent.nodes.get(&input.me);
+        let address = own.filter(|own| own.nat().is_some()).map(|own| own.addr);
+        let mtu = input.underlay.map_or(device.mtu.max(MTU_UNKNOWN), |underlay| underlay.mtu);
+        let is_complete = self.tunnel.completed == Some((index, address))
+            && address.is_none_or(|address| interfaces.addresses().contains(&address))
+            && (!is_wanted || device.up && device.mtu == mtu);
+        if is_complete {
+            return Ok(());
+        }
+        let mut result = Ok(());
+        if is_wanted {
+            info!(name, mtu, "bring the tunnel up");
+            result = self.netlink.complete_tunnel(&name, mtu).await;
+        }
+        if result.is_ok() {
+            result = self.netlink.set_tunnel_address(index, address).await;
+        }
+        self.netlink.update_named(interfaces, &name).await?;
+        // Routes go when their device goes down.
+        self.tunnel.forget();
+        self.tunnel.completed = result.is_ok().then_some((index, address));
+        pass.record(&format!("set up the WireGuard device {name}"), result);
+        Ok(())
+    }
+
+    /// Sets the key, the peers and the routes.
+    pub(super) async fn tunnel_peers(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        observed: &OverlayDevices,
+        pass: &mut Pass,
+    ) {
+        let device =
+            observed.links.tunnel.as_ref().zip(observed.ifindexes.get(&self.config.tunnel_device).copied());
+        let is_wanted = input.intent.encryption().stage != TunnelStage::Off;
+        match device {
+            Some((device, index)) if is_wanted => {
+                let result = self.configure_wireguard(input, device, index);
+                pass.record(&"set the tunnel's key and peers", result);
+            }
+            // Only its program removes a device in user space.
+            Some((device, _)) if self.tunnel.state.take().is_some() => {
+                let result = wireguard::read(device).and_then(|state| {
+                    wireguard::apply(device, &Peers::removals(input.intent, input.me, &state))
+                });
+                pass.record(&"remove the tunnel's peers", result);
+            }
+            _ => self.tunnel.state = None,
+        }
+        let routes = match (device, input.underlay) {
+            _ if !is_wanted => None,
+            (Some((_, device)), Some(underlay)) => {
+                let paths = input.reachability.path_mtus.iter().map(|(peer, mtu)| (*peer, *mtu));
+                Some(TunnelRoutes {
+                    device,
+                    source: underlay.vtep,
+                    mark: mark_for_tunnel(self.mark),
+                    has_nat: input.intent.nodes_behind_nat().next().is_some(),
+                    is_behind_nat: input.intent.nodes.get(&input.me).is_some_and(|own| own.nat().is_some()),
+                    narrow_paths: paths.filter(|(peer, mtu)| peer.is_ipv4() && *mtu < underlay.mtu).collect(),
+                })
+            }
+            _ => return,
+        };
+        if self.tunnel.routes.as_ref() != Some(&routes) {
+            let result = self.netlink.set_tunnel_routes(self.config.data_port, routes.as_ref()).await;
+            self.tunnel.routes = result.is_ok().then_some(routes);
+            pass.record(&"route packets into the tunnel", result);
+        }
+    }
+
+    fn configure_wireguard(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        device: &TunnelDevice,
+        index: u32,
+    ) -> Result<()> {
+        let Tunnel { peers, state, read_from, .. } = &mut self.tunnel;
+        let is_current = read_from.take() == Some(index) && input.intent.encryption().step.is_none();
+        let mut wireguard = match state.take().filter(|_| is_current) {
+            Some(state) => state.wireguard,
+            None => Arc::new(wireguard::read(device)?),
+        };
+        let steps = if input.underlay.is_some() {
+            let secret = input.tunnel_secret.context("this node has no key yet")?;
+            let port = self.config.tunnel_port;
+            let secret = (wireguard.secret != Some(secret)).then_some(Step::SetSecret(secret));
+            let port = (wireguard.port != port).then_some(Step::SetPort(port));
+            let peers = peers.plan(input.intent, input.me, &wireguard, clock::since_boot());
+            port.into_iter().chain(secret).chain(peers).collect()
+        } else {
+            // A clone with the node's key would draw the node's packets to itself.
+            Peers::removals(input.intent, input.me, &wireguard)
+        };
+        if !steps.is_empty() {
+            debug!(?steps, "tunnel");
+            wireguard::apply(device, &steps)?;
+            wireguard = Arc::new(wireguard::read(device)?);
+        }
+        // A handshake that is missing may come at any moment.
+        *read_from = wireguard.peers.values().all(|peer| peer.handshake.is_some()).then_some(index);
+        *state = Some(TunnelState { device: device.clone(), wireguard, found: peers.found() });
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! The tunnel of an encrypted cluster: one WireGuard device on each node, with all other nodes as its peers.
+//!
+//! VXLAN goes through it with the addresses that it has in clear, so no table and no flow changes when encryption is turned on or
+//! off. A peer may send only from its node's address, which therefore proves the sender.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `peers` | which peers the device has, and where their packets go |
+//! | [`uapi`] | the text with which a WireGuard in user space is configured |
+
+mod peers;
+#[cfg(test)]
+mod tests;
+pub mod uapi;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+pub use self::peers::Peers;
+use crate::intent::Intent;
+use crate::model::{NodeId, TunnelKey, UnderlayFamily};
+
+/// WireGuard uses the keys of a handshake for this long.
+const SESSION_LIFETIME: Duration = Duration::from_secs(180);
+
+/// A private key of WireGuard. `Debug` does not print it.
+#[derive(Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct SecretKey(pub [u8; 32]);
+
+impl SecretKey {
+    /// Makes a key of random bytes, with the bits that WireGuard would change (RFC 7748, section 5).
+    pub const fn new(mut random: [u8; 32]) -> Self {
+        random[0] &= 0xf8;
+        random[31] = random[31] & 0x7f | 0x40;
+        Self(random)
+    }
+}
+
+impl std::fmt::Debug for SecretKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SecretKey(…)")
+    }
+}
+
+/// The state of a WireGuard device.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Device {
+    /// Its private key.
+    pub secret: Option<SecretKey>,
+    /// Its port, UDP.
+    pub port: u16,
+    /// Its peers.
+    pub peers: BTreeMap<TunnelKey, Peer>,
+}
+
+/// The state of a peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Peer {
+    /// The addresses that it has inside of the tunnel.
+    pub allowed: Vec<IpNet>,
+    /// Where its packets go. WireGuard changes this to where its latest packet came from.
+    pub endpoint: Option<SocketAddr>,
+    /// After how many idle seconds it gets an empty packet; 0 for never.
+    pub keepalive: u16,
+    /// The time of the latest handshake, since the Unix epoch.
+    pub handshake: Option<Duration>,
+    /// The bytes that it has sent.
+    pub received: u64,
+    /// The bytes that were sent to it.
+    pub sent: u64,
+}
+
+impl Peer {
+    /// Whether a handshake has succeeded whose keys are still in use. `now` is since the Unix epoch.
+    pub fn has_session(&self, now: Duration) -> bool {
+        self.handshake.is_some_and(|handshake| now.saturating_sub(handshake) < SESSION_LIFETIME)
+    }
+}
+
+/// One change of a device.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// Sets its private key.
+    SetSecret(SecretKey),
+    /// Sets its port.
+    SetPort(u16),
+    /// Adds or changes a peer.
+    PutPeer {
+        /// The peer's key.
+        key: TunnelKey,
+        /// Its only address inside of the tunnel.
+        allowed: IpAddr,
+        /// Its new endpoint, if that changes.
+        endpoint: Option<SocketAddr>,
+        /// See [`Peer::keepalive`].
+        keepalive: u16,
+    },
+    /// Removes a peer, and ends its session.
+    RemovePeer(TunnelKey),
+}
+
+/// The MTU of a tunnel over an underlay with this MTU. WireGuard pads packets to a multiple of 16 bytes, up to the sender's
+/// MTU. With such a multiple, a larger node's padding does not exceed a smaller node's card.
+pub const fn mtu(underlay: u16, family: UnderlayFamily) -> u16 {
+    /// UDP's header, WireGuard's header, and its authentication tag.
+    const OVERHEAD: u16 = 8 + 16 + 16;
+    const IPV6_MIN_MTU: u16 = 1280;
+    match family {
+        UnderlayFamily::V4 => underlay.saturating_sub(20 + OVERHEAD) & !15,
+        UnderlayFamily::V6 if underlay < IPV6_MIN_MTU + 40 + OVERHEAD => IPV6_MIN_MTU,
+        UnderlayFamily::V6 => (underlay - 40 - OVERHEAD) & !15,
+    }
+}
+
+/// The other nodes with which the node `me` has no session, by their host names.
+pub fn without_session(intent: &Intent, me: NodeId, device: &Device, now: Duration) -> Vec<String> {
+    let others = intent.nodes.values().filter(|node| node.id != me);
+    let lacking = others.filter(|node| {
+        let peer = node.tunnel.as_ref().and_then(|tunnel| device.peers.get(&tunnel.key));
+        !peer.is_some_and(|peer| peer.has_session(now))
+    });
+    let mut hostnames: Vec<String> = lacking.map(|node| node.hostname.clone()).collect();
+    hostnames.sort_unstable();
+    hostnames
+}
