@@ -150,7 +150,15 @@ impl AddressWatch {
             _ => vec![known.addr, addresses.advertised],
         };
         let credentials = self.credentials.current();
-        let home = match (find_original(&credentials.identity, intent, places).await, standing) {
+        let original = find_original(&credentials.identity, intent, places).await;
+        // An address that has come meanwhile leads to this agent itself.
+        let is_own = async |address| read_host(&self.config).await.is_ok_and(|host| host.has(address));
+        if let Some(address) = original
+            && is_own(address).await
+        {
+            return;
+        }
+        let home = match (original, standing) {
             (Some(original), _) => {
                 warn!(%original, "another host answers as this node; this one is a clone, and stays silent");
                 self.credentials.suspend(Standing::Clone(original).explain(addresses.listen));
