@@ -8,13 +8,13 @@ use crate::api::EndpointAttach;
 use crate::attach::AttachContext;
 use crate::facts::{NodeFact, View};
 use crate::intent::{
-    self, CaKeys, Cluster, Command, CreateNetwork, CreateService, GossipKeys, Intent, IntentError, Reply,
-    Secrets, State,
+    self, AdmitNode, CaKeys, Cluster, Command, CreateNetwork, CreateService, Encryption, GossipKeys, Intent,
+    IntentError, Reply, Secrets, State,
 };
 use crate::model::{
-    Attachment, Availability, DefaultRoute, EndpointId, Level, MacAddr, NetnsId, NetnsRef, Network,
+    Attachment, Availability, DefaultRoute, EndpointId, Level, MacAddr, Nat, NetnsId, NetnsRef, Network,
     NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId,
-    ServiceMembership, ServiceOptions, Weight,
+    ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
 };
 
 pub(crate) fn node_id(n: u8) -> NodeId {
@@ -66,7 +66,7 @@ pub(crate) fn init() -> Command {
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
         level: Level::BASE,
-        encryption: Default::default(),
+        encryption: Encryption::default(),
     };
     let ca = CaKeys { cert: text("certificate"), key: text("private").into() };
     let secrets = Secrets {
@@ -94,6 +94,26 @@ pub(crate) fn cluster(nodes: u8) -> Intent {
         apply(&mut intent, &Command::PutNode(node(n))).unwrap();
     }
     intent
+}
+
+/// The tunnel of node `n`.
+pub(crate) fn tunnel(n: u8) -> Tunnel {
+    Tunnel { key: TunnelKey([n; 32]), port: 7945, nat: None }
+}
+
+/// An encrypted cluster with the nodes 1 to `nodes`.
+pub(crate) fn encrypted(nodes: u8) -> Intent {
+    let mut intent = cluster(nodes);
+    intent.cluster.as_mut().unwrap().encryption = Encryption::ON;
+    (1..=nodes).zip(intent.nodes.values_mut()).for_each(|(n, node)| node.tunnel = Some(tunnel(n)));
+    intent
+}
+
+/// Node `n` joins with its tunnel. With `private`, it is behind NAT at 192.168.1.`private`.
+pub(crate) fn joins(n: u8, private: Option<u8>) -> Command {
+    let nat = private.map(|last| Nat { private: Some([192, 168, 1, last].into()), public: None });
+    let node = Node { tunnel: Some(Tunnel { nat, ..tunnel(n) }), ..node(n) };
+    Command::AdmitNode(AdmitNode { node, issuer: "certificate".to_owned(), replaces: None })
 }
 
 pub(crate) fn create(n: u8, name: &str, subnets: &[&str]) -> CreateNetwork {

@@ -8,6 +8,7 @@ use super::blame::{Blamed, Spot, blame};
 use super::text::list;
 use crate::api::Finding;
 use crate::facts::{Knock, Path};
+use crate::intent::Intent;
 use crate::model::{Node, NodeId, Seconds, Severity};
 
 type Paths = BTreeMap<(NodeId, NodeId), Path>;
@@ -16,6 +17,8 @@ type Paths = BTreeMap<(NodeId, NodeId), Path>;
 enum Fault {
     Cut,
     DataPort,
+    /// Two nodes behind NAT that cannot reach each other.
+    Apart,
     Loss,
     Narrow,
     GossipPort,
@@ -26,8 +29,14 @@ enum Fault {
 
 impl Fault {
     /// The faults of a path, without those that follow from another. `back` is the same path as the other node has found it.
-    fn all_of(path: &Path, back: Option<&Path>) -> Vec<Self> {
+    fn all_of(path: &Path, back: Option<&Path>, ends: [&Node; 2]) -> Vec<Self> {
         let either = |holds: fn(&Path) -> bool| holds(path) || back.is_some_and(holds);
+        // The agents' own packets to a node behind NAT need the tunnel, too.
+        match ends.map(|node| node.nat().is_some()) {
+            [true, true] if either(|path| path.is_silent) => return vec![Self::Apart],
+            [true, _] | [_, true] if either(|path| path.is_silent) => return vec![Self::DataPort],
+            _ => {}
+        }
         if either(|path| path.is_silent && path.knocks().iter().all(|knock| knock.is_closed())) {
             return vec![Self::Cut];
         }
@@ -45,7 +54,7 @@ impl Fault {
         faults.into_iter().filter(|(_, holds)| *holds).map(|(fault, _)| fault).collect()
     }
 
-    fn evidence(self, from: &str, to: &Node, path: &Path) -> String {
+    fn evidence(self, intent: &Intent, from: &str, to: &Node, path: &Path) -> String {
         let name = to.display_name();
         let closed = |knock, what: &str, port| match knock {
             Knock::Refused => Some(format!("{what} {port} is refused")),
@@ -54,7 +63,7 @@ impl Fault {
         };
         let observed = match self {
             Self::Cut => "no answer on any port".to_owned(),
-            Self::DataPort => format!("no reply to echoes on UDP {}", to.data_port),
+            Self::DataPort | Self::Apart => format!("no reply to echoes on UDP {}", intent.traffic_port(to)),
             Self::Loss => format!("{} % of the echoes get no reply", path.loss_percent.unwrap_or(0)),
             Self::Narrow => {
                 format!("packets of {} bytes arrive, and those of full size do not", path.narrow.unwrap_or(0))
@@ -82,7 +91,9 @@ pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Fi
     paths.retain(|(from, to), _| !absent.contains_key(from) && !absent.contains_key(to));
     let mut pairs = BTreeMap::<Fault, Vec<_>>::new();
     for ((from, to), path) in &paths {
-        for fault in Fault::all_of(path, paths.get(&(*to, *from))) {
+        for fault in
+            Fault::all_of(path, paths.get(&(*to, *from)), [from, to].map(|id| &examination.intent.nodes[id]))
+        {
             pairs.entry(fault).or_default().push((*from, *to));
         }
     }
@@ -102,7 +113,8 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         Spot::Everywhere => "between all nodes".to_owned(),
     };
     let affected = || blamed.pairs.iter().map(|pair| &paths[pair]);
-    let Node { data_port, gossip_port, api_port, .. } = nodes[&blamed.pairs[0].1];
+    let target @ &Node { gossip_port, api_port, .. } = &nodes[&blamed.pairs[0].1];
+    let data_port = examination.intent.traffic_port(target);
     let traffic =
         format!("traffic between {} and other hosts", examination.endpoints_on(blamed.nodes.clone()));
     let allow = |port| {
@@ -115,6 +127,23 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             format!("No packets pass {at}"),
             traffic,
             "check the routes, and the firewalls on the way".to_owned(),
+        ),
+        Fault::Apart => (
+            "nat_between_nodes",
+            Severity::Error,
+            format!("Nodes behind NAT cannot meet {at}"),
+            format!("{traffic} behind NAT; their clients get other backends"),
+            format!(
+                "a router changes ports for each destination: forward UDP {data_port} on it to its node, or keep containers that \
+                 need each other apart from that node"
+            ),
+        ),
+        Fault::DataPort if examination.intent.encryption().sends() => (
+            "tunnel_blocked",
+            Severity::Error,
+            format!("The tunnel carries no packets {at}"),
+            traffic,
+            allow(format!("UDP {data_port}")),
         ),
         Fault::DataPort => (
             "data_port_blocked",
@@ -185,7 +214,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         ),
     };
     let evidence = |pair @ (from, to): &(NodeId, NodeId)| {
-        fault.evidence(&nodes[from].hostname, &nodes[to], &paths[pair])
+        fault.evidence(examination.intent, &nodes[from].hostname, &nodes[to], &paths[pair])
     };
     Finding {
         kind: kind.to_owned(),

@@ -31,6 +31,11 @@ impl Encryption {
         *self == Self::default()
     }
 
+    /// Whether nodes send through the tunnel.
+    pub fn sends(&self) -> bool {
+        self.stage >= TunnelStage::Sending
+    }
+
     /// Whether nodes need keys and WireGuard.
     pub fn needs_tunnel(&self) -> bool {
         self.wanted || self.stage != TunnelStage::Off
@@ -54,6 +59,12 @@ impl Intent {
     /// The state of the cluster's encryption.
     pub fn encryption(&self) -> Encryption {
         self.cluster.as_ref().map(|cluster| cluster.encryption).unwrap_or_default()
+    }
+
+    /// The UDP port at which endpoints' packets reach a node: that of its tunnel, or else its data port.
+    pub fn traffic_port(&self, node: &Node) -> u16 {
+        let tunnel = node.tunnel.as_ref().filter(|_| self.encryption().sends());
+        tunnel.map_or(node.data_port, |tunnel| tunnel.port)
     }
 
     /// The nodes that are behind NAT.

@@ -233,9 +233,10 @@ impl<'a, 'e> Walk<'a, 'e> {
             left.peer.and_then(|vtep| roster.node_at(vtep)).or(receiver.map(|receiver| receiver.owner));
         match (peer.filter(|peer| *peer != node), receiver) {
             (Some(peer), _) => {
+                let how = if roster.intent.encryption().sends() { "through the tunnel" } else { "in VXLAN" };
                 add(
                     TraceStage::Node,
-                    format!("{hostname} sends {it} to {} in VXLAN", roster.intent.hostname(peer)),
+                    format!("{hostname} sends {it} to {} {how}", roster.intent.hostname(peer)),
                 );
                 Next::Tunnel(peer)
             }

@@ -423,7 +423,8 @@ impl Report<'_> {
     }
 
     fn lost(&self, what: &str, from: NodeId, to: NodeId) -> Fault {
-        let port = self.roster.intent.nodes.get(&to).map(|node| node.data_port).unwrap_or_default();
+        let intent = &self.roster.intent;
+        let port = intent.nodes.get(&to).map(|node| intent.traffic_port(node)).unwrap_or_default();
         let (from, to) = (self.hostname(from), self.hostname(to));
         Fault::new(
             format!("{what} leaves {from}, but does not arrive at {to}"),

@@ -38,6 +38,7 @@ pub(crate) fn encode(reading: &Reading) -> Result<String, std::fmt::Error> {
 fn node(out: &mut Families, reading: &Reading) {
     out.gauge("build_info", "The version of the agent", ["version"]).set([&reading.version], 1.0);
     out.single("ready", "Whether the node is ready", reading.ready.into());
+    out.single("encrypted", "Whether all nodes encrypt their packets", reading.is_encrypted.into());
     out.single("nodes", "Nodes in the cluster", reading.nodes as f64);
     out.single("nodes_alive", "Nodes whose agents are alive", reading.nodes_alive as f64);
     out.single("endpoints", "Endpoints on this node", reading.endpoints as f64);
@@ -79,6 +80,8 @@ fn peers(out: &mut Families, reading: &Reading) {
     let loss =
         out.gauge("peer_loss_ratio", "The share of the recent echo requests without a reply", ["peer"]);
     let mtu = out.gauge("peer_mtu_bytes", "The largest IP packet that reaches a peer", ["peer"]);
+    let handshake =
+        out.gauge("peer_handshake_timestamp_seconds", "The latest handshake in the tunnel", ["peer"]);
     // Each node begins with the names after its own, so that every node of a large cluster is somebody's peer.
     let order = |path: &&PathRow| {
         let is_well = path.answers != Some(false) && path.loss.is_none_or(|loss| loss == 0.0);
@@ -90,6 +93,7 @@ fn peers(out: &mut Families, reading: &Reading) {
             (&round_trip, path.round_trip_us.map(|micros| f64::from(micros) / 1e6)),
             (&loss, path.loss.map(|loss| (f64::from(loss) * 1e4).round() / 1e4)),
             (&mtu, path.mtu.map(f64::from)),
+            (&handshake, reading.handshakes.get(&path.to).map(|at| *at as f64)),
         ];
         for (gauge, value) in values {
             value.into_iter().for_each(|value| gauge.set([&path.to], value));

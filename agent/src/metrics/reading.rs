@@ -19,6 +19,9 @@ pub(crate) struct Reading {
     pub(crate) endpoints: usize,
     pub(crate) findings: Vec<Finding>,
     pub(crate) paths: Vec<PathRow>,
+    pub(crate) is_encrypted: bool,
+    /// The latest handshake with each peer in the tunnel, by its host name, in seconds since the Unix epoch.
+    pub(crate) handshakes: BTreeMap<String, u64>,
     pub(crate) services: Vec<ServiceReading>,
     pub(crate) subnets: Vec<SubnetReading>,
     /// The dropped packets by reason.

@@ -39,6 +39,7 @@ fn reading(size: usize) -> Reading {
             .map(|to| PathRow { from: from.to_owned(), to, answers, round_trip_us, loss, mtu })
             .collect(),
         services: names("service").map(service).collect(),
+        handshakes: names("n").map(|to| (to, 1)).collect(),
         subnets: names("network").map(subnet).collect(),
         drops: (0..=DROPS_SIZE).map(|reason| (reason.to_string(), 0)).collect(),
         dns: counters::read().collect(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Cluster, NOW};
 use crate::doctor::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 use crate::facts::{Knock, Path, Presence};
-use crate::fixtures::node_id;
+use crate::fixtures::{apply, encrypted, joins, node_id};
 
 fn at(n: u8) -> impl Fn(u8, u8) -> bool {
     move |from, to| from == n || to == n
@@ -146,4 +146,23 @@ fn chance_and_delay_are_no_faults() {
     let clocks =
         [40, 97, 115, 134, 190].map(|theirs| clock_ahead(slow_answer.clone(), Duration::from_secs(theirs)));
     assert_eq!(clocks, [Some(-60), None, None, None, Some(60)]);
+}
+
+#[test]
+fn an_encrypted_cluster_is_told_the_port_of_the_tunnel() {
+    let cluster = Cluster { intent: encrypted(3), ..Cluster::healthy(3) }.with_paths(at(3), silent);
+    assert_eq!(cluster.named(), ["tunnel_blocked 3"]);
+    let text = format!("{:?}", cluster.findings());
+    assert!(text.contains("allow UDP 7945") && !text.contains("4789"), "{text}");
+}
+
+#[test]
+fn without_the_tunnel_no_port_of_a_node_behind_nat_is_blamed() {
+    let sites = || {
+        let mut intent = encrypted(2);
+        (3..=4).for_each(|n| drop(apply(&mut intent, &joins(n, Some(10))).unwrap()));
+        Cluster { intent, ..Cluster::healthy(4) }
+    };
+    assert_eq!(sites().with_paths(between(3, 4), cut).named(), ["nat_between_nodes 3,4"]);
+    assert_eq!(sites().with_paths(between(2, 4), cut).named(), ["tunnel_blocked 2,4"]);
 }

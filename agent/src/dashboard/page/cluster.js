@@ -14,6 +14,12 @@ import { cell, heading, icon, link, matches, note, number, shortened, state, tab
 /** The most nodes that get a column. */
 const MAX_COLUMNS = 8;
 const ORDER = ['error', 'warning', 'unknown', 'idle', 'ok'];
+const TRAFFIC = {
+  off: 'traffic in clear',
+  turning_on: 'encryption is being turned on',
+  on: 'traffic encrypted',
+  turning_off: 'encryption is being turned off',
+};
 
 /** @type {(overview: Overview, view: View) => Child[]} */
 export function cluster(overview, view) {
@@ -24,7 +30,8 @@ export function cluster(overview, view) {
   const nodes = foundNodes.length ? foundNodes : all.filter(node => foundNetworks.some(it => it.endpoints[node.id]));
   const related = foundNetworks.length ? foundNetworks : overview.networks.filter(it => nodes.some(node => it.endpoints[node.id]));
   const [networks, more] = shortened(view, 'networks', related, 8);
-  const title = heading('Nodes and networks', `${all.filter(node => node.level === 'ok').length} of ${all.length} nodes healthy`);
+  const healthy = `${all.filter(node => node.level === 'ok').length} of ${all.length} nodes healthy`;
+  const title = heading('Nodes and networks', `${healthy} · ${TRAFFIC[overview.encryption]}`);
   if (!nodes.length && !networks.length) return [];
   if (nodes.length <= MAX_COLUMNS) return [title, map(nodes, networks), more];
   const [shown, moreNodes] = shortened(view, 'nodes', nodes.sort((a, b) => ORDER.indexOf(a.level) - ORDER.indexOf(b.level)), 48);
@@ -44,7 +51,7 @@ function judged(node, { findings }) {
 }
 
 /** @type {(node: ClusterNode) => string} */
-const role = node => (node.manager ? 'manager' : 'worker');
+const role = node => (node.manager ? 'manager' : `worker${node.nat ? ', behind NAT' : ''}`);
 
 /** @type {(nodes: JudgedNode[], networks: Network[]) => Element} */
 function map(nodes, networks) {

@@ -4,6 +4,7 @@
  * @typedef {object} Overview
  * @property {string} node
  * @property {string} version
+ * @property {'off' | 'turning_on' | 'on' | 'turning_off'} encryption
  * @property {Finding[]} findings
  * @property {ClusterNode[]} nodes
  * @property {Network[]} networks
@@ -33,6 +34,7 @@
  * @property {string} status
  * @property {string} availability
  * @property {boolean} manager
+ * @property {boolean} nat Whether it is behind NAT.
  * @property {?string} unknown Why its paths and its traffic are not known.
  *
  * @typedef {object} Network

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use overlay::api::{BackendRow, EndpointRow, NodeRow};
+use overlay::api::{BackendRow, EncryptionState, EndpointRow, NodeRow};
 use overlay::dashboard::{Path, Rate, STEP, STEPS, Sums};
 use overlay::flows::Backend;
 use overlay::intent::Intent;
@@ -30,6 +30,7 @@ pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> 
         json!({
             "id": row.id, "name": row.hostname, "address": row.addr, "version": row.version, "status": row.status,
             "availability": row.availability, "manager": row.manager.is_some(), "unknown": survey.current(row.id).err(),
+            "nat": intent.nodes.get(&row.id).is_some_and(|node| node.nat().is_some()),
         })
     };
     let nodes: Vec<_> = nodes.iter().map(node).collect();
@@ -50,6 +51,7 @@ pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> 
     Ok(serde_json::to_vec(&json!({
         "node": hostname(&sources.context.config),
         "version": version::current(),
+        "encryption": EncryptionState::from(intent.encryption()),
         "findings": doctor::findings(&state),
         "nodes": nodes,
         "networks": networks.into_iter().map(|it| network(&intent, &rows, it)).collect::<Vec<_>>(),

@@ -1,10 +1,10 @@
 //! Reads what the metrics show. It asks no other node, so a scrape of all nodes counts nothing twice.
 
 use anyhow::Result;
-use overlay::api::{EndpointRow, Majority, Status};
+use overlay::api::{EncryptionState, EndpointRow, Majority, Status};
 use overlay::flows::Backend;
 use overlay::intent::Intent;
-use overlay::model::{Network, Service};
+use overlay::model::{Network, Node, Service};
 use overlay::traffic::{Counts, Traffic};
 use overlay_abi::DropReason;
 use x509_parser::pem::parse_x509_pem;
@@ -27,6 +27,7 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
         node: status.hostname.clone(),
         version: status.version.clone(),
         ready: status.ready,
+        is_encrypted: status.encryption == EncryptionState::On,
         nodes: status.nodes_total,
         nodes_alive: status.nodes_alive,
         endpoints: status.endpoints_local,
@@ -44,6 +45,13 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
     reading.services =
         intent.services.values().map(|it| service(&intent, &rows, it, &traffic, &flows)).collect();
     reading.subnets = intent.networks.values().flat_map(|network| subnets(&intent, &rows, network)).collect();
+    if let Some(tunnel) = &state.local.tunnel {
+        let handshake = |node: &Node| {
+            let peer = tunnel.wireguard.peers.get(&node.tunnel.as_ref()?.key)?;
+            Some((node.hostname.clone(), peer.handshake?.as_secs()))
+        };
+        reading.handshakes = intent.nodes.values().filter_map(handshake).collect();
+    }
     reading.managers = Some(managers(member, status));
     let own = context.identity(&intent).ok().and_then(|identity| expiry(&identity.chain));
     let ca = intent.cluster.as_ref().and_then(|cluster| expiry(&cluster.ca_cert));

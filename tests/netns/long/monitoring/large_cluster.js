@@ -24,7 +24,7 @@ const documents = {
   'paths.json': { nodes: nodes.map(node => node.name), rows: range(300).map(from => range(300).map(to => path(from, to))) },
   'endpoints.json': [],
   'overview.json': {
-    node: 'node-0', version: '0.1.0', nodes, history: { seconds: 5, steps: 60, known: 60 },
+    node: 'node-0', version: '0.1.0', encryption: 'on', nodes, history: { seconds: 5, steps: 60, known: 60 },
     findings: [{
       kind: 'data_port_blocked', severity: 'error', place: { nodes: ['node-217'], network: null, service: null, endpoints: [] },
       summary: 'UDP port 4789 is blocked at node-217', evidence: ['299 nodes get no reply'], seconds: 260,
