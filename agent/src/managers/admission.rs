@@ -15,7 +15,7 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::Bytes;
-use overlay::intent::{AdmitNode, Cluster, Command, Intent, IntentError, Secrets};
+use overlay::intent::{AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets};
 use overlay::model::{Availability, Labels, Nat, Node, NodeId, Seconds, Tunnel};
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
@@ -75,6 +75,8 @@ async fn join(
     let outcome = admit(&context, requester.addr, request).await?;
     match &outcome {
         Ok(_) => tracing::info!(%node, "a node joined"),
+        // The node makes a key, and asks again.
+        Err(JoinRefusal::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {}
         Err(refusal) => {
             let cause = format!("{refusal:?}");
             context.limits.log_rejection(RejectReason::JoinRefused, requester.addr, &cause);

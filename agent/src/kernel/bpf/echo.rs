@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError};
 use nix::sys::socket::{setsockopt, sockopt};
+use overlay::model::TunnelStage;
 use overlay::reachability::{Reply, Requests};
 use overlay::reconcile::links::Underlay;
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
@@ -148,9 +149,10 @@ impl EchoClient {
     }
 
     /// Marks the socket for a packet to `peer`, and returns the index of the device to send it to. On a network card,
-    /// `tc_guard` makes the kernel route the packet and find its next hop. A VPN needs neither.
+    /// `tc_guard` makes the kernel route the packet and find its next hop. A VPN needs neither. Both kinds of guards lead it into
+    /// the tunnel.
     fn prepare(&self, underlay: &Underlay, mark: u32, peer: IpAddr) -> Result<u32> {
-        let (mark, device) = if underlay.is_vpn() {
+        let (mark, device) = if underlay.is_vpn() && underlay.tunnel < TunnelStage::Sending {
             (mark, underlay.vpn_to(peer).map_or(underlay.ifindex, |vpn| vpn.ifindex))
         } else {
             (mark_to_route(mark), underlay.ifindex)

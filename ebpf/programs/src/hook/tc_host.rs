@@ -1,7 +1,7 @@
 //! Delivers what the host sends to its endpoints: its own packets, and replies from the outside that it has forwarded.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::DropReason;
+use overlay_abi::{DropReason, mark_for_tunnel};
 
 use crate::maps;
 use crate::packet::context;
@@ -12,7 +12,8 @@ use crate::tunnel::host;
 pub fn run(ctx: &TcContext) -> Outcome {
     let node = maps::node().ok_or(DropReason::NoNode)?;
     // What the data path sends to peers through this device is VXLAN already.
-    if skb::metadata(ctx).mark == node.mark {
+    let mark = skb::metadata(ctx).mark;
+    if mark == node.mark || mark == mark_for_tunnel(node.mark) && node.sends_into_tunnel() {
         return Ok(Verdict::Pass);
     }
     let packet = context::get().ok_or(DropReason::NoNode)?;

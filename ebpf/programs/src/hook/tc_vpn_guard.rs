@@ -1,8 +1,8 @@
 //! Guards the data port on a VPN that leads to peers, as [`super::tc_guard`] does on a network card. Packets have no Ethernet
-//! headers here, so there are no next hops to learn.
+//! headers here, so there are no next hops to learn. It runs on the tunnel, too.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{DropReason, mark_for_tunnel};
+use overlay_abi::{DropReason, mark_for_tunnel, mark_to_route};
 use overlay_packet::ethernet;
 
 use super::tc_guard;
@@ -19,6 +19,10 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let is_for_tunnel = mark == mark_for_tunnel(node.mark);
     if is_for_tunnel && tunnel.is_none() && node.sends_into_tunnel() {
         return Err(DropReason::NoTunnel);
+    }
+    if mark == mark_to_route(node.mark) && node.sends_into_tunnel() {
+        ctx.set_mark(node.mark);
+        return Ok(skb::redirect_to(route::tunnel_device()));
     }
     if let Some(tunnel) = tunnel {
         wireguard::send(ctx, node, tunnel)?;

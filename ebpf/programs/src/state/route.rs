@@ -61,7 +61,7 @@ pub fn device_to_peer(ctx: &TcContext, node: &Node, peer: &Address) -> u32 {
 /// Whether the kernel would send a packet for a peer past the VPN that has the node's address, as it does while that is down.
 #[inline(always)]
 pub fn bypasses_vpn(ctx: &TcContext, node: &Node, peer: &Address) -> bool {
-    node.flags & node_flag::VPN_ONLY != 0
+    node.flags & (node_flag::VPN_ONLY | node_flag::TUNNEL_SENDS) == node_flag::VPN_ONLY
         && look_up::<true>(ctx, node, &node.vtep, peer, node.data_port) != device_to_peer(ctx, node, peer)
 }
 
