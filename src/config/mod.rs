@@ -113,7 +113,7 @@ impl Default for Config {
             data_port: 4789,
             gossip_port: 7946,
             api_port: ManagerAddress::DEFAULT_PORT,
-            tunnel_port: 7947,
+            tunnel_port: 7945,
             advertise_addr: None,
             join_managers: Vec::new(),
             join_token_file: "/etc/overlay/join-token".into(),

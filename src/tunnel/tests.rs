@@ -1,1 +1,140 @@
+use super::*;
+use crate::fixtures::{apply, encrypted, joins, node_id};
+use crate::intent::Command;
 
+/// A node's device, and the agent that plans for it.
+struct Agent {
+    me: NodeId,
+    peers: Peers,
+    device: Device,
+}
+
+impl Agent {
+    fn of(n: u8) -> Self {
+        Self { me: node_id(n), peers: Peers::default(), device: Device::default() }
+    }
+
+    /// Plans at this second, carries the steps out, and returns their number.
+    fn pass(&mut self, intent: &Intent, second: u64) -> usize {
+        let steps = self.peers.plan(intent, self.me, &self.device, Duration::from_secs(second));
+        for step in &steps {
+            match *step {
+                Step::PutPeer { key, allowed, endpoint, keepalive } => {
+                    let peer = self.device.peers.entry(key).or_default();
+                    (peer.allowed, peer.keepalive) = (vec![allowed.into()], keepalive);
+                    peer.endpoint = endpoint.or(peer.endpoint);
+                }
+                Step::RemovePeer(key) => drop(self.device.peers.remove(&key)),
+                Step::SetSecret(_) | Step::SetPort(_) => unreachable!(),
+            }
+        }
+        steps.len()
+    }
+
+    fn peer(&mut self, n: u8) -> &mut Peer {
+        self.device.peers.get_mut(&TunnelKey([n; 32])).unwrap()
+    }
+
+    fn endpoint(&mut self, n: u8) -> String {
+        self.peer(n).endpoint.map(|endpoint| endpoint.to_string()).unwrap_or_default()
+    }
+
+    fn receives(&mut self, n: u8, from: &str) {
+        self.peer(n).received += 32;
+        self.peer(n).endpoint = Some(from.parse().unwrap());
+    }
+}
+
+fn locate(intent: &mut Intent, n: u8, public: &str) {
+    apply(intent, &Command::LocateNode { node: node_id(n), public: public.parse().unwrap() }).unwrap();
+}
+
+/// A manager, 2 and 3 behind one router, and 4 behind another one.
+fn sites() -> Intent {
+    let mut intent = encrypted(1);
+    for (n, public) in [(2, "203.0.113.1:7945"), (3, "203.0.113.1:1024"), (4, "203.0.113.2:7945")] {
+        apply(&mut intent, &joins(n, Some(n))).unwrap();
+        locate(&mut intent, n, public);
+    }
+    intent
+}
+
+#[test]
+fn each_other_member_is_a_peer_with_its_address_alone() {
+    let (mut intent, mut agent) = (encrypted(3), Agent::of(1));
+    assert_eq!([0, 1, 100].map(|second| agent.pass(&intent, second)), [2, 0, 0]);
+    assert_eq!(agent.peer(2).allowed, ["192.0.2.2/32".parse().unwrap()]);
+    agent.peer(2).allowed.push("0.0.0.0/0".parse().unwrap());
+    intent.nodes.get_mut(&node_id(3)).unwrap().addr = [192, 0, 2, 33].into();
+    assert_eq!(agent.pass(&intent, 101), 2);
+    assert_eq!((agent.peer(2).allowed.len(), agent.endpoint(3)), (1, "192.0.2.33:7945".into()));
+    apply(&mut intent, &Command::RemoveNode { id: node_id(2), force: false }).unwrap();
+    agent.pass(&intent, 102);
+    assert_eq!(agent.device.peers.into_keys().collect::<Vec<_>>(), [TunnelKey([3; 32])]);
+}
+
+#[test]
+fn neighbours_try_their_private_addresses_first_and_others_last() {
+    let (intent, mut agent) = (sites(), Agent::of(2));
+    let mut tried = |second| {
+        agent.pass(&intent, second);
+        [3, 4].map(|n| agent.endpoint(n))
+    };
+    assert_eq!(tried(0), ["192.168.1.3:7945", "203.0.113.2:7945"]);
+    assert_eq!(tried(5), ["192.168.1.3:7945", "203.0.113.2:7945"]);
+    assert_eq!(tried(10), ["203.0.113.1:1024", "192.168.1.4:7945"]);
+    assert_eq!(tried(20), ["192.168.1.3:7945", "203.0.113.2:7945"]);
+    assert_eq!([1, 3].map(|n| agent.peer(n).keepalive), [1, 5]);
+}
+
+#[test]
+fn a_peer_stays_where_its_packets_come_from() {
+    let (mut intent, mut agent) = (sites(), Agent::of(1));
+    agent.pass(&intent, 0);
+    assert!(agent.peers.found().is_empty());
+    for second in [5, 10, 15] {
+        agent.receives(4, "203.0.113.9:50000");
+        locate(&mut intent, 4, &format!("203.0.113.9:{second}"));
+        agent.pass(&intent, second);
+        assert_eq!(agent.endpoint(4), "203.0.113.9:50000");
+    }
+    assert_eq!(agent.peers.found().into_values().collect::<Vec<_>>(), [agent.peer(4).endpoint.unwrap()]);
+    agent.pass(&intent, 25);
+    assert_eq!((agent.endpoint(4), agent.peers.found().len()), ("203.0.113.9:15".into(), 0));
+}
+
+#[test]
+fn a_session_needs_a_recent_handshake() {
+    let (intent, mut agent) = (encrypted(3), Agent::of(1));
+    agent.pass(&intent, 0);
+    agent.peer(2).handshake = Some(Duration::from_secs(1000));
+    let lacking = |second| without_session(&intent, agent.me, &agent.device, Duration::from_secs(second));
+    assert_eq!(lacking(1100), ["host-3"]);
+    assert_eq!(lacking(1200), ["host-2", "host-3"]);
+}
+
+#[test]
+fn the_mtu_leaves_room_for_headers_and_padding() {
+    assert_eq!([1500, 1450, 9000].map(|it| mtu(it, UnderlayFamily::V4)), [1440, 1376, 8928]);
+    assert_eq!([1500, 1280].map(|it| mtu(it, UnderlayFamily::V6)), [1408, 1280]);
+}
+
+#[test]
+fn a_response_is_read_to_its_result() {
+    let key = TunnelKey([2; 32]);
+    let response = format!(
+        "private_key={}\nlisten_port=7945\npublic_key={key}\nprotocol_version=1\nendpoint=[2001:db8::2]:7945\n\
+         last_handshake_time_sec=0\nrx_bytes=9\nallowed_ip=192.0.2.2/32\n",
+        "01".repeat(32)
+    );
+    assert_eq!(uapi::parse(&response), Err(uapi::ResponseError::Incomplete));
+    assert_eq!(uapi::parse("errno=-98\n\n"), Err(uapi::ResponseError::Refused(98)));
+    let peer = Peer {
+        allowed: vec!["192.0.2.2/32".parse().unwrap()],
+        endpoint: "[2001:db8::2]:7945".parse().ok(),
+        received: 9,
+        ..Peer::default()
+    };
+    let device = Device { secret: Some(SecretKey([1; 32])), port: 7945, peers: [(key, peer)].into() };
+    assert_eq!(uapi::parse(&format!("{response}errno=0\n\n")), Ok(device));
+}

@@ -1,6 +1,7 @@
 //! Golden packets for the routing mesh in XDP. `xdp_underlay` forwards clients' packets to remote backends, and passes
 //! all other packets to tc unchanged. `tc_guard` learns the next hops from outgoing packets.
 
+use overlay::model::TunnelStage;
 use overlay::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 use overlay_abi::gateway_mac;
 use overlay_abi::services::Counter;
@@ -10,6 +11,7 @@ use crate::golden_mesh::{
     FIRST_PORT, L4Protocol, PORT_WITHOUT_BACKEND, PROTOCOLS, UNPUBLISHED_PORT, VNI, case, client,
     from_router, node_ip, services,
 };
+use crate::golden_tunnel::set_stage;
 use crate::lab::{DATA_PORT, ip};
 use crate::netns::eventually;
 use crate::node::{Case, Expect, MARK, PASS, REDIRECT, SENT_BACK, TestNode, mac, vtep};
@@ -235,4 +237,17 @@ fn forwarded_packets_are_counted_for_their_backend() {
     let counted = services.node.data_path.observer().counters([backend_slot(2)]).unwrap()[&backend_slot(2)];
     let bytes = request().packet.len() as u64 - 14;
     assert_eq!(counted, Counter { flows: 1, packets: 1, bytes });
+}
+
+#[test]
+fn nothing_is_sent_to_a_known_next_hop_past_the_tunnel() {
+    let mut services = services(false);
+    let (protocol, v6) = PROTOCOLS[0];
+    let packet = protocol.packet(client(v6), (node_ip(1, v6), REMOTE_PORT));
+    let case = case("client packet", from_router(&packet), Expect::Pass);
+    run_until_redirected(&mut services.node, &case, false);
+    set_stage(&mut services.node, TunnelStage::Sending);
+    teach_next_hop(&mut services.node, false, NEXT_HOP_MAC, MARK);
+    let output = services.node.run(Program::XdpUnderlay, &case, &case.packet);
+    assert_eq!((output.verdict, output.packet), (PASS, case.packet));
 }

@@ -3,12 +3,14 @@
 
 use std::net::IpAddr;
 
+use overlay::model::TunnelStage;
 use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
 
 use crate::frames::{IpPacket, frame, udp, vxlan};
 use crate::golden_mesh::{L4Protocol, PROTOCOLS, case, client, from_router, node_ip};
 use crate::golden_snat::{FIRST_PORT, VNI, from_peer, services, snat_port, to_gateway};
+use crate::golden_tunnel::set_stage;
 use crate::golden_xdp::{DEVICE_MAC, NEXT_HOP_MAC, send_through_guard};
 use crate::lab::DATA_PORT;
 use crate::netns::eventually;
@@ -258,4 +260,16 @@ fn next_hops_to_clients_are_learned_only_from_the_data_paths_packets_between_the
     assert_passes(node, "the packets had another source or destination", &sent_by_backend);
     flow.teach_next_hop(node, MARK);
     assert_eq!(run_xdp(node, &sent_by_backend), (REDIRECT, flow.to_client()));
+}
+
+#[test]
+fn no_reply_in_clear_is_taken_in_an_encrypted_cluster() {
+    let mut services = services(false);
+    let (protocol, v6) = PROTOCOLS[0];
+    let flow = start_flow(&mut services, protocol, client(v6));
+    let (in_clear, node) = (flow.sent_by_backend(false), &mut services.node);
+    run_until_redirected(node, &flow, &in_clear);
+    set_stage(node, TunnelStage::Exclusive);
+    flow.teach_next_hop(node, MARK);
+    assert_passes(node, "a reply in clear", &in_clear);
 }

@@ -18,6 +18,7 @@ mod golden_mesh;
 mod golden_mss;
 mod golden_next_hop;
 mod golden_snat;
+mod golden_tunnel;
 mod golden_underlay;
 mod golden_vip;
 mod golden_xdp;

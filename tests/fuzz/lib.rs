@@ -18,12 +18,13 @@ use overlay::facts::{Delta, FactStore, NodeFact, Pull};
 use overlay::firewall::{Route, iptables, nftables};
 use overlay::intent::{
     AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
-    ReleaseBlock, ServiceChange, State, apply,
+    ReleaseBlock, ServiceChange, SetTunnel, State, apply,
 };
 use overlay::manifest;
 use overlay::model::{
     Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
     PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
+    TunnelKey,
 };
 use overlay::names::ResolvConf;
 use overlay::stack::Deployment;
@@ -39,7 +40,7 @@ use serde::de::DeserializeOwned;
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 13] = [
+pub const TARGETS: [(&str, Target); 14] = [
     ("api", api),
     ("command", command),
     ("config", config),
@@ -53,6 +54,7 @@ pub const TARGETS: [(&str, Target); 13] = [
     ("packet", packet),
     ("resolv_conf", resolv_conf),
     ("stack", stack),
+    ("wireguard", wireguard),
 ];
 
 /// Rules of a firewall, as its programs list them.
@@ -179,6 +181,11 @@ pub fn resolv_conf(bytes: &[u8]) {
     assert!(!ResolvConf::parse(bytes, "n1").servers.is_empty());
 }
 
+/// Reads the response of a WireGuard in user space.
+pub fn wireguard(bytes: &[u8]) {
+    drop(overlay::tunnel::uapi::parse(&String::from_utf8_lossy(bytes)));
+}
+
 /// Runs a gossip exchange with a peer that sends these bytes. The node is once the initiator and once the responder.
 pub fn exchange(bytes: &[u8]) {
     fuzzing::exchange(bytes);
@@ -252,6 +259,10 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let [initiator, responder] = fuzzing::exchange_seeds();
     let pull = Pull { owner: NodeId::from_bytes([1; 16]), generation: 1, from: 0, to: 2 };
     let request = arp::Packet { request: true, sender_mac: [2; 6], sender: address(2), target: address(3) };
+    let wireguard_response = format!(
+        "private_key={0}\nlisten_port=7945\npublic_key={0}\nendpoint=192.0.2.2:7945\nallowed_ip=192.0.2.2/32\nerrno=0\n\n",
+        "01".repeat(32)
+    );
     let vxlan = [&[0x08, 0, 0, 0, 0, 0x10, 1, 0][..], &arp::reply(&request, [2; 6])].concat();
     seeds.extend([
         ("exchange", "initiator".to_owned(), initiator),
@@ -279,6 +290,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             "host".to_owned(),
             b"nameserver 0x7f.1\nnameserver fe80::1%2\nsearch .lan\noptions ndots:2\n".to_vec(),
         ),
+        ("wireguard", "get".to_owned(), wireguard_response.into_bytes()),
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
         ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
         ("manifest", "shop".to_owned(), MANIFEST.to_vec()),
@@ -389,6 +401,10 @@ fn commands() -> Vec<Command> {
         Command::ForceNewCluster { node: id, epoch: 2 },
         Command::GrantMac(GrantMac { network, node: id, mac: MacAddr::locally_administered([9; 6]) }),
         Command::ReleaseBlock(ReleaseBlock { network, block }),
+        Command::SetEncryption { wanted: true },
+        Command::SetTunnel(SetTunnel { node: id, key: TunnelKey([7; 32]), port: 7945, private: None }),
+        Command::LocateNode { node: id, public: (Ipv4Addr::new(203, 0, 113, 1), 7945).into() },
+        Command::AdvanceEncryption { step: 1 },
         Command::RaiseLevel(Level(3)),
         Command::Batch(Batch {
             create_networks: vec![create],

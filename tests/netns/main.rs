@@ -14,6 +14,7 @@ mod data_port_guard;
 mod docker_api;
 mod doctor;
 mod egress;
+mod encryption;
 mod errors;
 mod excluded_nodes;
 mod firewalls;

@@ -7,7 +7,7 @@ use overlay::api::{EndpointRow, NodeRow};
 use overlay_harness::client::{ExpectedSource, ask_often_expecting};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, tcp_transfer_via, who_answers};
 use overlay_harness::world::add_docker_container;
-use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, World, eventually};
+use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, Tunnel, World, eventually};
 
 use crate::mesh::{PROTOCOLS, attach_backend, create_service};
 use crate::steps::{TIMEOUT, create_network, pairs};
@@ -175,6 +175,53 @@ mod long_hosts {
     }
 }
 
+#[cfg(feature = "long")]
+mod long_encrypted {
+    use overlay_harness::world::VpnSetup;
+
+    use super::{World, check};
+
+    #[test]
+    fn a_cloud() {
+        check(World::Cloud, true);
+    }
+
+    #[test]
+    fn docker_and_kube_proxy_with_their_firewall_rules() {
+        check(World::Docker, true);
+    }
+
+    #[test]
+    fn public_addresses_translated_to_private_ones() {
+        check(World::Translated, true);
+    }
+
+    #[test]
+    fn routers_with_a_smaller_mtu_that_filter_icmp() {
+        check(World::SmallMtuInSilence, true);
+    }
+
+    #[test]
+    fn a_switch_with_a_smaller_mtu_than_the_cards() {
+        check(World::NarrowSwitch, true);
+    }
+
+    #[test]
+    fn two_uplinks_and_the_address_on_loopback() {
+        check(World::TwoUplinks, true);
+    }
+
+    #[test]
+    fn a_vpn_to_everything_outside() {
+        check(World::Vpn, true);
+    }
+
+    #[test]
+    fn the_address_on_wireguard() {
+        check(World::WireGuard(VpnSetup::Subnet), true);
+    }
+}
+
 /// A cluster of three nodes with an endpoint on each, and a client outside.
 struct Cluster<'a> {
     lab: &'a Lab,
@@ -186,6 +233,10 @@ struct Cluster<'a> {
 
 /// Runs all checks, prints their results as a line of the table, and fails if one of them does.
 fn check_all(world: World) {
+    check(world, false);
+}
+
+fn check(world: World, encrypts: bool) {
     let checks: [fn(&Cluster<'_>) -> Result<()>; 4] = [
         containers_reach_each_other,
         containers_reach_the_outside,
@@ -196,14 +247,18 @@ fn check_all(world: World) {
     let config = if world == World::Cards { "mesh_hook = \"xdp\"\n" } else { "" };
     Lab::run(Topology::of(3).config(config), |lab| {
         let external = world.prepare(lab)?;
+        let _tunnels = encrypts.then(|| Tunnel::on_all(lab)).transpose()?;
         lab.form_cluster()?;
-        let nodes = lab.nodes();
+        let nodes: [&Node; 3] = lab.nodes();
+        if encrypts {
+            crate::encryption::turn(&nodes, true)?;
+        }
         create_network(nodes[0], "blue", &[], &nodes)?;
         let endpoints = nodes.iter().map(|node| lab.attach(node, "blue", node.name(), &[]));
         let cluster = Cluster { lab, world, nodes, endpoints: endpoints.collect::<Result<_>>()?, external };
         let results = checks.map(|check| check(&cluster));
         let cells = results.each_ref().map(|result| if result.is_ok() { "works" } else { "**fails**" });
-        println!("| {} | {} |", world.name(), cells.join(" | "));
+        println!("| {}{} | {} |", world.name(), if encrypts { "; encrypted" } else { "" }, cells.join(" | "));
         results.into_iter().collect::<Result<Vec<_>>>().map(drop)
     });
 }

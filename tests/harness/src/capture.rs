@@ -42,7 +42,8 @@ impl Capture {
     /// # Errors
     /// tcpdump fails; the error contains its output.
     pub fn start(netns: &Netns, interface: &str, filter: &str, file: &Path) -> Result<Self> {
-        let tcpdump = Tcpdump::start(netns, interface, file, &["--immediate-mode", "-U", filter])?;
+        let tcpdump =
+            Tcpdump::start(netns, interface, file, &["--immediate-mode", "-U", "-B", "65536", filter])?;
         Ok(Self { tcpdump, file: file.to_owned() })
     }
 

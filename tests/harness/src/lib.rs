@@ -18,6 +18,8 @@
 //! | [`probe`] | continuous UDP and TCP traffic that counts losses while a test causes a failure |
 //! | [`probe_mesh`] | [`ProbeMesh`]: probes between all pairs of a set of endpoints |
 //! | [`Cable`] | a cable between two TAP or TUN devices, such as a VPN |
+//! | [`Tunnel`] | WireGuard for the nodes of an encrypted cluster |
+//! | [`Home`] | a router with NAT, and hosts behind it |
 //! | [`capture`] | packet captures by `tcpdump`, and a VXLAN parser |
 //! | [`socket`] | binding to a port that was just closed, and receiving despite signals |
 //! | [`release()`] | the programs of an earlier release |
@@ -35,6 +37,7 @@ mod evidence;
 pub mod external;
 pub mod firewall;
 mod firewalld;
+mod home;
 mod ipsec;
 mod kernel_release;
 pub mod lab;
@@ -48,6 +51,7 @@ pub mod server;
 pub mod socket;
 mod sweep;
 pub mod traffic;
+mod tunnel;
 mod underlay;
 pub mod wait;
 pub mod world;
@@ -55,6 +59,7 @@ pub mod world;
 pub use cable::Cable;
 pub use capture::Capture;
 pub use external::ExternalNetwork;
+pub use home::Home;
 pub use lab::{Lab, LabEndpoint, Topology};
 pub use machine::{Machine, System};
 pub use netns::Netns;
@@ -63,5 +68,6 @@ pub use probe_mesh::ProbeMesh;
 pub use release::release;
 pub use server::EchoServer;
 pub use sweep::sweep;
+pub use tunnel::Tunnel;
 pub use wait::eventually;
 pub use world::World;

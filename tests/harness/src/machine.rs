@@ -137,7 +137,11 @@ impl Machine {
         Ok(clone)
     }
 
-    fn boot(node: &Node, system: System) -> Result<Self> {
+    /// Starts a machine for one node, and waits until it can start containers.
+    ///
+    /// # Errors
+    /// As [`Machine::boot_all`].
+    pub fn boot(node: &Node, system: System) -> Result<Self> {
         let mut machine = Self::new(node, system);
         machine.switch_on()?;
         machine.run(PREPARE_RUNTIMES)?;
@@ -214,6 +218,18 @@ impl Machine {
         self.copy(&binaries::package()?, "/root/overlayd.deb")?;
         self.run("dpkg --install /root/overlayd.deb")?;
         eventually("the agent answers", BOOT_TIMEOUT, || self.run("overlayctl status")).map(drop)
+    }
+
+    /// Gives the machine `wireguard-go` as the manual says, unless the kernel has WireGuard. The agent must be installed.
+    ///
+    /// # Errors
+    /// The program is missing, or does not start.
+    pub fn provide_wireguard(&self) -> Result<()> {
+        if self.run("ip link add wg-probe type wireguard && ip link delete wg-probe").is_ok() {
+            return Ok(());
+        }
+        self.copy(Path::new("/usr/bin/wireguard-go"), "/usr/bin/wireguard-go")?;
+        self.run("systemctl enable --now overlayd-wireguard-go@overlay-wg").map(drop)
     }
 
     /// Copies a file to the machine, with its permissions.

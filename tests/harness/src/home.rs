@@ -1,0 +1,92 @@
+//! A home network: nodes with private addresses behind a router that has one public address, and forwards no port.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::lab::Lab;
+use crate::netns::Netns;
+use crate::underlay;
+
+/// The router's ports are the inner ones, or random ones if `MAPPING` is `random`. It answers nobody outside.
+const RULES: &str = "table ip home {
+    chain out {
+        type nat hook postrouting priority srcnat
+        oifname eth0 masquerade MAPPING
+    }
+    chain in {
+        type filter hook input priority 0
+        iifname eth0 drop
+    }
+    chain through {
+        type filter hook forward priority 0
+        iifname eth0 ct state new drop
+    }
+}";
+
+/// A home router. All homes use 192.168.1.0/24.
+pub struct Home {
+    router: Netns,
+}
+
+impl Home {
+    /// Makes a router that has the address of the node `number` on the lab's switch. With `has_random_ports`, it gives each
+    /// destination another port.
+    ///
+    /// # Errors
+    /// A command fails.
+    pub fn new(lab: &Lab, number: u8, has_random_ports: bool) -> Result<Self> {
+        let name = format!("home{number}");
+        let router = lab.namespace(&name)?;
+        underlay::connect_to_bridge(lab.switch()?, &router, &name, lab.mtu())?;
+        underlay::bring_up(&router, &[underlay::address(number, false)])?;
+        underlay::create_bridge(&router, underlay::BRIDGE, lab.mtu())?;
+        underlay::add_address(&router, underlay::BRIDGE, private(1))?;
+        router.sysctl("net.ipv4.ip_forward", "1")?;
+        router.output(
+            Command::new("nft").arg(RULES.replace("MAPPING", if has_random_ports { "random" } else { "" })),
+        )?;
+        let home = Self { router };
+        home.add_default_route()?;
+        Ok(home)
+    }
+
+    /// Moves a host from the lab's switch into this home, where it has the address 192.168.1.`number`. `port` is the name of
+    /// its port at the switch.
+    ///
+    /// # Errors
+    /// A command fails.
+    pub fn take_in(&self, lab: &Lab, port: &str, host: &Netns, number: u8) -> Result<()> {
+        lab.switch()?.ip(&format!("link set {port} netns {}", self.router))?;
+        self.router.ip(&format!("link set {port} master {} up", underlay::BRIDGE))?;
+        host.ip(&format!("address flush dev {} scope global", underlay::DEVICE))?;
+        underlay::add_address(host, underlay::DEVICE, private(number))?;
+        host.ip(&format!("route replace default via {}", private(1))).map(drop)
+    }
+
+    /// Gives the router the address of the node `number`, and returns it. The router forgets all connections.
+    ///
+    /// # Errors
+    /// A command fails.
+    pub fn change_address(&self, number: u8) -> Result<IpAddr> {
+        let address = underlay::address(number, false);
+        self.router.ip(&format!("address flush dev {} scope global", underlay::DEVICE))?;
+        underlay::add_address(&self.router, underlay::DEVICE, address)?;
+        self.add_default_route()?;
+        Ok(address)
+    }
+
+    /// The router.
+    pub const fn router(&self) -> &Netns {
+        &self.router
+    }
+
+    fn add_default_route(&self) -> Result<()> {
+        self.router.ip(&format!("route replace default via {}", underlay::router_address(false))).map(drop)
+    }
+}
+
+fn private(number: u8) -> IpAddr {
+    Ipv4Addr::new(192, 168, 1, number).into()
+}
