@@ -36,6 +36,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) lab: &'a Lab,
     pub(crate) load: Load,
     pub(crate) hosts: [Machine; 3],
+    /// A further host behind a router, which no client outside reaches.
+    pub(crate) home_worker: Option<Machine>,
     pub(crate) outside: ExternalNetwork,
     /// How often steps have changed the cluster.
     pub(crate) changes: u16,
@@ -68,7 +70,7 @@ impl<'a> Stage<'a> {
             wait_for_port(&outside, &hosts, application.port, |address| ask_for_page(application, address))?;
         }
         let load = Load::start(outside.client(), &hosts, scene.applications)?;
-        Ok(Self { lab, load, hosts, outside, changes: 0 })
+        Ok(Self { lab, load, hosts, home_worker: None, outside, changes: 0 })
     }
 
     /// Waits until all agents are ready, and each host knows all containers of `shop` as backends.
@@ -88,7 +90,7 @@ impl<'a> Stage<'a> {
     }
 }
 
-fn prepare(host: &Machine, build: Build) -> Result<()> {
+pub(crate) fn prepare(host: &Machine, build: Build) -> Result<()> {
     build.install(host)?;
     if matches!(build, Build::Current) {
         host.run(&format!(r#"echo 'health_listen = "[::]:{HEALTH_PORT}"' >>/etc/overlay/overlayd.toml"#))?;

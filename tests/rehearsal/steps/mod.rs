@@ -2,6 +2,7 @@
 
 mod backup;
 mod changes;
+mod encryption;
 mod maintenance;
 mod outage;
 mod redeploy;
@@ -29,10 +30,11 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 3] = [
+static ACTS: [Act; 4] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
     Act { name: "hosts", steps: HOSTS },
+    Act { name: "encryption", steps: ENCRYPTION },
 ];
 
 static UPGRADES: &[Step] = &[
@@ -63,6 +65,13 @@ static HOSTS: &[Step] = &[
     step("restore", &UPGRADED, Budget::NOTHING, backup::restore),
     step("power-off", &UPGRADED, Budget::FAILURE, outage::power_off),
     step("blocked-port", &UPGRADED, Budget::FAILURE, outage::block_data_port),
+];
+
+static ENCRYPTION: &[Step] = &[
+    step("encrypt", &UPGRADED, Budget::NOTHING, encryption::turn_on),
+    step("image-encrypted", &UPGRADED, Budget::STOPS, encryption::new_image),
+    step("reboot-encrypted", &UPGRADED, Budget::REBOOT, encryption::reboot_each),
+    step("behind-nat", &UPGRADED, Budget::NOTHING, encryption::add_worker_behind_nat),
 ];
 
 /// Shows that the rehearsal notices losses. It runs only by its name.
