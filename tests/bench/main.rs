@@ -6,7 +6,7 @@
 //! rounds. `BENCH_QUICK=1` uses fewer and shorter rounds, which is enough to see that everything works.
 //!
 //! The first argument selects the measurements whose name contains it. It can also be `packets`, `published`, `agent`,
-//! `attaching`, `names`, `outside`, `managers`, `reconcile`, `services` or `intent`. `packets` and `published` take a
+//! `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and `published` take a
 //! second argument, which selects among their own measurements. `reconcile`, `services` and `intent` time only the core: they need an
 //! optimized build, but neither root nor a lab.
 
@@ -25,6 +25,7 @@ mod published;
 mod reconcile;
 mod report;
 mod services;
+mod tunnel;
 
 use std::time::Duration;
 
@@ -163,6 +164,7 @@ fn main() -> Result<()> {
         "managers" => return managers::print(),
         "names" => return names::print(&effort),
         "outside" => return outside::print(&effort),
+        "tunnel" => return tunnel::print(&effort),
         "reconcile" => return reconcile::print(),
         "services" => return services::print(),
         "intent" => return intent::print(),
@@ -185,6 +187,7 @@ fn main() -> Result<()> {
         packets::print(effort.packet_rounds, "")?;
         published::print(&effort, "")?;
         outside::print(&effort)?;
+        tunnel::print(&effort)?;
         agent::print(&effort)?;
         attaching::print(&effort)?;
         names::print(&effort)?;
