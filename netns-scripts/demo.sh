@@ -60,6 +60,18 @@ buys() {
     [[ $answer = "shop"[23]" sold $what to $client" ]] || die "that is not to $client" "the agents' logs tell more"
 }
 
+# ping_on_the_wire PORT: shows a packet to this UDP port on n2's card, while web1 pings web2.
+ping_on_the_wire() {
+    local capture log=$DIR/tcpdump$1
+    printf '%sn2$ tcpdump -n -c 1 -i eth0 udp port %s%s\n' "$BOLD" "$1" "$PLAIN"
+    in_netns n2 timeout 10 tcpdump -n -l -c 1 -i eth0 udp port "$1" >"$DIR/packet" 2>"$log" &
+    capture=$!
+    await "tcpdump listens" grep -q 'listening on' "$log"
+    in_netns web1 ping -n -q -c 1 "$(address web2 ip4)" >/dev/null
+    wait "$capture"
+    cat "$DIR/packet"
+}
+
 # In a terminal, offers the dashboard of n1. It is served outside of n1's namespace, where a browser reaches it.
 offer_dashboard() {
     local answer
@@ -190,17 +202,14 @@ printf '%sn1$ ethtool -S eth0 | grep rx.*xdp_redirect%s\n' "$BOLD" "$PLAIN"
 on n1 ethtool -S eth0 | grep 'rx.*xdp_redirect: [1-9]' || die "XDP sent nothing on" "the agents' logs tell more"
 
 say "On the wire between the nodes, a ping is a VXLAN packet to UDP port 4789 with the network's VNI"
-printf '%sn2$ tcpdump -n -c 1 -i eth0 udp port 4789%s\n' "$BOLD" "$PLAIN"
-in_netns n2 timeout 10 tcpdump -n -l -c 1 -i eth0 udp port 4789 >"$DIR/packet" 2>"$DIR/tcpdump" &
-capture=$!
-for _ in $(seq 50); do
-    grep -q 'listening on' "$DIR/tcpdump" && break
-    sleep 0.1
-done
-in_netns web1 ping -n -q -c 1 "$(address web2 ip4)" >/dev/null
-wait "$capture"
-cat "$DIR/packet"
+ping_on_the_wire 4789
 on n1 overlayctl network inspect mynet | grep '"vni"'
+
+say "One command encrypts it, while everything goes on"
+for node in "${NODES[@]}"; do provide_wireguard "$node"; done
+show n1 overlayctl cluster encryption on
+ping_on_the_wire 7945
+buys bread 198.51.100.100 nc -nN "$(node_addr n1)" 8080
 
 say "How the node is"
 show n1 overlayctl status

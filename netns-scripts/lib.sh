@@ -33,6 +33,9 @@ netns() { echo "$LAB-$1"; }
 node_addr() { echo "198.51.100.${1#n}"; }
 node_addr6() { echo "2001:db8::${1#n}"; }
 
+# tunnel_device n2: all namespaces share the folder with the sockets of wireguard-go, so the name is unique on this machine.
+tunnel_device() { echo "wg$(cksum <<<"$LAB" | cut -d' ' -f1)$1"; }
+
 # in_netns NAME COMMAND…: runs it in one of the lab's namespaces.
 in_netns() {
     local name=$1
@@ -90,6 +93,7 @@ bpf_dir = "$dir/bpf"
 resolv_conf = "$dir/resolv.conf"
 mesh_hook = "${MESH_HOOK:-auto}"
 max_flows = 60000
+tunnel_device = "$(tunnel_device "$node")"
 TOML
     # Each of these becomes the next, so the process that is started here is the agent.
     nsenter --net="/run/netns/$(netns "$node")" -- setsid "$OVERLAY_BIN_DIR/overlayd" --config "$dir/overlayd.toml" \
@@ -104,6 +108,15 @@ TOML
     done
     cat "$dir/overlayd.log" >&2
     die "$node's agent does not start" "see its log above"
+}
+
+# Starts wireguard-go on a node, unless the kernel has WireGuard. It ends with its device.
+provide_wireguard() {
+    if in_netns "$1" ip link add probe type wireguard 2>/dev/null; then
+        in_netns "$1" ip link delete probe
+    else
+        in_netns "$1" wireguard-go "$(tunnel_device "$1")" </dev/null >/dev/null 2>&1
+    fi
 }
 
 # Starts an agent on each node, and makes the nodes one cluster.
@@ -152,6 +165,7 @@ lab_down() {
     ip netns list | cut -d' ' -f1 | while read -r namespace; do
         case $namespace in "$LAB"-*) ip netns delete "$namespace" ;; esac
     done
+    for file in "${NODES[@]}"; do rm -f "/run/wireguard/$(tunnel_device "$file").sock"; done
     rm -rf "$DIR"
 }
 
