@@ -11,6 +11,7 @@ use crate::model::{Name, Protocol, Seconds, Severity};
 pub(super) const NO_MANAGER: &str = "no_manager";
 pub(super) const NO_MAJORITY: &str = "no_majority";
 pub(super) const CERTIFICATE_EXPIRES: &str = "certificate_expires";
+pub(super) const TUNNEL_MISSING: &str = "tunnel_missing";
 
 const MIB: u64 = 1 << 20;
 
@@ -43,6 +44,8 @@ pub struct HostObservation {
     pub held_ports: Vec<HeldPort>,
     /// The changes to the kernel that fail.
     pub failures: Vec<FailedAction>,
+    /// Whether the cluster has a tunnel, and this node no working device for it.
+    pub lacks_tunnel: bool,
     /// The services whose tables in the kernel are not as they were written.
     pub damaged_tables: Vec<Name>,
     /// The rules of the host's firewall that keep endpoints from the outside.
@@ -268,6 +271,14 @@ impl HostObservation {
     fn kernel(&self) -> Option<Symptom> {
         let failed =
             self.failures.iter().map(|failure| format!("cannot {}: {}", failure.action, failure.cause));
+        if self.lacks_tunnel {
+            let texts = [
+                "the tunnel's WireGuard device does not work",
+                "once the cluster encrypts, containers there reach no other host",
+                "mend the cause; if the host uses wireguard-go, start that",
+            ];
+            return shown_by(failed, symptom(TUNNEL_MISSING, Severity::Error, texts));
+        }
         let damaged = self
             .damaged_tables
             .iter()

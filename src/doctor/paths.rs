@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Examination;
 use super::absent::Absent;
 use super::blame::{Blamed, Spot, blame};
+use super::host::TUNNEL_MISSING;
 use super::text::list;
 use crate::api::Finding;
 use crate::facts::{Knock, Path};
@@ -89,6 +90,11 @@ impl Fault {
 pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Finding> {
     let mut paths = examination.paths();
     paths.retain(|(from, to), _| !absent.contains_key(from) && !absent.contains_key(to));
+    for (node, report) in examination.all_reports() {
+        if report.symptoms.iter().any(|symptom| symptom.kind == TUNNEL_MISSING) {
+            paths.retain(|(from, to), path| !path.is_silent || *from != node && *to != node);
+        }
+    }
     let mut pairs = BTreeMap::<Fault, Vec<_>>::new();
     for ((from, to), path) in &paths {
         for fault in

@@ -12,6 +12,7 @@ use overlay::declared;
 use overlay::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
 use overlay::facts::Report;
 use overlay::intent::Intent;
+use overlay::model::TunnelStage;
 use overlay::model::{Publish, PublishMode, Service};
 use overlay::names::ResolvConf;
 use tokio::time::Instant;
@@ -73,6 +74,11 @@ impl Host {
             docker,
             evicted_flows: evicted.zip(evicted_before).map_or(0, |(now, before)| now.saturating_sub(before)),
             failures: state.local.failures.clone(),
+            lacks_tunnel: state.local.tunnel.is_none()
+                && state
+                    .member
+                    .as_ref()
+                    .is_some_and(|member| member.intent().encryption().stage != TunnelStage::Off),
             firewall: state.local.firewall.clone(),
             ..state.member.as_ref().map_or_else(not_member, |member| of_member(member, state))
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Cluster, NOW};
-use crate::doctor::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
+use crate::api::FailedAction;
+use crate::doctor::{BURST, Depth, HostObservation, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 use crate::facts::{Knock, Path, Presence};
 use crate::fixtures::{apply, encrypted, joins, node_id};
 
@@ -165,4 +166,13 @@ fn without_the_tunnel_no_port_of_a_node_behind_nat_is_blamed() {
     };
     assert_eq!(sites().with_paths(between(3, 4), cut).named(), ["nat_between_nodes 3,4"]);
     assert_eq!(sites().with_paths(between(2, 4), cut).named(), ["tunnel_blocked 2,4"]);
+}
+
+#[test]
+fn a_missing_device_explains_its_nodes_paths() {
+    let mut cluster = Cluster { intent: encrypted(3), ..Cluster::healthy(3) }.with_paths(at(3), silent);
+    let failure = FailedAction { action: "create it".into(), cause: "no WireGuard".into(), attempts: 1 };
+    let host = HostObservation { lacks_tunnel: true, failures: vec![failure], ..HostObservation::default() };
+    cluster.report(3).symptoms = host.symptoms();
+    assert_eq!(cluster.named(), ["tunnel_missing 3"]);
 }
