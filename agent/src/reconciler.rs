@@ -187,6 +187,7 @@ impl Reconciler {
 
     async fn run_steps(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<bool> {
         self.tunnel_device(input, pass).await?;
+        self.tunnel_routes(input, pass).await?;
         let observed = self.links(input, pass).await?;
         let mut complete = self.tables(input, &observed.ifindexes, pass)?;
         self.attach_new_endpoints(input, &observed.links, pass);
@@ -197,7 +198,7 @@ impl Reconciler {
         });
         self.host_stack(&observed.links, pass).await?;
         self.programs(input, &observed, pass)?;
-        self.tunnel_peers(input, &observed, pass).await;
+        self.tunnel_peers(input, &observed, pass);
         Ok(complete)
     }
 }

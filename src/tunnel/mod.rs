@@ -14,14 +14,17 @@ mod tests;
 pub mod uapi;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use ipnet::IpNet;
 
 pub use self::peers::Peers;
 use crate::intent::Intent;
-use crate::model::{NodeId, TunnelKey, UnderlayFamily};
+use crate::model::{Node, NodeId, TunnelKey, UnderlayFamily};
+
+/// The address of a device that needs none. It is never granted.
+pub const UNUSED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(241, 0, 0, 0));
 
 /// WireGuard uses the keys of a handshake for this long.
 const SESSION_LIFETIME: Duration = Duration::from_secs(180);
@@ -112,6 +115,15 @@ pub const fn mtu(underlay: u16, family: UnderlayFamily) -> u16 {
         UnderlayFamily::V4 => underlay.saturating_sub(20 + OVERHEAD) & !15,
         UnderlayFamily::V6 if underlay < IPV6_MIN_MTU + 40 + OVERHEAD => IPV6_MIN_MTU,
         UnderlayFamily::V6 => (underlay - 40 - OVERHEAD) & !15,
+    }
+}
+
+/// The address of a node's device. Behind NAT, that is the node's own. Others get one that no node has, because the kernel's check of
+/// source addresses lets nothing pass on a device without an IPv4 address, not even in its loose mode.
+pub fn device_address(node: &Node) -> Option<IpAddr> {
+    match node.nat() {
+        Some(_) => Some(node.addr),
+        None => node.addr.is_ipv4().then_some(UNUSED_ADDRESS),
     }
 }
 

@@ -1,5 +1,5 @@
-//! The reconciler's steps for the tunnel of an encrypted cluster. The device comes first, because the tables name it. Its peers
-//! come last, when programs guard it.
+//! The reconciler's steps for the tunnel of an encrypted cluster. The device comes first, because the tables name it, and then
+//! its routes, before any program can send. Its peers come last, when programs guard it.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use overlay::model::TunnelStage;
 use overlay::reconcile::links::{LinkAction, TunnelDevice};
-use overlay::tunnel::{Peers, Step};
+use overlay::tunnel::{self, Peers, Step};
 use overlay_abi::mark_for_tunnel;
 use tracing::{debug, info};
 
@@ -73,7 +73,7 @@ impl Reconciler {
         }
         let Some((device, index)) = interfaces.tunnel(&name) else { return Ok(()) };
         let own = input.intent.nodes.get(&input.me);
-        let address = own.filter(|own| own.nat().is_some()).map(|own| own.addr);
+        let address = own.filter(|_| is_wanted).and_then(tunnel::device_address);
         let mtu = input.underlay.map_or(device.mtu.max(MTU_UNKNOWN), |underlay| underlay.mtu);
         let is_complete = self.tunnel.completed == Some((index, address))
             && address.is_none_or(|address| interfaces.addresses().contains(&address))
@@ -97,8 +97,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Sets the key, the peers and the routes.
-    pub(super) async fn tunnel_peers(
+    /// Sets the key and the peers.
+    pub(super) fn tunnel_peers(
         &mut self,
         input: &ReconcileInput<'_>,
         observed: &OverlayDevices,
@@ -121,12 +121,19 @@ impl Reconciler {
             }
             _ => self.tunnel.state = None,
         }
-        let routes = match (device, input.underlay) {
-            _ if !is_wanted => None,
-            (Some((_, device)), Some(underlay)) => {
+    }
+
+    /// Sets the routes. Without the device, they lead nowhere.
+    pub(super) async fn tunnel_routes(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
+        let routes = match input.underlay {
+            _ if input.intent.encryption().stage == TunnelStage::Off => None,
+            None => return Ok(()),
+            Some(underlay) => {
+                let name = self.config.tunnel_device.clone();
+                let device = self.interfaces().await?.tunnel(&name).filter(|(device, _)| device.up);
                 let paths = input.reachability.path_mtus.iter().map(|(peer, mtu)| (*peer, *mtu));
                 Some(TunnelRoutes {
-                    device,
+                    device: device.map(|(_, index)| index),
                     source: underlay.vtep,
                     mark: mark_for_tunnel(self.mark),
                     has_nat: input.intent.nodes_behind_nat().next().is_some(),
@@ -134,13 +141,13 @@ impl Reconciler {
                     narrow_paths: paths.filter(|(peer, mtu)| peer.is_ipv4() && *mtu < underlay.mtu).collect(),
                 })
             }
-            _ => return,
         };
         if self.tunnel.routes.as_ref() != Some(&routes) {
             let result = self.netlink.set_tunnel_routes(self.config.data_port, routes.as_ref()).await;
             self.tunnel.routes = result.is_ok().then_some(routes);
             pass.record(&"route packets into the tunnel", result);
         }
+        Ok(())
     }
 
     fn configure_wireguard(

@@ -132,12 +132,12 @@ fn a_node_reaches_only_the_agent_through_the_tunnel_and_nothing_once_removed() {
 
         let _listener = n1.netns().run(|| Ok(TcpListener::bind((n1.addr(), 22))?))?;
         let route = format!("{} dev {}", n1.addr(), tunnels[1].device());
-        n2.netns().ip(&format!("route add {route} src {}", n2.addr()))?;
+        n2.netns().ip(&format!("route add {route} src {} table 7", n2.addr()))?;
+        n2.netns().ip("rule add ipproto tcp dport 22 table 7")?;
         let connected = n2
             .netns()
             .run(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(n1.addr(), 22), Duration::from_secs(1))?));
         ensure!(connected.is_err() && drops(n1, "not_for_tunnel")? > 0, "the tunnel leads to port 22");
-        n2.netns().ip(&format!("route delete {route}"))?;
 
         n2.kill()?;
         n1.ctl(&["node", "rm", "--force", "n2"])?;

@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use netlink_packet_route::link::InfoKind;
 use overlay::model::Nat;
+use overlay::tunnel::UNUSED_ADDRESS;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
 use super::{Netlink, is_errno, to_io_error};
@@ -45,7 +46,7 @@ impl Netlink {
         self.set(message).await.context("bringing it up")
     }
 
-    /// Gives the device the address that was granted to a node behind NAT, and removes other such addresses.
+    /// Gives the device [its address](overlay::tunnel::device_address), and removes other such addresses.
     ///
     /// # Errors
     /// The kernel refuses.
@@ -65,6 +66,10 @@ impl Netlink {
         let Some(address) = missing else { return Ok(()) };
         let mut request = self.handle.address().add(index, address, IpNet::from(address).prefix_len());
         request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+        if address == UNUSED_ADDRESS {
+            // The kernel never chooses such an address as a source.
+            request.message_mut().header.scope = AddressScope::Host;
+        }
         request.execute().await.map_err(to_io_error).with_context(|| format!("adding the address {address}"))
     }
 }

@@ -25,8 +25,8 @@ const LAST_RESORT: u32 = 2;
 /// What leads into the tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelRoutes {
-    /// The index of its device.
-    pub device: u32,
+    /// The index of its device, if that is up.
+    pub device: Option<u32>,
     /// The address of this node that the host has.
     pub source: IpAddr,
     /// The mark of the VXLAN device's packets.
@@ -98,19 +98,18 @@ impl TunnelRoutes {
                 RouteMessageBuilder::<IpAddr>::new().destination_prefix(address, length)?.table_id(table),
             )
         };
+        let mut routes = vec![to(any, 0)?.kind(RouteType::Unreachable).priority(LAST_RESORT).build()];
+        let Some(device) = self.device else { return Ok(routes) };
         let into_tunnel = |address, length| {
             anyhow::Ok(
                 to(address, length)?
-                    .output_interface(self.device)
+                    .output_interface(device)
                     .pref_source(self.source)?
                     .priority(INTO_TUNNEL)
                     .build(),
             )
         };
-        let mut routes = vec![
-            to(any, 0)?.kind(RouteType::Unreachable).priority(LAST_RESORT).build(),
-            into_tunnel(any, 0)?,
-        ];
+        routes.push(into_tunnel(any, 0)?);
         for (peer, mtu) in &self.narrow_paths {
             let mut route = into_tunnel(*peer, IpNet::from(*peer).prefix_len())?;
             route.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu((*mtu).into())]));
