@@ -133,13 +133,16 @@ impl Tcpdump {
     /// Waits until tcpdump has written every packet that passed the filter. A signal to stop would make it drop the
     /// packets that are still in the kernel's buffer.
     fn catch_up(&mut self) -> Result<()> {
+        // More packets may come all the time.
+        let mut goal = None;
         eventually("tcpdump has written all packets", TIMEOUT, || {
             self.signal(Signal::SIGUSR1)?;
             let mut line = String::new();
             self.stderr.read_line(&mut line)?;
             // tcpdump prints "tcpdump: 4 packets captured, 4 packets received by filter, 0 packets dropped by kernel".
             let counts: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-            ensure!(matches!(counts[..], [written, passed, 0] if written == passed), "{line}");
+            let [written, passed, 0] = counts[..] else { anyhow::bail!("{line}") };
+            ensure!(written >= *goal.get_or_insert(passed), "{line}");
             Ok(())
         })
     }
