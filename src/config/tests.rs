@@ -105,7 +105,7 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
 fn the_error_for_an_unknown_key_suggests_a_similar_one() {
     insta::assert_snapshot!(refused("dataport = 1"), @r#"
     unknown key `dataport`; did you mean `data_port`?
-    hint: the keys are advertise_addr, api_port, bpf_dir, dashboard_hosts, dashboard_listen, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, join_listen_addr, join_managers, join_token_file, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, unpublished_devices, veth_prefix, vxlan_device
+    hint: the keys are advertise_addr, api_port, bpf_dir, dashboard_hosts, dashboard_listen, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, join_listen_addr, join_managers, join_token_file, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, tunnel_device, tunnel_port, unpublished_devices, veth_prefix, vxlan_device
     "#);
     assert!(refused("hello = 1").starts_with("unknown key `hello`\nhint: "));
     assert!(refused("veth-prefix = 1").contains("did you mean `veth_prefix`?"));

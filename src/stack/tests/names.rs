@@ -78,9 +78,9 @@ fn networks_keep_their_options_or_are_remarked_on() {
     let converted = stack(&(with_web("") + network));
     assert_eq!(
         converted.commands,
-        ["overlayctl network create shop_default --opt mtu=1400 --subnet 10.1.0.0/24"]
+        ["overlayctl cluster encryption on", "overlayctl network create shop_default --opt mtu=1400 --opt encrypted --subnet 10.1.0.0/24"]
     );
-    for text in ["driver_opts.encrypted:", "ipam.driver:", "ip_range:", "10.2.0.0/24 is left out"] {
+    for text in ["ipam.driver:", "ip_range:", "10.2.0.0/24 is left out"] {
         assert!(converted.remarks_on(text), "{text}: {converted}");
     }
 }

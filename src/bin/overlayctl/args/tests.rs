@@ -58,7 +58,7 @@ fn wrong_values_of_networks() {
         "network create mynet --opt mtu=big",
         "network create mynet --opt mtu",
         "network create mynet --opt com.docker.network.bridge.name=br0",
-        "network create mynet -o encrypted",
+        "network create mynet -o encrypted=maybe",
         "network create mynet -d bridge",
         "network rm",
         "network ls -q --format json",
