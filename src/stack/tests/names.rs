@@ -78,7 +78,10 @@ fn networks_keep_their_options_or_are_remarked_on() {
     let converted = stack(&(with_web("") + network));
     assert_eq!(
         converted.commands,
-        ["overlayctl cluster encryption on", "overlayctl network create shop_default --opt mtu=1400 --opt encrypted --subnet 10.1.0.0/24"]
+        [
+            "overlayctl cluster encryption on",
+            "overlayctl network create shop_default --opt mtu=1400 --opt encrypted --subnet 10.1.0.0/24"
+        ]
     );
     for text in ["ipam.driver:", "ip_range:", "10.2.0.0/24 is left out"] {
         assert!(converted.remarks_on(text), "{text}: {converted}");
