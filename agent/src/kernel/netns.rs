@@ -46,10 +46,10 @@ pub fn resolve(reference: &str) -> Result<NetnsRef, ApiError> {
         }
         _ => ApiError::new(ErrorCode::Invalid, format!("{}: {error}", path.display())).hint(hint),
     })?;
-    if !is_netns(&file) {
+    let Some(file) = file else {
         let error = format!("{} is not a network namespace", path.display());
         return Err(ApiError::new(ErrorCode::Invalid, error).hint(hint));
-    }
+    };
     let unreadable = |error| ApiError::new(ErrorCode::Internal, format!("{}: {error}", path.display()));
     let id = id_of(&file.metadata().map_err(unreadable)?);
     if id == id_of(&fs::metadata(OWN_NETNS).map_err(unreadable)?) {
@@ -88,7 +88,7 @@ fn path_here_or_on_host(host: &Path, path: PathBuf) -> PathBuf {
         Ok(rest) => host.join("run").join(rest),
         Err(_) => host.join(inside),
     };
-    let is_there = |path: &Path| open_path(path).is_ok_and(|file| is_netns(&file));
+    let is_there = |path: &Path| open_path(path).is_ok_and(|file| file.is_some());
     if !is_there(&path) && is_there(&on_host) { on_host } else { path }
 }
 
@@ -165,14 +165,22 @@ where
 /// The namespace is gone.
 pub(super) fn open(netns: &NetnsRef) -> anyhow::Result<OwnedFd> {
     let gone = || format!("the network namespace that {} led to is gone", netns.path.display());
-    let file = open_path(&netns.path).with_context(gone)?;
+    let file = open_path(&netns.path).with_context(gone)?.with_context(gone)?;
     ensure!(id_of(&file.metadata()?) == netns.id, gone());
     Ok(file.into())
 }
 
-/// Opens without blocking: the path comes from a user and may be a FIFO.
-fn open_path(path: &Path) -> io::Result<File> {
-    OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path)
+/// Opens a network namespace, or returns `None` for any other file.
+///
+/// The path comes from a user, and opening a file can have effects: it arms a watchdog device, or wakes the writer of a
+/// FIFO. `O_PATH` only finds the file. A namespace is then opened through that descriptor, so the path cannot change between.
+fn open_path(path: &Path) -> io::Result<Option<File>> {
+    let found = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(path)?;
+    // All namespaces are in one file system, nsfs.
+    if found.metadata()?.dev() != fs::metadata(OWN_NETNS)?.dev() {
+        return Ok(None);
+    }
+    Ok(Some(File::open(format!("/proc/thread-self/fd/{}", found.as_raw_fd()))?).filter(is_netns))
 }
 
 fn is_netns(file: &File) -> bool {
@@ -296,6 +304,20 @@ mod tests {
                 assert!(api_error.hint.is_some(), "{reference:?}");
             }
         });
+    }
+
+    #[test]
+    fn a_file_that_is_no_namespace_is_not_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        let fifo = dir.path().join("fifo");
+        nix::unistd::mkfifo(&fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        // Opening a socket fails, so its error tells whether that was tried.
+        let socket = dir.path().join("socket");
+        let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        for path in [fifo, socket, dir.path().to_owned()] {
+            let error = resolve(path.to_str().unwrap()).unwrap_err().error;
+            assert_eq!(error, format!("{} is not a network namespace", path.display()));
+        }
     }
 
     #[test]
