@@ -15,8 +15,8 @@ use tokio_rustls::TlsConnector;
 
 use super::config::{GossipConfig, GossipError, GossipPeer};
 use super::exchange::{self, EXCHANGE_TIMEOUT, NodeHandle};
+use super::hearsay::MemberIdentity;
 use super::keys::Keys;
-use super::membership::MemberIdentity;
 use super::messages::Command;
 use super::node::{Input, Node, Output};
 use super::seal::MAX_DATAGRAM;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use overlay::facts::{Delta, FactStore, Record};
 use overlay::model::Endpoint;
 
-use super::membership::MemberIdentity;
+use super::hearsay::MemberIdentity;
 use super::messages::{Comparison, Offer};
 use super::node::{Input, Node, Output};
 use super::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signature, signer};

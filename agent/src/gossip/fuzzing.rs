@@ -12,7 +12,7 @@ use overlay::model::Endpoint;
 use tokio::sync::mpsc;
 
 use super::exchange::{NodeHandle, initiate, respond};
-use super::membership::MemberIdentity;
+use super::hearsay::MemberIdentity;
 use super::messages::{Command, Offer};
 use super::node::{Input, Node};
 use super::samples::{addr, endpoint, fact, keys, node, peer, signature, signer};

@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::fuzzing::{RESULT_AT, Side, exchange, exchange_seeds, run_side, sample_node, snapshot_at};
-use super::membership::MemberIdentity;
+use super::hearsay::MemberIdentity;
 use super::node::{Input, Node};
 use super::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signer};
 use super::seal::{MAX_PAYLOAD, Sealer};

@@ -1,5 +1,5 @@
-//! Membership and failure detection, with the SWIM protocol of the `foca` crate: its settings, and how it identifies
-//! members. The crate does no I/O. It collects the packets to send, the timers to set and its notifications, and the
+//! Membership and failure detection, with the SWIM protocol of the `foca` crate: its settings, and what reaches
+//! it. The crate does no I/O. It collects the packets to send, the timers to set and its notifications, and the
 //! node handles them after every call.
 
 use std::collections::BTreeSet;
@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
-use foca::{AccumulatingRuntime, Foca, NoCustomBroadcast, PostcardCodec};
+use foca::{AccumulatingRuntime, Foca, Message, NoCustomBroadcast, PostcardCodec};
 use overlay::model::NodeId;
 use rand::rngs::SmallRng;
-use serde::{Deserialize, Serialize};
 
+use super::hearsay::{Hearsay, MemberIdentity};
 use super::wire::MAX_SWIM;
 
 /// How often each node probes one other member. With the library's default of one second, one in fifty failed nodes is
@@ -29,55 +29,22 @@ const SUSPECT_TO_DOWN: Duration = Duration::from_secs(3);
 /// are rare and small.
 const UPDATE_REPETITION_FACTOR: NonZeroU8 = NonZeroU8::new(4).unwrap();
 
-/// How SWIM identifies a member. If there are several identities with one node id, the newest one wins.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct MemberIdentity {
-    node: [u8; 16],
-    /// The address that the node's gossip listens on.
-    pub(super) addr: SocketAddr,
-    /// The number of the node's boot.
-    pub(super) generation: u64,
-    /// How often the node was declared down in this boot, and joined again.
-    renewal: u32,
-}
-
-impl MemberIdentity {
-    pub(super) fn new(node: NodeId, addr: SocketAddr, generation: u64) -> Self {
-        Self { node: *node.as_bytes(), addr, generation, renewal: 0 }
-    }
-
-    pub(super) fn node(&self) -> NodeId {
-        NodeId::from_bytes(self.node)
-    }
-}
-
-impl foca::Identity for MemberIdentity {
-    type Addr = [u8; 16];
-
-    fn renew(&self) -> Option<Self> {
-        Some(Self { renewal: self.renewal.checked_add(1)?, ..self.clone() })
-    }
-
-    fn addr(&self) -> [u8; 16] {
-        self.node
-    }
-
-    fn win_addr_conflict(&self, adversary: &Self) -> bool {
-        let rank = |it: &Self| (it.generation, it.renewal, it.addr);
-        rank(self) > rank(adversary)
-    }
-}
-
 /// The state of the SWIM library.
 pub(super) struct Membership {
     foca: Foca<MemberIdentity, PostcardCodec, SmallRng, NoCustomBroadcast>,
+    pub(super) hearsay: Hearsay,
     /// The packets, timers and notifications that the node must handle after every call.
     pub(super) pending: AccumulatingRuntime<MemberIdentity>,
 }
 
 impl Membership {
     pub(super) fn new(me: MemberIdentity, rng: SmallRng) -> Self {
-        Self { foca: Foca::new(me, config(1), rng, PostcardCodec), pending: AccumulatingRuntime::new() }
+        let hearsay = Hearsay::new(&me);
+        Self {
+            foca: Foca::new(me, config(1), rng, PostcardCodec),
+            hearsay,
+            pending: AccumulatingRuntime::new(),
+        }
     }
 
     /// Adapts the settings to the number of nodes: the more there are, the more often an update is repeated.
@@ -87,8 +54,65 @@ impl Membership {
         }
     }
 
-    pub(super) fn receive(&mut self, packet: &[u8]) -> Result<(), foca::Error> {
-        self.foca.handle_data(packet, &mut self.pending)
+    /// Handles a packet, without the updates that this node does not believe. `signer` has signed it, if anybody has.
+    pub(super) fn receive(
+        &mut self,
+        packet: &[u8],
+        signer: Option<NodeId>,
+        now: Duration,
+    ) -> anyhow::Result<()> {
+        let (header, rest) = postcard::take_from_bytes::<foca::Header<MemberIdentity>>(packet)?;
+        if signer == Some(header.src.node()) {
+            self.drop_false_identity(&header.src, now);
+        }
+        let mut believed = packet[..packet.len() - rest.len()].to_vec();
+        let mut is_believed = self.filter();
+        let third = match &header.message {
+            Message::PingReq { target: third, .. } | Message::IndirectAck { target: third, .. } => {
+                Some(third)
+            }
+            _ => None,
+        };
+        if !is_believed(&header.src) || third.is_some_and(|third| !is_believed(third)) {
+            return Ok(());
+        }
+        // The header may be followed by the number of updates, big endian, and the updates.
+        if let Some((count, mut rest)) = rest.split_first_chunk() {
+            let (mut kept, mut updates) = (0_u16, Vec::new());
+            for _ in 0..u16::from_be_bytes(*count) {
+                let (member, after) = postcard::take_from_bytes::<foca::Member<MemberIdentity>>(rest)?;
+                let update = &rest[..rest.len() - after.len()];
+                // Versions that sign no datagrams fill larger packets than the library accepts here.
+                if believed.len() + count.len() + updates.len() + update.len() <= MAX_SWIM
+                    && is_believed(member.id())
+                {
+                    updates.extend_from_slice(update);
+                    kept += 1;
+                }
+                rest = after;
+            }
+            believed.extend(kept.to_be_bytes().into_iter().chain(updates));
+        }
+        drop(is_believed);
+        self.foca.handle_data(&believed, &mut self.pending).map_err(|error| anyhow::anyhow!("{error}"))
+    }
+
+    fn filter(&self) -> impl FnMut(&MemberIdentity) -> bool {
+        self.hearsay.filter(self.foca.iter_membership_state().map(|member| member.id().node()))
+    }
+
+    /// Forgets the identity that others have named for a node, if the one that it has `signed` proves them wrong.
+    fn drop_false_identity(&mut self, signed: &MemberIdentity, now: Duration) {
+        let known = self.foca.iter_membership_state().find(|member| member.id().node() == signed.node());
+        let known = known.map(|member| member.id().clone());
+        if self.hearsay.refutes(signed, known.as_ref(), now)
+            && let Some(known) = known
+        {
+            tracing::warn!(node = %signed.node(), "some member has spread a false identity of this node");
+            // The library forgets only members that are down.
+            self.apply(vec![foca::Member::new(known.clone(), 0, foca::State::Down)]);
+            self.timer(foca::Timer::RemoveDown(known));
+        }
     }
 
     pub(super) fn timer(&mut self, timer: foca::Timer<MemberIdentity>) {
@@ -119,7 +143,13 @@ impl Membership {
 
     /// Merges another node's [member states](Self::member_states). This node does not pass the changes on, since the
     /// SWIM protocol has already spread them.
-    pub(super) fn merge(&mut self, members: Vec<foca::Member<MemberIdentity>>) {
+    pub(super) fn merge(&mut self, mut members: Vec<foca::Member<MemberIdentity>>) {
+        let mut is_believed = self.filter();
+        members.retain(move |member| is_believed(member.id()));
+        self.apply(members);
+    }
+
+    fn apply(&mut self, members: Vec<foca::Member<MemberIdentity>>) {
         if let Err(error) = self.foca.apply_many(members.into_iter(), false, &mut self.pending) {
             tracing::warn!(%error, "cannot merge another node's member list");
         }

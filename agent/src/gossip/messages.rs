@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::membership::MemberIdentity;
+use super::hearsay::MemberIdentity;
 use super::signing::FactsSignature;
 
 /// A message to the task that owns the node's state.

@@ -19,8 +19,9 @@
 //!
 //! All datagrams are encrypted with a key that the nodes of the cluster share. A datagram that decrypts therefore comes
 //! from a member, but any member can send it in any other member's name. That is why an owner signs its facts. A node
-//! accepts facts only with their owner's signature, whoever delivers them. Membership messages are not signed: a
-//! malicious member can declare another one dead, which then announces that it is alive.
+//! accepts facts only with their owner's signature, whoever delivers them. A node signs its datagrams too, so
+//! nobody can use up its counters (see `seal`) or outbid its identity for long (see `hearsay`). A malicious member can
+//! still declare another one dead, which then announces that it is alive.
 //!
 //! The TCP connections use mutual TLS, and a node answers only nodes that the intent lists.
 //!
@@ -40,6 +41,7 @@
 //! | `replay` | recognises datagrams that were received before |
 //! | `seal` | encrypts and decrypts datagrams |
 //! | `wire` | encodes the payload of a datagram |
+//! | `hearsay` | identifies members, and decides what this node believes about them |
 //! | `membership` | configures and wraps the SWIM library |
 //! | `timers` | orders the node's timers |
 //! | `messages` | defines the messages to the task that owns the node's state, and the data of an exchange |
@@ -60,6 +62,7 @@ mod exchange;
 mod forgery;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod hearsay;
 #[cfg(test)]
 mod hostile;
 mod keys;

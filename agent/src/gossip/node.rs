@@ -50,9 +50,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use self::io::ReceiveError;
 pub(super) use self::io::{Input, Output};
 use super::config::GossipPeer;
+use super::hearsay::MemberIdentity;
 use super::keys::Keys;
-use super::membership::{MemberIdentity, Membership};
-use super::seal::{Opener, Sealer};
+use super::membership::Membership;
+use super::seal::{Opened, Opener, Sealer};
 use super::signing::{FactsSignature, Sha256Digest, Signer};
 use super::snapshot::{Counters, Snapshot};
 use super::timers::Timers;
@@ -120,6 +121,9 @@ pub(super) struct Node {
     /// The other nodes that the intent lists.
     intent: BTreeMap<NodeId, GossipPeer>,
     signer: Signer,
+    /// Whether it signs its datagrams. Otherwise they have the same size, but count as those of an earlier version.
+    #[cfg(test)]
+    pub(super) signs: bool,
     /// The signatures of the facts in `store`. Exchanges pass them on.
     signatures: SignatureMap,
     /// The digest of all facts of this node.
@@ -193,6 +197,8 @@ impl Node {
             outputs: Vec::new(),
             intent: BTreeMap::new(),
             signer,
+            #[cfg(test)]
+            signs: true,
             signatures: SignatureMap::new(),
             own_facts_digest: Sha256Digest::default(),
             unknown_owners: BTreeSet::new(),
@@ -350,7 +356,7 @@ impl Node {
     }
 
     fn receive(&mut self, mut datagram: Vec<u8>, from: SocketAddr, now: Duration) {
-        let (sender, payload) = match self.opener.open(&mut datagram) {
+        let Opened { sender, is_signed, payload } = match self.opener.open(&mut datagram) {
             Ok(opened) => opened,
             Err(error) => return self.refuse(error, from, now),
         };
@@ -359,7 +365,7 @@ impl Node {
         }
         match Payload::decode(payload) {
             Some(Payload::Swim(packet)) => {
-                if let Err(error) = self.membership.receive(packet) {
+                if let Err(error) = self.membership.receive(packet, is_signed.then_some(sender), now) {
                     tracing::debug!(%error, %sender, "refused a membership packet");
                     self.refuse(ReceiveError::Malformed, from, now);
                 }
@@ -370,8 +376,16 @@ impl Node {
         }
     }
 
+    fn seal(&mut self, payload: &[u8]) -> Vec<u8> {
+        #[cfg(test)]
+        if !self.signs {
+            return self.sealer.seal(&[payload, &[0; super::signing::SIGNATURE]].concat());
+        }
+        self.sealer.sign_and_seal(payload, &self.signer)
+    }
+
     fn send(&mut self, to: SocketAddr, payload: &[u8]) {
-        let datagram = self.sealer.seal(payload).into();
+        let datagram = self.seal(payload).into();
         self.outputs.push(Output::Send { to, datagram });
     }
 
@@ -379,7 +393,7 @@ impl Node {
     /// encrypted once.
     fn send_all(&mut self, to: Option<NodeId>, payloads: &[Vec<u8>]) {
         for payload in payloads {
-            let datagram: Arc<[u8]> = self.sealer.seal(payload).into();
+            let datagram: Arc<[u8]> = self.seal(payload).into();
             let receivers = self.up.values().filter(|member| to.is_none_or(|to| member.node() == to));
             self.outputs
                 .extend(receivers.map(|member| Output::Send { to: member.addr, datagram: datagram.clone() }));

@@ -6,7 +6,7 @@
 //! | 1 | id of the cluster's gossip key |
 //! | 2..18 | sender's node id |
 //! | 18..26 | sender's boot generation, big endian |
-//! | 26..34 | counter, big endian |
+//! | 26..34 | counter, big endian; its highest bit says that the datagram is signed |
 //! | 34.. | ciphertext, and its 16-byte authentication tag |
 //!
 //! The authentication tag also covers the header.
@@ -24,15 +24,15 @@
 //! The windows are in memory only. So a node accepts a recorded datagram once more if it still has the key after a
 //! restart, or if it gets a dropped key back from a backup.
 //!
-//! # What the seal does not prove
+//! # Signed datagrams
 //!
-//! Every member can derive every sender's key. So a datagram that opens comes from a member of the cluster, but not
-//! necessarily from the sender in its header; that is why facts are signed, too (see `signing`). A malicious member can
-//! also seal a datagram in another member's name with a very high boot or counter. Then the other member's own
-//! datagrams are refused as replayed, until the cluster's key is rotated to one that the malicious member does not
-//! know.
+//! Every member can derive every sender's key. So a malicious member can seal a datagram in another one's name, with a
+//! very high boot or counter, after which that one's own datagrams would count as replayed. Therefore a sender appends
+//! its signature of header and payload to the payload, and signed datagrams have replay windows of their own.
+//!
+//! Earlier versions do not sign, so the other windows stay. They ignore what follows a payload, and take any counter.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 
 use overlay::model::NodeId;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -40,11 +40,12 @@ use ring::hkdf;
 
 use super::keys::Keys;
 use super::replay::ReplayWindow;
+use super::signing::{FactsKey, SIGNATURE, Signer, is_datagram_of};
 
 /// The largest datagram, in bytes. It passes an underlay with an MTU of 1,400 without fragmentation.
 pub(super) const MAX_DATAGRAM: usize = 1350;
-/// The largest payload of a datagram, in bytes.
-pub(super) const MAX_PAYLOAD: usize = MAX_DATAGRAM - HEADER - TAG;
+/// The largest payload of a signed datagram, in bytes.
+pub(super) const MAX_PAYLOAD: usize = MAX_DATAGRAM - HEADER - TAG - SIGNATURE;
 
 /// How many senders are remembered for one gossip key besides the nodes that the intent lists. Such senders have just
 /// joined the cluster, or were removed from it.
@@ -52,6 +53,8 @@ const MAX_UNKNOWN_SENDERS: usize = 1024;
 const VERSION: u8 = 1;
 const HEADER: usize = 34;
 const TAG: usize = 16;
+/// The bit of the counter that marks a signed datagram.
+const SIGNED: u64 = 1 << 63;
 
 /// Why a datagram could not be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -103,17 +106,31 @@ impl Sealer {
 
     /// Makes a datagram from a payload of up to [`MAX_PAYLOAD`] bytes. The datagram may be sent to any number of
     /// receivers. Each of them accepts it once.
+    pub(super) fn sign_and_seal(&mut self, payload: &[u8], signer: &Signer) -> Vec<u8> {
+        self.datagram(payload, Some(signer))
+    }
+
+    /// Makes a datagram without a signature, as earlier versions do.
+    #[cfg(test)]
     pub(super) fn seal(&mut self, payload: &[u8]) -> Vec<u8> {
+        self.datagram(payload, None)
+    }
+
+    fn datagram(&mut self, payload: &[u8], signer: Option<&Signer>) -> Vec<u8> {
         self.counter += 1;
+        let counter = if signer.is_some() { self.counter | SIGNED } else { self.counter };
         let mut header = [0; HEADER];
         header[0] = VERSION;
         header[1] = self.gossip_key_id;
         header[2..18].copy_from_slice(self.me.as_bytes());
         header[18..26].copy_from_slice(&self.boot.to_be_bytes());
-        header[26..].copy_from_slice(&self.counter.to_be_bytes());
+        header[26..].copy_from_slice(&counter.to_be_bytes());
         let mut sealed = payload.to_vec();
+        if let Some(signer) = signer {
+            sealed.extend_from_slice(signer.sign_datagram(&header, payload).as_ref());
+        }
         self.key
-            .seal_in_place_append_tag(nonce(self.counter), Aad::from(header), &mut sealed)
+            .seal_in_place_append_tag(nonce(counter), Aad::from(header), &mut sealed)
             .expect("a payload is shorter than AES-GCM's limit of 64 GiB");
         [&header[..], &sealed].concat()
     }
@@ -122,10 +139,19 @@ impl Sealer {
 /// Opens the datagrams of other nodes, each of them once.
 pub(super) struct Opener {
     keys: Keys,
-    /// The nodes that the intent lists.
-    members: BTreeSet<NodeId>,
-    /// The known senders, by the id of the gossip key that they used.
-    senders: BTreeMap<u8, HashMap<NodeId, Sender>>,
+    /// The nodes that the intent lists, with the keys that verify their signatures.
+    members: BTreeMap<NodeId, Option<FactsKey>>,
+    /// The known senders, by the id of the gossip key that they used, and by whether their signatures were verified.
+    senders: BTreeMap<(u8, bool), HashMap<NodeId, Sender>>,
+}
+
+/// The content of a datagram.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Opened<'a> {
+    pub(super) sender: NodeId,
+    /// Whether the sender's signature was verified. Otherwise any member may have sent it.
+    pub(super) is_signed: bool,
+    pub(super) payload: &'a [u8],
 }
 
 /// What is known about a sender's newest boot.
@@ -137,23 +163,22 @@ struct Sender {
 
 impl Opener {
     pub(super) fn new(keys: Keys) -> Self {
-        Self { keys, members: BTreeSet::new(), senders: BTreeMap::new() }
+        Self { keys, members: BTreeMap::new(), senders: BTreeMap::new() }
     }
 
     /// Opens datagrams with these gossip keys only from now on. The replay windows of keys that stay are kept.
     pub(super) fn set_keys(&mut self, keys: Keys) {
-        self.senders.retain(|id, _| keys.get(*id) == self.keys.get(*id));
+        self.senders.retain(|(id, _), _| keys.get(*id) == self.keys.get(*id));
         self.keys = keys;
     }
 
     /// Sets the nodes that the intent lists. Their datagrams are accepted, however many other nodes are sending.
-    pub(super) fn set_members(&mut self, members: BTreeSet<NodeId>) {
+    pub(super) fn set_members(&mut self, members: BTreeMap<NodeId, Option<FactsKey>>) {
         self.members = members;
     }
 
-    /// Returns the sender and the payload. A datagram that cannot be opened changes no state, so it cannot affect
-    /// others.
-    pub(super) fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Result<(NodeId, &'a [u8]), OpenError> {
+    /// A datagram that cannot be opened changes no state, so it cannot affect others.
+    pub(super) fn open<'a>(&mut self, datagram: &'a mut [u8]) -> Result<Opened<'a>, OpenError> {
         if datagram.len() > MAX_DATAGRAM {
             return Err(OpenError::Oversized);
         }
@@ -171,9 +196,18 @@ impl Opener {
         let id = NodeId::from_bytes(id);
         let (boot, counter) = (big_endian(&header[18..26]), big_endian(&header[26..]));
 
-        let senders = self.senders.entry(gossip_key_id).or_default();
+        let has_signature = counter & SIGNED != 0;
+        let public_key = self.members.get(&id).and_then(Option::as_ref).filter(|_| has_signature);
+        let senders = self.senders.entry((gossip_key_id, public_key.is_some())).or_default();
         let open = |key: &LessSafeKey, sealed: &'a mut [u8]| {
-            key.open_in_place(nonce(counter), Aad::from(*header), sealed).map_err(|_| OpenError::Forged)
+            let plain = key.open_in_place(nonce(counter), Aad::from(*header), sealed);
+            let plain: &[u8] = plain.map_err(|_| OpenError::Forged)?;
+            let length = plain.len().checked_sub(if has_signature { SIGNATURE } else { 0 });
+            let (payload, signature) = plain.split_at(length.ok_or(OpenError::Truncated)?);
+            if public_key.is_some_and(|key| !is_datagram_of(key, header, payload, signature)) {
+                return Err(OpenError::Forged);
+            }
+            Ok(Opened { sender: id, is_signed: public_key.is_some(), payload })
         };
         if let Some(sender) = senders.get_mut(&id).filter(|sender| boot <= sender.boot) {
             if boot < sender.boot {
@@ -182,20 +216,20 @@ impl Opener {
             if !sender.window.is_fresh(counter) {
                 return Err(OpenError::Replayed);
             }
-            let payload = open(&sender.key, sealed)?;
+            let opened = open(&sender.key, sealed)?;
             sender.window.mark(counter);
-            return Ok((id, payload));
+            return Ok(opened);
         }
         let key = sender_key(gossip_key, id, boot);
-        let payload = open(&key, sealed)?;
-        let is_known = senders.contains_key(&id) || self.members.contains(&id);
+        let opened = open(&key, sealed)?;
+        let is_known = senders.contains_key(&id) || self.members.contains_key(&id);
         if !is_known && senders.len() >= self.members.len() + MAX_UNKNOWN_SENDERS {
             return Err(OpenError::TooManyUnknownSenders);
         }
         let mut window = ReplayWindow::default();
         window.mark(counter);
         senders.insert(id, Sender { boot, key, window });
-        Ok((id, payload))
+        Ok(opened)
     }
 }
 

@@ -27,6 +27,11 @@ use crate::store::{Key, Store, StoreError};
 /// Every signed message starts with this text, so that no signature can be valid for anything but facts.
 const CONTEXT: &[u8] = b"overlay facts, version 1";
 
+/// As [`CONTEXT`], for datagrams.
+const DATAGRAM_CONTEXT: &[u8] = b"overlay datagram, version 1";
+/// The length of a signature, in bytes.
+pub(super) const SIGNATURE: usize = 64;
+
 /// A SHA-256 digest.
 pub(super) type Sha256Digest = [u8; 32];
 
@@ -65,6 +70,11 @@ impl Signer {
         let mut key = FactsKey::default();
         key.copy_from_slice(self.0.public_key().as_ref());
         key
+    }
+
+    /// Signs the header and the payload of a datagram.
+    pub(super) fn sign_datagram(&self, header: &[u8], payload: &[u8]) -> ring::signature::Signature {
+        self.0.sign(&[DATAGRAM_CONTEXT, header, payload].concat())
     }
 
     /// Signs the digest of all facts of this node, together with the digest of the change that is being pushed.
@@ -122,6 +132,12 @@ impl Push {
         let signature = FactsSignature { pushed: digest_of_delta(&self.delta), signature: self.signature };
         signature.is_valid_for(&self.all_facts, key).then_some(signature)
     }
+}
+
+/// Whether the owner of the public key has signed this datagram.
+pub(super) fn is_datagram_of(key: &FactsKey, header: &[u8], payload: &[u8], signature: &[u8]) -> bool {
+    let message = [DATAGRAM_CONTEXT, header, payload].concat();
+    UnparsedPublicKey::new(&ED25519, key).verify(&message, signature).is_ok()
 }
 
 fn digest_of_delta(delta: &Delta) -> Sha256Digest {

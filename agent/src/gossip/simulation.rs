@@ -4,6 +4,7 @@
 //! | file | tests |
 //! |---|---|
 //! | `absence` | agents that restart and have asked the others to wait |
+//! | `impostor` | a member that speaks in another one's name, or lies about it |
 //! | `joiner` | a node that joins a large cluster |
 //! | `liveness` | what the data path decides about hosts that fail and agents that are away |
 //! | `readiness` | when a node is synced |
@@ -14,6 +15,7 @@
 
 mod absence;
 mod data_path;
+mod impostor;
 mod joiner;
 mod liveness;
 mod readiness;

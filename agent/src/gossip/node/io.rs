@@ -10,8 +10,8 @@ use overlay::model::{Endpoint, NodeId};
 use overlay::reachability::Liveness;
 
 use crate::gossip::config::GossipPeer;
+use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::keys::Keys;
-use crate::gossip::membership::MemberIdentity;
 use crate::gossip::messages::Offer;
 use crate::gossip::seal::OpenError;
 use crate::gossip::snapshot::Snapshot;

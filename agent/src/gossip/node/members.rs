@@ -9,7 +9,7 @@ use rand::seq::IteratorRandom as _;
 
 use super::{Node, PULL_INTERVAL, Timer};
 use crate::gossip::config::GossipPeer;
-use crate::gossip::membership::MemberIdentity;
+use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::wire::Payload;
 
 /// How many absent nodes are contacted at a time.
@@ -27,7 +27,8 @@ impl Node {
         self.intent.remove(&self.me);
         self.heard_at.retain(|node, _| self.intent.contains_key(node));
         self.membership.set_cluster_size(self.intent.len() + 1);
-        self.opener.set_members(self.intent.keys().copied().collect());
+        self.membership.hearsay.set_listed(self.intent.keys().copied().chain([self.me]).collect());
+        self.opener.set_members(self.intent.values().map(|peer| (peer.node, peer.facts_key)).collect());
         self.snapshot_outdated = true;
         for node in self.take_owners_now_known() {
             self.sync_with(node);

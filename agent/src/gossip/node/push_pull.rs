@@ -37,6 +37,7 @@ impl Node {
             );
         }
         let owner = delta.owner;
+        self.membership.hearsay.has_booted(owner, delta.generation);
         let outcome = self.store.merge(delta);
         if outcome.changed {
             self.snapshot_outdated = true;

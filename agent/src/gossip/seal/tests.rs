@@ -1,6 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::gossip::samples::signer;
 
 /// The gossip key with the id 1.
 const OLD: [u8; 32] = [7; 32];
@@ -24,6 +25,10 @@ fn new_key() -> Keys {
     Keys::single(2, NEW)
 }
 
+fn unsigned(payload: &[u8]) -> Opened<'_> {
+    Opened { sender: node(1), is_signed: false, payload }
+}
+
 fn sealer_and_opener() -> (Sealer, Opener) {
     (Sealer::new(&old_key(), node(1), 5), Opener::new(old_key()))
 }
@@ -32,17 +37,17 @@ fn sealer_and_opener() -> (Sealer, Opener) {
 fn a_datagram_opens_once() {
     let (mut sealer, mut opener) = sealer_and_opener();
     let mut datagram = sealer.seal(b"hello");
-    assert_eq!(opener.open(&mut datagram.clone()), Ok((node(1), &b"hello"[..])));
+    assert_eq!(opener.open(&mut datagram.clone()), Ok(unsigned(b"hello")));
     assert_eq!(opener.open(&mut datagram), Err(OpenError::Replayed));
 }
 
 #[test]
 fn the_largest_payload_fits_and_no_more() {
     let (mut sealer, mut opener) = sealer_and_opener();
-    let mut datagram = sealer.seal(&[0; MAX_PAYLOAD]);
+    let mut datagram = sealer.sign_and_seal(&[0; MAX_PAYLOAD], &signer(node(1)));
     assert_eq!(datagram.len(), MAX_DATAGRAM);
     assert!(opener.open(&mut datagram).is_ok());
-    assert_eq!(opener.open(&mut sealer.seal(&[0; MAX_PAYLOAD + 1])), Err(OpenError::Oversized));
+    assert_eq!(opener.open(&mut sealer.seal(&[0; MAX_PAYLOAD + SIGNATURE + 1])), Err(OpenError::Oversized));
 }
 
 #[test]
@@ -108,12 +113,33 @@ fn a_recorded_datagram_opens_neither_before_nor_after_its_key_is_dropped() {
 }
 
 #[test]
-fn a_member_can_block_another_only_until_the_key_is_rotated() {
+fn a_member_cannot_block_one_that_signs() {
+    for boot in [5, u64::MAX] {
+        let (mut victim, mut opener) = sealer_and_opener();
+        opener.set_members(BTreeMap::from([(node(1), Some(signer(node(1)).public_key()))]));
+        let mut thief = Sealer::new(&old_key(), node(1), boot);
+        thief.counter = SIGNED - 9;
+        assert_eq!(opener.open(&mut thief.seal(b"forged")), Ok(unsigned(b"forged")));
+        assert_eq!(
+            opener.open(&mut thief.sign_and_seal(b"forged", &signer(node(3)))),
+            Err(OpenError::Forged)
+        );
+        thief.counter = u64::MAX - 1;
+        assert_eq!(opener.open(&mut thief.seal(b"no signature")), Err(OpenError::Truncated));
+
+        let mut datagram = victim.sign_and_seal(b"1", &signer(node(1)));
+        assert_eq!(opener.open(&mut datagram.clone()), Ok(Opened { is_signed: true, ..unsigned(b"1") }));
+        assert_eq!(opener.open(&mut datagram), Err(OpenError::Replayed));
+    }
+}
+
+#[test]
+fn a_member_can_block_one_that_does_not_sign_only_until_the_key_is_rotated() {
     // The thief uses the victim's current boot, and then a later one.
     for boot in [5, u64::MAX] {
         let (mut victim, mut opener) = sealer_and_opener();
         let mut thief = Sealer::new(&old_key(), node(1), boot);
-        thief.counter = u64::MAX - 1;
+        thief.counter = SIGNED - 2;
         assert!(
             opener.open(&mut thief.seal(b"forged")).is_ok(),
             "every member can derive every sender's key"
@@ -125,7 +151,7 @@ fn a_member_can_block_another_only_until_the_key_is_rotated() {
         opener.set_keys(both_keys(1));
         opener.set_keys(both_keys(2));
         victim.set_keys(&both_keys(2));
-        assert_eq!(opener.open(&mut victim.seal(b"2")), Ok((node(1), &b"2"[..])));
+        assert_eq!(opener.open(&mut victim.seal(b"2")), Ok(unsigned(b"2")));
         opener.set_keys(new_key());
         assert!(opener.open(&mut victim.seal(b"3")).is_ok());
     }
@@ -134,7 +160,7 @@ fn a_member_can_block_another_only_until_the_key_is_rotated() {
 #[test]
 fn datagrams_of_listed_nodes_open_however_many_unknown_senders_there_are() {
     let mut opener = Opener::new(old_key());
-    opener.set_members(BTreeSet::from([node(1)]));
+    opener.set_members(BTreeMap::from([(node(1), None)]));
     let name = |number: u32| {
         let mut id = [0; 16];
         id[..4].copy_from_slice(&number.to_be_bytes());
@@ -148,7 +174,7 @@ fn datagrams_of_listed_nodes_open_however_many_unknown_senders_there_are() {
     );
     assert!(opener.open(&mut Sealer::new(&old_key(), node(1), 5).seal(b"hello")).is_ok());
     assert!(opener.open(&mut Sealer::new(&old_key(), name(0), 2).seal(b"again")).is_ok());
-    assert_eq!(opener.senders[&1].len(), MAX_UNKNOWN_SENDERS + 2);
+    assert_eq!(opener.senders[&(1, false)].len(), MAX_UNKNOWN_SENDERS + 2);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::size::{ENDPOINTS, all_facts, endpoints};
 use super::world::{addr, id};
 use crate::gossip::exchange::{NodeHandle, initiate, respond};
-use crate::gossip::membership::MemberIdentity;
+use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::messages::Command;
 use crate::gossip::node::{Input, Node};
 use crate::gossip::samples::{fact, keys, peer, signer};

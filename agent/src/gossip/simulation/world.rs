@@ -13,8 +13,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde::Serialize;
 
 use crate::gossip::config::GossipPeer;
+use crate::gossip::hearsay::MemberIdentity;
 use crate::gossip::keys::Keys;
-use crate::gossip::membership::MemberIdentity;
 use crate::gossip::node::push_pull::PUSH_DURATION;
 use crate::gossip::node::{Input, Node, Output, SignatureMap};
 use crate::gossip::samples::{endpoint, endpoints_in, fact, keys, peer, signer};
@@ -58,6 +58,8 @@ pub(super) struct World {
     pub(super) loss: f64,
     /// Whether exchanges over TCP work.
     pub(super) tcp: bool,
+    /// Whether nodes that start sign their datagrams. In a large world, that would take most of the test's time.
+    pub(super) signs: bool,
     /// The gossip keys of nodes that start.
     pub(super) keys: Keys,
     /// The nodes on one side of a network partition. All others are on the other side.
@@ -78,6 +80,7 @@ impl World {
             rng: SmallRng::seed_from_u64(7),
             loss: 0.0,
             tcp: true,
+            signs: size <= 5,
             keys: keys(),
             partition: BTreeSet::new(),
             bytes_sent: (0, 0),
@@ -90,7 +93,8 @@ impl World {
     /// Starts a node that knows only the intent.
     pub(super) fn boot(&mut self, index: usize, boot: u64) {
         let me = MemberIdentity::new(id(index), addr(index), boot);
-        let node = Node::new(&me, self.keys.clone(), signer(me.node()), self.rng.random());
+        let mut node = Node::new(&me, self.keys.clone(), signer(me.node()), self.rng.random());
+        node.signs = self.signs;
         self.nodes[index] = Some(Running { node, boot, started: self.now, wake: None });
         let peers = (0..self.nodes.len()).map(|index| peer(id(index), addr(index)));
         self.input(index, Input::Peers(peers.collect()));
