@@ -65,6 +65,7 @@ pub(crate) fn init() -> Command {
         ca_generation: 1,
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
+        worker_ports: None,
         level: Level::BASE,
         encryption: Encryption::default(),
     };

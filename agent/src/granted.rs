@@ -1,9 +1,9 @@
 //! The facts that other nodes announce, without the endpoints that claim addresses which the intent does not grant
-//! them. The whole agent reads facts through this filter.
+//! them, and without VTEPs that are not their nodes'. The whole agent reads facts through this filter.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use overlay::facts::{GrantedView, UngrantedEndpoints};
+use overlay::facts::{CheckedVteps, GrantedView, UngrantedEndpoints};
 use overlay::intent::Intent;
 use overlay::model::NodeId;
 use tokio::sync::watch;
@@ -15,19 +15,22 @@ use crate::gossip::Snapshot;
 pub struct GrantedFacts {
     announced: watch::Receiver<Arc<Snapshot>>,
     intent: watch::Receiver<Arc<Intent>>,
+    vteps: Arc<Mutex<CheckedVteps>>,
     view: Arc<Mutex<GrantedView>>,
 }
 
 impl GrantedFacts {
     /// Filters the facts from gossip by the intent from the managers.
     pub fn new(announced: watch::Receiver<Arc<Snapshot>>, intent: watch::Receiver<Arc<Intent>>) -> Self {
-        Self { announced, intent, view: Arc::default() }
+        Self { announced, intent, vteps: Arc::default(), view: Arc::default() }
     }
 
     /// The newest facts, filtered by the newest intent.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         let (announced, intent) = (Arc::clone(&self.announced.borrow()), Arc::clone(&self.intent.borrow()));
-        let view = self.with_view(|view| view.update(&intent, &announced.view));
+        let checked =
+            self.vteps.lock().unwrap_or_else(PoisonError::into_inner).update(&intent, &announced.view);
+        let view = self.with_view(|view| view.update(&intent, &checked));
         if Arc::ptr_eq(&view, &announced.view) {
             return announced;
         }

@@ -172,6 +172,7 @@ impl Member {
             )),
             tokio::spawn(address_watch.run(Arc::clone(&log))),
             tokio::spawn(recall.run()),
+            tokio::spawn(managers::prune_removed_nodes(node, Arc::clone(&log), store.clone())),
             tokio::spawn(renewal.run()),
             tokio::spawn(role.clone().while_leading(move || keys_steward.clone().run())),
             tokio::spawn(role.clone().while_leading(move || ca.clone().run())),

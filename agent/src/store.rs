@@ -66,6 +66,8 @@ pub enum Key {
     Leftovers,
     /// The nodes that this manager has yet to tell where it is.
     Recall,
+    /// For how long this manager has known of each removed node.
+    RemovedFor,
 }
 
 impl Key {
@@ -74,6 +76,7 @@ impl Key {
         match self {
             Self::Format => FORMAT_KEY,
             Self::Writer => WRITER_KEY,
+            Self::RemovedFor => "removed-for",
             Self::Identity => "identity",
             Self::IntentReplica => "intent-copy",
             Self::IntentChanges => "intent-changes",

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::intent::RecoveryReport;
-use crate::model::{HostAddress, NodeId, Role, Seconds};
+use crate::model::{HostAddress, NodeId, PortRange, Role, Seconds};
 
 /// Creates a new cluster with this node as its first manager.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +125,22 @@ pub struct ClusterAddressSet {
     pub node: NodeId,
     /// Its address.
     pub addr: IpAddr,
+}
+
+/// Changes settings of the cluster. A field that is left out changes nothing.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterUpdate {
+    /// The ports that workers may publish from now on, for TCP and UDP. The range `1-65535` ends the limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_ports: Option<Vec<PortRange>>,
+}
+
+/// The response to [`ClusterUpdate`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterSettings {
+    /// The ports that workers may publish; nothing if they may publish all.
+    #[serde(default)]
+    pub worker_ports: Option<Vec<PortRange>>,
 }
 
 /// The progress of a rotation, which replaces the cluster's CA or the gossip key.

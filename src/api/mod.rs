@@ -38,7 +38,8 @@ pub use crate::model::Severity;
 pub use capture::Capture;
 pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
-    ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
+    ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, JoinToken,
+    JoinTokenQuery, Rotation,
 };
 pub use dashboard::{DASHBOARD_PROTOCOL, Dashboard};
 pub use doctor::{Diagnosis, DoctorRequest, Finding, PathRow, Place};

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{EncryptionState, Finding, TunnelStatus};
-use crate::model::{Level, NodeId};
+use crate::model::{Level, NodeId, PortRange};
 
 /// The status of the node that responds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,9 @@ pub struct Status {
     pub nodes_alive: usize,
     /// The number of nodes in the cluster.
     pub nodes_total: usize,
+    /// The ports that workers may publish; nothing if they may publish all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_ports: Option<Vec<PortRange>>,
     /// The number of networks in the cluster.
     pub networks: usize,
     /// The number of endpoints on this node.

@@ -65,6 +65,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod view;
+mod vteps;
 
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
@@ -74,6 +75,7 @@ pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
 pub use store::{FactStore, MergeOutcome, RETENTION};
 pub use view::{NodeView, View};
+pub use vteps::CheckedVteps;
 
 /// Encodes the body of a record. This can't fail, because the callers pass only plain data of this module.
 fn encode(body: &impl serde::Serialize) -> Vec<u8> {

@@ -99,6 +99,15 @@ impl View {
         self.departed.insert(node, fact);
     }
 
+    /// Replaces what a node announces about itself, whether it has departed or not.
+    pub(super) fn replace_fact(&mut self, node: NodeId, fact: Option<NodeFact>) {
+        if self.departed.remove(&node).is_some() {
+            self.departed.extend(fact.map(|fact| (node, fact)));
+        } else {
+            self.node_view_mut(node).fact = fact;
+        }
+    }
+
     /// The members of which this agent has never had facts, with their addresses. Their agents have been away since it started.
     pub fn unheard(&self) -> impl Iterator<Item = (NodeId, IpAddr)> {
         self.unheard.iter().map(|(node, addr)| (*node, *addr))

@@ -4,7 +4,7 @@
 //! changes within a level: a new rule asks for [`Intent::level`].
 
 use super::{Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State};
-use super::{batch, encryption, levels, members, networks, services, trust};
+use super::{batch, encryption, levels, limits, members, networks, services, trust};
 use crate::model::{Network, NetworkId, NodeId};
 
 /// Applies a command to the managers' state.
@@ -40,6 +40,8 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::PutNode(node) => members::put(intent, node),
         Command::AdmitNode(request) => members::admit(intent, request),
         Command::RemoveNode { id, force } => members::remove(intent, *id, *force),
+        Command::ForgetNodes(nodes) => Ok(members::forget(intent, nodes)),
+        Command::SetWorkerPorts(ports) => limits::set_worker_ports(intent, ports.as_deref()),
         Command::SetRole { node, manager } => members::set_role(intent, *node, *manager),
         Command::UpdateNode { node, change, at } => members::update(intent, *node, change, *at),
         Command::SetCertificateIssuer { node, issuer } => {

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::Encryption;
-use crate::model::{Level, Seconds};
+use crate::model::{Level, PortRange, Seconds};
 
 /// The cluster's identity and the keys and certificates that its nodes trust.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,9 @@ pub struct Cluster {
     pub gossip: GossipKeys,
     /// How long the certificate of a node is valid.
     pub cert_lifetime: Seconds,
+    /// The ports that workers may publish, in ranges that do not touch each other. `None` allows all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub worker_ports: Option<Vec<PortRange>>,
     /// The level whose rules [`super::apply`] follows.
     #[serde(default, skip_serializing_if = "Level::is_base")]
     pub level: Level,

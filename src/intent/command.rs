@@ -1,5 +1,6 @@
 //! Commands. Intent changes only through them.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -46,7 +47,7 @@ pub enum Command {
     PutNode(Node),
     /// Admits a node that has shown a join token.
     AdmitNode(AdmitNode),
-    /// Removes a node and its address blocks. Its id can never become a member again.
+    /// Removes a node and its address blocks. Its id cannot become a member again.
     RemoveNode {
         /// The node.
         id: NodeId,
@@ -176,6 +177,10 @@ pub enum Command {
     RaiseLevel(Level),
     /// Changes several networks and services: all of them, or none.
     Batch(Batch),
+    /// Sets [`Cluster::worker_ports`].
+    SetWorkerPorts(Option<Vec<PortRange>>),
+    /// Forgets that these nodes were removed. Their certificates must have expired.
+    ForgetNodes(BTreeSet<NodeId>),
 }
 
 /// The arguments of [`Command::AdmitNode`].

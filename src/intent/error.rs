@@ -99,7 +99,7 @@ pub enum IntentError {
         "the node {hostname} advertises {addr}, and the node {other} {other_addr}: all nodes must use one address family"
     )]
     MixedFamilies { hostname: String, addr: IpAddr, other: String, other_addr: IpAddr },
-    /// Another node uses the same address and gossip port.
+    /// Another node uses the same address.
     #[error("the node {other} already uses the address {addr} with gossip port {port}")]
     NodeAddressTaken { addr: IpAddr, port: u16, other: String },
     /// The network has no such subnet.
@@ -137,6 +137,9 @@ pub enum IntentError {
     /// The MAC address was granted to another node.
     #[error("the MAC address {mac} of the network {network} was granted to the node {hostname}")]
     MacGranted { mac: MacAddr, network: Name, hostname: String },
+    /// The node asks for more than it may. The error has its own texts, so a release can add limits.
+    #[error("{cause}")]
+    Limit { cause: String, hint: String },
     /// The command needs a level that some nodes do not support.
     #[error("this needs level {level}, which these nodes do not support: {}", hostnames.join(", "))]
     NodesNeedUpgrade { level: Level, hostnames: Vec<String> },
@@ -154,6 +157,7 @@ impl IntentError {
             Self::Service(error) => error.code(),
             Self::Trust(error) => error.code(),
             Self::Encryption(_) => ErrorCode::Conflict,
+            Self::Limit { .. } => ErrorCode::Forbidden,
             Self::NoSuchNetwork { .. } | Self::NoSuchNode { .. } | Self::NodeNotFound { .. } => {
                 ErrorCode::NotFound
             }
@@ -197,6 +201,7 @@ impl IntentError {
             Self::Service(error) => return error.hint(),
             Self::Trust(error) => return error.hint(),
             Self::Encryption(error) => error.hint(),
+            Self::Limit { hint, .. } => hint,
             Self::AlreadyInitialized => "join it from another node with `overlayctl cluster join`",
             Self::NotInitialized => {
                 "start one with `overlayctl cluster init`, or join one with `overlayctl cluster join`"
@@ -235,7 +240,7 @@ impl IntentError {
                 "advertise an address of the other nodes' family with --advertise-addr"
             }
             Self::NodeAddressTaken { .. } => {
-                "give this node another address (--advertise-addr) or another gossip port"
+                "give this node another address with --advertise-addr, or remove that node with `overlayctl node rm`"
             }
             Self::AddressGranted { free, .. } if free.is_empty() => "leave it out to get a free one",
             Self::AddressGranted { free, .. } => {

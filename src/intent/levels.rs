@@ -15,6 +15,7 @@ impl Command {
             | Self::SetTunnel(_)
             | Self::LocateNode { .. } => Level::FOURTH,
             Self::Batch(_) => Level::THIRD,
+            Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }

@@ -1,9 +1,11 @@
 //! Commands that change the cluster's nodes: membership, roles, availability and labels.
 
+use std::collections::BTreeSet;
+
 use super::subnets::underlay_overlap;
 use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError};
 use super::{encryption, levels, services};
-use crate::model::{Node, NodeId, UnderlayFamily};
+use crate::model::{Level, Node, NodeId, UnderlayFamily};
 
 /// The largest number of managers in a cluster. More managers would slow down every change and add little resilience.
 pub const MAX_MANAGERS: usize = 5;
@@ -58,6 +60,10 @@ pub(super) fn check_node(intent: &Intent, node: &Node, except: Option<NodeId>) -
     }
     levels::check_node(intent, node)?;
     encryption::check_node(intent, node)?;
+    // Each manager checks this too, but two of them may take requests for one address at the same time.
+    if intent.level() >= Level::FOURTH && known.is_none_or(|known| known.addr != node.addr) {
+        intent.check_sole_user(node, except)?;
+    }
     if known.is_none() && node.manager {
         check_manager_limit(intent)?;
     }
@@ -103,7 +109,7 @@ pub(super) fn remove(intent: &mut Intent, id: NodeId, force: bool) -> Result<boo
     Ok(true)
 }
 
-/// Deletes a node and its address blocks, if it is a member. Its id can never be a member again. The gossip key will be
+/// Deletes a node and its address blocks, if it is a member. Its id cannot be a member again. The gossip key will be
 /// rotated, because the deleted node knows the current one.
 pub(super) fn delete(intent: &mut Intent, id: NodeId) {
     if intent.nodes.remove(&id).is_none() {
@@ -116,6 +122,12 @@ pub(super) fn delete(intent: &mut Intent, id: NodeId) {
     if let Some(cluster) = &mut intent.cluster {
         cluster.gossip.wanted = true;
     }
+}
+
+pub(super) fn forget(intent: &mut Intent, nodes: &BTreeSet<NodeId>) -> bool {
+    let before = intent.removed.len();
+    intent.removed.retain(|node| !nodes.contains(node));
+    intent.removed.len() != before
 }
 
 pub(super) fn set_role(intent: &mut Intent, id: NodeId, manager: bool) -> Result<bool, IntentError> {

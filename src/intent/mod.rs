@@ -14,6 +14,7 @@
 //! | `drains` | which flows a drained backend serves |
 //! | `encryption` | whether the cluster encrypts; the nodes' keys, and the addresses of those behind NAT |
 //! | `levels` | the cluster's level, and which one a command needs |
+//! | `limits` | what a node may ask for: its address, a worker's ports and quotas |
 //! | `recovery` | what the nodes' replicas add to a backup |
 //! | `delta` | the difference between two intents |
 
@@ -29,6 +30,7 @@ mod encryption;
 mod encryption_error;
 mod error;
 mod levels;
+mod limits;
 mod members;
 mod networks;
 mod recovery;
@@ -76,7 +78,8 @@ pub struct Intent {
     pub cluster: Option<Cluster>,
     /// The nodes that are members of the cluster.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// The ids of removed nodes. A removed id never becomes a member again.
+    /// The ids of removed nodes. Such an id cannot become a member again, until its certificates have expired and the
+    /// managers [forget](Command::ForgetNodes) it.
     pub removed: BTreeSet<NodeId>,
     /// The networks.
     pub networks: BTreeMap<NetworkId, Network>,

@@ -1,5 +1,5 @@
 //! Identifiers of 128 bits. They are written as 32 hexadecimal digits, and lists show the first 12. All bits are
-//! random, except in an endpoint's id, where 64 are.
+//! random, except in the ids of endpoints and of workers' services, where 64 are.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -73,6 +73,22 @@ id!(
     /// The id of a service. A service that is removed and created again with the same name gets a new one.
     ServiceId
 );
+
+impl NodeId {
+    /// Whether both ids have the same [`short`](Self::short) form.
+    pub fn has_short_form_of(self, other: Self) -> bool {
+        self.0[..6] == other.0[..6]
+    }
+}
+
+impl ServiceId {
+    /// The id that the service gets if a worker creates it. Its last 64 bits are the first ones of the worker's id.
+    #[must_use]
+    pub fn created_by(mut self, worker: NodeId) -> Self {
+        self.0[8..].copy_from_slice(&worker.0[..8]);
+        self
+    }
+}
 
 impl EndpointId {
     /// Makes the id of an endpoint whose primary address is `address`. The first 64 bits are random, and the other 64

@@ -50,6 +50,8 @@ pub struct PortRange {
 }
 
 impl PortRange {
+    /// All ports.
+    pub const ALL: Self = Self { first: 1, last: u16::MAX };
     /// The ports that programs may open without privileges.
     pub const UNPRIVILEGED: Self = Self { first: 1024, last: u16::MAX };
 
@@ -85,6 +87,28 @@ impl PortRange {
     /// Whether the range contains `port`.
     pub const fn contains(self, port: u16) -> bool {
         self.first <= port && port <= self.last
+    }
+
+    /// Returns the same ports in as few ranges as possible, in ascending order.
+    pub fn merged(mut ranges: Vec<Self>) -> Vec<Self> {
+        ranges.sort_unstable();
+        ranges.dedup_by(|next, range| {
+            let touches = next.first - 1 <= range.last;
+            if touches {
+                range.last = range.last.max(next.last);
+            }
+            touches
+        });
+        ranges
+    }
+
+    /// A limit on ports as users write it: `all` without one, `none`, or a list such as `80,8000-8999`.
+    pub fn describe(allowed: Option<&[Self]>) -> String {
+        match allowed {
+            None => "all".to_owned(),
+            Some([]) => "none".to_owned(),
+            Some(ranges) => ranges.iter().map(Self::to_string).collect::<Vec<_>>().join(","),
+        }
     }
 
     /// Returns the lowest port that is in both ranges.

@@ -170,6 +170,7 @@ pub(crate) fn init_cluster() -> Command {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: Cluster::CERT_LIFETIME,
+        worker_ports: None,
         level: Level::BASE,
         encryption: Default::default(),
     };

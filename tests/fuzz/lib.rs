@@ -369,6 +369,7 @@ fn commands() -> Vec<Command> {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: overlay::intent::Cluster::CERT_LIFETIME,
+        worker_ports: None,
         level: Level::BASE,
         encryption: Default::default(),
     };

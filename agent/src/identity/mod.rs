@@ -148,12 +148,31 @@ impl CertificateRequest {
     /// # Errors
     /// The system has no randomness.
     pub fn new(node: NodeId) -> Result<Self, IdentityError> {
+        Self::with_key(node, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)
+    }
+
+    /// As [`Self::new`], for a node that joins. Its id is the start of its public key's SHA-256 digest, so it cannot
+    /// choose one.
+    ///
+    /// # Errors
+    /// The system has no randomness.
+    pub fn of_new_node() -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
+        let digest = sha256(key.public_key_raw());
+        Self::with_key(NodeId::from_bytes(std::array::from_fn(|at| digest[at])), key)
+    }
+
+    fn with_key(node: NodeId, key: KeyPair) -> Result<Self, IdentityError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, node_name(node));
         let csr = params.serialize_request(&key)?.pem()?;
         Ok(Self { node, key, csr })
+    }
+
+    /// The node that the request names.
+    pub const fn node(&self) -> NodeId {
+        self.node
     }
 
     /// The signing request (PEM, PKCS #10).

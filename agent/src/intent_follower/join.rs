@@ -38,14 +38,15 @@ impl NewMembership {
 }
 
 /// Joins the cluster of `token` through its manager at `manager`. The node verifies the cluster by the CA's digest in
-/// the token before it sends the token's secret. `node` describes this node. Its id must be a new one for every call,
-/// because the cluster refuses an id that it knows.
+/// the token before it sends the token's secret. `node` describes this node. Its id is replaced by one that is derived
+/// from a new key.
 ///
 /// # Errors
 /// Every kind of [`JoinError`].
 pub async fn join(token: &Token, manager: SocketAddr, node: Node) -> Result<NewMembership, JoinError> {
-    let id = node.id;
-    let request = CertificateRequest::new(id)?;
+    let request = CertificateRequest::of_new_node()?;
+    let id = request.node();
+    let node = Node { id, ..node };
     let tls = joining_client_config(token.ca)?;
     let query = JoinRequest { secret: token.secret.to_string(), csr: request.csr().to_owned(), node };
     let mut response = post(manager, &tls, JOIN, &query).await;
@@ -96,8 +97,8 @@ pub enum JoinError {
         /// The manager's address.
         addr: SocketAddr,
     },
-    /// This host, or all hosts together, have tried too many wrong tokens.
-    #[error("the manager at {addr} has been shown too many wrong tokens")]
+    /// This host has tried too many wrong tokens.
+    #[error("the manager at {addr} has been shown too many wrong tokens from this address")]
     TooManyGuesses {
         /// The manager's address.
         addr: SocketAddr,

@@ -69,6 +69,7 @@ pub(crate) fn initial() -> State {
             ..GossipKeys::default()
         },
         cert_lifetime: Cluster::CERT_LIFETIME,
+        worker_ports: None,
         level: Level::BASE,
         encryption: Default::default(),
     };

@@ -18,10 +18,11 @@ use crate::identity::ForeignCluster;
 const WINDOW: Duration = Duration::from_secs(60);
 /// How many sources are remembered at a time.
 const MAX_SOURCES: usize = 1024;
-/// How many wrong join tokens one source may show within [`WINDOW`].
+/// How many wrong join tokens one address may show within [`WINDOW`].
+///
+/// No limit is shared by several addresses, not even by those of an IPv6 prefix: whoever used it up would keep the others
+/// from joining. It is the secret's 128 bits that make guessing hopeless.
 const MAX_GUESSES: u32 = 5;
-/// How many wrong join tokens all sources together may show within [`WINDOW`].
-const MAX_GUESSES_OF_ALL: u32 = 200;
 
 /// Why a peer's connection or request was rejected. The log shows the variant's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -50,6 +51,8 @@ pub(crate) enum RejectReason {
     NotManager,
     /// The peer may not propose this command.
     CommandNotAllowed,
+    /// The peer asks for more than a node may have.
+    OverLimit,
     /// The managers refused to let the peer join.
     JoinRefused,
     /// The peer showed too many wrong join tokens.
@@ -92,19 +95,13 @@ pub(crate) struct RateLimits {
     /// The name of the listener in the log.
     listener: &'static str,
     logged: Mutex<RecentCounts<(SourcePrefix, RejectReason)>>,
-    wrong_guesses: Mutex<RecentCounts<SourcePrefix>>,
-    wrong_guesses_of_all: Mutex<RecentCounts<()>>,
+    wrong_guesses: Mutex<RecentCounts<IpAddr>>,
 }
 
 impl RateLimits {
     /// Rate limits for a listener that the log calls `listener`.
     pub(crate) fn new(listener: &'static str) -> Self {
-        Self {
-            listener,
-            logged: Mutex::default(),
-            wrong_guesses: Mutex::default(),
-            wrong_guesses_of_all: Mutex::default(),
-        }
+        Self { listener, logged: Mutex::default(), wrong_guesses: Mutex::default() }
     }
 
     /// Logs that a peer was rejected, at most once a minute for each reason and source.
@@ -134,23 +131,21 @@ impl RateLimits {
         lock(&self.logged).increment((from.into(), reason), now) == Some(1)
     }
 
-    /// Whether the source, or all sources together, have no guess left for now.
+    /// Whether the source has no guess left for now.
     pub(crate) fn guesses_exhausted(&self, from: IpAddr, now: Instant) -> bool {
-        lock(&self.wrong_guesses).get(&from.into(), now) >= MAX_GUESSES
-            || lock(&self.wrong_guesses_of_all).get(&(), now) >= MAX_GUESSES_OF_ALL
+        lock(&self.wrong_guesses).get(&from.to_canonical(), now) >= MAX_GUESSES
     }
 
     /// Whether the source may learn if the token that it showed is right. It may not once its guesses are exhausted,
     /// even if it shows many tokens at once on several connections. A wrong token counts as a guess.
     pub(crate) fn allow_guess(&self, from: IpAddr, is_right: bool, now: Instant) -> bool {
-        // Both locks are held until the guess is counted, so that simultaneous guesses can't pass the check together.
-        let (mut own, mut all) = (lock(&self.wrong_guesses), lock(&self.wrong_guesses_of_all));
-        if own.get(&from.into(), now) >= MAX_GUESSES || all.get(&(), now) >= MAX_GUESSES_OF_ALL {
+        // The lock is held until the guess is counted, so that simultaneous guesses can't pass the check together.
+        let (mut guesses, from) = (lock(&self.wrong_guesses), from.to_canonical());
+        if guesses.get(&from, now) >= MAX_GUESSES {
             return false;
         }
         if !is_right {
-            own.increment(from.into(), now);
-            all.increment((), now);
+            guesses.increment(from, now);
         }
         true
     }
@@ -216,26 +211,26 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_one_ipv6_prefix_share_their_guesses() {
+    fn wrong_tokens_do_not_lock_out_a_neighbour_in_the_same_ipv6_prefix() {
         let (limits, now) = (RateLimits::new("a test"), Instant::now());
-        for n in 0..MAX_GUESSES {
-            limits.allow_guess(format!("2001:db8::{n}").parse().unwrap(), false, now);
+        let [guesser, neighbour] = ["2001:db8::1", "2001:db8::2"].map(|addr| addr.parse().unwrap());
+        for _ in 0..MAX_GUESSES {
+            limits.allow_guess(guesser, false, now);
         }
-        assert!(limits.guesses_exhausted("2001:db8::ffff".parse().unwrap(), now));
-        assert!(!limits.guesses_exhausted("2001:db8:0:1::".parse().unwrap(), now));
+        assert!(limits.guesses_exhausted(guesser, now));
+        assert!(limits.allow_guess(neighbour, true, now));
     }
 
     #[test]
-    fn many_sources_share_a_limit_and_take_bounded_memory() {
+    fn many_sources_lock_nobody_else_out_and_take_bounded_memory() {
         let (limits, now) = (RateLimits::new("a test"), Instant::now());
-        for n in 0..100_000_u32 {
+        for n in 0..4000_u32 {
             limits.allow_guess(IpAddr::from(n.to_be_bytes()), false, now);
             limits.may_log(RejectReason::JoinRefused, IpAddr::from(n.to_be_bytes()), now);
         }
-        assert!(limits.guesses_exhausted(v4(1), now));
-        assert_eq!(lock(&limits.wrong_guesses).0.len(), MAX_GUESSES_OF_ALL as usize);
+        assert!(!limits.guesses_exhausted(v4(1), now) && limits.allow_guess(v4(1), true, now));
+        assert_eq!(lock(&limits.wrong_guesses).0.len(), MAX_SOURCES);
         assert_eq!(lock(&limits.logged).0.len(), MAX_SOURCES);
-        assert!(!limits.guesses_exhausted(v4(1), now + WINDOW));
         assert!(limits.may_log(RejectReason::JoinRefused, v4(1), now + WINDOW));
     }
 

@@ -74,8 +74,7 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
         choose_addresses(context, (request.advertise_addr, request.listen_addr), Some(request.manager.ip()))
             .await?;
     let addr = store_listen_addr(context, addresses)?;
-    let node = describe_this_node(context, NodeId::from_bytes(rand::random()), addr, false).await?;
-    let id = node.id;
+    let node = describe_this_node(context, NodeId::default(), addr, false).await?;
     let joined = match intent_follower::join(&token, request.manager, node.clone()).await {
         Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
             let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
@@ -93,6 +92,7 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
         }
         joined => joined?,
     };
+    let id = joined.identity.node;
     let store = context.store.clone();
     tokio::task::spawn_blocking(move || joined.save(&store)).await.map_err(internal)??;
     start_membership(context, vec![request.manager]).await?;

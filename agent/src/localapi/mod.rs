@@ -27,6 +27,7 @@ mod recovery;
 mod rotation;
 mod services;
 mod set_address;
+mod settings;
 mod stats;
 mod status;
 
@@ -302,6 +303,7 @@ fn router(context: Context) -> Router {
         .route("/v1/cluster/backup", get(managers::backup))
         .route("/v1/cluster/restore", post(recovery::restore))
         .route("/v1/cluster/set-address", post(set_address::set))
+        .route("/v1/cluster/update", post(settings::update))
         .route("/v1/endpoints", get(endpoints::list).post(endpoints::attach))
         .route(
             "/v1/endpoints/{reference}",

@@ -33,8 +33,9 @@ pub(super) async fn set(State(context): State<Context>, body: Body) -> ApiResult
     let addresses = choose_addresses(&context, (advertise_addr, listen_addr), peer).await?;
     let addr = addresses.advertised;
     // The managers would refuse it too, but by then this node would have given up its address.
-    let put = Command::PutNode(Node { addr, ..known.clone() });
-    apply(&mut ManagersState::without_secrets((*intent).clone()), &put)?;
+    let moved = Node { addr, ..known.clone() };
+    intent.check_description(&moved)?;
+    apply(&mut ManagersState::without_secrets((*intent).clone()), &Command::PutNode(moved))?;
 
     // With its present address, this host would answer itself.
     let own = Netlink::open().map_err(internal)?.interfaces().await.map_err(internal)?.addresses();

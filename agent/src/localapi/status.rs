@@ -77,6 +77,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
         level: member.map(|_| intent.level()),
         nodes_alive: snapshot.alive.iter().filter(|node| is_up(node)).count(),
         nodes_total: intent.nodes.len(),
+        worker_ports: intent.worker_ports().map(<[_]>::to_vec),
         networks: intent.networks.len(),
         endpoints_local: state.attachments.len(),
         endpoints_total: state.attachments.len() + remote.count(),

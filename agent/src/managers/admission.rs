@@ -1,7 +1,7 @@
 //! Admits nodes to the cluster, and renews members' certificates.
 //!
 //! Anybody may send a request to join, so it must cost little. The join token's secret is too long to be guessed, and
-//! the number of guesses is limited as well. The token that a node presents decides whether it becomes a manager or a
+//! each address has few guesses as well. The token that a node presents decides whether it becomes a manager or a
 //! worker.
 
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use overlay::intent::{AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets};
-use overlay::model::{Availability, Labels, Nat, Node, NodeId, Seconds, Tunnel};
+use overlay::model::{Availability, Labels, Level, Nat, Node, NodeId, Seconds, Tunnel};
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::cluster_api::access::Requester;
@@ -116,6 +116,9 @@ async fn admit(
         ..request.node
     };
     let replaces = replaced_member(&intent, from, &node);
+    if let Err(error) = intent.check_newcomer(&node, replaces) {
+        return Ok(Err(refusal_for(&node, error)));
+    }
     let admit = AdmitNode { node, issuer: authority.cert().to_owned(), replaces };
     let CommandResult { version, outcome } = context.role.propose(&Command::AdmitNode(admit)).await?;
     match outcome {
@@ -140,6 +143,16 @@ fn tunnel(intent: &Intent, from: IpAddr, node: &Node) -> Option<Tunnel> {
     let nat =
         (tunnel.nat.is_some() && is_translated).then_some(Nat { private: Some(node.addr), public: None });
     Some(Tunnel { nat, ..tunnel })
+}
+
+/// The error in a form that this node can decode.
+fn refusal_for(node: &Node, error: IntentError) -> JoinRefusal {
+    match error {
+        IntentError::Limit { cause, hint } if Level::of_version(&node.version) < Level::FOURTH => {
+            JoinRefusal::BadRequest(format!("{cause}: {hint}"))
+        }
+        error => JoinRefusal::Refused(error),
+    }
 }
 
 /// Signs a member's new key. It becomes a manager's certificate if the intent has the node as a manager, or if the Raft

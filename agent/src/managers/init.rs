@@ -55,6 +55,7 @@ pub fn init_cluster(
         ca_generation: node.ca_generation,
         gossip: GossipKeys { current: 0, keys: [(0, key)].into(), rotated_at: now, wanted: false },
         cert_lifetime,
+        worker_ports: None,
         level: if node.tunnel.is_some() { Level::FOURTH } else { Level::BASE },
         encryption: if node.tunnel.is_some() { Encryption::ON } else { Encryption::default() },
     };
@@ -103,6 +104,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::RaftLog,
             Key::Leftovers,
             Key::Recall,
+            Key::RemovedFor,
         ];
         keys.into_iter().try_for_each(|key| batch.remove(key))?;
         replica::remove(batch)

@@ -8,6 +8,8 @@
 //! | `routes` | [`serve`]: starts a node's API server, with the routes to propose, read and watch |
 //! | `admission` | the routes to join the cluster and to renew a certificate |
 //! | `permissions` | which commands a node may propose |
+//! | `quotas` | proposes a worker's commands, unless they exceed its quotas |
+//! | `pruning` | forgets removed nodes once their certificates have expired |
 //! | `raft` | [`ManagerRole`]: the Raft log, its storage, and when it runs on this node |
 //! | `leader_tasks` | the leader's background tasks: rotation of the CA and of the gossip keys |
 //! | `init` | creates a cluster with this node as its first manager, and deletes a node's membership |
@@ -19,6 +21,8 @@ mod error;
 mod init;
 mod leader_tasks;
 mod permissions;
+mod pruning;
+mod quotas;
 mod raft;
 mod recovery;
 mod routes;
@@ -28,6 +32,7 @@ mod tests;
 pub use error::{BackupError, ClusterError};
 pub use init::{NewCluster, delete_membership, init_cluster};
 pub use leader_tasks::{CaRotation, GossipKeyRotation};
+pub use pruning::prune_removed_nodes;
 pub use raft::{ManagerRole, ManagerRoleTask, RaftNodeStatus, RaftRequestError};
 pub use recovery::{
     Inquiry, Recall, RecallTask, Restoration, backup, force_new_cluster, force_new_cluster_with,

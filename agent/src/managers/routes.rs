@@ -14,10 +14,11 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures_util::stream;
-use overlay::intent::{Command, Intent};
-use overlay::model::{EndpointId, NodeId};
+use overlay::intent::{Command, Intent, IntentError};
+use overlay::model::{EndpointId, Level, NodeId};
 
 use super::permissions::{is_manager, may_propose};
+use super::quotas::WorkerQueues;
 use super::raft::{CommandResult, ManagerRole, leader_routes, protocol_routes};
 use super::{admission, recovery};
 use crate::cluster_api::access::{Requester, Routes};
@@ -48,7 +49,8 @@ pub async fn serve(
 ) -> Result<Server, ListenError> {
     let limits = Arc::new(RateLimits::new("the manager API"));
     let intent = log.watch();
-    let context = Context { log, role, limits: Arc::clone(&limits), endpoint_owner };
+    let context =
+        Context { log, role, limits: Arc::clone(&limits), endpoint_owner, queues: WorkerQueues::default() };
     Server::start(listen, credentials, intent, routes(&context, answers), limits).await
 }
 
@@ -59,6 +61,7 @@ struct Context {
     role: ManagerRole,
     limits: Arc<RateLimits>,
     endpoint_owner: EndpointOwnerLookup,
+    queues: WorkerQueues,
 }
 
 impl Context {
@@ -124,14 +127,32 @@ async fn propose(
     body: Bytes,
 ) -> Result<Response, HttpError> {
     let command: Command = decode_exact(&body)?;
-    let is_allowed = |certificate: &Arc<NodeCertificate>| {
-        may_propose(&context.intent(), certificate, &command, &*context.endpoint_owner)
+    let intent = context.intent();
+    let is_allowed = |certificate: &&NodeCertificate| {
+        may_propose(&intent, certificate, &command, &*context.endpoint_owner)
     };
-    if !requester.certificate.as_ref().is_some_and(is_allowed) {
+    let Some(certificate) = requester.certificate.as_deref().filter(is_allowed) else {
         let cause = "this node is a worker, and may only change what is its own".to_owned();
         return Err(requester.reject(&context.limits, RejectReason::CommandNotAllowed, cause));
+    };
+    let described =
+        if let Command::PutNode(node) = &command { intent.check_description(node) } else { Ok(()) };
+    let CommandResult { version, outcome } = match described {
+        Err(refusal) => CommandResult { version: intent.version, outcome: Err(refusal) },
+        Ok(()) if command.has_quota() && !is_manager(&intent, certificate) => {
+            context.queues.propose(context.role, certificate.node, command).await?
+        }
+        Ok(()) => context.role.propose(&command).await?,
+    };
+    if let Err(IntentError::Limit { cause, hint }) = &outcome {
+        let rejection =
+            requester.reject(&context.limits, RejectReason::OverLimit, format!("{cause}: {hint}"));
+        // Earlier versions cannot decode this error, but show the text of a rejection.
+        if intent.nodes.get(&certificate.node).is_none_or(|it| Level::of_version(&it.version) < Level::FOURTH)
+        {
+            return Err(rejection);
+        }
     }
-    let CommandResult { version, outcome } = context.role.propose(&command).await?;
     encode(&outcome.map(|reply| ProposeResponse { version, reply }))
 }
 

@@ -71,6 +71,13 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_services(&mut intent, &services, &mut report);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
+    // The setting may need a higher level than the old intent has, and a worker may have invented it.
+    if sources.best().worker_ports() != old.worker_ports() {
+        report.unrecovered.push(format!(
+            "the ports that workers may publish; if it is right, run `overlayctl cluster update --worker-ports {}`",
+            crate::model::PortRange::describe(sources.best().worker_ports())
+        ));
+    }
 
     report.compare("network", &old.networks, &intent.networks, |network| &network.name);
     report.compare("service", &old.services, &intent.services, |service| &service.name);

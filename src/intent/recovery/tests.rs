@@ -80,6 +80,15 @@ fn witnesses_that_agree_bring_everything_back() {
 }
 
 #[test]
+fn a_later_limit_on_the_ports_of_workers_is_named() {
+    let mut later = later();
+    apply(&mut later, &Command::SetWorkerPorts(Some(vec!["80".parse().unwrap()]))).unwrap();
+    let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later)]);
+    assert_eq!(intent.worker_ports(), None);
+    assert!(report.unrecovered.iter().any(|line| line.contains("--worker-ports 80`")), "{report:?}");
+}
+
+#[test]
 fn a_witness_that_lags_takes_nothing_away() {
     let recovered = recover_from(&backup(), &[(2, &later()), (4, &backup())]).intent;
     assert_eq!((recovered.networks, recovered.services), (later().networks, later().services));

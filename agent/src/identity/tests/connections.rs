@@ -53,6 +53,7 @@ fn intent_trusting(ca: &Authority, next: Option<&Authority>) -> Intent {
         ca_generation: 1,
         gossip: GossipKeys::default(),
         cert_lifetime: HOUR,
+        worker_ports: None,
         level: Level::BASE,
         encryption: Default::default(),
     };

@@ -64,12 +64,8 @@ async fn a_token_with_another_ca_or_secret_is_rejected() {
 }
 
 #[tokio::test]
-async fn a_node_cannot_join_with_a_members_id_or_make_itself_a_manager() {
+async fn a_node_cannot_make_itself_a_manager() {
     let manager = Manager::start().await;
-    let member = manager.cluster.identity.node;
-    let error = manager.join(Node { id: member, ..node() }).await.unwrap_err();
-    assert!(matches!(error, JoinError::AlreadyMember(id) if id == member), "{error}");
-
     let joined = manager.join(Node { manager: true, ..node() }).await.unwrap();
     assert!(!joined.intent.nodes[&joined.identity.node].manager);
 }

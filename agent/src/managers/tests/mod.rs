@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `cluster` | joining, proposing commands, and restarts |
 //! | `access` | rejected clients, certificates and requests |
+//! | `workers` | the limits on a node's id and address, a worker's quotas, and pruning |
 //! | `certificates` | join tokens, renewal of certificates, removed nodes, and rotation of the CA |
 //! | `several_managers` | loss of a leader, of the majority and of a log |
 //! | `role_changes` | promotion, demotion and removal of managers |
@@ -25,6 +26,7 @@ mod role_changes;
 mod several_managers;
 mod timeouts;
 mod watch_stream;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

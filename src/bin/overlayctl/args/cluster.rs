@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
-use overlay::model::{HostAddress, ManagerAddress, Role, Seconds};
+use overlay::model::{HostAddress, ManagerAddress, PortRange, Role, Seconds};
 
 use super::service::words;
 
@@ -42,6 +42,11 @@ pub(crate) enum ClusterCommand {
     /// remove it. The change goes on if you interrupt the command.
     #[command(after_help = ENCRYPTION_EXAMPLES)]
     Encryption(EncryptionArgs),
+    /// Change settings of the cluster
+    ///
+    /// Run this on a manager. "overlayctl status" shows the settings that you have changed.
+    #[command(after_help = UPDATE_EXAMPLES)]
+    Update(ClusterUpdateArgs),
     /// Replace the certificate authority (CA) of the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Ca(CaCommand),
@@ -198,6 +203,36 @@ Examples:
   overlayctl cluster encryption
   overlayctl cluster encryption on
   overlayctl cluster encryption off --detach";
+
+#[derive(Debug, Args)]
+#[group(required = true)]
+pub(crate) struct ClusterUpdateArgs {
+    /// Ports that workers may publish, for TCP and UDP: ports and ranges with commas, "all" or "none". Ports that are
+    /// published already stay open
+    #[arg(long, value_name = "PORTS", value_parser = allowed_ports)]
+    pub(crate) worker_ports: Option<AllowedPorts>,
+}
+
+/// The value of one flag. Clap would take a plain `Vec` for a flag that is repeated.
+#[derive(Debug, Clone)]
+pub(crate) struct AllowedPorts(pub(crate) Vec<PortRange>);
+
+fn allowed_ports(text: &str) -> Result<AllowedPorts, String> {
+    let ports = match text.trim().to_ascii_lowercase().as_str() {
+        "all" => Ok(vec![PortRange::ALL]),
+        "none" => Ok(Vec::new()),
+        list => list.split(',').map(|ports| ports.trim().parse()).collect(),
+    };
+    ports
+        .map(AllowedPorts)
+        .map_err(|error| format!("{error}\nhint: write a list such as 80,8000-8999, all or none"))
+}
+
+const UPDATE_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster update --worker-ports 80,443,8000-8999
+  overlayctl cluster update --worker-ports none
+  overlayctl cluster update --worker-ports all";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum CaCommand {

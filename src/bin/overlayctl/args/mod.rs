@@ -27,8 +27,8 @@ use overlay::model::{Level, Name};
 
 pub(crate) use capture::CaptureArgs;
 pub(crate) use cluster::{
-    BackupArgs, CaCommand, ClusterCommand, EncryptionArgs, InitArgs, JoinArgs, JoinTokenArgs, KeyCommand,
-    LeaveArgs, RestoreArgs, RotateArgs, SetAddressArgs, Switch,
+    BackupArgs, CaCommand, ClusterCommand, ClusterUpdateArgs, EncryptionArgs, InitArgs, JoinArgs,
+    JoinTokenArgs, KeyCommand, LeaveArgs, RestoreArgs, RotateArgs, SetAddressArgs, Switch,
 };
 pub(crate) use dashboard::DashboardArgs;
 pub(crate) use doctor::DoctorArgs;

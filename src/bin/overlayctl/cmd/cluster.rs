@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use overlay::api::{
     Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
-    ClusterLeft, ClusterRestore, ClusterSetAddress, JoinToken, JoinTokenQuery, Rotation,
+    ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, JoinToken,
+    JoinTokenQuery, Rotation,
 };
-use overlay::model::Role;
+use overlay::model::{PortRange, Role};
 
 use super::existing::{Outcome, create_or_find};
 use super::{encryption, enter};
 use crate::args::{
-    BackupArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs, SetAddressArgs,
+    BackupArgs, ClusterUpdateArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs,
+    SetAddressArgs,
 };
 use crate::client::Client;
 use crate::error::Error;
@@ -100,6 +102,12 @@ pub(super) fn set_address(client: &Client, args: &SetAddressArgs, out: &mut dyn 
     let request = ClusterSetAddress { advertise_addr, listen_addr, manager };
     let ClusterAddressSet { node, addr } = client.post(&["cluster", "set-address"], &request)?;
     Ok(writeln!(out, "This node ({node}) has the address {addr}.")?)
+}
+
+pub(super) fn update(client: &Client, args: &ClusterUpdateArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let request = ClusterUpdate { worker_ports: args.worker_ports.clone().map(|ports| ports.0) };
+    let ClusterSettings { worker_ports } = client.post(&["cluster", "update"], &request)?;
+    Ok(writeln!(out, "Workers may publish these ports: {}", PortRange::describe(worker_ports.as_deref()))?)
 }
 
 /// Starts a rotation of the certificate authority (`ca`) or of the gossip key (`key`), and waits for its end.

@@ -67,6 +67,7 @@ fn dispatch(
         Command::Cluster(ClusterCommand::Encryption(args)) => encryption::change(client, args, out, progress),
         Command::Cluster(ClusterCommand::Backup(args)) => cluster::backup(client, args, out),
         Command::Cluster(ClusterCommand::SetAddress(args)) => cluster::set_address(client, args, out),
+        Command::Cluster(ClusterCommand::Update(args)) => cluster::update(client, args, out),
         Command::Cluster(ClusterCommand::Restore(args)) => cluster::restore(client, args, out),
         Command::Node(NodeCommand::Ls(args)) => node::ls(client, *args, out),
         Command::Node(NodeCommand::Inspect(args)) => node::inspect(client, args, out),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use overlay::api::{
     DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
 };
-use overlay::model::{ContainerInfo, Seconds};
+use overlay::model::{ContainerInfo, PortRange, Seconds};
 
 use super::table::table;
 
@@ -152,6 +152,8 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
         ("Traffic:", super::encryption::traffic(status)),
         ("Mesh:", mesh),
     ];
+    let may_publish = |ports| format!("may publish these ports: {}", PortRange::describe(Some(ports)));
+    facts.extend(status.worker_ports.as_deref().map(|ports| ("Workers:", may_publish(ports))));
     facts.extend(docker.map(|docker| ("Docker:", docker)));
     facts.extend([
         ("Agent:", agent(status)),

@@ -275,6 +275,7 @@ fn status_of_a_ready_worker() -> Status {
         level: None,
         nodes_alive: 3,
         nodes_total: 3,
+        worker_ports: None,
         networks: 2,
         endpoints_local: 4,
         endpoints_total: 9,

@@ -238,6 +238,7 @@ fn initial() -> State {
         ca_generation: 1,
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
+        worker_ports: None,
         level: Level::BASE,
         encryption: Default::default(),
     };
