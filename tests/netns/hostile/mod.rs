@@ -8,6 +8,7 @@ mod limits;
 mod managers;
 mod services;
 mod stolen_address;
+mod workers;
 
 use std::net::IpAddr;
 
