@@ -1,5 +1,7 @@
 //! Endpoints of an encrypted cluster, beside two hosts that talk through a WireGuard tunnel of the same kind and MTU. That is the
 //! kernel's, or else that of the `wireguard-go` in the `PATH`.
+//!
+//! No WireGuard device takes large frames of VXLAN. So plain traffic is also measured without them: the most that VXLAN can reach.
 
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
@@ -29,9 +31,13 @@ const MEASUREMENTS: [(&str, &str, Measurement); 3] = [
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
     report::progress("making the labs");
-    let labs = [Lab::new(Topology::back_to_back())?, Lab::new(Topology::back_to_back())?];
-    let tunnels = [Tunnel::on_all(&labs[0])?, Tunnel::on_all(&labs[1])?];
-    let paths = [plain(&labs[0], &tunnels[0])?, overlay(&labs[1])?];
+    let lab = || Lab::new(Topology::back_to_back());
+    let labs = [lab()?, lab()?, lab()?];
+    let tunnels = labs.iter().map(Tunnel::on_all).collect::<Result<Vec<_>>>()?;
+    let paths = [plain(&labs[0], &tunnels[0])?, plain(&labs[1], &tunnels[1])?, overlay(&labs[2])?];
+    for (node, tunnel) in labs[1].nodes::<2>().iter().zip(&tunnels[1]) {
+        node.netns().ip(&format!("link set {} gso_max_segs 1", tunnel.device()))?;
+    }
     for ends in &paths {
         eventually("the path works", TIMEOUT, || {
             Ping::to(ends.server_address.ip()).all_answered(&ends.client)
@@ -43,15 +49,16 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     };
     println!("\nthrough {}", kind.lines().next().unwrap_or_default());
     println!(
-        "{:<36}{:>9}{:>9}{:>9}{:>7}",
+        "{:<36}{:>9}{:>9}{:>9}{:>9}{:>7}",
         format!("medians of {} rounds", effort.rounds),
         "plain",
+        "no GSO",
         "overlay",
         "ratio",
         "goal"
     );
     for (name, goal, run) in MEASUREMENTS {
-        let mut rounds = [Vec::new(), Vec::new()];
+        let mut rounds = [Vec::new(), Vec::new(), Vec::new()];
         for round in 1..=effort.rounds {
             report::progress(&format!("{name}: round {round} of {}", effort.rounds));
             for (ends, values) in paths.iter().zip(&mut rounds) {
@@ -59,8 +66,8 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
             }
         }
         report::progress("");
-        let [plain, overlay] = rounds.map(|values| report::median(&values));
-        println!("{name:<36}{plain:>9.2}{overlay:>9.2}{:>9.2}{goal:>7}", overlay / plain);
+        let [plain, no_gso, overlay] = rounds.map(|values| report::median(&values));
+        println!("{name:<36}{plain:>9.2}{no_gso:>9.2}{overlay:>9.2}{:>9.2}{goal:>7}", overlay / plain);
     }
     Ok(())
 }
