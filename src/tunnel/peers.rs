@@ -122,8 +122,9 @@ fn keepalive(intent: &Intent, own: &Node, peer: &Node) -> u16 {
     match own.nat() {
         Some(_) if peer.manager => KEEPALIVE_TO_MANAGERS,
         Some(_) => KEEPALIVE,
+        // Only one of two nodes begins: handshakes that cross may leave a session that works in one direction, for 15 seconds.
         // At later stages, the echoes keep the sessions.
-        None if intent.encryption().stage == TunnelStage::Receiving => KEEPALIVE,
+        None if intent.encryption().stage == TunnelStage::Receiving && own.id < peer.id => KEEPALIVE,
         None => 0,
     }
 }

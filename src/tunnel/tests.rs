@@ -1,6 +1,7 @@
 use super::*;
 use crate::fixtures::{apply, encrypted, joins, node_id};
 use crate::intent::Command;
+use crate::model::TunnelStage;
 
 /// A node's device, and the agent that plans for it.
 struct Agent {
@@ -137,4 +138,13 @@ fn a_response_is_read_to_its_result() {
     };
     let device = Device { secret: Some(SecretKey([1; 32])), port: 7945, peers: [(key, peer)].into() };
     assert_eq!(uapi::parse(&format!("{response}errno=0\n\n")), Ok(device));
+}
+
+#[test]
+fn only_one_of_two_nodes_begins_the_first_handshake() {
+    let mut intent = encrypted(3);
+    intent.cluster.as_mut().unwrap().encryption.stage = TunnelStage::Receiving;
+    let mut agent = Agent::of(2);
+    agent.pass(&intent, 0);
+    assert_eq!([1, 3].map(|n| agent.peer(n).keepalive), [0, 5]);
 }
