@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::sender::Sender;
+use super::sender::{DOWN_HINT, Sender, down_nodes};
 use crate::api::{Trace, TraceStage, TraceStep, TraceVerdict};
 use crate::events::Roster;
-use crate::model::{Endpoint, Node, NodeId};
+use crate::model::{Endpoint, NodeId};
 
 /// A trace that is under way.
 pub struct Report<'a> {
@@ -31,19 +31,10 @@ impl Fault {
 
     /// Adds to a fault about something absent that it may be on a node that is down.
     pub(super) fn or_on_down_node(self, roster: &Roster<'_>) -> Self {
-        let is_down = |node: &&Node| node.id != roster.me && roster.view.node(node.id).is_none();
-        let down: Vec<_> = roster.intent.nodes.values().filter(is_down).map(|node| &node.hostname).collect();
-        if down.is_empty() {
-            return self;
+        match down_nodes(roster) {
+            Some(down) => Self::new(format!("{}; {down}", self.cause), DOWN_HINT),
+            None => self,
         }
-        Self::new(
-            format!(
-                "{}; but {} cannot be reached, and the containers there do not count",
-                self.cause,
-                list(down)
-            ),
-            "`overlayctl doctor` says what is wrong there, and `overlayctl monitor --since 1h` shows what has gone",
-        )
     }
 
     pub(super) fn interface_down(endpoint: &Endpoint) -> Self {

@@ -6,8 +6,21 @@ use super::evidence::Inspection;
 use super::target;
 use crate::api::{ApiError, ErrorCode};
 use crate::attach::{ResolvedEndpoint, resolve_endpoint};
+use crate::doctor::list;
 use crate::events::Roster;
-use crate::model::{Endpoint, Network, NodeId};
+use crate::model::{Endpoint, Network, Node, NodeId};
+
+/// What to do about [`down_nodes`].
+pub(super) const DOWN_HINT: &str =
+    "`overlayctl doctor` says what is wrong there, and `overlayctl monitor --since 1h` shows what has gone";
+
+/// Says on which nodes something that seems absent may be, if there are any whose endpoints are unknown.
+pub(super) fn down_nodes(roster: &Roster<'_>) -> Option<String> {
+    let is_down = |node: &&Node| node.id != roster.me && roster.view.node(node.id).is_none();
+    let down: Vec<_> = roster.intent.nodes.values().filter(is_down).map(|node| &node.hostname).collect();
+    (!down.is_empty())
+        .then(|| format!("but {} cannot be reached, and the containers there do not count", list(&down)))
+}
 
 /// The sender of a trace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,7 +80,12 @@ impl<'a> Sender<'a> {
                         format!("{reference} is a service, and a packet comes from one container"),
                     )
                     .hint(format!("name one of those that `overlayctl service ps {reference}` shows")),
-                    _ => ApiError::from(error),
+                    _ => match (ApiError::from(error), down_nodes(roster)) {
+                        (error, Some(down)) if error.code == ErrorCode::NotFound => {
+                            ApiError::new(error.code, format!("{}; {down}", error.error)).hint(DOWN_HINT)
+                        }
+                        (error, _) => error,
+                    },
                 }
             })?);
         }

@@ -87,6 +87,8 @@ fn what_is_absent_may_be_on_a_node_that_is_down() {
     *case.world.view.node_view_mut(node_id(2)) = Default::default();
     (case.sent, case.sightings) = (Ok(Outcome::Silence), Sightings::new());
     case.expect(("c1", SERVER), TraceVerdict::Failed, "but host-2 cannot be reached");
+    let error = Sender::find(&roster(&case.world), "c2").unwrap_err();
+    assert!(error.error.contains("but host-2 cannot be reached"), "{error:?}");
 }
 
 #[test]
