@@ -15,7 +15,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 use crate::attachments::Attachments;
-use crate::dashboard;
 use crate::docker;
 use crate::docker_api;
 use crate::doctor::{self, Examiner};
@@ -28,6 +27,7 @@ use crate::health_check;
 use crate::kernel::bpf::{self, DataPath};
 use crate::kernel::netlink::Netlink;
 use crate::kernel::preflight;
+use crate::listen;
 use crate::localapi::LocalApi;
 use crate::member::{Lookups, Member};
 use crate::needs;
@@ -66,8 +66,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     preflight_checks(&config).await?;
     raise_file_limit()?;
     let store = Store::open(&config.state_dir)?;
-    let health_checks = config.health_listen.map(health_check::bind).transpose()?;
-    let dashboard = config.dashboard_listen.map(dashboard::bind).transpose()?;
+    // Checks wait at the open port until they are served, so that a restart of the agent refuses few.
+    let health_checks = listen::of_setting("health_listen", config.health_listen, "answer health checks")?;
+    let dashboard = listen::of_setting("dashboard_listen", config.dashboard_listen, "serve the dashboard")?;
     bpf::ensure_bpffs(&config.bpf_dir)?;
     let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
     bpf::set_aside_other_size(&config.bpf_dir, flows)?;

@@ -1,7 +1,6 @@
 //! Answers the HTTP health checks of load balancers that stand before the hosts.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::error::with_hint;
 use crate::limits::connections::{ConnectionLimit, PermitHolder};
 use crate::listen;
 use crate::state::AgentState;
@@ -27,16 +25,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most bytes that are buffered for a client.
 const BUFFER_SIZE: usize = 8 << 10;
-
-/// Opens the port. Checks wait there until [`serve`] runs, so that a restart of the agent refuses few.
-pub(crate) fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
-    listen::tcp(addr).map_err(|error| {
-        with_hint(
-            format!("cannot answer health checks on {addr}: {error}"),
-            "set health_listen to a free port",
-        )
-    })
-}
 
 /// Answers each request alike, whatever its method and path.
 pub(crate) async fn serve(listener: TcpListener, state: watch::Receiver<Arc<AgentState>>) {

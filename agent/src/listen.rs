@@ -13,6 +13,8 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
+use crate::error::with_hint;
+
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 /// The largest TCP segment between nodes. It fits every path that IPv6 can use: some drop larger packets in silence, and a node
@@ -33,6 +35,19 @@ pub fn tcp(addr: SocketAddr) -> io::Result<TcpListener> {
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
     TcpListener::from_std(socket.into())
+}
+
+/// Listens at the address of a setting, if it has one. `purpose` says what the agent does there.
+pub(crate) fn of_setting(
+    setting: &str,
+    addr: Option<SocketAddr>,
+    purpose: &str,
+) -> anyhow::Result<Option<TcpListener>> {
+    let Some(addr) = addr else { return Ok(None) };
+    let explain = |error| {
+        with_hint(format!("cannot {purpose} on {addr}: {error}"), format!("set {setting} to a free port"))
+    };
+    tcp(addr).map(Some).map_err(explain)
 }
 
 /// Accepts the next connection. It mostly fails when the process has no file descriptor left, so it tries again after a

@@ -1,12 +1,13 @@
 //! The state that the event loop publishes for readers, which are mostly handlers of the local API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use overlay::address::{Addresses, Standing};
-use overlay::api::{ApiError, ErrorCode, FailedAction, FirewallProblem};
+use overlay::api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
+use overlay::declared;
 use overlay::doctor::History;
 use overlay::intent::{Encryption, Intent};
 use overlay::model::{NodeId, TunnelKey};
@@ -35,6 +36,18 @@ pub struct AgentState {
     pub missing: Arc<Endpoints>,
     /// State that the node does not share with others.
     pub local: LocalState,
+}
+
+impl AgentState {
+    /// The containers whose service is not as they declare it. One with several endpoints is named once.
+    pub fn ignored_labels(&self, intent: &Intent) -> Vec<IgnoredLabels> {
+        let endpoints = self.attachments.values().map(|attachment| &attachment.endpoint);
+        let ignored = endpoints.filter_map(|it| Some((it.name.to_string(), declared::ignored(intent, it)?)));
+        BTreeSet::from_iter(ignored)
+            .into_iter()
+            .map(|(container, cause)| IgnoredLabels { container, cause })
+            .collect()
+    }
 }
 
 /// State of this node that it does not share with others.

@@ -19,8 +19,8 @@ const LOST_INTERVAL: Duration = Duration::from_secs(1);
 /// How many requests a lost peer gets at short intervals after news about it. A node that returns needs a moment to know this one.
 const REQUESTS_AFTER_NEWS: u8 = 25;
 
-/// The size of a request that measures nothing.
-const SMALL: u16 = 120;
+/// The size of a request that measures no MTU, in bytes.
+pub const SMALL_ECHO: u16 = 120;
 
 /// Packets with a foreign source address don't arrive from a peer if its direct replies are missing for this time.
 const DIRECT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,7 +73,7 @@ impl PeerCheck {
             return;
         }
         self.pulse.replied(sent_at, now);
-        if size != SMALL {
+        if size != SMALL_ECHO {
             self.mtu.replied(sent_at, size);
         }
     }
@@ -105,7 +105,7 @@ impl PeerCheck {
         self.pulse.requested(now);
         // Only the latest reply can be read. That to a small request could hide one that the round waits for.
         let is_measuring = is_round || answers && !self.mtu.is_settled();
-        let sizes = if is_measuring { self.sizes.clone() } else { vec![SMALL] };
+        let sizes = if is_measuring { self.sizes.clone() } else { vec![SMALL_ECHO] };
         Some(Requests { vtep: self.peer.vtep, sizes, direct: is_round })
     }
 

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use self::check::PeerCheck;
+pub use self::check::SMALL_ECHO;
 pub use self::pulse::Liveness;
 use crate::model::NodeId;
 
@@ -91,6 +92,14 @@ pub struct ReachabilityReport {
     pub not_direct: usize,
     /// The MTU of the path to each peer, by VTEP, as far as it is known.
     pub path_mtus: BTreeMap<IpAddr, u16>,
+}
+
+impl ReachabilityReport {
+    /// Whether a peer replies, if that is known.
+    pub fn answers(&self, node: NodeId) -> Option<bool> {
+        let known = self.liveness.get(&node).filter(|liveness| **liveness != Liveness::Unknown);
+        known.map(|liveness| *liveness == Liveness::Answers)
+    }
 }
 
 impl Reachability {

@@ -11,6 +11,8 @@
 //! | `POST /v1/traffic` | `()` | `Traffic` |
 //! | `POST /v1/dashboard` | `()` | `NodeReport` |
 //! | `POST /v1/need` | [`NeedRequest`] | `Option<Need>` |
+//! | `POST /v1/examine` | `ExamineRequest` | `Examined` |
+//! | `POST /v1/time` | `()` | `Duration`: the time since the Unix epoch |
 //! | `POST /v1/trace/…`, `/v1/events` | see `events::question` | `Result<Answer, String>` |
 //! | `POST /v1/tunnel` | `Encryption` | `Option<String>`: what keeps the node from that state |
 //! | `POST /v1/read` | `()` | [`RaftGroupStatus`] |
@@ -20,7 +22,7 @@
 //! | `POST /v1/raft/append`, `vote`, `snapshot` | types of openraft | types of openraft |
 //! | `POST /v1/raft/propose`, `read` | as without `raft` | as without `raft`; only the leader answers |
 //!
-//! Every node answers `held`, `applied`, `traffic`, `dashboard` and `need`, and with a manager's certificate `replica` and
+//! Every node answers `held`, `applied`, `traffic`, `dashboard`, `need`, `examine` and `time`, and with a manager's certificate `replica` and
 //! `recall`. Only managers answer the others. Requests under `raft` are open
 //! to managers only, which keep their connections to each other. Only `/v1/join` is open to clients without a
 //! certificate. A response with any status but 200 has the cause as text. The status [`UNKNOWN_NODE`] means that the

@@ -6,14 +6,13 @@ use std::time::Instant;
 
 use anyhow::Result;
 use overlay::config::FlowTimeouts;
-use overlay::dashboard::{History, NodeReport, Path};
+use overlay::dashboard::{History, NodeReport};
 use overlay::flows::{Backend, FlowOwner, FlowScope, FlowState};
-use overlay::model::NodeId;
 use overlay::traffic::Traffic;
 
-use crate::clock;
 use crate::kernel::bpf::Observer;
-use crate::state::{AgentState, MemberHandle};
+use crate::state::AgentState;
+use crate::{clock, doctor};
 
 /// A count of the flows is used this many times as long as it has taken. A full table takes a second.
 const COUNT_REUSE: u32 = 50;
@@ -51,7 +50,7 @@ impl Meter {
     /// What this node tells a dashboard.
     pub(crate) fn report(&self, state: &AgentState) -> Result<NodeReport> {
         Ok(NodeReport {
-            paths: state.member.as_ref().map(|member| paths(state, member)).unwrap_or_default(),
+            paths: doctor::paths(state).iter().map(|(node, row)| (*node, row.into())).collect(),
             traffic: self.observer.traffic()?,
             open: self.flows()?.open.clone(),
             recent: self.history.lock().unwrap_or_else(PoisonError::into_inner).recent(clock::since_boot()),
@@ -83,14 +82,4 @@ impl Meter {
         *latest = Some((start + start.elapsed() * COUNT_REUSE, Arc::clone(&count)));
         Ok(count)
     }
-}
-
-/// This node's paths. Those to nodes that share a host name are left out, because nobody could tell them apart.
-fn paths(state: &AgentState, member: &MemberHandle) -> BTreeMap<NodeId, Path> {
-    let (intent, mut ids) = (member.intent(), BTreeMap::new());
-    for node in intent.nodes.values().filter(|node| node.id != member.node) {
-        ids.entry(node.hostname.as_str()).and_modify(|id| *id = None).or_insert(Some(node.id));
-    }
-    let rows = crate::doctor::paths(state);
-    rows.iter().filter_map(|row| Some(((*ids.get(row.to.as_str())?)?, row.into()))).collect()
 }

@@ -9,7 +9,6 @@ mod files;
 pub(crate) mod meter;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +27,6 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use self::cache::Cache;
-use crate::error::with_hint;
 use crate::limits::connections::{ConnectionLimit, PermitHolder};
 use crate::listen;
 use crate::member::description::hostname;
@@ -67,16 +65,6 @@ pub(crate) enum Document {
 
 /// Makes a document.
 pub(crate) type Source = Box<dyn Fn(Document) -> BoxFuture<'static, Result<Vec<u8>, ApiError>> + Send + Sync>;
-
-/// Opens the port of the setting `dashboard_listen`.
-pub(crate) fn bind(addr: SocketAddr) -> anyhow::Result<TcpListener> {
-    listen::tcp(addr).map_err(|error| {
-        with_hint(
-            format!("cannot serve the dashboard on {addr}: {error}"),
-            "set dashboard_listen to a free port",
-        )
-    })
-}
 
 /// The HTTP server.
 pub(crate) struct Server {

@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use overlay::config::Config;
-use overlay::declared;
 use overlay::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
 use overlay::facts::Report;
 use overlay::intent::Intent;
@@ -39,7 +38,7 @@ pub(super) struct Host {
 impl Host {
     pub(super) fn new(config: &Config, observer: Arc<Observer>) -> Self {
         let (state_dir, resolv_conf) = (config.state_dir.clone(), config.resolv_conf.clone());
-        let evicted = evicted_flows(&observer);
+        let evicted = observer.evicted_total().ok();
         Self { state_dir, resolv_conf, observer, evicted, resolvers_asked: Instant::now() }
     }
 
@@ -53,7 +52,7 @@ impl Host {
             (self.state_dir.clone(), Arc::clone(&self.observer), Arc::clone(state));
         let of_kernel = tokio::task::spawn_blocking(move || {
             let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
-            (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), evicted_flows(&observer))
+            (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), observer.evicted_total().ok())
         });
         let (of_kernel, resolvers, docker) =
             tokio::join!(of_kernel, self.resolvers(before, depth), docker::status());
@@ -125,14 +124,7 @@ fn of_member(member: &MemberHandle, state: &AgentState) -> HostObservation {
             Majority::Lost { cause, .. } => Some(cause),
             Majority::Answers | Majority::Unknown => None,
         },
-        ignored_labels: state
-            .attachments
-            .values()
-            .filter_map(|it| {
-                let cause = declared::ignored(&intent, &it.endpoint)?;
-                Some(overlay::api::IgnoredLabels { container: it.endpoint.name.to_string(), cause })
-            })
-            .collect(),
+        ignored_labels: state.ignored_labels(&intent),
         ..HostObservation::default()
     }
 }
@@ -152,10 +144,6 @@ fn conntrack() -> Option<Usage> {
         fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok()
     };
     Some(Usage { used: read("count")?, size: read("max")? })
-}
-
-fn evicted_flows(observer: &Observer) -> Option<u64> {
-    Some(observer.evicted_flows().ok()?.values().sum())
 }
 
 fn held_ports(intent: &Intent, state: &AgentState) -> Vec<HeldPort> {

@@ -18,7 +18,6 @@ use overlay::api::{Finding, PathRow};
 use overlay::doctor::{self, Examination};
 use overlay::facts::Report;
 use overlay::model::NodeId;
-use overlay::reachability::Liveness;
 
 pub use self::examiner::{Examiner, Inbox, channel};
 use crate::clock;
@@ -42,21 +41,20 @@ pub fn diagnose(member: &MemberHandle, reports: &BTreeMap<NodeId, Report>) -> Ve
 }
 
 /// What this node has measured on its paths to all other nodes.
-pub fn paths(state: &AgentState) -> Vec<PathRow> {
-    let Some(member) = &state.member else { return Vec::new() };
+pub fn paths(state: &AgentState) -> BTreeMap<NodeId, PathRow> {
+    let Some(member) = &state.member else { return BTreeMap::new() };
     let (intent, snapshot, local) = (member.intent(), member.snapshot(), &state.local);
     let row = |node: &NodeId| {
-        let liveness = local.reachability.liveness.get(node).filter(|it| **it != Liveness::Unknown);
         let measured = local.examined.paths.get(node);
         let vtep = snapshot.view.node(*node).map(|fact| fact.vtep);
         PathRow {
             from: intent.hostname(member.node),
             to: intent.hostname(*node),
-            answers: liveness.map(|liveness| *liveness == Liveness::Answers),
+            answers: local.reachability.answers(*node),
             round_trip_us: measured.and_then(|it| it.round_trip?.as_micros().try_into().ok()),
             loss: measured.and_then(|it| it.loss),
             mtu: vtep.and_then(|vtep| local.reachability.path_mtus.get(&vtep).copied()),
         }
     };
-    intent.nodes.keys().filter(|node| **node != member.node).map(row).collect()
+    intent.nodes.keys().filter(|node| **node != member.node).map(|node| (*node, row(node))).collect()
 }

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use overlay::doctor::{self, BURST, Depth, SAMPLE};
 use overlay::facts::{Path, Report, View};
 use overlay::model::{Node, NodeId};
-use overlay::reachability::Liveness;
+use overlay::reachability::{Liveness, SMALL_ECHO};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -18,8 +18,6 @@ use crate::clock;
 use crate::kernel::bpf::{EchoClient, Probes};
 use crate::state::{AgentState, MeasuredPath, MemberHandle};
 
-/// The size of an echo that measures loss, in bytes.
-const SMALL: u16 = 120;
 /// How many echoes of full size show whether a path is still narrow.
 const FULL_SIZE_ECHOES: u32 = 5;
 /// The pause between two echoes to one peer. A burst should not be the cause of a loss.
@@ -101,7 +99,7 @@ impl Prober {
         let counts = snapshot.view.nodes().filter(|(node, _)| *node != member.node).map(|(node, fact)| {
             let is_measured =
                 chosen.contains(&node) && (depth == Depth::Thorough || suspects.contains(&node));
-            (node, Echoes::new(fact.vtep, SMALL, if is_measured { BURST } else { SAMPLE }))
+            (node, Echoes::new(fact.vtep, SMALL_ECHO, if is_measured { BURST } else { SAMPLE }))
         });
         let knocks = join_all(chosen.iter().map(|node| knock(member, &intent.nodes[node])));
         let (echoes, mut paths) = tokio::join!(self.send_echoes(underlay, counts.collect()), knocks);

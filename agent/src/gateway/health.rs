@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use hickory_proto::op::{Message, Query};
-use hickory_proto::rr::{Name, RecordType};
 use overlay::health::{self, Checks, Failure, Probe, Tracker};
 use overlay::model::{Attachment, ContainerInfo, EndpointId, HealthState, MacAddr, NetnsRef, Service};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::stack::{Connection, Stack};
+use super::upstream::root_query;
 use crate::clock;
 use crate::eventloop::Request;
 use crate::kernel::{netns, ports};
@@ -169,8 +168,7 @@ impl Backend {
                 }
             }
             Probe::Dns(port) => {
-                let mut query = Message::query();
-                query.add_query(Query::query(Name::root(), RecordType::NS));
+                let query = root_query();
                 let message = query.to_vec().map_err(|error| failure(error.to_string()))?;
                 let to = SocketAddr::new(self.address, *port);
                 let reply = timeout(checks.timeout, self.stack.ask(to, self.mac.bytes(), &message)).await;

@@ -94,11 +94,16 @@ pub(super) async fn ask_host(conf: &ResolvConf, query: &[u8]) -> Option<Reply> {
     failure
 }
 
-/// Asks each of the host's resolvers for the root's name servers, and returns whether it replies.
-pub async fn try_resolvers(conf: &ResolvConf) -> Vec<(IpAddr, bool)> {
+/// A query for the root's name servers, to which every DNS server has some reply.
+pub(super) fn root_query() -> Message {
     let mut query = Message::query();
     query.add_query(Query::query(Name::root(), RecordType::NS));
-    let query = query.to_vec().unwrap_or_default();
+    query
+}
+
+/// Asks each of the host's resolvers for the root's name servers, and returns whether it replies.
+pub async fn try_resolvers(conf: &ResolvConf) -> Vec<(IpAddr, bool)> {
+    let query = root_query().to_vec().unwrap_or_default();
     let replies = async |server: &NameServer| {
         (server.address, Server::of_host(server, conf.use_tcp).ask(&query, TRIAL_TIMEOUT).await.is_some())
     };

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay::api::{ApiError, EndpointUpdate, ErrorCode, IgnoredLabels};
+use overlay::api::{ApiError, EndpointUpdate, ErrorCode};
 use overlay::declared::{self, Members, Plan};
-use overlay::intent::{Command, Intent, ServiceChange};
-use overlay::model::{Attachment, Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId};
+use overlay::intent::{Command, ServiceChange};
+use overlay::model::{Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::{Context, consistency, ports};
-use crate::attachments::Endpoints;
 use crate::state::MemberHandle;
 
 /// The time within which this node learns that a container has started or stopped on another one.
@@ -89,15 +88,6 @@ pub(super) fn drop_closed_ports(
     let kept: BTreeSet<_> = open.iter().map(key).chain(change.publish_rm.iter().copied()).collect();
     let closed: BTreeSet<_> = service.publish.iter().map(key).filter(|port| !kept.contains(port)).collect();
     change.publish_rm.extend(closed);
-}
-
-/// The containers on this node whose service is not as they declare it.
-pub(super) fn ignored(intent: &Intent, attachments: &Endpoints) -> Vec<IgnoredLabels> {
-    let describe = |Attachment { endpoint, .. }: &Attachment| {
-        Some((endpoint.name.to_string(), declared::ignored(intent, endpoint)?))
-    };
-    let all: BTreeSet<_> = attachments.values().filter_map(describe).collect();
-    all.into_iter().map(|(container, cause)| IgnoredLabels { container, cause }).collect()
 }
 
 async fn carry_out(

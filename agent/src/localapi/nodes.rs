@@ -11,7 +11,6 @@ use overlay::api::{
 };
 use overlay::intent::{Command, Intent, IntentError, NodeChange};
 use overlay::model::{Node, NodeId, Role, Seconds};
-use overlay::reachability::Liveness;
 use tokio::time::{sleep, timeout};
 
 use super::consistency::RaftStatus;
@@ -197,13 +196,6 @@ impl<'a> Rows<'a> {
         reachability.path_mtus.get(&vtep).copied()
     }
 
-    fn answers(&self, node: &Node) -> Option<bool> {
-        let liveness = self.state.local.reachability.liveness.get(&node.id);
-        liveness
-            .filter(|liveness| **liveness != Liveness::Unknown)
-            .map(|liveness| *liveness == Liveness::Answers)
-    }
-
     fn row(&self, node: &Node) -> NodeRow {
         let view = &self.snapshot.view;
         NodeRow {
@@ -215,7 +207,7 @@ impl<'a> Rows<'a> {
                 true => NodeStatus::Ready,
                 false => NodeStatus::Down,
             },
-            answers: self.answers(node),
+            answers: self.state.local.reachability.answers(node.id),
             shuts_down: view.node(node.id).is_some_and(|fact| fact.shuts_down),
             availability: node.availability,
             manager: node.manager.then(|| self.manager(node)),

@@ -19,7 +19,7 @@ use overlay::names;
 use overlay::reconcile::mesh::Mesh;
 
 use self::managers::{majority, waiting_for_managers};
-use super::{ApiResult, Context, Json, declared, encryption, first_join, flows};
+use super::{ApiResult, Context, Json, encryption, first_join, flows};
 use crate::attachments::Endpoints;
 use crate::clock;
 use crate::docker;
@@ -99,7 +99,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
         shared_names: member
             .map(|member| shared_names(member, &state.attachments, &intent, &snapshot))
             .unwrap_or_default(),
-        ignored_labels: declared::ignored(&intent, &state.attachments),
+        ignored_labels: state.ignored_labels(&intent),
         unrecovered: member.map(|member| managers::unrecovered(member, &context.store)).unwrap_or_default(),
         omitted_labels: omitted_labels(&intent, &snapshot),
         firewall: state.local.firewall.clone(),

@@ -1,5 +1,7 @@
 //! Reads what the metrics show. It asks no other node, so a scrape of all nodes counts nothing twice.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::Result;
 use overlay::api::{EncryptionState, EndpointRow, Majority, Status};
 use overlay::flows::Backend;
@@ -31,8 +33,8 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
         nodes: status.nodes_total,
         nodes_alive: status.nodes_alive,
         endpoints: status.endpoints_local,
-        findings: doctor::findings(&state),
-        paths: doctor::paths(&state),
+        findings: status.findings.clone(),
+        paths: doctor::paths(&state).into_values().collect(),
         drops,
         dns: counters::read().collect(),
         maps: context.observer.usage(flows.live)?,
@@ -53,7 +55,8 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
         reading.handshakes = intent.nodes.values().filter_map(handshake).collect();
     }
     reading.managers = Some(managers(member, status));
-    let own = context.identity(&intent).ok().and_then(|identity| expiry(&identity.chain));
+    let own =
+        member.peers.certificate_end().duration_since(UNIX_EPOCH).ok().map(|end| end.as_secs().cast_signed());
     let ca = intent.cluster.as_ref().and_then(|cluster| expiry(&cluster.ca_cert));
     reading.certificates =
         [("node", own), ("ca", ca)].into_iter().filter_map(|(of, at)| Some((of, at?))).collect();
