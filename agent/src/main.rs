@@ -39,6 +39,16 @@ enum Command {
         #[arg(long)]
         keep_state: bool,
     },
+    /// Print as JSON what the other nodes find wrong. Only `overlayctl doctor` runs this, while the agent does not answer.
+    #[command(hide = true)]
+    Examine {
+        /// The socket at which it does not answer.
+        #[arg(long, value_name = "FILE")]
+        for_socket: PathBuf,
+        /// The agent is frozen, and not stopped.
+        #[arg(long)]
+        frozen: bool,
+    },
 }
 
 #[derive(Args)]
@@ -172,6 +182,15 @@ fn start(cli: Cli) -> anyhow::Result<()> {
         Some(Command::DockerPlugin) => runtime()?.block_on(overlayd::docker::run(&config)),
         Some(Command::Cleanup { keep_state }) => {
             runtime()?.block_on(overlayd::cleanup::run(&config, keep_state))
+        }
+        Some(Command::Examine { for_socket, frozen }) => {
+            anyhow::ensure!(
+                for_socket == config.socket,
+                "the settings are those of an agent at {}, and --config names no others",
+                config.socket.display()
+            );
+            let diagnosis = runtime()?.block_on(overlayd::doctor::without_agent::examine(&config, frozen))?;
+            Ok(serde_json::to_writer(std::io::stdout(), &diagnosis)?)
         }
     }
 }

@@ -4,6 +4,7 @@
 //! Every write is on the disk when its call returns. The calls block, so asynchronous code makes them in
 //! `spawn_blocking`, except while the agent starts. This module does not know what the values mean.
 
+mod copy_on_write;
 mod error;
 mod file;
 pub(crate) mod format;
@@ -13,6 +14,7 @@ mod names;
 pub(crate) mod testing;
 
 use std::fmt;
+use std::fs::File;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,6 +24,7 @@ use redb::{Database, ReadableDatabase as _, ReadableTable as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::copy_on_write::CopyOnWrite;
 pub use self::error::{NEW_LOG_HINT, StoreError};
 pub(crate) use self::file::{
     begin_write, checked_database, open_private, redb_error, redb_open_error, remove_if_exists,
@@ -122,6 +125,27 @@ impl Store {
             checked_database(&file, || Database::builder().create_file(opened))
         };
         Self::open_with(open, &path)
+    }
+
+    /// Opens the store of an agent that does not run or is frozen. It takes no lock, so the agent may start meanwhile, and all
+    /// changes stay in memory.
+    ///
+    /// # Errors
+    /// The file is missing or damaged, or has a later format.
+    pub fn inspect(state_dir: &Path) -> Result<Self, StoreError> {
+        let path = state_dir.join(FILE);
+        let file = path.clone();
+        let open = move || {
+            let backend = File::open(&file).and_then(CopyOnWrite::new);
+            let backend =
+                backend.map_err(|error| StoreError::Io { path: file.clone(), cause: error.to_string() })?;
+            checked_database(&file, || Database::builder().create_with_backend(backend))
+        };
+        let database = Arc::new(RwLock::new(Some(open()?)));
+        let store = Self { database, open: Arc::new(open), path: path.as_path().into() };
+        NewerFormat::check(store.get(Key::Format)?.unwrap_or_default(), store.get(Key::Writer)?)
+            .map_err(|newer| StoreError::Newer { path, newer })?;
+        Ok(store)
     }
 
     fn open_with(

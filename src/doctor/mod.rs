@@ -32,7 +32,9 @@ mod tests;
 mod text;
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
+use self::absent::{Absence, Absent};
 pub use self::endpoints::{EndpointObservation, Interface, Listener};
 pub use self::examination::Examination;
 pub use self::history::History;
@@ -41,14 +43,36 @@ pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_t
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;
 use crate::api::Finding;
+use crate::facts::{Report, View};
+use crate::intent::Intent;
+use crate::model::NodeId;
 
 /// The faults of the cluster, the worst first.
 pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
-    let absent = absent::find(examination);
-    let mut findings = absent::findings(examination, &absent);
-    findings.extend(paths::findings(examination, &absent));
-    findings.extend(settings::findings(examination));
-    symptoms::add_findings(examination, &absent, &mut findings);
+    explain(examination, &absent::find(examination), settings::findings(examination))
+}
+
+/// The same for the node `me`, whose agent is stopped or frozen. Without gossip's facts, only the others' reports count.
+pub fn diagnose_without_agent(
+    me: NodeId,
+    is_frozen: bool,
+    intent: &Intent,
+    reports: &BTreeMap<NodeId, Report>,
+    now: u64,
+) -> Vec<Finding> {
+    let (view, alive) = (&View::default(), &BTreeSet::new());
+    let examination = Examination { me, intent, view, alive, is_settled: false, reports, now };
+    let mut absent = absent::find(&examination);
+    let since = absent.get(&me).and_then(|(_, since)| *since);
+    absent.insert(me, (if is_frozen { Absence::Frozen } else { Absence::Stopped }, since));
+    explain(&examination, &absent, Vec::new())
+}
+
+fn explain(examination: &Examination<'_>, absent: &Absent, of_settings: Vec<Finding>) -> Vec<Finding> {
+    let mut findings = absent::findings(examination, absent);
+    findings.extend(paths::findings(examination, absent));
+    findings.extend(of_settings);
+    symptoms::add_findings(examination, absent, &mut findings);
     findings.sort_by_key(|finding| Reverse(finding.severity));
     findings.into_iter().map(text::printable).collect()
 }

@@ -14,7 +14,9 @@ use crate::steps::{TIMEOUT, create_network, wait_for_ping};
 
 /// Runs `doctor`, and returns its exit code and its result.
 fn examine(at: &Node) -> Result<(Option<i32>, Diagnosis)> {
-    let output = at.ctl_output(&["doctor", "-o", "json"])?;
+    let output = at
+        .netns()
+        .run(|| at.ctl_output(&["doctor", "-o", "json", "--config", &at.config().to_string_lossy()]))?;
     ensure!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok((output.status.code(), serde_json::from_slice(&output.stdout)?))
 }
@@ -86,10 +88,18 @@ fn faults_of_services_containers_and_agents_are_named() {
 
         n2.kill()?;
         expect_finding(n1, "agent_away", &[n2], &["does not run"])?;
-        let (code, Diagnosis { findings, unexamined, .. }) = examine(n2)?;
+        expect_finding(n2, "agent_away", &[n2], &["does not run"])?;
+        client.netns.ip("link set eth0 down")?;
+        eventually("without its agent, n2 finds the fault on n1", TIMEOUT * 4, || {
+            let (_, diagnosis) = examine(n2)?;
+            ensure!(diagnosis.findings.iter().any(|it| it.kind == "interface_down"), "{diagnosis:#?}");
+            Ok(())
+        })?;
+        client.netns.ip("link set eth0 up")?;
+        let text = n2.ctl_output(&["doctor", "--config", &n1.config().to_string_lossy()])?.stdout;
         ensure!(
-            code == Some(4) && findings[0].kind == "agent_away" && !unexamined.is_empty(),
-            "{findings:#?}"
+            String::from_utf8(text)?.contains("--config names no others"),
+            "another agent's state was used"
         );
         n2.start()?;
         expect_quiet(n2)

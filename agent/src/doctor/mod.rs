@@ -6,11 +6,15 @@
 //! | `host` | observes the host and the agent |
 //! | `endpoints` | looks into the endpoints' network namespaces |
 //! | `paths` | probes the paths to other nodes |
+//! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |
+//! | [`without_agent`] | asks them in the place of an agent that is stopped or frozen |
 
+mod answers;
 mod endpoints;
 mod examiner;
 mod host;
 mod paths;
+pub mod without_agent;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +23,7 @@ use overlay::doctor::{self, Examination};
 use overlay::facts::Report;
 use overlay::model::NodeId;
 
+pub(crate) use self::answers::Answers;
 pub use self::examiner::{Examiner, Inbox, channel};
 use crate::clock;
 use crate::state::{AgentState, MemberHandle};

@@ -225,7 +225,7 @@ pub async fn find_original(
     None
 }
 
-async fn read_host(config: &Config) -> anyhow::Result<Host> {
+pub(crate) async fn read_host(config: &Config) -> anyhow::Result<Host> {
     let read = |path| {
         let text = std::fs::read_to_string(path).ok()?;
         Some(text.trim().to_owned()).filter(|id| !id.is_empty())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Cluster, NOW};
 use crate::api::DockerStatus;
-use crate::doctor::{Certificate, Depth, Disk, History, HostObservation, Usage};
+use crate::doctor::{Certificate, Depth, Disk, History, HostObservation, Usage, diagnose_without_agent};
 use crate::facts::{Knock, Path, Report, Symptom};
 use crate::fixtures::{fact, node_id};
 use crate::model::Severity;
@@ -139,4 +139,28 @@ fn a_fault_is_announced_once_it_has_lasted_and_not_again_for_each_measurement() 
     assert_eq!(history.latest().paths[0].loss_percent, Some(8));
     history.record(Report::default(), Depth::Routine, NOW + 15);
     assert_eq!(history, History::default());
+}
+
+#[test]
+fn a_node_without_its_agent_names_that_and_the_faults_of_the_others() {
+    let named = |cluster: &Cluster, is_frozen| -> Vec<_> {
+        let findings = diagnose_without_agent(node_id(1), is_frozen, &cluster.intent, &cluster.reports, NOW);
+        findings.into_iter().map(|it| format!("{} {}", it.kind, it.place.nodes.join(","))).collect()
+    };
+    let mut cluster = Cluster::healthy(4).without_report(1);
+    assert_eq!(named(&cluster, true), ["agent_frozen host-1"]);
+
+    cluster.report(2).symptoms = disk(0).symptoms();
+    cluster.report(3).symptoms =
+        HostObservation { no_manager: Some("refused".to_owned()), ..HostObservation::default() }.symptoms();
+    let silent = |path: &mut Path| {
+        (path.api, path.gossip_tcp, path.gossip_udp) = (Knock::Silent, Knock::Silent, Knock::Silent);
+        path.is_silent = true;
+    };
+    let mut cluster = cluster.without_report(4).with_paths(|_, to| to == 4, silent);
+    assert_eq!(named(&cluster, false), ["node_down host-4", "agent_away host-1", "disk_full host-2"]);
+
+    // A node that nobody has probed is unknown, and not down.
+    cluster.reports.clear();
+    assert_eq!(named(&cluster, false), ["agent_away host-1"]);
 }

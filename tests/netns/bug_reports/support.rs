@@ -1,6 +1,6 @@
 //! `overlayctl support`: the archive has what a bug report needs, and none of the node's secrets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
@@ -99,6 +99,7 @@ pub(super) fn has_no_secret(lab: &Lab, node: &Node, mut secrets: Vec<String>) ->
             ("endpoints.json", "\"traefik.users\": \"REDACTED\""),
             ("services.json", "/ready?REDACTED"),
             ("service-stats.json", "web1"),
+            ("changes.txt", "web1"),
         ],
     )?;
     let existing = lab.folder().join("running.tar.gz").display().to_string();
@@ -106,7 +107,14 @@ pub(super) fn has_no_secret(lab: &Lab, node: &Node, mut secrets: Vec<String>) ->
 
     node.kill()?;
     let dead = collect(lab, node, "dead")?;
-    expect(&dead, &[("README.txt", "overlayd is not running"), ("doctor.json", "agent_away")])?;
+    expect(
+        &dead,
+        &[
+            ("README.txt", "overlayd is not running"),
+            ("doctor.json", "agent_away"),
+            ("doctor.json", "\"examined\": 1"),
+        ],
+    )?;
 
     let identity: Identity = Store::open(&node.state_dir())?.get(Key::Identity)?.context("no identity")?;
     secrets.extend(key_lines(&identity.key));
@@ -153,6 +161,12 @@ fn collect(lab: &Lab, node: &Node, name: &str) -> Result<Files> {
             fs::read_to_string(folder.join(path))?,
         );
     }
+    let readme = files.get("README.txt").context("no README.txt")?;
+    let listed =
+        readme.split("\n\n").nth(1).context("no list")?.lines().filter(|line| !line.starts_with(' '));
+    let listed: BTreeSet<_> =
+        listed.filter_map(|line| line.split(' ').next()).chain(["README.txt"]).collect();
+    ensure!(listed.into_iter().eq(files.keys()), "README.txt does not list {:?}:\n{readme}", files.keys());
     expect(
         &files,
         &[

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use redb::{Database, ReadableDatabase as _, ReadableTable as _, TableError};
 
-use super::copy_on_write::CopyOnWrite;
+use crate::store::copy_on_write::CopyOnWrite;
 use crate::store::error::StoreError;
 use crate::store::file::{checked_database, drop_cached_pages, redb_error, unless_damaged};
 use crate::store::format::{LOG, VALUES};

@@ -6,11 +6,10 @@
 //!
 //! | module | is |
 //! |---|---|
-//! | `contents`, `copy_on_write` | read a file without changing it, and write a new one |
+//! | `contents` | reads a file without changing it, and writes a new one |
 //! | `format1` | the reader of format 1 |
 
 mod contents;
-mod copy_on_write;
 pub mod format1;
 #[cfg(test)]
 mod tests;

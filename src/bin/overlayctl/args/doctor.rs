@@ -1,5 +1,7 @@
 //! `overlayctl doctor`
 
+use std::path::PathBuf;
+
 use clap::Args;
 
 use super::StatusFormat;
@@ -11,6 +13,10 @@ pub(crate) struct DoctorArgs {
     /// is a manager, otherwise on this one
     #[arg(long)]
     pub(crate) repair: bool,
+    /// The agent's configuration file. While the agent is stopped or frozen, it leads to the credentials with which the
+    /// other nodes are asked [default: /etc/overlay/overlayd.toml, if it exists]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
     pub(crate) format: StatusFormat,

@@ -1,9 +1,13 @@
 //! `overlayctl doctor`
 
 use std::io::Write;
+use std::path::Path;
+use std::process::Command;
 
 use overlay::api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode};
+use overlay::redact;
 
+use super::subprocess;
 use crate::args::{DoctorArgs, StatusFormat};
 use crate::client::Client;
 use crate::error::Error;
@@ -12,7 +16,7 @@ use crate::render;
 pub(super) fn doctor(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<(), Error> {
     let diagnosis = match client.watchful().post(&["doctor"], &DoctorRequest { repair: args.repair }) {
         Ok(diagnosis) => diagnosis,
-        Err(error) => without_agent(error)?,
+        Err(error) => without_agent(client, args, error)?,
     };
     let text = match args.format {
         StatusFormat::Text => render::diagnosis(&diagnosis),
@@ -27,12 +31,16 @@ pub(super) fn doctor(client: &Client, args: &DoctorArgs, out: &mut dyn Write) ->
     }
 }
 
-/// An agent that does not answer is a finding. Only the agent can reach the other nodes.
-fn without_agent(error: Error) -> Result<Diagnosis, Error> {
+/// An agent that does not answer is a finding.
+fn without_agent(client: &Client, args: &DoctorArgs, error: Error) -> Result<Diagnosis, Error> {
     let (kind, state) = match error {
         Error::NotRunning { .. } => ("agent_away", "does not run"),
         Error::Frozen { .. } => ("agent_frozen", "is frozen"),
         error => return Err(error),
+    };
+    let cause = match ask_other_nodes(client.socket(), args, matches!(error, Error::Frozen { .. })) {
+        Ok(diagnosis) => return Ok(diagnosis),
+        Err(cause) => format!("{cause}; run `overlayctl doctor` on one of them"),
     };
     let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let finding = Finding {
@@ -46,7 +54,27 @@ fn without_agent(error: Error) -> Result<Diagnosis, Error> {
             .to_owned(),
         hint: error.hint().unwrap_or_default(),
     };
-    let cause = "only this host's agent can ask them; run `overlayctl doctor` on one of them".to_owned();
     let unexamined = vec![UnconfirmedNode { hostname: "all other nodes".to_owned(), cause }];
     Ok(Diagnosis { findings: vec![finding], unexamined, ..Diagnosis::default() })
+}
+
+/// Runs the agent's program for that, which can read the node's state and speaks TLS.
+fn ask_other_nodes(socket: &Path, args: &DoctorArgs, is_frozen: bool) -> Result<Diagnosis, String> {
+    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("overlayd"));
+    let mut command = Command::new(beside.filter(|it| it.exists()).unwrap_or_else(|| "overlayd".into()));
+    command.arg("examine").arg("--for-socket").arg(socket).args(is_frozen.then_some("--frozen"));
+    if let Some(config) = &args.config {
+        command.arg("--config").arg(config);
+    }
+    match subprocess::run(&mut command) {
+        (output, None) => {
+            serde_json::from_str(&output).map_err(|error| format!("overlayd's answer is invalid: {error}"))
+        }
+        (_, Some(problem)) => {
+            let error = problem.lines().find_map(|line| line.strip_prefix("error: "));
+            // The error may quote the settings, and `support` collects this text.
+            let error = redact::log(error.unwrap_or(&problem));
+            Err(format!("overlayd cannot ask them: {}", error.trim().replace(char::is_control, " ")))
+        }
+    }
 }

@@ -20,6 +20,7 @@ mod node;
 mod service;
 mod stats;
 mod status;
+mod subprocess;
 mod support;
 mod trace;
 

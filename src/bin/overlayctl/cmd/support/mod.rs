@@ -1,6 +1,5 @@
 //! `overlayctl support`: one archive for a bug report. What cannot be collected is named in it, and fails nothing.
 
-mod run;
 mod sources;
 
 use std::fs::{self, OpenOptions};
@@ -13,6 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use self::sources::Part;
+use super::subprocess;
 use crate::args::SupportArgs;
 use crate::error::Error;
 
@@ -44,7 +44,7 @@ pub(super) fn support(
     } else if io::stdout().is_terminal() {
         return Err(Error::Terminal);
     }
-    writeln!(progress, "Collecting, for at most {} s.", run::TIMEOUT.as_secs())?;
+    writeln!(progress, "Collecting, for at most {} s.", subprocess::TIMEOUT.as_secs())?;
     let parts = sources::collect(socket, args);
     let incomplete: Vec<_> =
         parts.iter().filter(|part| part.problem.is_some()).map(|part| part.name).collect();
@@ -69,7 +69,7 @@ pub(super) fn support(
 
 fn write_archive(out: impl Write, folder: &str, now: u64, parts: &[Part]) -> io::Result<()> {
     let readme = readme(parts);
-    let files = parts.iter().filter(|part| !part.content.is_empty()).map(|part| (part.name, &part.content));
+    let files = parts.iter().filter(|part| part.is_included()).map(|part| (part.name, &part.content));
     let mut archive = tar::Builder::new(GzEncoder::new(out, Compression::default()));
     for (name, content) in std::iter::once(("README.txt", &readme)).chain(files) {
         let mut header = tar::Header::new_gnu();
@@ -84,12 +84,16 @@ fn write_archive(out: impl Write, folder: &str, now: u64, parts: &[Part]) -> io:
 }
 
 fn readme(parts: &[Part]) -> String {
+    let (included, missing): (Vec<_>, Vec<_>) = parts.iter().partition(|part| part.is_included());
+    let describe = |Part { name, origin, problem, .. }: &Part| {
+        let problems = problem.iter().flat_map(|problem| problem.lines());
+        problems.fold(format!("{name:<24}{origin}\n"), |text, line| format!("{text}{:<24}! {line}\n", ""))
+    };
     let mut text = format!("{INTRODUCTION}\n");
-    for Part { name, origin, problem, .. } in parts {
-        text += &format!("{name:<24}{origin}\n");
-        for line in problem.iter().flat_map(|problem| problem.lines()) {
-            text += &format!("{:<24}! {line}\n", "");
-        }
+    text.extend(included.into_iter().map(describe));
+    if !missing.is_empty() {
+        text += "\nThese could not be collected:\n\n";
+        text.extend(missing.into_iter().map(describe));
     }
     text
 }

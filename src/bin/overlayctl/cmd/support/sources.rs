@@ -10,8 +10,8 @@ use std::thread;
 
 use overlay::redact;
 
-use super::run::run;
 use crate::args::SupportArgs;
+use crate::cmd::subprocess::run;
 
 /// The files with the JSON of a command of `overlayctl`. Each is a process, which can be ended if the agent hangs.
 const OVERLAYCTL: &[(&str, &str)] = &[
@@ -23,6 +23,9 @@ const OVERLAYCTL: &[(&str, &str)] = &[
     ("services.json", "service ls"),
     ("service-stats.json", "service stats"),
 ];
+
+/// The command that shows the recent changes.
+const CHANGES: &str = "monitor --since 24h";
 
 /// The files with the output of the host's programs.
 const PROGRAMS: &[(&str, &str)] = &[
@@ -79,6 +82,11 @@ impl Part {
         let problem = problem.map(|problem| redact::log(&problem));
         Self { name, origin: redact::text(origin), content, problem }
     }
+
+    /// Whether the archive has the file. An empty one says that there was nothing to show.
+    pub(super) const fn is_included(&self) -> bool {
+        !self.content.is_empty() || self.problem.is_none()
+    }
 }
 
 /// Collects all parts at the same time.
@@ -86,8 +94,12 @@ pub(super) fn collect(socket: &Path, args: &SupportArgs) -> Vec<Part> {
     thread::scope(|scope| {
         let mut threads = Vec::new();
         for (name, line) in OVERLAYCTL {
-            threads.push(scope.spawn(move || json(name, line, socket)));
+            threads.push(scope.spawn(move || json(name, line, socket, &args.config)));
         }
+        threads.push(scope.spawn(|| {
+            let (output, problem) = run(&mut overlayctl(socket, CHANGES));
+            Part::new("changes.txt", &format!("overlayctl {CHANGES}"), (redact::text(&output), problem))
+        }));
         threads.push(scope.spawn(|| file("overlayd.toml", &args.config, redact::settings)));
         threads.push(scope.spawn(|| match &args.log {
             Some(path) => file("overlayd.log", path, |log| Ok(redact::log(log))),
@@ -104,15 +116,19 @@ pub(super) fn collect(socket: &Path, args: &SupportArgs) -> Vec<Part> {
     })
 }
 
-fn json(name: &'static str, line: &str, socket: &Path) -> Part {
+fn overlayctl(socket: &Path, line: &str) -> Command {
     // This path also works after an upgrade has replaced the program's file.
     let mut command = Command::new("/proc/self/exe");
-    let (output, problem) = run(command
-        .arg0("overlayctl")
-        .arg("--socket")
-        .arg(socket)
-        .args(line.split(' '))
-        .args(["-o", "json"]));
+    command.arg0("overlayctl").arg("--socket").arg(socket).args(line.split(' '));
+    command
+}
+
+fn json(name: &'static str, line: &str, socket: &Path, config: &Path) -> Part {
+    let mut command = overlayctl(socket, line);
+    if line == "doctor" && config.is_file() {
+        command.arg("--config").arg(config);
+    }
+    let (output, problem) = run(command.args(["-o", "json"]));
     // Output that cannot be parsed cannot be redacted. With whole output, an exit code is a verdict, as that of `doctor`.
     let outcome = match serde_json::from_str(&output) {
         Ok(mut value) => {
