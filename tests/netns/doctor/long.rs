@@ -3,13 +3,14 @@
 use std::fs;
 use std::io::Write as _;
 use std::net::UdpSocket;
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
 use overlay::api::Severity;
 use overlay_harness::dns::Dnsmasq;
-use overlay_harness::{Lab, Node, Topology, command, eventually, firewall};
+use overlay_harness::{Lab, Node, Topology, binaries, command, eventually, firewall};
 
 use super::{examine, expect_finding, expect_in_status, expect_quiet};
 use crate::mesh::{attach_backend, create_service};
@@ -112,7 +113,8 @@ fn faults_of_hosts_are_named() {
             n3.ctl_fails(&["status"])?.contains("is frozen"),
             "`status` does not say that the agent is frozen"
         );
-        ensure!(examine(n3)?.1.findings[0].kind == "agent_frozen", "the frozen node does not say so");
+        expect_finding(n3, "agent_frozen", &[n3], &[])?;
+        ensure!(examine(n3)?.1.examined == 2, "the frozen node does not ask the others");
         n3.freeze(false)?;
 
         fs::write(n3.resolv_conf(), "nameserver 127.0.0.1\n")?;
@@ -139,7 +141,9 @@ fn faults_of_hosts_are_named() {
         expect_quiet(n2)?;
 
         fill_conntrack_table(lab, n2)?;
-        expect_finding(n2, "table_full", &[n2], &["tracked connections"]).map(drop)
+        expect_finding(n2, "table_full", &[n2], &["tracked connections"])?;
+        n2.netns().output(Command::new("conntrack").arg("--flush"))?;
+        expect_quiet(n2)
     });
 }
 
@@ -202,5 +206,38 @@ fn a_certificate_that_cannot_be_renewed_is_named_without_a_manager() {
             ensure!(named == ["agent_away n1", "certificate_expires n2"], "{findings:#?}");
             Ok(())
         })
+    });
+}
+
+#[test]
+fn a_wrong_clock_is_named() {
+    Lab::run(Topology::of(3), |lab| {
+        let [n1, n2, n3] = lab.nodes();
+        // libfaketime reads the clock's offset from a file whenever the agent asks for the time.
+        let (offset, agent) = (lab.folder().join("offset"), lab.folder().join("overlayd"));
+        let set_clock = |seconds: i32| {
+            let new = offset.with_extension("new");
+            fs::write(&new, format!("{seconds:+}\n")).and_then(|()| fs::rename(&new, &offset))
+        };
+        let script = format!(
+            "#!/bin/sh\nLD_PRELOAD=/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1 FAKETIME_TIMESTAMP_FILE={} \
+             FAKETIME_NO_CACHE=1 DONT_FAKE_MONOTONIC=1 exec {} \"$@\"\n",
+            std::env::consts::ARCH,
+            offset.display(),
+            binaries::overlayd()?.display()
+        );
+        fs::write(&agent, script)?;
+        fs::set_permissions(&agent, fs::Permissions::from_mode(0o755))?;
+        set_clock(0)?;
+        n3.install(agent);
+        lab.form_cluster()?;
+        for (seconds, words) in [(600, "ahead"), (-60, "behind")] {
+            set_clock(seconds)?;
+            expect_finding(n1, "wrong_clock", &[n3], &["The clock is wrong at n3", words])?;
+            expect_finding(n3, "wrong_clock", &[n3], &[])?;
+            set_clock(0)?;
+            expect_quiet(n2)?;
+        }
+        Ok(())
     });
 }
