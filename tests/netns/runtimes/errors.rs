@@ -66,6 +66,10 @@ fn errors_name_the_cause_and_what_to_do() {
         refused("docker run --network mynet busybox true", &["overlayd"])?;
         let status = n1.run("overlayctl status")?;
         ensure!(status.contains("`systemctl enable --now overlayd-docker.socket` starts it"), "{status}");
+        let found = n1.run("overlayctl doctor || true")?;
+        ensure!(found.contains("[docker_driver_away]"), "{found}");
+        n1.run("systemctl start overlayd-docker.socket")?;
+        eventually("doctor is quiet again", TIMEOUT, || n1.run("overlayctl doctor"))?;
         Ok(())
     });
 }
