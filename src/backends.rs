@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use crate::health::checked_port;
 use crate::intent::Intent;
 use crate::model::{
-    Attachment, ContainerState, Endpoint, EndpointId, HealthState, Name, NetnsId, NetworkId, Publish, Service,
+    Attachment, ContainerState, Endpoint, EndpointId, HealthState, Name, NetnsId, NetworkId, NodeId, Publish,
+    Service,
 };
 
 /// How fit a backend is for new flows. They go to the fittest backends.
@@ -63,9 +64,10 @@ pub fn is_published(intent: &Intent, service: &Service, endpoint: &Endpoint) -> 
         && (!is_internal(&endpoint.network) || service.networks.iter().all(is_internal))
 }
 
-/// Returns the changes of [`crate::model::ServiceMembership::primary`] that the endpoints of one node need. The primary
-/// endpoint has a route to the outside and both address families, if any has. Otherwise it stays the same.
+/// Returns the changes of [`crate::model::ServiceMembership::primary`] that the endpoints of the node `me` need. The primary
+/// endpoint is in a network that admits the node, and has a route to the outside and both address families, if any has. Otherwise it stays the same.
 pub fn changed_primaries(
+    me: NodeId,
     intent: &Intent,
     attachments: &BTreeMap<EndpointId, Attachment>,
 ) -> Vec<(EndpointId, Option<EndpointId>)> {
@@ -79,7 +81,8 @@ pub fn changed_primaries(
     for ((_, service), endpoints) in containers {
         let rank = |endpoint: &&&Endpoint| {
             let is_backend =
-                intent.service_named(service).is_some_and(|service| service.is_backend(endpoint));
+                intent.service_named(service).is_some_and(|service| service.is_backend(endpoint))
+                    && intent.admits(me, endpoint.network);
             let is_followed = endpoints.iter().filter(|other| other.backend_id() == endpoint.id).count();
             (is_backend, !intent.is_internal(endpoint.network), endpoint.addresses().count(), is_followed)
         };

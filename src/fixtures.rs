@@ -12,10 +12,11 @@ use crate::intent::{
     IntentError, Reply, Secrets, State,
 };
 use crate::model::{
-    Attachment, Availability, DefaultRoute, EndpointId, Level, MacAddr, Nat, NetnsId, NetnsRef, Network,
-    NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId,
+    Attachment, Availability, Constraint, DefaultRoute, EndpointId, Level, MacAddr, Nat, NetnsId, NetnsRef,
+    Network, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId,
     ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
 };
+use crate::reachability::RoundTrips;
 
 pub(crate) fn node_id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -210,6 +211,15 @@ pub(crate) fn membership(n: u8, weight: u16) -> Option<ServiceMembership> {
     Some(ServiceMembership::new(format!("s{n}").parse().unwrap(), Weight::new(weight).unwrap()))
 }
 
+/// The constraint that [`set_zone`] lets a node meet with `a`.
+pub(crate) fn zone_a() -> BTreeSet<Constraint> {
+    ["node.labels.zone==a".parse().unwrap()].into()
+}
+
+pub(crate) fn set_zone(intent: &mut Intent, n: u8, zone: &str) {
+    intent.nodes.get_mut(&node_id(n)).unwrap().labels.insert("zone".to_owned(), zone.to_owned());
+}
+
 /// The state that one node knows.
 #[derive(Debug, Clone)]
 pub(crate) struct World {
@@ -220,6 +230,7 @@ pub(crate) struct World {
     pub(crate) missing: BTreeMap<EndpointId, Attachment>,
     pub(crate) ifnames: BTreeSet<String>,
     pub(crate) released: BTreeSet<(NetworkId, IpAddr)>,
+    pub(crate) round_trips: RoundTrips,
     /// The time since the Unix epoch.
     pub(crate) now: Duration,
 }
@@ -237,6 +248,7 @@ impl World {
             missing: BTreeMap::new(),
             ifnames: BTreeSet::from(["lo".to_owned()]),
             released: BTreeSet::new(),
+            round_trips: RoundTrips::new(),
             now: Duration::ZERO,
         }
     }

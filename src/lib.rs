@@ -27,6 +27,7 @@
 //! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
 //! | [`manifest`] | files that describe networks and services: reading, planning the changes, export |
 //! | [`names`] | what the names that containers look up lead to |
+//! | [`preference`] | which backends a node prefers: its own, or the nearest |
 //! | [`reachability`] | whether VXLAN packets reach the other nodes |
 //! | [`reconcile`] | the desired state of the kernel, and the steps from the observed state to it |
 //! | [`redact`] | what an archive for a bug report must not have |
@@ -60,6 +61,7 @@ pub mod lb;
 pub mod manifest;
 pub mod model;
 pub mod names;
+pub mod preference;
 pub mod reachability;
 pub mod reconcile;
 pub mod redact;

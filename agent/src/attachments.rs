@@ -11,7 +11,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use overlay::backends;
 use overlay::intent::Intent;
 use overlay::model::{
-    Attachment, ContainerInfo, Endpoint, EndpointId, Health, HealthState, NetnsId, NetnsRef,
+    Attachment, ContainerInfo, Endpoint, EndpointId, Health, HealthState, NetnsId, NetnsRef, NodeId,
     ServiceMembership,
 };
 use tracing::{info, warn};
@@ -125,8 +125,8 @@ impl Attachments {
     }
 
     /// Chooses the endpoint that stands for each backend.
-    pub fn choose_primaries(&mut self, intent: &Intent) {
-        for (id, primary) in backends::changed_primaries(intent, &self.present) {
+    pub fn choose_primaries(&mut self, me: NodeId, intent: &Intent) {
+        for (id, primary) in backends::changed_primaries(me, intent, &self.present) {
             let attachment = Arc::make_mut(&mut self.present).get_mut(&id);
             if let Some(membership) = attachment.and_then(|attachment| attachment.endpoint.service.as_mut()) {
                 membership.primary = primary;

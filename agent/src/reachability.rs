@@ -2,14 +2,14 @@
 //! Gossip cannot tell: it uses other ports, and two nodes that cannot reach each other still get each other's gossip
 //! through other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use overlay::model::NodeId;
-use overlay::reachability::{Peer, Reachability, ReachabilityReport};
+use overlay::reachability::{Peer, Reachability, ReachabilityReport, SMALL_ECHO};
 use overlay::reconcile::links::Underlay;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -83,6 +83,13 @@ impl Monitor {
             }
         }
         drop(state);
+        self.shared.wake.notify_one();
+    }
+
+    /// Replaces those of the `peers` whose round trips are measured.
+    pub fn measure(&self, nodes: &BTreeSet<NodeId>, peers: &BTreeMap<NodeId, Peer>) {
+        let vteps = nodes.iter().filter_map(|node| Some((*node, peers.get(node)?.vtep))).collect();
+        self.shared.state().peers.distances.set_peers(&vteps);
         self.shared.wake.notify_one();
     }
 
@@ -193,6 +200,15 @@ impl State {
             // A request that the kernel does not send gets no reply, and that is what users are told.
             if let Err(error) = self.echo.request(underlay, self.data_port, self.mark, requests, now) {
                 tracing::debug!(error = format!("{error:#}"), "cannot send an echo request");
+            }
+        }
+        for (node, vtep) in self.peers.distances.due(now) {
+            let probed = self.echo.probes(vtep).and_then(|probes| {
+                self.peers.distances.replied(node, probes.replies, probes.round_trip);
+                self.echo.probe(underlay, self.data_port, self.mark, vtep, SMALL_ECHO)
+            });
+            if let Err(error) = probed {
+                tracing::debug!(error = format!("{error:#}"), "cannot measure a round trip");
             }
         }
         let report = self.peers.reached(now);

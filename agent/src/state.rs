@@ -42,7 +42,9 @@ impl AgentState {
     /// The containers whose service is not as they declare it. One with several endpoints is named once.
     pub fn ignored_labels(&self, intent: &Intent) -> Vec<IgnoredLabels> {
         let endpoints = self.attachments.values().map(|attachment| &attachment.endpoint);
-        let ignored = endpoints.filter_map(|it| Some((it.name.to_string(), declared::ignored(intent, it)?)));
+        let ignored = endpoints.filter_map(|it| {
+            Some((it.name.to_string(), declared::ignored(intent, self.member.as_ref()?.node, it)?))
+        });
         BTreeSet::from_iter(ignored)
             .into_iter()
             .map(|(container, cause)| IgnoredLabels { container, cause })

@@ -233,6 +233,10 @@ pub struct EndpointRow {
     /// The endpoint's interface. Only the endpoint's own node returns it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local: Option<EndpointLocal>,
+    /// The constraint that the endpoint's node does not meet, as a text for users. The nodes ignore the endpoint then: altogether
+    /// if it is a constraint of its network, and otherwise as a backend of its service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored: Option<String>,
 }
 
 /// The fields of an endpoint that only its own node knows.

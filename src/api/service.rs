@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use crate::model::{
-    EndpointId, HealthState, Invalid, Labels, Name, NodeId, PortRange, Protocol, Publish, Seconds, Service,
-    ServiceOptions, ServiceOptionsChange, Weight, split_protocol,
+    Constraint, EndpointId, HealthState, Invalid, Labels, Name, NodeId, PortRange, Protocol, Publish,
+    Seconds, Service, ServiceOptions, ServiceOptionsChange, Weight, split_protocol,
 };
 
 /// Creates a service.
@@ -41,6 +41,12 @@ pub struct ServiceUpdate {
     pub publish_rm: Vec<Unpublish>,
     /// The options to change.
     pub options: ServiceOptionsChange,
+    /// More constraints that the nodes of its backends must meet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub constraints_add: Vec<Constraint>,
+    /// Constraints to remove.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub constraints_rm: Vec<Constraint>,
     /// Labels to add or replace.
     pub labels_add: Labels,
     /// The keys of labels to remove.
@@ -128,6 +134,9 @@ pub struct BackendRow {
     /// Why the node that sent the response prefers backends on other nodes, if it does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<String>,
+    /// The constraint that the backend's node does not meet, as a text for users. The backend's state is `drained` then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignored: Option<String>,
     /// The container's endpoints in the service's other networks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_endpoints: Vec<BackendEndpoint>,

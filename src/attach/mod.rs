@@ -87,12 +87,15 @@ pub fn plan(
     random: Random,
 ) -> Result<AttachDecision, AttachError> {
     let network = context.intent.network(&request.network)?;
+    // Endpoints that this node has already may come back, and reserve their addresses until then.
+    let keeps_address = netns.is_reservation() && (request.ip.is_some() || request.ip6.is_some());
+    if !keeps_address {
+        context.intent.check_in_network(context.me, network).map_err(IntentError::from)?;
+    }
     let service = context.membership(network, request)?;
     if let Some(attachment) = context.find_existing(network, &netns, request, service.as_ref()) {
         return Ok(AttachDecision::Ready(attachment.clone()));
     }
-    // Endpoints that this node has already may come back, and reserve their addresses until then.
-    let keeps_address = netns.is_reservation() && (request.ip.is_some() || request.ip6.is_some());
     if !context.comes_back && !keeps_address {
         context.check_node()?;
     }
@@ -258,6 +261,7 @@ impl<'a> AttachContext<'a> {
                 networks: networks.map(|network| network.name.clone()).collect(),
             });
         }
+        self.intent.check_in_service(self.me, service).map_err(IntentError::from)?;
         let weight = request.weight.unwrap_or_default();
         let health = health::before_checks(Some(service), request.container_info.as_ref(), self.now);
         Ok(Some(ServiceMembership { health, ..ServiceMembership::new(service.name.clone(), weight) }))

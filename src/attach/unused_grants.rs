@@ -112,6 +112,7 @@ pub fn reclaim(me: NodeId, intent: &Intent, attachments: &BTreeMap<EndpointId, A
         intent.block_of(network.id, address).is_none().then_some(command)
     };
     endpoints
+        .filter(|endpoint| intent.admits(me, endpoint.network))
         .flat_map(|endpoint| {
             intent.ungranted_claims(me, endpoint).filter_map(move |claim| command(endpoint, claim))
         })

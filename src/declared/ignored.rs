@@ -2,11 +2,12 @@
 
 use super::members::ports_of;
 use crate::intent::Intent;
-use crate::model::{Endpoint, Publish, Service};
+use crate::model::{Endpoint, NodeId, PREFER_LABEL, Preference, Publish, Service};
 
-/// Returns what is not as the labels of an endpoint's container declare it, and what to do.
-pub fn ignored(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
-    let declaration = endpoint.declaration()?;
+/// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
+/// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.
+pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<String> {
+    let declaration = endpoint.declaration().filter(|_| intent.why_ignored(me, endpoint).is_none())?;
     let name = &declaration.service;
     let Some(service) = intent.service_named(name) else {
         return Some(format!("the service {name} does not exist; hint: restart the container to create it"));
@@ -22,6 +23,15 @@ pub fn ignored(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
         let hint = "add a network without --internal";
         return Some(format!(
             "its ports are not published, because all its networks are internal; hint: {hint}"
+        ));
+    }
+    if ![Preference::None, service.options.prefer].contains(&declaration.prefer)
+        && !service.leaves_preference_to_labels()
+    {
+        let prefer = declaration.prefer;
+        return Some(format!(
+            "an operator has chosen which backends the service {name} prefers; hint: remove the label {PREFER_LABEL}, or run \
+             `overlayctl service update {name} --prefer {prefer}`"
         ));
     }
     let port = declaration.publish.iter().find(|port| !service.publish.contains(port))?;

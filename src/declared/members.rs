@@ -12,11 +12,19 @@ pub struct Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    /// Sorts all endpoints of the cluster.
+    /// Sorts all endpoints of the cluster. Those that constraints shut out are no members.
     pub fn of(intent: &'a Intent, endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>) -> Self {
+        let constraints =
+            intent.services.values().map(|service| (&service.name, &service.options.constraints));
+        let constrained: BTreeMap<_, _> = constraints.filter(|(_, it)| !it.is_empty()).collect();
         let mut by_service: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, endpoint) in endpoints {
-            if let Some(membership) = &endpoint.service {
+            if let Some(membership) = &endpoint.service
+                && intent.admits(node, endpoint.network)
+                && constrained
+                    .get(&membership.service)
+                    .is_none_or(|it| intent.first_unmet(node, it).is_none())
+            {
                 by_service.entry(&membership.service).or_default().push((node, endpoint));
             }
         }

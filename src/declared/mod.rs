@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `members` | finds the containers of each service, and its open ports |
 //! | `plan` | decides how the services must change for a container |
+//! | `prefer` | lets a label choose the service's preference |
 //! | `conflict` | tells applications apart that declare the same service |
 //! | `ignored` | explains why a service is not as declared |
 
@@ -17,10 +18,11 @@ mod conflict;
 mod ignored;
 mod members;
 mod plan;
+mod prefer;
 #[cfg(test)]
 mod tests;
 
 pub use conflict::Conflict;
 pub use ignored::ignored;
 pub use members::Members;
-pub use plan::{Plan, check, is_within_labels, missing, plan, release};
+pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};

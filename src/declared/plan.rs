@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use super::conflict::{self, Conflict};
 use super::members::{Members, networks_of, ports_of};
+use super::prefer;
 use crate::error::ApiError;
-use crate::intent::{Command, CreateService, Intent, IntentError, ServiceChange, ServiceError, State, apply};
+use crate::intent::{
+    Command, CreateService, Intent, IntentError, ServiceChange, ServiceError, State, UnmetConstraint, apply,
+};
 use crate::model::{
-    Endpoint, Labels, NetworkId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+    Endpoint, NetworkId, NodeId, Preference, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 
 /// What to do before a container starts.
@@ -43,8 +46,11 @@ pub fn plan(
             name: declaration.service.clone(),
             networks: networks.into_iter().collect(),
             publish: ports.clone(),
-            options: ServiceOptions::default(),
-            labels: Labels::from([(key.to_owned(), value.to_owned())]),
+            options: ServiceOptions { prefer: declaration.prefer, ..ServiceOptions::default() },
+            labels: prefer::mark(declaration.prefer)
+                .into_iter()
+                .chain([(key.to_owned(), value.to_owned())])
+                .collect(),
         }));
         return Ok(Plan { opens: ports, commands, cleanup: None, takes_over });
     };
@@ -57,15 +63,33 @@ pub fn plan(
     let mut commands = release(members, &ports, service.id);
     let takes_over =
         !commands.is_empty() || !service.networks.iter().any(|network| networks.contains(network));
+    let differs = service.options.prefer != declaration.prefer;
+    let preference =
+        if differs { prefer::change(service, declaration.prefer) } else { ServiceChange::default() };
     let lacks_any = ports.iter().any(|port| !service.publish.contains(port))
+        || preference.options.prefer.is_some_and(|new| new != Preference::None)
         || networks.iter().any(|network| !service.networks.contains(network));
     // If a port gets another target, the newer container has its way.
     let kept: Vec<Publish> = open.into_iter().filter(|port| !overlaps(port, &ports)).collect();
     ports.extend(kept);
     networks.extend(members.used_networks(service));
-    let mut cleanup = update(service, &ports, &networks);
+    let mut cleanup = update_with(service, &ports, &networks, preference);
     commands.extend(cleanup.take_if(|_| lacks_any));
     Ok(Plan { opens, commands, cleanup, takes_over })
+}
+
+/// Checks that the node `me` may run a container with this declaration. Nothing may change for one that cannot start.
+///
+/// # Errors
+/// The node does not meet a constraint of the service, or of one of the container's networks.
+pub fn check_constraints(
+    intent: &Intent,
+    me: NodeId,
+    declaration: &ServiceDeclaration,
+) -> Result<(), UnmetConstraint> {
+    let mut networks = declaration.networks.iter().filter_map(|name| intent.network_named(name));
+    networks.try_for_each(|network| intent.check_in_network(me, network))?;
+    intent.service_named(&declaration.service).map_or(Ok(()), |service| intent.check_in_service(me, service))
 }
 
 /// Checks that the managers will accept the commands of a plan.
@@ -124,23 +148,24 @@ pub fn missing<'a>(intent: &Intent, local: impl Iterator<Item = &'a Endpoint>) -
 
 /// Whether labels can cause this change. Only such changes may come from a worker.
 pub fn is_within_labels(intent: &Intent, service: ServiceId, change: &ServiceChange) -> bool {
-    let ServiceChange {
-        networks_rm: _,
-        networks_add: _,
-        publish_rm: _,
-        publish_add: _,
-        options,
-        labels_rm,
-        labels_add,
-    } = change;
-    intent.services.get(&service).is_some_and(Service::follows_labels)
-        && *options == Default::default()
-        && labels_rm.is_empty()
-        && labels_add.is_empty()
+    let Some(service) = intent.services.get(&service).filter(|it| it.follows_labels()) else { return false };
+    let ServiceChange { networks_rm, networks_add, publish_rm, publish_add, .. } = change.clone();
+    let preference = change.options.prefer.map(|new| prefer::change(service, new)).unwrap_or_default();
+    *change == ServiceChange { networks_rm, networks_add, publish_rm, publish_add, ..preference }
 }
 
 /// The command after which a service has these ports and networks, unless it has them.
 fn update(service: &Service, ports: &[Publish], networks: &BTreeSet<NetworkId>) -> Option<Command> {
+    update_with(service, ports, networks, ServiceChange::default())
+}
+
+/// As [`update`], together with a change of other things.
+fn update_with(
+    service: &Service,
+    ports: &[Publish],
+    networks: &BTreeSet<NetworkId>,
+    other: ServiceChange,
+) -> Option<Command> {
     // A removal names no address, so it takes the port from all of them.
     let key = |port: &Publish| (port.protocol(), port.published());
     let removed: BTreeSet<_> = service.publish.iter().filter(|port| !ports.contains(port)).map(key).collect();
@@ -150,7 +175,7 @@ fn update(service: &Service, ports: &[Publish], networks: &BTreeSet<NetworkId>) 
         networks_add: networks.iter().filter(|id| !service.networks.contains(id)).copied().collect(),
         publish_add: added.copied().collect(),
         publish_rm: removed.into_iter().collect(),
-        ..ServiceChange::default()
+        ..other
     };
     (change != ServiceChange::default()).then_some(Command::UpdateService { id: service.id, change })
 }

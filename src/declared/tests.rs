@@ -1,8 +1,9 @@
 use super::*;
-use crate::fixtures::{World, apply, attachment, create, create_service, network, service};
+use crate::fixtures::{World, apply, attachment, create, create_service, network, service, set_zone, zone_a};
 use crate::intent::{Command, CreateNetwork, ServiceChange};
 use crate::model::{
-    ContainerInfo, EndpointId, NetworkOptions, ServiceDeclaration, ServiceId, ServiceMembership, Weight,
+    ContainerInfo, EndpointId, NetworkOptions, Preference, ServiceDeclaration, ServiceId, ServiceMembership,
+    Weight,
 };
 
 /// A cluster with the networks `mynet`, `other`, `proxy` and the internal `back`.
@@ -13,6 +14,7 @@ fn declare(service: &str, project: &str, networks: &str, ports: &str) -> Service
         service: service.parse().unwrap(),
         publish: ports.split_whitespace().map(|port| port.parse().unwrap()).collect(),
         networks: networks.split_whitespace().map(|name| name.parse().unwrap()).collect(),
+        prefer: Preference::None,
         project: Some(project.to_owned()).filter(|project| !project.is_empty()),
     }
 }
@@ -76,7 +78,7 @@ impl Cluster {
     }
 
     fn ignored(&self, n: u8) -> String {
-        ignored(&self.0.intent, &self.0.attachments[&EndpointId::from_bytes([n; 16])].endpoint)
+        ignored(&self.0.intent, self.0.me, &self.0.attachments[&EndpointId::from_bytes([n; 16])].endpoint)
             .unwrap_or_default()
     }
 }
@@ -231,4 +233,45 @@ fn the_hint_for_a_port_that_is_taken_names_the_label() {
         let hint = check(&cluster.0.intent, &plan.commands).unwrap_err().hint.unwrap();
         assert!(hint.contains("overlay.publish"), "{ports}: {hint}");
     }
+}
+
+#[test]
+fn the_newest_container_chooses_the_preference_unless_an_operator_has() {
+    let mut cluster = Cluster::new();
+    let start = |cluster: &mut Cluster, n, prefer| {
+        cluster.start(n, ServiceDeclaration { prefer, ..declare("web", "shop", "mynet", "") }).unwrap();
+        cluster.0.intent.service("web").unwrap().options.prefer
+    };
+    for (n, prefer) in
+        (1..).zip([Preference::Local, Preference::Nearest, Preference::None, Preference::Local])
+    {
+        assert_eq!(start(&mut cluster, n, prefer), prefer);
+    }
+    let exported = crate::manifest::export(&cluster.0.intent, None);
+    assert!(!exported.contains("web"), "{exported}");
+
+    cluster.0.intent.services.values_mut().for_each(|it| it.options.prefer = Preference::Nearest);
+    for (n, prefer) in [(5, Preference::None), (6, Preference::Local)] {
+        assert_eq!(start(&mut cluster, n, prefer), Preference::Nearest);
+    }
+    assert!(cluster.ignored(5).is_empty() && cluster.ignored(6).contains("an operator has chosen"));
+}
+
+#[test]
+fn no_worker_changes_constraints_and_containers_outside_them_do_not_count() {
+    let mut cluster = Cluster::new();
+    let web = declare("web", "shop", "mynet", "8080:80");
+    cluster.start(1, web.clone()).unwrap();
+    cluster.0.intent.services.values_mut().for_each(|it| it.options.constraints = zone_a());
+    let mut changes: [ServiceChange; 3] = Default::default();
+    changes[0].constraints_rm.extend(zone_a());
+    changes[1].constraints_add.extend(zone_a());
+    changes[2].options.constraints = Some([].into());
+    for change in changes {
+        assert!(!is_within_labels(&cluster.0.intent, ServiceId::from_bytes([1; 16]), &change), "{change:?}");
+    }
+    assert!(check_constraints(&cluster.0.intent, cluster.0.me, &web).is_err());
+    assert_eq!(cluster.ports("web"), "");
+    set_zone(&mut cluster.0.intent, 1, "a");
+    assert_eq!(cluster.ports("web"), "8080:80");
 }

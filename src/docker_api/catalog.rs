@@ -128,7 +128,9 @@ impl<'a> CatalogInput<'a> {
     fn by_container(&self) -> impl Iterator<Item = (NodeId, Vec<&'a Endpoint>)> + use<'a> {
         let mut containers: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, endpoint) in self.view.endpoints_with(self.me, self.attachments) {
-            if self.intent.networks.contains_key(&endpoint.network) {
+            if self.intent.networks.contains_key(&endpoint.network)
+                && self.intent.admits(node, endpoint.network)
+            {
                 containers.entry((node, runtime_id(endpoint).ok_or(endpoint.id))).or_default().push(endpoint);
             }
         }

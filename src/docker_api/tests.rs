@@ -268,3 +268,21 @@ fn events_are_filtered_and_unchanged_containers_are_shared() {
         assert_eq!(actions(filters, &old, &new).len(), count, "{filters}");
     }
 }
+
+#[test]
+fn containers_outside_the_constraints_of_their_service_or_networks_are_not_offered() {
+    let mut cluster = Cluster::new();
+    cluster.remote(2).service = fixtures::membership(1, 1);
+    let intent = &mut cluster.world.intent;
+    intent.services.values_mut().for_each(|service| service.options.constraints = fixtures::zone_a());
+    fixtures::set_zone(intent, 1, "a");
+    assert_eq!(cluster.names(""), "/c1");
+    let managers = ["node.role!=manager".parse().unwrap()];
+    cluster
+        .world
+        .intent
+        .networks
+        .values_mut()
+        .for_each(|it| it.options.constraints = managers.clone().into());
+    assert_eq!(cluster.names(""), "");
+}

@@ -13,12 +13,14 @@
 //! | `paths`, `blame` | find faults between nodes, and the place that explains them |
 //! | `symptoms` | merges the symptoms that several nodes have |
 //! | `settings` | finds full subnets and devices with a small MTU |
+//! | `constraints` | finds endpoints that are ignored because of a constraint |
 //! | `text` | names, lists and limits for texts |
 //!
 //! [`Report`]: crate::facts::Report
 
 mod absent;
 mod blame;
+mod constraints;
 mod endpoints;
 mod examination;
 mod history;
@@ -49,7 +51,9 @@ use crate::model::NodeId;
 
 /// The faults of the cluster, the worst first.
 pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
-    explain(examination, &absent::find(examination), settings::findings(examination))
+    let mut of_settings = settings::findings(examination);
+    of_settings.extend(constraints::findings(examination));
+    explain(examination, &absent::find(examination), of_settings)
 }
 
 /// The same for the node `me`, whose agent is stopped or frozen. Without gossip's facts, only the others' reports count.

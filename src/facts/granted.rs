@@ -2,10 +2,10 @@
 //!
 //! The intent says which addresses, MAC addresses and ids were granted to each node. An endpoint that claims anything
 //! else is left out. The whole agent reads facts through this view, so no node can take over the traffic of another
-//! node.
+//! node. An endpoint is also left out if its node does not meet the constraints of its network.
 //!
 //! The result depends only on the current intent and facts. So an endpoint appears as soon as its grant arrives, even
-//! if its node announced it earlier. An update checks only the nodes whose facts or grants have changed, because a
+//! if its node announced it earlier. An update checks only the nodes whose facts, grants or networks have changed, because a
 //! cluster can have 100,000 endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::{NodeView, View};
 use crate::intent::{Claim, Intent};
-use crate::model::{Endpoint, NodeId};
+use crate::model::{Endpoint, NetworkId, NodeId};
 
 /// The granted view, and the intent and facts that it was computed from.
 #[derive(Debug, Clone, Default)]
@@ -30,6 +30,8 @@ struct CheckedNode {
     announced: Arc<NodeView>,
     granted: Arc<NodeView>,
     ungranted: Option<UngrantedEndpoints>,
+    /// The networks whose constraints the node does not meet.
+    closed: BTreeSet<NetworkId>,
 }
 
 /// The endpoints of a node that the granted view leaves out.
@@ -50,7 +52,14 @@ impl GrantedView {
         let changed_nodes = if Arc::ptr_eq(intent, &self.intent) {
             BTreeSet::new()
         } else {
-            &nodes_with_other_blocks(&self.intent, intent) | &nodes_with_other_blocks(intent, &self.intent)
+            let constrained = constrained_networks(intent);
+            let is_changed = |(node, checked): &(&NodeId, &CheckedNode)| {
+                closed_to(**node, &constrained, intent) != checked.closed
+            };
+            let mut nodes = nodes_with_other_blocks(&self.intent, intent);
+            nodes.extend(nodes_with_other_blocks(intent, &self.intent));
+            nodes.extend(self.nodes.iter().filter(is_changed).map(|(node, _)| *node));
+            nodes
         };
         self.intent = Arc::clone(intent);
         if changed_nodes.is_empty() && Arc::ptr_eq(announced, &self.announced) {
@@ -68,7 +77,7 @@ impl GrantedView {
             self.nodes.insert(node, checked);
         }
         self.announced = Arc::clone(announced);
-        self.view = if self.nodes.values().all(|checked| checked.ungranted.is_none()) {
+        self.view = if self.nodes.values().all(|checked| Arc::ptr_eq(&checked.granted, &checked.announced)) {
             Arc::clone(announced)
         } else {
             let mut view = View::clone(announced);
@@ -86,24 +95,29 @@ impl GrantedView {
 
 impl CheckedNode {
     fn new(node: NodeId, announced: &Arc<NodeView>, intent: &Intent) -> Self {
-        let mut claims = announced.endpoints.values().filter_map(|endpoint| {
-            let claim = intent.ungranted_claims(node, endpoint).next()?;
-            Some((endpoint, claim))
-        });
-        let Some((first, claim)) = claims.next() else {
-            return Self {
-                announced: Arc::clone(announced),
-                granted: Arc::clone(announced),
-                ungranted: None,
-            };
-        };
-        let mut ids: BTreeSet<_> = claims.map(|(endpoint, _)| endpoint.id).collect();
-        ids.insert(first.id);
-        let mut granted = NodeView::clone(announced);
-        granted.endpoints.retain(|id, _| !ids.contains(id));
-        let ungranted = UngrantedEndpoints { endpoint: first.clone(), claim, endpoints: ids.len() };
-        Self { announced: Arc::clone(announced), granted: Arc::new(granted), ungranted: Some(ungranted) }
+        let closed = closed_to(node, &constrained_networks(intent), intent);
+        let (mut granted, mut ungranted) = (Arc::clone(announced), None);
+        for (id, endpoint) in &announced.endpoints {
+            if closed.contains(&endpoint.network) {
+                Arc::make_mut(&mut granted).ignored.insert(*id, endpoint.clone());
+            } else if let Some(claim) = intent.ungranted_claims(node, endpoint).next() {
+                let first = || UngrantedEndpoints { endpoint: endpoint.clone(), claim, endpoints: 0 };
+                ungranted.get_or_insert_with(first).endpoints += 1;
+            } else {
+                continue;
+            }
+            Arc::make_mut(&mut granted).endpoints.remove(id);
+        }
+        Self { announced: Arc::clone(announced), granted, ungranted, closed }
     }
+}
+
+fn constrained_networks(intent: &Intent) -> Vec<NetworkId> {
+    intent.networks.values().filter(|it| !it.options.constraints.is_empty()).map(|it| it.id).collect()
+}
+
+fn closed_to(node: NodeId, networks: &[NetworkId], intent: &Intent) -> BTreeSet<NetworkId> {
+    networks.iter().copied().filter(|network| !intent.admits(node, *network)).collect()
 }
 
 /// The nodes that have a block in the intent `one` that does not exist in `other`.

@@ -28,6 +28,8 @@ pub struct NodeView {
     pub fact: Option<NodeFact>,
     /// The node's endpoints.
     pub endpoints: BTreeMap<EndpointId, Endpoint>,
+    /// The endpoints that it announces in networks whose constraints it does not meet. They are only shown to users.
+    pub ignored: BTreeMap<EndpointId, Endpoint>,
     /// Set if the node's agent has stopped and will start again. The other nodes keep its facts for this time, because
     /// its data path keeps running.
     pub restart_hold: Option<Duration>,
@@ -121,6 +123,16 @@ impl View {
     /// All endpoints with their nodes, in the order of the nodes' ids and then the endpoints' ids.
     pub fn endpoints(&self) -> impl Iterator<Item = (NodeId, &Endpoint)> {
         self.nodes.iter().flat_map(|(owner, node)| node.endpoints.values().map(|endpoint| (*owner, endpoint)))
+    }
+
+    /// A view of nothing but the endpoints in [`NodeView::ignored`].
+    #[must_use]
+    pub fn only_ignored(&self) -> Self {
+        let mut view = Self::default();
+        for (owner, node) in self.node_views().filter(|(_, node)| !node.ignored.is_empty()) {
+            view.node_view_mut(owner).endpoints.clone_from(&node.ignored);
+        }
+        view
     }
 
     /// The endpoints of one node.

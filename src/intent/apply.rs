@@ -119,11 +119,15 @@ fn grant_mac(intent: &mut Intent, request: &GrantMac) -> Result<Reply, IntentErr
     Ok(Reply::Block(grants.grant_single(node, address, intent.version)))
 }
 
-/// Finds the network for a grant to `node`, and checks that the node is a member.
+/// Finds the network for a grant to `node`, and checks that the node is a member and may have endpoints there.
 fn network_for_grant(intent: &Intent, network: NetworkId, node: NodeId) -> Result<&Network, IntentError> {
     let unknown = || IntentError::NoSuchNetwork { reference: network.to_string() };
     let network = intent.networks.get(&network).ok_or_else(unknown)?;
-    if intent.nodes.contains_key(&node) { Ok(network) } else { Err(IntentError::NoSuchNode { node }) }
+    if !intent.nodes.contains_key(&node) {
+        return Err(IntentError::NoSuchNode { node });
+    }
+    intent.check_in_network(node, network)?;
+    Ok(network)
 }
 
 fn release_block(intent: &mut Intent, request: &ReleaseBlock) -> Reply {

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, SetTunnel, State};
 use crate::model::{
-    Availability, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions, Node, NodeId,
-    PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
+    Availability, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions,
+    Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
 };
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
@@ -312,6 +312,12 @@ pub struct ServiceChange {
     pub publish_add: Vec<Publish>,
     /// The options to change.
     pub options: ServiceOptionsChange,
+    /// The constraints to remove.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub constraints_rm: Vec<Constraint>,
+    /// The constraints to add.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub constraints_add: Vec<Constraint>,
     /// The keys of the labels to remove.
     pub labels_rm: Vec<String>,
     /// The labels to set.

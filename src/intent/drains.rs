@@ -23,7 +23,8 @@ pub enum DrainState {
 
 impl Intent {
     /// The drain state of a backend of `service` at the time `now`, which counts from the Unix epoch. `node` is the
-    /// backend's node, if the caller knows it. A backend on a removed node accepts no new flows.
+    /// backend's node, if the caller knows it. A backend on a removed node accepts no new flows. One on a node
+    /// outside the service's constraints gets no grace period.
     pub fn drain_state(
         &self,
         service: &Service,
@@ -31,6 +32,9 @@ impl Intent {
         node: Option<NodeId>,
         now: Duration,
     ) -> DrainState {
+        if node.is_some_and(|node| self.first_unmet(node, &service.options.constraints).is_some()) {
+            return DrainState::Drained;
+        }
         let member = node.and_then(|node| self.nodes.get(&node));
         let drained = service.drained_since(backend);
         match drained.into_iter().chain(member.and_then(drained_at)).min() {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{EncryptionError, ServiceError, TrustError};
+use super::{EncryptionError, ServiceError, TrustError, UnmetConstraint};
 use crate::error::{ApiError, ErrorCode};
 use crate::model::{Level, MacAddr, Name, NodeId, Subnet};
 
@@ -86,6 +86,12 @@ pub enum IntentError {
     /// The MTU is outside of the range that the network allows.
     #[error("the MTU {mtu} is out of range: this network's MTU can be {lowest} to {highest} bytes")]
     MtuOutOfRange { mtu: u16, lowest: u16, highest: u16 },
+    /// The node may not take part in the network or the service.
+    #[error(transparent)]
+    Unmet(#[from] UnmetConstraint),
+    /// A network or a service has too many constraints.
+    #[error("{count} constraints are too many: use at most {max}")]
+    TooManyConstraints { count: usize, max: usize },
     /// Every VNI is taken.
     #[error("every VNI from {first} to {last} is taken")]
     VnisExhausted { first: u32, last: u32 },
@@ -167,6 +173,7 @@ impl IntentError {
             | Self::NetworkOverlap { .. }
             | Self::UnderlayOverlap { .. }
             | Self::NodeOverlap { .. }
+            | Self::Unmet(_)
             | Self::VnisExhausted { .. }
             | Self::PoolExhausted { .. }
             | Self::MixedFamilies { .. }
@@ -188,6 +195,7 @@ impl IntentError {
             | Self::GatewayOutside { .. }
             | Self::TwoGateways { .. }
             | Self::MtuOutOfRange { .. }
+            | Self::TooManyConstraints { .. }
             | Self::NoSuchSubnet { .. }
             | Self::GatewayMac { .. }
             | Self::DerivedMac { .. }
@@ -234,6 +242,8 @@ impl IntentError {
                 ));
             }
             Self::GatewayOutside { .. } => "give the subnet that the gateway is in as well",
+            Self::Unmet(unmet) => return Some(unmet.hint()),
+            Self::TooManyConstraints { .. } => "give the nodes a label, and name that in one constraint",
             Self::VnisExhausted { .. } => "remove networks that are not used",
             Self::PoolExhausted { .. } => "give the subnet yourself, or remove networks that are not used",
             Self::MixedFamilies { .. } => {

@@ -1,8 +1,8 @@
 //! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
 //! is an entry of the log, so the entries before it keep their meaning.
 
-use super::{Command, Intent, IntentError};
-use crate::model::{Level, Node};
+use super::{Batch, Command, Intent, IntentError, ServiceChange};
+use crate::model::{Level, NetworkOptions, Node, Preference, Service, ServiceOptions};
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -14,8 +14,11 @@ impl Command {
             | Self::AdvanceEncryption { .. }
             | Self::SetTunnel(_)
             | Self::LocateNode { .. } => Level::FOURTH,
-            Self::Batch(_) => Level::THIRD,
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
+            Self::Batch(batch) => batch.level(),
+            Self::CreateNetwork(request) => request.options.level(),
+            Self::CreateService(request) => request.options.level(),
+            Self::UpdateService { change, .. } => change.level(),
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }
@@ -33,16 +36,57 @@ impl Command {
             | Self::AddCa(_)
             | Self::UseCa { .. }
             | Self::DropCa { .. }
-            | Self::CreateNetwork(_)
             | Self::RemoveNetwork { .. }
             | Self::GrantBlock(_)
             | Self::ReleaseBlock(_)
-            | Self::CreateService(_)
-            | Self::UpdateService { .. }
             | Self::RemoveService { .. }
             | Self::DrainBackend { .. }
             | Self::GrantMac(_) => Level::BASE,
         }
+    }
+}
+
+impl Batch {
+    /// The level that a cluster needs for this batch.
+    pub fn level(&self) -> Level {
+        let updated = self.update_networks.iter().map(|it| it.options.level());
+        let created = self.create_networks.iter().map(|it| it.options.level());
+        let services = self.put_services.iter().map(|it| it.options.level());
+        updated.chain(created).chain(services).fold(Level::THIRD, Level::max)
+    }
+}
+
+impl NetworkOptions {
+    pub(super) fn level(&self) -> Level {
+        if self.constraints.is_empty() { Level::BASE } else { Level::FOURTH }
+    }
+}
+
+impl ServiceOptions {
+    pub(super) fn level(&self) -> Level {
+        if self.constraints.is_empty() && self.prefer == Preference::None {
+            Level::BASE
+        } else {
+            Level::FOURTH
+        }
+    }
+}
+
+impl ServiceChange {
+    /// Leaves out what would only take from `service` what it does not have. That must not raise the level.
+    pub fn drop_needless(&mut self, service: &Service) {
+        let ServiceOptions { prefer, constraints, .. } = &service.options;
+        self.options.prefer.take_if(|new| *new == Preference::None && new == prefer);
+        self.options.constraints.take_if(|new| new.is_empty() && constraints.is_empty());
+        self.constraints_rm.retain(|constraint| constraints.contains(constraint));
+    }
+
+    fn level(&self) -> Level {
+        let is_of_base = self.options.prefer.is_none()
+            && self.options.constraints.is_none()
+            && self.constraints_rm.is_empty()
+            && self.constraints_add.is_empty();
+        if is_of_base { Level::BASE } else { Level::FOURTH }
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `batch` | several changes in one command |
 //! | `subnets` | the subnets of networks, and whether they overlap |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
+//! | `constraints` | which nodes may take part in a network or a service |
 //! | `drains` | which flows a drained backend serves |
 //! | `encryption` | whether the cluster encrypts; the nodes' keys, and the addresses of those behind NAT |
 //! | `levels` | the cluster's level, and which one a command needs |
@@ -24,6 +25,7 @@ mod blocks;
 mod claims;
 mod cluster;
 mod command;
+mod constraints;
 mod delta;
 mod drains;
 mod encryption;
@@ -57,6 +59,7 @@ pub use command::{
     AdmitNode, Command, CreateNetwork, CreateService, GrantBlock, GrantMac, NodeChange, ReleaseBlock, Reply,
     ServiceChange,
 };
+pub use constraints::{Constrained, UnmetConstraint};
 pub use delta::{IntentDelta, InvalidRevision, Revision, WrongBase};
 pub use drains::DrainState;
 pub use encryption::{Encryption, SetTunnel};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, subnets};
+use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, constraints, subnets};
 use crate::model::{Labels, Network, NetworkId, NetworkOptions, Vni};
 
 /// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
@@ -24,7 +24,7 @@ pub(super) fn create(intent: &mut Intent, request: &CreateNetwork) -> Result<Rep
         options: request.options.clone(),
         labels: request.labels.clone(),
     };
-    check_mtu(&network)?;
+    check_options(&network)?;
     subnets::check_overlap(intent, &network)?;
     intent.networks.insert(network.id, network.clone());
     intent.version += 1;
@@ -55,7 +55,7 @@ pub(super) fn update(
         intent.networks.get(&id).ok_or_else(|| IntentError::NoSuchNetwork { reference: id.to_string() })?;
     let options = NetworkOptions { internal: before.options.internal, ..options.clone() };
     let network = Network { options, labels: labels.clone(), ..before.clone() };
-    check_mtu(&network)?;
+    check_options(&network)?;
     if before.options.allow_overlap && !network.options.allow_overlap {
         subnets::check_overlap(intent, &network)?;
     }
@@ -63,12 +63,12 @@ pub(super) fn update(
     Ok(())
 }
 
-fn check_mtu(network: &Network) -> Result<(), IntentError> {
+fn check_options(network: &Network) -> Result<(), IntentError> {
     if let Some(mtu) = network.options.mtu.filter(|mtu| !network.mtu_range().contains(mtu)) {
         let (lowest, highest) = network.mtu_range().into_inner();
         return Err(IntentError::MtuOutOfRange { mtu, lowest, highest });
     }
-    Ok(())
+    constraints::check_count(&network.options.constraints)
 }
 
 fn free_vni(intent: &Intent) -> Result<Vni, IntentError> {

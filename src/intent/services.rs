@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::service_error::PortUse;
-use super::{CreateService, Intent, IntentError, Reply, ServiceChange, ServiceError};
+use super::{CreateService, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
 use crate::model::{
     EndpointId, EndpointMode, NetworkId, Node, PortRange, Protocol, Publish, Seconds, Service, ServiceId, Vip,
 };
@@ -63,6 +63,8 @@ pub(super) fn update(
     let new = change.publish_add.iter().filter(|new| !service.publish.contains(new));
     service.publish.extend(new.copied().collect::<Vec<Publish>>());
     service.options = service.options.with(change.options.clone());
+    service.options.constraints.retain(|constraint| !change.constraints_rm.contains(constraint));
+    service.options.constraints.extend(change.constraints_add.iter().cloned());
     service.labels.retain(|key, _| !change.labels_rm.contains(key));
     service.labels.extend(change.labels_add.clone());
     check_and_store(intent, service)
@@ -154,6 +156,7 @@ fn check_and_store(intent: &mut Intent, mut service: Service) -> Result<Reply, I
     if count > MAX_PUBLISHED {
         return Err(ServiceError::TooManyPorts { count, max: MAX_PUBLISHED }.into());
     }
+    constraints::check_count(&service.options.constraints)?;
     check_ports(intent, &service)?;
     service.vips = vips(intent, &service)?;
     if intent.services.get(&service.id) != Some(&service) {

@@ -2,8 +2,9 @@
 
 use super::file::OWNER;
 use super::settings::{Settings, network_request, service_request};
+use crate::api::ServiceCreate;
 use crate::intent::Intent;
-use crate::model::{Labels, Name, Service, ServiceOptions};
+use crate::model::{Labels, Name, PREFER_LABEL, Preference, Service, ServiceOptions};
 use crate::yaml::{self, Map, Value};
 
 /// Writes the networks and services of `intent`. With a `name`, these are only the ones that a manifest of this name has
@@ -21,12 +22,16 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
             );
         }
     }
-    for present in intent.services.values().filter(|service| !comes_with_containers(service)) {
+    for present in intent.services.values() {
         let mut service = service_request(intent, present);
         if present.follows_labels() {
             service.publish.clear();
         }
-        if is_chosen(&mut service.labels) {
+        if present.prefers_by_label() {
+            service.options.prefer = Preference::None;
+            service.labels.remove(PREFER_LABEL);
+        }
+        if !comes_with_containers(&service) && is_chosen(&mut service.labels) {
             services.insert(
                 service.name.to_string(),
                 Value::Map(Settings::of_service(&service).without_defaults()),
@@ -42,6 +47,8 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
 }
 
 /// Whether the labels of containers say all that there is to say about a service.
-fn comes_with_containers(service: &Service) -> bool {
-    service.follows_labels() && service.options == ServiceOptions::default() && service.labels.len() == 1
+fn comes_with_containers(service: &ServiceCreate) -> bool {
+    Service::marks_as_following(&service.labels)
+        && service.options == ServiceOptions::default()
+        && service.labels.len() == 1
 }

@@ -10,7 +10,7 @@ use crate::api::{
 };
 use crate::declared::Members;
 use crate::intent::{Batch, CreateNetwork, CreateService, Intent, UpdateNetwork};
-use crate::model::{Labels, Name, Network, NetworkId, Publish, Service, ServiceId};
+use crate::model::{Labels, Name, Network, NetworkId, PREFER_LABEL, Preference, Publish, Service, ServiceId};
 
 /// The settings that endpoints have built on. A network with other values is another network.
 const FIXED: [&str; 3] = ["subnets", "gateways", "internal"];
@@ -191,6 +191,10 @@ impl<'a> Planner<'a> {
         }
         if follows && present.follows_labels() {
             wanted.networks = service_request(self.intent, present).networks;
+        }
+        if follows && present.prefers_by_label() && wanted.options.prefer == Preference::None {
+            wanted.options.prefer = present.options.prefer;
+            wanted.labels.insert(PREFER_LABEL.to_owned(), present.options.prefer.to_string());
         }
         Ok(wanted)
     }

@@ -16,12 +16,13 @@ use crate::yaml::{self, Value};
 const EXAMPLE: &str = "`overlayctl apply --help` shows an example";
 
 /// The names that flags and Compose files have for some keys.
-const ALIASES: [(&str, &str); 6] = [
+const ALIASES: [(&str, &str); 7] = [
     ("subnet", "subnets"),
     ("gateway", "gateways"),
     ("network", "networks"),
     ("ports", "publish"),
     ("label", "labels"),
+    ("constraint", "constraints"),
     ("return", "return_path"),
 ];
 
@@ -58,13 +59,14 @@ fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
     let (subnets, gateways, options, labels) = Default::default();
     let mut network = NetworkCreate { name: entry.name()?, subnets, gateways, options, labels };
     let options = fields(&NetworkOptions::default());
-    let own = ["subnets", "gateways", "labels", "driver", "attachable"];
+    let own = ["subnets", "gateways", "labels", "constraints", "driver", "attachable"];
     let known: Vec<&str> = own.into_iter().chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
         match key {
             "subnets" => network.subnets = entry.each(|it| it.parse_as("a subnet, such as 10.1.0.0/16"))?,
             "gateways" => network.gateways = entry.each(|it| it.parse_as("an IP address"))?,
             "labels" => network.labels = labels_of(&entry)?,
+            "constraints" => network.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "driver" if ["overlay", "overlayd"].contains(&entry.text()?) => {}
             "driver" => return Err(entry.error("Overlay has only overlay networks", "remove this key")),
             // Every container can be attached to every network.
@@ -79,13 +81,15 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
     let (networks, publish, options, labels) = Default::default();
     let mut service = ServiceCreate { name: entry.name()?, networks, publish, options, labels };
     let options = fields(&ServiceOptions::default());
-    let own = ["networks", "publish", "labels"];
+    let own = ["networks", "publish", "labels", "constraints", "prefer"];
     let known: Vec<&str> = own.into_iter().chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
         match key {
             "networks" => service.networks = entry.each(|it| Ok(it.parse::<Name>()?.to_string()))?,
             "publish" => service.publish = entry.each(port)?,
             "labels" => service.labels = labels_of(&entry)?,
+            "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
+            "prefer" => service.options.prefer = entry.parse()?,
             "allow_from" => {
                 service.options.allow_from =
                     entry.parse_text(&entry.each(Entry::text)?.join(",").replace(' ', ""))?;

@@ -4,7 +4,7 @@ use super::file::{Manifest, invalid};
 use crate::api::ApiError;
 use crate::codec;
 use crate::intent::{Batch, BatchPart, Intent, IntentError, ServiceError};
-use crate::model::{Level, Name, Network, Publish};
+use crate::model::{Name, Network, Publish};
 
 /// The limits of one batch. The managers execute nothing else meanwhile, and take requests of up to 1 MiB.
 const MAX_CHANGES: usize = 2000;
@@ -35,7 +35,7 @@ impl Manifest {
             BatchPart::NewNetwork(name) => self.network_refused(&name, *error),
             BatchPart::Service(name) => self.service_refused(&name, *error),
         })?;
-        Ok(intent.check_level(Level::THIRD)?)
+        Ok(intent.check_level(batch.level())?)
     }
 
     /// Explains why this manifest removes a network that is in use.

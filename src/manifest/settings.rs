@@ -95,6 +95,7 @@ impl Settings {
             let value = match value {
                 Json::Null => Value::Null,
                 Json::String(text) => Value::Text(text),
+                Json::Array(items) => list(&Vec::from_iter(items.iter().filter_map(Json::as_str))),
                 other => Value::Literal(other.to_string()),
             };
             all.insert(key, value);

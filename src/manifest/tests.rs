@@ -19,6 +19,7 @@ networks:
     gateways: [10.1.0.254]
     mtu: 1400
     metadata: yes
+    constraint: node.role == manager
     labels: {version: 1.10, since: 2024-02-01, empty: , "x-a b": "two\nlines"}
   named: {subnets: [10.0.0.0/20]}
 services:
@@ -40,6 +41,8 @@ services:
     health_timeout: 2
     health_retries: 7
     health_start_period: 1m
+    prefer: nearest
+    constraints: [node.labels.zone==a, node.hostname!=n2]
     labels: [team=web]
 "#;
 
@@ -127,6 +130,22 @@ fn every_option_survives_an_export() {
     assert_eq!(cluster.apply(&exported).unwrap(), "");
     assert_eq!(export(&Cluster::with(&exported).intent, None), exported);
     assert_eq!(Cluster::new().apply(&export(&Intent::default(), None)).unwrap(), "");
+}
+
+#[test]
+fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_chosen() {
+    let mut cluster = Cluster::with("networks: {front: {constraints: node.role==manager}}");
+    assert_eq!(cluster.apply("networks: {front: }").unwrap(), "front changed");
+    assert!(cluster.intent.network("front").unwrap().options.constraints.is_empty());
+    cluster.declare("web", "front", "80");
+    for service in cluster.intent.services.values_mut() {
+        service.options.prefer = "local".parse().unwrap();
+        service.labels.insert(crate::model::PREFER_LABEL.to_owned(), "local".to_owned());
+    }
+    assert_eq!(
+        cluster.apply("services: {web: {networks: front, labels: [overlay.follows=labels]}}").unwrap(),
+        ""
+    );
 }
 
 #[test]

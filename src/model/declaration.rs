@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Name, Publish};
+use super::{Name, Preference, Publish, is_default};
+
+/// The label by which a container chooses a [`Preference`]. Its service gets the label too, to tell this choice from an operator's.
+pub const PREFER_LABEL: &str = "overlay.prefer";
 
 /// A container's wish to be a backend, and how the service shall be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,4 +23,7 @@ pub struct ServiceDeclaration {
     /// The application that the container belongs to, such as a project of Compose.
     #[serde(default)]
     pub project: Option<String>,
+    /// Which backends a node gives its clients to.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub prefer: Preference,
 }

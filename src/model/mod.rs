@@ -3,6 +3,7 @@
 
 mod allow_from;
 mod attachment;
+mod constraint;
 mod container;
 mod declaration;
 mod endpoint;
@@ -30,8 +31,9 @@ mod vni;
 
 pub use allow_from::AllowFrom;
 pub use attachment::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, NetnsId, NetnsRef};
+pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
-pub use declaration::ServiceDeclaration;
+pub use declaration::{PREFER_LABEL, ServiceDeclaration};
 pub use endpoint::{Endpoint, by_family};
 pub use health::{Health, HealthCheck, HealthState};
 pub use host_address::{HostAddress, ManagerAddress};
@@ -49,7 +51,8 @@ pub use role::Role;
 pub use seconds::{Seconds, parse_duration};
 pub use service::{Service, ServiceMembership, Vip, Weight};
 pub use service_options::{
-    Affinity, EndpointMode, ReturnPath, ServiceOptions, ServiceOptionsChange, SourceIp, Unavailable,
+    Affinity, EndpointMode, Preference, ReturnPath, ServiceOptions, ServiceOptionsChange, SourceIp,
+    Unavailable,
 };
 pub use severity::Severity;
 pub use subnet::Subnet;
@@ -68,6 +71,11 @@ impl Invalid {
     pub(crate) fn new(what: impl Into<String>) -> Self {
         Self { what: what.into() }
     }
+}
+
+/// Whether a field is left out when it is written. Nodes of a lower level refuse a field that they do not know.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 /// Implements `Serialize` and `Deserialize` through `Display` and `FromStr`: every format holds the text that users

@@ -1,13 +1,13 @@
 //! Networks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Endpoint, MacAddr, Name, NetworkId, Subnet, UnderlayFamily, Vni};
+use super::{Constraint, Endpoint, MacAddr, Name, NetworkId, Subnet, UnderlayFamily, Vni};
 
 /// Key-value pairs that users attach to an object. Overlay stores them and does not interpret them.
 pub type Labels = BTreeMap<String, String>;
@@ -41,6 +41,9 @@ pub struct NetworkOptions {
     pub metadata: bool,
     /// Whether the subnets may overlap those of another network.
     pub allow_overlap: bool,
+    /// Only nodes that meet all of these may have endpoints in the network.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub constraints: BTreeSet<Constraint>,
 }
 
 impl Network {

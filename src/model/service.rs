@@ -8,8 +8,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Endpoint, EndpointId, Health, HealthState, Invalid, Labels, Name, NetworkId, Publish, ServiceDeclaration,
-    ServiceId, ServiceOptions,
+    Endpoint, EndpointId, Health, HealthState, Invalid, Labels, Name, NetworkId, PREFER_LABEL, Preference,
+    Publish, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 
 /// A service. It does not list its backends: each endpoint names the service that it is a backend of
@@ -38,6 +38,17 @@ pub struct Service {
 impl Service {
     /// The label of a service that the labels of containers have made. An operator's change removes it.
     pub const FOLLOWS_LABELS: (&str, &str) = ("overlay.follows", "labels");
+
+    /// Whether its preference is one that the label of a container has chosen.
+    pub fn prefers_by_label(&self) -> bool {
+        self.follows_labels()
+            && self.labels.get(PREFER_LABEL).is_some_and(|value| value == self.options.prefer.as_str())
+    }
+
+    /// Whether the label of a container may choose its preference. It may not overrule an operator.
+    pub fn leaves_preference_to_labels(&self) -> bool {
+        self.prefers_by_label() || self.follows_labels() && self.options.prefer == Preference::None
+    }
 
     /// Whether its ports and networks are those that its containers declare. Otherwise it is an operator's.
     pub fn follows_labels(&self) -> bool {

@@ -1,13 +1,14 @@
 //! The options of a service. To add one, list it here, and give it a flag in `overlayctl`: requests, commands and the stored
 //! service all contain these types.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllowFrom, HealthCheck, Invalid, Seconds, serde_as_text, text_enum};
+use super::{AllowFrom, Constraint, HealthCheck, Invalid, Seconds, is_default, serde_as_text, text_enum};
 
 /// Defines the options with their defaults, and the type of a change, in which each option may be missing.
 macro_rules! service_options {
@@ -65,6 +66,26 @@ service_options! {
     health_retries: NonZeroU32 = HEALTH_RETRIES,
     /// How long a new backend may fail the checks.
     health_start_period: Seconds = Seconds(30),
+    /// Which of its healthy backends a node gives its clients to.
+    #[serde(skip_serializing_if = "is_default")]
+    prefer: Preference = Preference::None,
+    /// Only nodes that meet all of these may have backends of the service.
+    #[serde(skip_serializing_if = "is_default")]
+    constraints: BTreeSet<Constraint> = BTreeSet::new(),
+}
+
+text_enum! {
+    /// Which of a service's healthy backends a node gives its clients to.
+    "preference",
+    pub enum Preference {
+        /// All of them.
+        #[default]
+        None = "none",
+        /// Those on the node itself. Without any, all of them.
+        Local = "local",
+        /// Those on the nodes with the shortest round trip. Nodes of one site count as equally near.
+        Nearest = "nearest",
+    }
 }
 
 text_enum! {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::facts::{NodeView, Presence, View};
 use crate::intent::Intent;
 use crate::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service, ServiceId};
+use crate::reachability::RoundTrips;
 
 /// An endpoint and its node.
 type Holder = (NodeId, EndpointId);
@@ -21,6 +22,8 @@ type Index<K> = BTreeSet<(NetworkId, K, Holder)>;
 #[derive(Default)]
 pub struct Directory {
     pub(super) intent: Arc<Intent>,
+    /// How far the other nodes are, for services that prefer the nearest backends.
+    pub round_trips: Arc<RoundTrips>,
     services: BTreeMap<Key, Vec<ServiceId>>,
     /// The facts of the other nodes, as of the last update.
     view: Arc<View>,

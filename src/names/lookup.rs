@@ -8,7 +8,10 @@ use ipnet::IpNet;
 use super::asker::{Asker, Scope, Source};
 use super::directory::Directory;
 use crate::facts::Presence;
-use crate::model::{ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Protocol, Service};
+use crate::model::{
+    ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service,
+};
+use crate::preference::keep_preferred;
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
 const TASKS: &str = "tasks.";
@@ -54,7 +57,8 @@ impl Directory {
             let hosts: Vec<String> = match service.options.endpoint_mode {
                 EndpointMode::Vip => vec![format!("{}.{network_name}", service.name)],
                 EndpointMode::Dnsrr => {
-                    let backends = self.offered(self.backends(network, service), asker);
+                    let backends =
+                        self.offered(self.backends(network, service), asker, service.options.prefer);
                     backends.iter().map(|endpoint| format!("{}.{network_name}", endpoint.name)).collect()
                 }
             };
@@ -96,9 +100,11 @@ impl Directory {
     }
 
     fn addresses_in(&self, network: NetworkId, name: &str, asker: &Asker) -> Option<Vec<IpAddr>> {
-        // The service of an application that is gone hides no container of the next one.
+        // The service of an application that is gone hides no container of the next one. But constraints keep
+        // the name from other nodes' containers.
         let is_left_over = |service: &&Service| {
             service.follows_labels()
+                && service.options.constraints.is_empty()
                 && self.backends(network, service).is_empty()
                 && !self.named(network, name).is_empty()
         };
@@ -108,7 +114,7 @@ impl Directory {
             {
                 return Some(service.vips_in(network).collect());
             }
-            Some(service) => self.offered(self.backends(network, service), asker),
+            Some(service) => self.offered(self.backends(network, service), asker, service.options.prefer),
             None => self.tasks(network, name, asker).or_else(|| self.containers(network, name, asker))?,
         };
         Some(endpoints.into_iter().flat_map(Endpoint::addresses).collect())
@@ -121,13 +127,18 @@ impl Directory {
             Some(service) => self.backends(network, service),
             None => Some(self.named(network, name)).filter(|members| !members.is_empty())?,
         };
-        Some(self.offered(members, asker))
+        Some(self.offered(members, asker, Preference::None))
     }
 
     /// The endpoints with this name, in whatever state, as on a bridge. Docker keeps the name of a container unique only on
     /// one host. So if the asker's host has a container with the name, its namesakes on other hosts are left out.
     fn containers(&self, network: NetworkId, name: &str, asker: &Asker) -> Option<Vec<&Endpoint>> {
-        let named = self.named(network, name);
+        let mut named = self.named(network, name);
+        // The replicas of a service share its aliases, which would lead clients to one that the service has shut out.
+        named.retain(|(node, endpoint)| {
+            endpoint.name.as_str().eq_ignore_ascii_case(name)
+                || self.service_of(endpoint).is_none_or(|it| self.intent.check_in_service(*node, it).is_ok())
+        });
         let is_namesake = |endpoint: &Endpoint| {
             endpoint.is_joined_by_docker()
                 && endpoint.dns_names().next().is_some_and(|own| own.eq_ignore_ascii_case(name))
@@ -136,44 +147,56 @@ impl Directory {
         let meant = named
             .into_iter()
             .filter(|(node, endpoint)| *node == asker.node || !is_here || !is_namesake(endpoint));
-        Some(self.most_present(meant.collect(), Presence::Unattended)).filter(|meant| !meant.is_empty())
+        Some(without_nodes(self.most_present(meant.collect(), Presence::Unattended)))
+            .filter(|meant| !meant.is_empty())
     }
 
     /// Those of a group of endpoints that the asker gets to know. Clients get the healthy ones. The members of a database
     /// cluster become healthy only after they have found each other. So a member that is not healthy gets all, and
-    /// everybody does while none is healthy or answers.
-    fn offered<'a>(&self, members: Vec<(NodeId, &'a Endpoint)>, asker: &Asker) -> Vec<&'a Endpoint> {
+    /// everybody does while none is healthy or answers. A preference chooses among the healthy ones.
+    fn offered<'a>(
+        &self,
+        members: Vec<(NodeId, &'a Endpoint)>,
+        asker: &Asker,
+        prefer: Preference,
+    ) -> Vec<&'a Endpoint> {
         let members = members.into_iter().filter(|(node, endpoint)| self.is_active(*node, endpoint));
         let (mut fit, unfit): (Vec<_>, Vec<_>) =
             members.partition(|(node, endpoint)| endpoint.is_healthy() && self.presence(*node).answers());
         if fit.is_empty() || unfit.iter().any(|(_, endpoint)| !endpoint.is_healthy() && asker.has(endpoint)) {
             fit.extend(unfit);
-            return self.most_present(fit, Presence::Unattended);
+            return without_nodes(self.most_present(fit, Presence::Unattended));
         }
-        self.most_present(fit, Presence::Present)
+        let mut best = self.most_present(fit, Presence::Present);
+        keep_preferred(&mut best, prefer, asker.node, &self.round_trips, |(node, _)| Some(*node));
+        without_nodes(best)
     }
 
     /// The endpoints on the nodes that can be relied on most. More presence than `enough` makes no difference.
     fn most_present<'a>(
         &self,
-        endpoints: Vec<(NodeId, &'a Endpoint)>,
+        mut endpoints: Vec<(NodeId, &'a Endpoint)>,
         enough: Presence,
-    ) -> Vec<&'a Endpoint> {
+    ) -> Vec<(NodeId, &'a Endpoint)> {
         let presence = |node: NodeId| self.presence(node).min(enough);
         let most = endpoints.iter().map(|(node, _)| presence(*node)).max();
+        endpoints.retain(|(node, _)| Some(presence(*node)) == most);
         endpoints
-            .into_iter()
-            .filter(|(node, _)| Some(presence(*node)) == most)
-            .map(|(_, endpoint)| endpoint)
-            .collect()
     }
 
     /// Whether the endpoint is neither drained, nor paused, nor about to stop.
     fn is_active(&self, node: NodeId, endpoint: &Endpoint) -> bool {
-        let membership = endpoint.service.as_ref();
-        let service =
-            membership.and_then(|membership| self.service(endpoint.network, membership.service.as_str()));
         endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running)
-            && service.is_none_or(|service| self.intent.is_active(service, endpoint.id, node))
+            && self
+                .service_of(endpoint)
+                .is_none_or(|service| self.intent.is_active(service, endpoint.id, node))
     }
+
+    fn service_of(&self, endpoint: &Endpoint) -> Option<&Service> {
+        self.service(endpoint.network, endpoint.service.as_ref()?.service.as_str())
+    }
+}
+
+fn without_nodes(endpoints: Vec<(NodeId, &Endpoint)>) -> Vec<&Endpoint> {
+    endpoints.into_iter().map(|(_, endpoint)| endpoint).collect()
 }

@@ -307,3 +307,43 @@ fn a_node_that_does_not_answer_leaves_the_answers_unless_no_other_is_left() {
     assert_eq!(after(2, Presence::Silent), [third.clone(), third]);
     assert_eq!(after(3, Presence::Silent), [both.clone(), both]);
 }
+
+/// The service `s1` without a virtual address, with backend `n` on each node `n`. All of them have the alias `web`.
+fn replicas(options: ServiceOptions) -> Lookups {
+    let mut world = World::new();
+    let options = ServiceOptions { endpoint_mode: EndpointMode::Dnsrr, ..options };
+    service(
+        &mut world.intent,
+        crate::intent::CreateService { options, ..create_service(1, "s1", &[1], &[]) },
+    )
+    .unwrap();
+    for n in 1..=3 {
+        let mut backend = attachment(n, &world.network("mynet"), [10, 1, 0, n]);
+        (backend.endpoint.service, backend.endpoint.aliases) =
+            (membership(1, 1), vec!["web".parse().unwrap()]);
+        if n == 1 { world.add_local(backend) } else { world.add_remote(n, backend) }
+    }
+    Lookups::new(world)
+}
+
+#[test]
+fn a_backend_outside_the_constraints_of_its_service_keeps_only_its_own_name() {
+    let mut lookups =
+        replicas(ServiceOptions { constraints: crate::fixtures::zone_a(), ..ServiceOptions::default() });
+    crate::fixtures::set_zone(&mut lookups.world.intent, 2, "a");
+    lookups.update();
+    for name in ["s1", "tasks.s1", "web", "tasks.web"] {
+        assert_eq!(lookups.addresses(&["mynet"], name), some(&["10.1.0.2"]), "{name}");
+    }
+    assert_eq!(lookups.addresses(&["mynet"], "c3"), some(&["10.1.0.3"]));
+}
+
+#[test]
+fn the_name_of_a_service_leads_to_its_preferred_backends_and_tasks_to_all() {
+    let mut lookups =
+        replicas(ServiceOptions { prefer: "nearest".parse().unwrap(), ..ServiceOptions::default() });
+    let round_trips = [(2, 40), (3, 1)].map(|(n, time)| (node_id(n), std::time::Duration::from_millis(time)));
+    lookups.directory.round_trips = Arc::new(round_trips.into());
+    assert_eq!(lookups.addresses(&["mynet"], "s1"), some(&["10.1.0.1", "10.1.0.3"]));
+    assert_eq!(lookups.addresses(&["mynet"], "tasks.s1"), some(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]));
+}

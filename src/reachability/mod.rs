@@ -9,15 +9,18 @@
 //! all nodes soon notice a failure, each by its own requests, although none asks all others often.
 
 mod check;
+mod distances;
 mod path_mtu;
 mod pulse;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::check::PeerCheck;
 pub use self::check::SMALL_ECHO;
+pub use self::distances::{Distances, RoundTrips};
 pub use self::pulse::Liveness;
 use crate::model::NodeId;
 
@@ -28,6 +31,8 @@ pub const WATCHED_PEERS: usize = 8;
 #[derive(Debug, Clone, Default)]
 pub struct Reachability {
     peers: BTreeMap<NodeId, PeerCheck>,
+    /// How far some of them are.
+    pub distances: Distances,
 }
 
 /// A peer to check.
@@ -92,6 +97,8 @@ pub struct ReachabilityReport {
     pub not_direct: usize,
     /// The MTU of the path to each peer, by VTEP, as far as it is known.
     pub path_mtus: BTreeMap<IpAddr, u16>,
+    /// See [`Distances::round_trips`].
+    pub round_trips: Arc<RoundTrips>,
 }
 
 impl ReachabilityReport {
@@ -156,12 +163,12 @@ impl Reachability {
 
     /// Returns when to read replies and send requests again, or `None` without peers.
     pub fn next(&self, now: Duration) -> Option<Duration> {
-        self.peers.values().map(|check| check.next(now)).min()
+        self.peers.values().map(|check| check.next(now)).chain(self.distances.next()).min()
     }
 
     /// Returns the results of all checks so far.
     pub fn reached(&self, now: Duration) -> ReachabilityReport {
-        let mut all = ReachabilityReport::default();
+        let mut all = ReachabilityReport { round_trips: self.distances.round_trips(), ..Default::default() };
         for (node, check) in &self.peers {
             let liveness = check.pulse.liveness(now);
             all.liveness.insert(*node, liveness);

@@ -386,7 +386,9 @@ impl Report<'_> {
     ) -> Fault {
         let (ResolvedEndpoint { owner, endpoint }, roster) = (backend, self.roster);
         let health = endpoint.service.as_ref().and_then(|it| it.health.as_ref());
-        let state = if !roster.intent.is_active(service, endpoint.id, *owner) {
+        let state = if let Some(unmet) = roster.intent.why_ignored(*owner, endpoint) {
+            format!("is ignored, because {unmet}")
+        } else if !roster.intent.is_active(service, endpoint.id, *owner) {
             "is drained, or its node is".to_owned()
         } else if let Some(fault) = deafness(plan, backend, inspections) {
             return fault;

@@ -142,12 +142,13 @@ impl ServiceCluster {
             path_mtus: &BTreeMap::new(),
             mark: 1,
         };
-        let (attachments, ifindexes, addresses, direct) = Default::default();
+        let (attachments, ifindexes, addresses, direct, round_trips) = Default::default();
         let observed_host = ObservedHost {
             ifindexes: &ifindexes,
             addresses: &addresses,
             tables: observed,
             direct: &direct,
+            round_trips: &round_trips,
             now: Duration::ZERO,
         };
         let desired_tables =

@@ -101,6 +101,9 @@ pub fn api(bytes: &[u8]) {
     body::<ServiceUpdate>(bytes);
     body::<overlay::api::EventQuery>(bytes);
     drop(String::from_utf8_lossy(bytes).parse::<overlay::trace::Target>());
+    if let Ok(constraint) = String::from_utf8_lossy(bytes).parse::<overlay::model::Constraint>() {
+        assert_eq!(constraint.to_string().parse(), Ok(constraint));
+    }
 }
 
 /// Decodes a command for the managers, and applies it to the state of a small cluster.
@@ -293,6 +296,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ("wireguard", "get".to_owned(), wireguard_response.into_bytes()),
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
         ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
+        ("api", "constraint".to_owned(), b"node.labels.zone != eu-west (1)".to_vec()),
         ("manifest", "shop".to_owned(), MANIFEST.to_vec()),
         ("stack", "web".to_owned(), STACK.to_vec()),
         (

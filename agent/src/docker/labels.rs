@@ -1,7 +1,7 @@
 //! The labels by which a container declares a service.
 
 use anyhow::{Context as _, Result, anyhow};
-use overlay::model::{Invalid, Labels, Name, ServiceDeclaration};
+use overlay::model::{Invalid, Labels, Name, PREFER_LABEL, Preference, ServiceDeclaration};
 
 /// The service whose backend the container is, and the ports that the service publishes.
 const SERVICE: &str = "overlay.service";
@@ -39,7 +39,10 @@ pub(super) fn declaration<'a>(
             anyhow!("the label {PUBLISH}: {cause}; hint: write it as in 8080:80,53:53/udp")
         })
     };
+    let prefer = label(PREFER_LABEL).map_or(Ok(Preference::None), str::parse);
     Ok(Some(ServiceDeclaration {
+        prefer: prefer
+            .map_err(|error| anyhow!("the label {PREFER_LABEL}: {error}; hint: correct or remove it"))?,
         service,
         publish: ports.filter(|port| !port.is_empty()).map(parse).collect::<Result<_>>()?,
         networks: networks.filter_map(|name| name.parse().ok()).collect(),
@@ -75,6 +78,18 @@ mod tests {
         assert_eq!(name(&[&COMPOSE[..2], &publish]).unwrap(), "web1", "these labels come from the image");
         assert_eq!(name(&[&COMPOSE, &[(PUBLISH, ""), (SERVICE, " ")]]), None);
         assert_eq!(name(&[&COMPOSE, &publish, &[("com.docker.compose.oneoff", "True")]]), None);
+    }
+
+    #[test]
+    fn a_label_chooses_the_preference_and_a_wrong_one_is_named() {
+        let prefer =
+            |value| declared(&[&[(SERVICE, "site"), (PREFER_LABEL, value)]]).map(|it| it.unwrap().prefer);
+        assert_eq!([" Local ", ""].map(|it| prefer(it).unwrap()), [Preference::Local, Preference::None]);
+        let error = prefer("near").unwrap_err().to_string();
+        assert!(
+            error.contains(PREFER_LABEL) && error.contains("nearest") && error.contains("hint:"),
+            "{error}"
+        );
     }
 
     #[test]

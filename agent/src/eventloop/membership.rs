@@ -1,6 +1,6 @@
 //! Starts, restarts and ends this node's membership in a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -66,6 +66,7 @@ impl EventLoop {
         (self.underlay, self.underlay_error, self.next_pass) = (None, None, None);
         self.is_serving = false;
         self.monitor.set_peers(None, &BTreeMap::new());
+        self.monitor.measure(&BTreeSet::new(), &BTreeMap::new());
         managers::delete_membership(&self.store)?;
         let empty = ReconcileInput {
             me: NodeId::from_bytes([0; 16]),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use overlay::facts::{NodeFact, View};
 use overlay::intent::Intent;
 use overlay::model::{Name, Nat, NodeId};
+use overlay::preference;
 use overlay::reachability::Peer;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -64,7 +65,7 @@ impl EventLoop {
             let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::since_epoch());
             self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
             self.unused_grants.forget_released(&intent);
-            self.attachments.choose_primaries(&intent);
+            self.attachments.choose_primaries(member.node(), &intent);
             let peers = self.peers(member.node(), &snapshot.view);
             // An endpoint remembers for ten minutes that a packet was too big. So the data path must not use an old MTU when
             // the endpoints get a larger one.
@@ -99,6 +100,7 @@ impl EventLoop {
                 self.monitor.set_peers(None, &BTreeMap::new());
             }
             self.monitor.set_peers(self.underlay.as_ref(), &peers);
+            self.monitor.measure(&preference::nodes_to_measure(&intent, &snapshot.view), &peers);
             self.reclaim(&intent);
             self.announce(&intent);
         }

@@ -45,7 +45,9 @@ impl EventLoop {
         while self.reclaims.try_join_next().is_some() {}
         let Some(member) = self.member.as_ref().filter(|_| self.reclaims.is_empty()) else { return };
         let present = self.attachments.present();
-        let declared = declared::missing(intent, present.values().map(|attachment| &attachment.endpoint));
+        let endpoints = present.values().map(|attachment| &attachment.endpoint);
+        let declared =
+            declared::missing(intent, endpoints.filter(|it| intent.why_ignored(member.node(), it).is_none()));
         for command in attach::reclaim(member.node(), intent, present).into_iter().chain(declared) {
             let log = member.handle().log;
             self.reclaims.spawn(async move {

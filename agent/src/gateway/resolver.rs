@@ -184,6 +184,7 @@ impl Resolver {
         let intent = member.intent();
         clients.update(member.node, &state.attachments, &intent, &docker);
         directory.update(&intent, &member.snapshot().view, member.node, &clients.facts);
+        directory.round_trips = Arc::clone(&state.local.reachability.round_trips);
         read(clients.get(id)?, clients, directory)
     }
 }

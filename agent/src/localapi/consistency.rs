@@ -9,7 +9,7 @@ use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
 use overlay::api::{ApiError, ErrorCode, STALE_HEADER};
-use overlay::intent::Intent;
+use overlay::intent::{Command, Intent};
 
 use super::Context;
 use crate::cluster_api::RaftGroupStatus;
@@ -85,6 +85,18 @@ pub(super) async fn find_local_first<T, E: Into<ApiError>>(
         return Ok(found);
     }
     find_latest(member, find).await
+}
+
+/// Checks that constraints let this node propose a command. The managers' refusal would not name the constraint.
+///
+/// # Errors
+/// This node is a worker, and does not meet a constraint.
+pub(super) fn check_own_command(member: &MemberHandle, command: &Command) -> Result<(), ApiError> {
+    let intent = member.intent();
+    if !intent.is_manager(member.node) {
+        intent.check_within_constraints(member.node, command)?;
+    }
+    Ok(())
 }
 
 /// Waits until `condition` is true for the intent on this node, or until a timeout.

@@ -26,6 +26,10 @@ pub(super) async fn provide(
     declaration: &ServiceDeclaration,
     network: NetworkId,
 ) -> Result<Option<String>, ApiError> {
+    consistency::find_local_first(member, |intent| {
+        declared::check_constraints(intent, member.node, declaration)
+    })
+    .await?;
     let (id, settled) = (ServiceId::from_bytes(rand::random()), Instant::now() + SPREAD_TIME);
     loop {
         let is_settled = Instant::now() >= settled;
@@ -110,6 +114,7 @@ async fn carry_out(
 /// Proposes changes of services one after the other, and waits until they have arrived here.
 async fn propose(member: &MemberHandle, commands: Vec<Command>) -> Result<(), ApiError> {
     for command in commands {
+        consistency::check_own_command(member, &command)?;
         member.log.propose(command).await?;
         consistency::sync_replica(member).await?;
     }

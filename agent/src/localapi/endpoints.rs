@@ -8,7 +8,7 @@ use overlay::api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
 };
 use overlay::attach::{self, Random};
-use overlay::intent::{Command, Reply};
+use overlay::intent::{Command, IntentError, Reply};
 use overlay::model::{Attachment, Endpoint, NetnsRef, NodeId};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
@@ -57,17 +57,21 @@ pub(super) async fn attach(State(context): State<Context>, body: Body) -> ApiRes
     let mut request: EndpointAttach = parse(&body)?;
     let member = context.member()?;
     docker::attached::complete(&mut request).await?;
-    let network =
-        consistency::find_local_first(&member, |intent| intent.network(&request.network).map(|it| it.id))
-            .await?;
+    // The node may have got a label just now. A reservation is checked later.
+    let network = consistency::find_local_first(&member, |intent| {
+        let network = intent.network(&request.network)?;
+        if !request.netns.is_empty() {
+            intent.check_in_network(member.node, network)?;
+        }
+        Ok::<_, IntentError>(network.id)
+    })
+    .await?;
     let declaration = request.container_info.as_ref().and_then(|info| info.declaration.as_ref());
     if let Some(declaration) = declaration.filter(|_| !request.netns.is_empty()) {
         request.service = declared::provide(&context, &member, declaration, network).await?;
     }
     if let Some(service) = &request.service {
-        let service =
-            consistency::find_local_first(&member, |intent| intent.service(service).cloned()).await?;
-        ports::check_host_ports(&member, &service.publish).await?;
+        check_service(&member, service).await?;
     }
     ports::check_ports_of_endpoint(&member, &request).await?;
     let netns =
@@ -109,6 +113,16 @@ pub(super) async fn attach(State(context): State<Context>, body: Body) -> ApiRes
     }
 }
 
+/// Checks that this node may have a backend of the service, and that the host's ports are free for it.
+async fn check_service(member: &MemberHandle, reference: &str) -> Result<(), ApiError> {
+    let publish = consistency::find_local_first(member, |intent| {
+        let service = intent.service(reference)?;
+        intent.check_in_service(member.node, service)?;
+        Ok::<_, IntentError>(service.publish.clone())
+    });
+    ports::check_host_ports(member, &publish.await?).await
+}
+
 /// Returns an endpoint of any node.
 pub(super) async fn inspect(
     State(context): State<Context>,
@@ -145,9 +159,7 @@ pub(super) async fn update(
     // The container runs already, so the rest of the change applies without its service, too.
     let provided = declared::provide_late(&context, &member, &endpoint, &mut change).await;
     if let Some(service) = change.service.as_ref().filter(|service| !service.is_empty()) {
-        let service =
-            consistency::find_local_first(&member, |intent| intent.service(service).cloned()).await?;
-        ports::check_host_ports(&member, &service.publish).await?;
+        check_service(&member, service).await?;
     }
     match context.ask(|reply| Request::Update(endpoint.id, Box::new(change), reply)).await? {
         AttachOutcome::Attached(attachment) => {
@@ -182,7 +194,8 @@ pub(super) fn rows(context: &Context, member: &MemberHandle) -> Vec<EndpointRow>
     let local = state.attachments.values().chain(state.missing.values());
     let local = local.map(|attachment| (member.node, attachment.endpoint.clone()));
     let remote = member.snapshot();
-    let remote = remote.view.endpoints().filter(|(node, _)| *node != member.node);
+    let ignored = remote.view.only_ignored();
+    let remote = remote.view.endpoints().chain(ignored.endpoints()).filter(|(node, _)| *node != member.node);
     let all = local.chain(remote.map(|(node, endpoint)| (node, endpoint.clone())));
     // An endpoint whose network was removed has no row, because it is about to be detached.
     let mut rows: Vec<_> =
@@ -199,7 +212,11 @@ pub(super) fn resolve(
     let (intent, snapshot) = (member.intent(), member.snapshot());
     let among =
         |attachments| attach::resolve_endpoint(reference, member.node, &intent, &snapshot.view, attachments);
-    let found = among(&state.attachments).or_else(|error| among(&state.missing).map_err(|_| error))?;
+    let (ignored, none) = (snapshot.view.only_ignored(), Default::default());
+    let found = among(&state.attachments).or_else(|error| {
+        let among_ignored = |_| attach::resolve_endpoint(reference, member.node, &intent, &ignored, &none);
+        among(&state.missing).or_else(among_ignored).map_err(|_| error)
+    })?;
     Ok((found.owner, found.endpoint.clone()))
 }
 
@@ -245,7 +262,8 @@ pub(super) fn row(
         },
         missing: missing.map(|attachment| netns::display_name(&attachment.netns.path)),
     });
-    Ok(EndpointRow { endpoint, network_name: network.name.clone(), node, hostname, local })
+    let ignored = intent.why_ignored(node, &endpoint).map(|unmet| unmet.to_string());
+    Ok(EndpointRow { endpoint, network_name: network.name.clone(), node, hostname, local, ignored })
 }
 
 /// Waits until no other request asks for grants. If many containers start together, the first request gets a block of

@@ -34,7 +34,7 @@ pub(super) async fn apply(State(context): State<Context>, body: Body) -> ApiResu
         let changed = plan.batch != Batch::default();
         if changed {
             check_on_nodes(&context, &member, &manifest, &mut plan).await?;
-            plan.warnings.extend(warning_of_rise(member.intent().level()));
+            plan.warnings.extend(warning_of_rise(member.intent().level(), plan.batch.level()));
         }
         let Plan { batch, objects, warnings, .. } = plan;
         if changed && !dry_run {
@@ -114,11 +114,10 @@ async fn check_on_nodes(
     Ok(())
 }
 
-fn warning_of_rise(present: Level) -> Option<String> {
-    (present < Level::THIRD).then(|| {
+fn warning_of_rise(present: Level, needed: Level) -> Option<String> {
+    (present < needed).then(|| {
         format!(
-            "this raises the cluster to level {}: its nodes cannot go back to a version of level {present}",
-            Level::THIRD
+            "this raises the cluster to level {needed}: its nodes cannot go back to a version of level {present}"
         )
     })
 }

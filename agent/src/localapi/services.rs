@@ -13,7 +13,12 @@ use overlay::api::{
 use overlay::attach;
 use overlay::declared::Members;
 use overlay::intent::{self, Command, CreateService, DrainState, Intent, Reply, ServiceChange, apply};
-use overlay::model::{Endpoint, Health, HealthState, NetworkId, Node, Publish, Service, ServiceId};
+use overlay::model::{
+    Endpoint, Health, HealthState, NetworkId, Node, NodeId, PREFER_LABEL, Preference, Publish, Service,
+    ServiceId,
+};
+use overlay::preference::keep_preferred;
+use overlay::reachability::RoundTrips;
 
 use super::{ApiResult, Body, Context, Json, consistency, declared, endpoints, parse, ports};
 use crate::clock;
@@ -77,14 +82,21 @@ pub(super) async fn update(
         publish_rm: request.publish_rm.iter().map(|gone| (gone.protocol, gone.published)).collect(),
         publish_add: request.publish_add,
         options: request.options,
+        constraints_rm: request.constraints_rm.clone(),
+        constraints_add: request.constraints_add,
         // From now on, the service is the operator's.
         labels_rm: request.labels_rm.into_iter().chain(mark).collect(),
         labels_add: request.labels_add,
     };
+    change.drop_needless(&service);
+    // A preference that the operator names is no longer that of the containers' labels.
+    change.labels_rm.extend(change.options.prefer.map(|_| PREFER_LABEL.to_owned()));
     let publish = change.publish_add.clone();
     declared::release(&context, &member, &publish, id).await?;
     declared::drop_closed_ports(&context, &member, &service, &mut change);
     let mut changed = propose_service(&member, Command::UpdateService { id, change }, &publish).await?;
+    let absent = request.constraints_rm.iter().filter(|it| !service.options.constraints.contains(it));
+    changed.warnings.extend(absent.map(|constraint| format!("the service had no constraint {constraint}")));
     if service.follows_labels() && !changed.service.follows_labels() {
         let (key, value) = Service::FOLLOWS_LABELS;
         let undo = format!("--label-add {key}={value}");
@@ -110,8 +122,25 @@ pub(super) async fn inspect(
     for row in backends.iter_mut().filter(|row| row.state == BackendState::Active) {
         row.standby = snapshot.view.presence(row.node).doubt().map(str::to_owned);
     }
+    mark_not_preferred(
+        &mut backends,
+        service.options.prefer,
+        member.node,
+        &context.state().local.reachability.round_trips,
+    );
     let service = members(&intent, &rows).as_declared(&service);
     Ok(Json(ServiceDetail { service, network_names, backends }))
+}
+
+/// Shows the healthy backends as on standby that this node gives no clients because of a preference.
+fn mark_not_preferred(backends: &mut [BackendRow], prefer: Preference, me: NodeId, round_trips: &RoundTrips) {
+    let is_first_choice = |row: &BackendRow| row.state == BackendState::Active && row.standby.is_none();
+    let mut preferred: Vec<NodeId> =
+        backends.iter().filter(|row| is_first_choice(row)).map(|row| row.node).collect();
+    keep_preferred(&mut preferred, prefer, me, round_trips, |node| Some(*node));
+    for row in backends.iter_mut().filter(|row| is_first_choice(row) && !preferred.contains(&row.node)) {
+        row.standby = Some(format!("this node prefers the {prefer} backends"));
+    }
 }
 
 /// Removes a service.
@@ -206,7 +235,8 @@ async fn propose_service(
     command: Command,
     publish: &[Publish],
 ) -> Result<ServiceChanged, ApiError> {
-    let warnings = match ports::check_ingress_ports(member, publish).await {
+    consistency::check_own_command(member, &command)?;
+    let mut warnings = match ports::check_ingress_ports(member, publish).await {
         Ok(warnings) => warnings,
         // If the port belongs to another service or to Overlay itself, that error is more helpful than the one that
         // names the process.
@@ -219,6 +249,10 @@ async fn propose_service(
         return Err(internal(anyhow::anyhow!("the manager's answer is not a service")));
     };
     consistency::wait_for_intent(member, |intent| intent.services.get(&service.id) == Some(&service)).await;
+    let intent = member.intent();
+    if intent.nodes.keys().all(|node| intent.check_in_service(*node, &service).is_err()) {
+        warnings.push("no node meets the service's constraints, so it has no backends".to_owned());
+    }
     Ok(ServiceChanged { service, warnings })
 }
 
@@ -268,6 +302,7 @@ pub(super) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service)
             state: backend_state(intent, row, service),
             health: backend_health(&row.endpoint),
             standby: None,
+            ignored: row.ignored.clone(),
             other_endpoints: other_endpoints.remove(&row.endpoint.id).unwrap_or_default(),
         })
         .collect();
@@ -285,6 +320,10 @@ fn backend_health(endpoint: &Endpoint) -> Option<BackendHealth> {
 }
 
 fn backend_state(intent: &Intent, row: &EndpointRow, service: &Service) -> BackendState {
+    // Earlier versions of overlayctl could not read another state.
+    if row.ignored.is_some() {
+        return BackendState::Drained;
+    }
     let drained = service.drained_since(row.endpoint.id).is_some();
     let state = intent.drain_state(service, row.endpoint.id, Some(row.node), clock::since_epoch());
     match (state, drained) {

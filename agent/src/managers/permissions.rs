@@ -22,6 +22,7 @@ pub(super) fn may_propose(
     let proposer = certificate.node;
     match command {
         _ if is_manager(intent, certificate) => true,
+        _ if intent.check_within_constraints(proposer, command).is_err() => false,
         Command::PutNode(node) => node.id == proposer && intent.nodes.contains_key(&proposer),
         // The node leaves the cluster.
         Command::RemoveNode { id, .. } => *id == proposer,

@@ -32,7 +32,7 @@ impl Reconciler {
         let mut complete = input.complete;
         let (mut actions, kept) =
             (plan::plan_tables(desired, &now, input.complete), input.view.vteps_to_keep());
-        plan::spare_peers(&mut actions, &now, |vtep| kept.contains_key(vtep));
+        plan::spare_peers(&mut actions, &now, input.intent, |vtep| kept.contains_key(vtep));
         for action in actions {
             debug!(%action, "table");
             let result = self.data_path.apply(&action);
@@ -65,6 +65,7 @@ impl Reconciler {
             addresses: &addresses,
             tables: &now,
             direct: &input.reachability.direct,
+            round_trips: &input.reachability.round_trips,
             now: input.now,
         };
         let ReconcileInput { intent, view, attachments, complete, .. } = *input;

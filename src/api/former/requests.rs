@@ -2,6 +2,7 @@
 //!
 //! These types repeat the fields of today's requests. With `#[serde(flatten)]`, the agent would not notice unknown fields.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::IpAddr;
 
@@ -11,7 +12,7 @@ use serde::Deserialize;
 use crate::api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate, ServiceUpdate, Unpublish};
 use crate::flows::FlowProtocol;
 use crate::model::{
-    Affinity, EndpointMode, Labels, Name, NetworkOptions, Publish, Seconds, ServiceOptions,
+    Affinity, Constraint, EndpointMode, Labels, Name, NetworkOptions, Publish, Seconds, ServiceOptions,
     ServiceOptionsChange, SourceIp, Unavailable, text_enum,
 };
 
@@ -61,6 +62,7 @@ struct GivenNetworkOptions {
     internal: Option<bool>,
     metadata: Option<bool>,
     allow_overlap: Option<bool>,
+    constraints: Option<BTreeSet<Constraint>>,
 }
 
 impl TryFrom<NetworkCreateBody> for NetworkCreate {
@@ -74,6 +76,7 @@ impl TryFrom<NetworkCreateBody> for NetworkCreate {
             internal: options.internal.unwrap_or_default(),
             metadata: options.metadata.unwrap_or_default(),
             allow_overlap: options.allow_overlap.unwrap_or_default(),
+            constraints: options.constraints.unwrap_or_default(),
         };
         Ok(Self { name, subnets, gateways, options, labels })
     }
@@ -116,6 +119,8 @@ pub struct ServiceUpdateBody {
     publish_add: Vec<Publish>,
     publish_rm: Vec<Unpublish>,
     options: ServiceOptionsChange,
+    constraints_add: Vec<Constraint>,
+    constraints_rm: Vec<Constraint>,
     labels_add: Labels,
     labels_rm: Vec<String>,
     endpoint_mode: Option<EndpointMode>,
@@ -136,11 +141,23 @@ impl TryFrom<ServiceUpdateBody> for ServiceUpdate {
             publish_add,
             publish_rm,
             options,
+            constraints_add,
+            constraints_rm,
             labels_add,
             labels_rm,
             ..
         } = body;
-        Ok(Self { networks_add, networks_rm, publish_add, publish_rm, options, labels_add, labels_rm })
+        Ok(Self {
+            networks_add,
+            networks_rm,
+            publish_add,
+            publish_rm,
+            options,
+            constraints_add,
+            constraints_rm,
+            labels_add,
+            labels_rm,
+        })
     }
 }
 

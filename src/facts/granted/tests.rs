@@ -1,6 +1,6 @@
 use super::*;
 use crate::attach::{AttachDecision, plan};
-use crate::fixtures::{World, apply, attach_request, netns, node_id};
+use crate::fixtures::{World, apply, attach_request, netns, node_id, set_zone, zone_a};
 use crate::intent::{Command, GrantMac, ReleaseBlock};
 use crate::model::{EndpointId, MacAddr};
 
@@ -138,4 +138,25 @@ fn facts_that_are_granted_completely_are_shared_with_the_announced_view() {
         view.node_views().find(|(node, _)| *node == node_id(2)).map(|(_, facts)| Arc::clone(facts))
     };
     assert!(Arc::ptr_eq(&facts(&announced).unwrap(), &facts(&granted).unwrap()));
+}
+
+#[test]
+fn endpoints_are_ignored_while_their_node_does_not_meet_the_constraints_of_their_network() {
+    let (mut world, mut view) = (World::new(), GrantedView::default());
+    attach(&mut world, 2, "inside");
+    attach(&mut world, 3, "outside");
+    set_zone(&mut world.intent, 2, "a");
+    // The facts stay the same throughout.
+    let announced = Arc::new(world.view.clone());
+    let mut names = |intent: &Intent| {
+        let granted = view.update(&Arc::new(intent.clone()), &announced);
+        [&*granted, &granted.only_ignored()]
+            .map(|it| it.endpoints().map(|(_, it)| it.name.as_str()).collect::<String>())
+    };
+    assert_eq!(names(&world.intent), ["insideoutside", ""]);
+    world.intent.networks.values_mut().for_each(|network| network.options.constraints = zone_a());
+    assert_eq!(names(&world.intent), ["inside", "outside"]);
+    set_zone(&mut world.intent, 2, "b");
+    set_zone(&mut world.intent, 3, "a");
+    assert_eq!(names(&world.intent), ["outside", "inside"]);
 }

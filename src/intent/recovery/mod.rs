@@ -7,9 +7,11 @@
 //! |---|---|
 //! | `sources` | which witnesses count, and which version of a thing wins |
 //! | `nodes` | who is a member |
+//! | `constraints` | the level and the labels that constraints depend on |
 //! | `grants` | which node has which addresses |
 //! | `leftovers` | what a node keeps for its endpoints although the new epoch lacks it |
 
+mod constraints;
 mod grants;
 mod leftovers;
 mod nodes;
@@ -69,6 +71,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     let services = sources.candidates(|intent| &intent.services);
     grants::recover(&mut intent, &sources, &services, &mut report);
     recover_services(&mut intent, &services, &mut report);
+    constraints::raise_level(&mut intent);
+    constraints::recover_labels(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
     // The setting may need a higher level than the old intent has, and a worker may have invented it.
@@ -94,7 +98,9 @@ fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut Rec
         if intent.networks.contains_key(&network.id) {
             continue;
         }
-        match check_network(intent, sources.old().networks.get(&network.id), network) {
+        let has_level = constraints::check_level(intent, &candidate, network.options.level());
+        match has_level.and_then(|()| check_network(intent, sources.old().networks.get(&network.id), network))
+        {
             Ok(()) => drop(intent.networks.insert(network.id, network.clone())),
             Err(cause) => report.add_conflict(intent, "network", &network.name, &candidate, &cause),
         }
@@ -134,9 +140,10 @@ fn recover_services(intent: &mut Intent, candidates: &[Candidate<'_, Service>], 
     for candidate in candidates {
         let service = candidate.item;
         if !intent.services.contains_key(&service.id)
-            && let Err(error) = services::put_back(intent, service.clone())
+            && let Err(cause) = constraints::check_level(intent, candidate, service.options.level())
+                .and_then(|()| services::put_back(intent, service.clone()).map_err(|error| error.to_string()))
         {
-            report.add_conflict(intent, "service", &service.name, candidate, &error.to_string());
+            report.add_conflict(intent, "service", &service.name, candidate, &cause);
         }
     }
 }

@@ -245,3 +245,21 @@ fn a_node_that_is_down_stays_drained_if_two_others_know_it() {
     let after = |witnesses: &[_]| recover_from(&backup(), witnesses).intent.nodes[&node_id(4)].availability;
     assert_eq!([after(&[(2, &drained)]), after(&[(2, &drained), (3, &drained)])], [Active, Drain]);
 }
+
+#[test]
+fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_confirm() {
+    let mut later = later();
+    later.networks.values_mut().for_each(|it| it.options.constraints = crate::fixtures::zone_a());
+    crate::fixtures::set_zone(&mut later, 2, "a");
+    let mut forged = later.clone();
+    crate::fixtures::set_zone(&mut forged, 4, "a");
+    forged.version += 1;
+    let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later), (4, &forged)]);
+    assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &later.nodes));
+    assert!(report.unrecovered.iter().any(|it| it.starts_with("the labels of node host-4")), "{report:?}");
+
+    // One word does not lock out the nodes that do not support the level.
+    let intent = recover_from(&backup(), &[(4, &forged)]).intent;
+    assert_eq!(intent.level(), backup().level());
+    assert!(intent.networks.values().all(|it| it.options.constraints.is_empty()));
+}

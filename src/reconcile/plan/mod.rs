@@ -13,6 +13,8 @@ use std::net::IpAddr;
 use super::desired::DesiredLinks;
 use super::links::{FarEnd, LinkAction, Links, VethSpec};
 use super::tables::{Destination, TableAction, Tables};
+use crate::intent::Intent;
+use crate::model::{MacAddr, Vni};
 
 /// Returns the steps from the observed devices to the desired ones.
 ///
@@ -125,10 +127,22 @@ pub fn plan_tables(desired: &Tables, observed: &Tables, complete: bool) -> Vec<T
     plan
 }
 
-/// Removes the steps from a plan that would delete what leads to these VTEPs.
-pub fn spare_peers(plan: &mut Vec<TableAction>, observed: &Tables, is_spared: impl Fn(&IpAddr) -> bool) {
-    let is_theirs =
-        |key| matches!(observed.fdb.get(&key), Some(Destination::Remote { vtep, .. }) if is_spared(vtep));
+/// Removes the steps from a plan that would delete what leads to these VTEPs, unless a network's constraints shut them out. A
+/// worker must not stay in a network by stopping its agent.
+pub fn spare_peers(
+    plan: &mut Vec<TableAction>,
+    observed: &Tables,
+    intent: &Intent,
+    is_spared: impl Fn(&IpAddr) -> bool,
+) {
+    let is_admitted = |vni: Vni, vtep: IpAddr| {
+        let network = intent.networks.values().find(|network| network.vni == vni);
+        network.is_none_or(|network| intent.is_met_at(vtep, &network.options.constraints))
+    };
+    let is_theirs = |key: (Vni, MacAddr)| match observed.fdb.get(&key) {
+        Some(Destination::Remote { vtep, .. }) => is_spared(vtep) && is_admitted(key.0, *vtep),
+        _ => false,
+    };
     plan.retain(|action| match action {
         TableAction::DeleteVtep(vtep) => !is_spared(vtep),
         TableAction::DeleteFdb(vni, mac) => !is_theirs((*vni, *mac)),

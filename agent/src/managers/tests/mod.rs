@@ -18,6 +18,7 @@
 mod access;
 mod certificates;
 mod cluster;
+mod constraints;
 mod fanout;
 mod mixed_versions;
 pub(super) mod peers;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
-use overlay::model::Name;
+use overlay::model::{Constraint, Name};
 
 use super::parse::{self, NetworkOption};
 use super::{ListArgs, NewFormat};
@@ -59,6 +59,10 @@ pub(crate) struct CreateArgs {
     /// Allow the subnets to overlap with those of other networks
     #[arg(long)]
     pub(crate) allow_overlap: bool,
+    /// Condition that a node must meet to have endpoints in the network: node.labels.KEY, node.role, node.id or node.hostname,
+    /// then == or !=, and a value; may be repeated, and all must hold
+    #[arg(long = "constraint", value_name = "CONSTRAINT")]
+    pub(crate) constraints: Vec<Constraint>,
     /// Succeed if the network exists already, with these settings
     #[arg(long)]
     pub(crate) if_not_exists: bool,
@@ -135,7 +139,8 @@ Examples:
   overlayctl network create mynet
   overlayctl network create mynet --subnet 10.1.0.0/16 --gateway 10.1.0.254
   overlayctl network create mynet --subnet 10.1.0.0/16 --subnet fd00:1::/64
-  overlayctl network create mynet --opt mtu=1400 --label team=web";
+  overlayctl network create mynet --opt mtu=1400 --label team=web
+  overlayctl network create mynet --constraint node.labels.zone==a";
 
 const LS_EXAMPLES: &str = "\
 Examples:

@@ -7,8 +7,8 @@ use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueP
 use clap::{Args, Subcommand};
 use overlay::api::Unpublish;
 use overlay::model::{
-    Affinity, AllowFrom, EndpointMode, HealthCheck, Name, Publish, ReturnPath, Seconds, ServiceOptionsChange,
-    SourceIp, Unavailable,
+    Affinity, AllowFrom, Constraint, EndpointMode, HealthCheck, Name, Preference, Publish, ReturnPath,
+    Seconds, ServiceOptionsChange, SourceIp, Unavailable,
 };
 
 use super::{ListArgs, ListFormat, NewArgs, parse};
@@ -75,6 +75,10 @@ pub(crate) struct ServiceCreateArgs {
     pub(crate) publish: Vec<Publish>,
     #[command(flatten)]
     pub(crate) options: OptionArgs,
+    /// Condition that the node of a backend must meet: node.labels.KEY, node.role, node.id or node.hostname, then == or !=, and a
+    /// value; may be repeated, and all must hold
+    #[arg(long = "constraint", value_name = "CONSTRAINT")]
+    pub(crate) constraints: Vec<Constraint>,
     /// Label for your own use; may be repeated
     #[arg(short, long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     pub(crate) labels: Vec<(String, String)>,
@@ -115,6 +119,10 @@ pub(crate) struct OptionArgs {
     /// time after its latest connection; without TIME, for 3 hours
     #[arg(long, value_name = "AFFINITY")]
     affinity: Option<Affinity>,
+    /// Backends that a node gives its clients to while some of them are healthy: its own (local), those with the shortest round
+    /// trip (nearest), or all (none, the default)
+    #[arg(long, value_name = "BACKENDS", ignore_case = true, value_parser = words::<Preference>(Preference::VALUES))]
+    prefer: Option<Preference>,
     /// How long existing flows of a drained backend continue, by default 10s; then connections are reset
     #[arg(long, value_name = "TIME")]
     stop_grace_period: Option<Seconds>,
@@ -157,6 +165,8 @@ impl OptionArgs {
             health_timeout: self.health_timeout,
             health_retries: self.health_retries,
             health_start_period: self.health_start_period,
+            prefer: self.prefer,
+            constraints: None,
         }
     }
 }
@@ -168,6 +178,7 @@ Examples:
   overlayctl service create dns --network mynet --publish 53:5353/udp --health dns://:5353
   overlayctl service create web --network mynet --publish published=8080,target=80,mode=host
   overlayctl service create db --network mynet --publish 10.0.0.5:5432:5432 --allow-from 10.0.0.0/8
+  overlayctl service create web --network mynet --constraint node.labels.zone==a --prefer nearest
   overlayctl endpoint attach --netns blue --network mynet --name web1 --service web";
 
 const LS_EXAMPLES: &str = "\
@@ -242,6 +253,13 @@ pub(crate) struct ServiceUpdateArgs {
     pub(crate) publish_rm: Vec<Unpublish>,
     #[command(flatten)]
     pub(crate) options: OptionArgs,
+    /// Constraint to add, written as for "service create"; backends on nodes that do not meet it lose their flows at once; may be
+    /// repeated
+    #[arg(long = "constraint-add", value_name = "CONSTRAINT")]
+    pub(crate) constraints_add: Vec<Constraint>,
+    /// Constraint to remove; may be repeated
+    #[arg(long = "constraint-rm", value_name = "CONSTRAINT")]
+    pub(crate) constraints_rm: Vec<Constraint>,
     /// Label to add or replace; may be repeated
     #[arg(long = "label-add", value_name = "KEY=VALUE", value_parser = parse::label)]
     pub(crate) labels_add: Vec<(String, String)>,

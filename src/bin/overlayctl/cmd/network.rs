@@ -29,6 +29,7 @@ pub(super) fn create(
         internal: args.internal,
         metadata: args.metadata,
         allow_overlap: args.allow_overlap,
+        constraints: args.constraints.iter().cloned().collect(),
         ..NetworkOptions::default()
     };
     for option in args.options() {

@@ -28,7 +28,10 @@ pub(super) fn create(
         name: args.name(),
         networks: args.networks.clone(),
         publish: args.publish.clone(),
-        options: ServiceOptions::default().with(args.options.change()),
+        options: ServiceOptions {
+            constraints: args.constraints.iter().cloned().collect(),
+            ..ServiceOptions::default().with(args.options.change())
+        },
         labels: args.labels.iter().cloned().collect(),
     };
     let find = || {
@@ -77,6 +80,8 @@ pub(super) fn update(
         publish_add: args.publish_add.clone(),
         publish_rm: args.publish_rm.clone(),
         options: args.options.change(),
+        constraints_add: args.constraints_add.clone(),
+        constraints_rm: args.constraints_rm.clone(),
         labels_add: args.labels_add.iter().cloned().collect(),
         labels_rm: args.labels_rm.clone(),
     };

@@ -1,5 +1,6 @@
 //! The output of `node ls`, `network ls` and `endpoint ls`.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use overlay::api::former::NetworkBody;
@@ -85,7 +86,7 @@ pub(crate) fn networks(networks: &[Network], list: ListArgs) -> io::Result<Strin
 pub(crate) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<String> {
     let titles =
         ["ENDPOINT ID", "NAME", "NETWORK", "NODE", "STATUS", "MAC ADDRESS", "ADDRESSES", "FROM HOST"];
-    listing(
+    let mut text = listing(
         rows,
         list,
         titles,
@@ -101,6 +102,7 @@ pub(crate) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<Stri
                 match row {
                     row if row.is_reserved() => "Reserved",
                     row if row.is_missing() => "Missing",
+                    row if row.ignored.is_some() => "Ignored",
                     _ => "Attached",
                 }
                 .to_owned(),
@@ -109,7 +111,14 @@ pub(crate) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<Stri
                 from_host.map(ToString::to_string).unwrap_or_default(),
             ]
         },
-    )
+    )?;
+    if !list.quiet && matches!(list.format, ListFormat::Table) {
+        let causes: BTreeSet<&String> = rows.iter().filter_map(|row| row.ignored.as_ref()).collect();
+        text.extend(
+            causes.iter().map(|cause| format!("Ignored: {}\n", cause.replace(char::is_control, " "))),
+        );
+    }
+    Ok(text)
 }
 
 /// Formats rows as a table, as JSON, or as a list of ids.

@@ -45,6 +45,7 @@ pub(crate) fn backends(backends: &[BackendRow], list: ListArgs) -> io::Result<St
             let networks = std::iter::once(&row.network_name).chain(others.map(|other| &other.network_name));
             let networks: Vec<String> = networks.map(ToString::to_string).collect();
             let state = match row.state {
+                _ if row.ignored.is_some() => "Ignored",
                 BackendState::Active => "Active",
                 BackendState::Starting => "Starting",
                 BackendState::Unhealthy => "Unhealthy",
@@ -61,7 +62,11 @@ pub(crate) fn backends(backends: &[BackendRow], list: ListArgs) -> io::Result<St
                 addresses.join(", "),
                 row.weight.to_string(),
                 if row.standby.is_some() { "Standby".to_owned() } else { for_how_long(state, row) },
-                row.standby.clone().or_else(|| row.health.as_ref()?.error.clone()).unwrap_or_default(),
+                row.ignored
+                    .clone()
+                    .or_else(|| row.standby.clone())
+                    .or_else(|| row.health.as_ref()?.error.clone())
+                    .unwrap_or_default(),
             ]
         },
     )

@@ -75,6 +75,7 @@ fn network(byte: u8, name: &str, subnets: &[&str]) -> Network {
 
 fn endpoint_rows() -> Vec<EndpointRow> {
     let row = |byte, name: &str, ip6: Option<&str>| EndpointRow {
+        ignored: None,
         endpoint: Endpoint {
             id: EndpointId::from_bytes([byte; 16]),
             network: NetworkId::from_bytes([0x4d; 16]),
@@ -168,6 +169,7 @@ fn backend_rows() -> Vec<BackendRow> {
         state,
         health: None,
         standby: None,
+        ignored: None,
         other_endpoints: Vec::new(),
     };
     let health = |state, seconds, error: Option<&str>| {

@@ -7,7 +7,7 @@ use crate::backends::{self, Fitness};
 use crate::facts::{Presence, View};
 use crate::intent::{DrainState, Intent};
 use crate::lb::{Generation, ServiceSlot};
-use crate::model::{Attachment, Endpoint, EndpointId, Name, Publish, ReturnPath, Service, ServiceId};
+use crate::model::{Attachment, Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId};
 use crate::reconcile::desired::tables::{peers, vteps};
 use crate::reconcile::desired::{Host, ObservedHost};
 use crate::reconcile::tables::{BackendEntry, BackendLocation};
@@ -25,6 +25,8 @@ pub(super) struct Candidate<'a> {
     is_active: bool,
     /// Whether published ports may lead to it.
     is_published: bool,
+    /// Its node, unless only the tables know it.
+    pub(super) node: Option<NodeId>,
     /// That of its node.
     pub(super) presence: Presence,
 }
@@ -79,7 +81,7 @@ pub(super) fn known_backends<'a>(
         let Some(membership) = &endpoint.service else { return };
         let Some((slot, service)) = by_name.get(&membership.service) else { return };
         let Some(network) = intent.networks.get(&endpoint.network) else { return };
-        if !service.is_backend(endpoint) {
+        if !service.is_backend(endpoint) || !intent.admits(node, network.id) {
             return;
         }
         let drain_state = intent.drain_state(service, endpoint.id, Some(node), found.now);
@@ -112,7 +114,14 @@ pub(super) fn known_backends<'a>(
             accepts,
             vip_only: accepts && !is_published,
         };
-        let candidate = Candidate { entry, endpoint: Some(endpoint), is_active, is_published, presence };
+        let candidate = Candidate {
+            entry,
+            endpoint: Some(endpoint),
+            is_active,
+            is_published,
+            node: Some(node),
+            presence,
+        };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
     };
     for attachment in attachments.values() {
@@ -144,7 +153,8 @@ fn give_up_lost(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
 }
 
 /// Adds the remote backends that are in the observed tables but not known yet, because the facts are incomplete.
-/// Backends that users have removed or fully drained in the meantime are left out, and those of VTEPs without a `presence`.
+/// Backends that users have removed or fully drained in the meantime are left out, those that constraints shut out, and those of
+/// VTEPs without a `presence`.
 pub(super) fn keep_observed_backends(
     backends: &mut Backends<'_>,
     services: &ReachableServices<'_>,
@@ -162,7 +172,10 @@ pub(super) fn keep_observed_backends(
         };
         let Some(presence) = presence(&vtep) else { continue };
         let mut networks = service.networks.iter().filter_map(|id| intent.networks.get(id));
-        if networks.any(|network| network.vni == entry.vni) {
+        if let Some(network) = networks.find(|network| network.vni == entry.vni)
+            && intent.is_met_at(vtep, &network.options.constraints)
+            && intent.is_met_at(vtep, &service.options.constraints)
+        {
             let drain_state = intent.drain_state(service, entry.endpoint, None, found.now);
             if drain_state == DrainState::Drained {
                 continue;
@@ -171,7 +184,7 @@ pub(super) fn keep_observed_backends(
             let accepts = entry.accepts && is_active;
             let entry =
                 BackendEntry { service: *slot, accepts, vip_only: accepts && !is_published, ..*entry };
-            let kept = Candidate { entry, endpoint: None, is_active, is_published, presence };
+            let kept = Candidate { entry, endpoint: None, is_active, is_published, node: None, presence };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);
         }
     }

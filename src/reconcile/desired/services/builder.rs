@@ -10,7 +10,11 @@ use crate::lb::{
     BackendSlot, MaglevBackend, MaglevBackends, MaglevTable, ServiceSlot, Slot as _, SlotAllocator,
     TableAllocator, id_of_port, maglev,
 };
-use crate::model::{NetworkId, Publish, PublishMode, Service, ServiceId, ServiceOptions, Unavailable};
+use crate::model::{
+    NetworkId, NodeId, Publish, PublishMode, Service, ServiceId, ServiceOptions, Unavailable,
+};
+use crate::preference::keep_preferred;
+use crate::reachability::RoundTrips;
 use crate::reconcile::tables::{
     BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, TablesByFamily, VipEntry,
 };
@@ -19,6 +23,8 @@ pub(super) struct ServiceBuilder<'a> {
     pub(super) service: &'a Service,
     pub(super) slot: ServiceSlot,
     pub(super) backends: &'a BTreeMap<BackendSlot, Candidate<'a>>,
+    pub(super) me: NodeId,
+    pub(super) round_trips: &'a RoundTrips,
     pub(super) slots: &'a mut SlotAllocator<ServiceSlot, ServiceId>,
     pub(super) regions: &'a mut TableAllocator,
     pub(super) desired: &'a mut DesiredServices,
@@ -136,7 +142,7 @@ impl ServiceBuilder<'_> {
     }
 
     /// The best of the backends that may get flows at all. One on a node that does not answer is the last choice, and among
-    /// equals, the presence of their nodes decides.
+    /// equals, the presence of their nodes decides, and then the service's preference.
     fn fittest<T: Ord>(&self, fitness: impl Fn(&Candidate<'_>) -> (Fitness, T)) -> MaglevBackends {
         let least = match self.service.options.unavailable {
             Unavailable::ServeAnyway => Fitness::Unhealthy,
@@ -148,9 +154,11 @@ impl ServiceBuilder<'_> {
         };
         let best = self.backends.values().filter_map(rank).max();
         let fittest = self.backends.iter().filter(|(_, backend)| best.is_some() && rank(backend) == best);
+        let (mut fittest, prefer) = (Vec::from_iter(fittest), self.service.options.prefer);
+        keep_preferred(&mut fittest, prefer, self.me, self.round_trips, |(_, backend)| backend.node);
         let entry =
             |slot, backend: &BackendEntry| (backend.endpoint, MaglevBackend { slot, weight: backend.weight });
-        fittest.map(|(slot, backend)| entry(*slot, &backend.entry)).collect()
+        fittest.into_iter().map(|(slot, backend)| entry(*slot, &backend.entry)).collect()
     }
 
     /// Returns the table of these backends. If the array has no room for a table of the right size, a smaller one is used.

@@ -18,6 +18,7 @@ use crate::facts::{Presence, View};
 use crate::intent::Intent;
 use crate::lb::{BackendSlot, MaglevBackends, MaglevTable, ServiceSlot, SlotAllocator, TableAllocator};
 use crate::model::{Attachment, EndpointId, MacAddr, NetworkId, Publish, PublishMode, ServiceId, Vni};
+use crate::reachability::RoundTrips;
 use crate::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, PortKey, ServiceTables,
 };
@@ -45,6 +46,8 @@ pub struct ObservedHost<'a> {
     /// The peers whose packets arrive here also if they have a foreign source address, by their VTEPs. Their backends
     /// can reply to clients directly.
     pub direct: &'a BTreeSet<IpAddr>,
+    /// How far the peers are, where a service asks for that.
+    pub round_trips: &'a RoundTrips,
     /// The time since the Unix epoch.
     pub now: Duration,
 }
@@ -117,6 +120,8 @@ pub fn services(
             service,
             slot,
             backends: &by_slot,
+            me: host.me,
+            round_trips: found.round_trips,
             slots: &mut service_slots,
             regions: &mut regions,
             desired: &mut desired,

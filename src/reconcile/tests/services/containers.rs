@@ -45,12 +45,12 @@ fn a_container_in_three_networks_is_one_backend_of_published_ports() {
         service.networks.push(network.id);
         service.vips.push(Vip { network: network.id, address: IpAddr::from([10, n, 0, 2]) });
         world.add_local(Attachment { netns: crate::fixtures::netns(11), ..backend(20 + n, &network, 1, 1) });
-        for (id, primary) in changed_primaries(&world.intent, &world.attachments) {
+        for (id, primary) in changed_primaries(world.me, &world.intent, &world.attachments) {
             change(&mut world, id.as_bytes()[0], |endpoint| {
                 endpoint.service.as_mut().unwrap().primary = primary;
             });
         }
-        assert_eq!(changed_primaries(&world.intent, &world.attachments), []);
+        assert_eq!(changed_primaries(world.me, &world.intent, &world.attachments), []);
         assert_eq!(tcp_backends(&world, 8080).unwrap(), [11, 12], "with {name}");
     }
     // An older node chooses no primary endpoint.
@@ -110,7 +110,13 @@ fn a_declared_port_leads_to_the_containers_that_declare_it_and_closes_with_them(
     service.labels.insert(Service::FOLLOWS_LABELS.0.to_owned(), Service::FOLLOWS_LABELS.1.to_owned());
     for (n, port) in [(11, "8080:80"), (12, "8081:80")] {
         let (service, publish) = ("s1".parse().unwrap(), [port.parse().unwrap()].into());
-        let declaration = Some(ServiceDeclaration { service, publish, networks: [].into(), project: None });
+        let declaration = Some(ServiceDeclaration {
+            service,
+            publish,
+            networks: [].into(),
+            project: None,
+            prefer: Default::default(),
+        });
         change(&mut world, n, |endpoint| {
             endpoint.container_info = Some(ContainerInfo { declaration, ..ContainerInfo::default() });
         });

@@ -1,5 +1,6 @@
 mod containers;
 mod full_arrays;
+mod placement;
 mod presence;
 mod stability;
 
@@ -45,6 +46,7 @@ pub(in crate::reconcile) fn desired(
         addresses: &addresses,
         tables: observed,
         direct: &direct,
+        round_trips: &world.round_trips,
         now: world.now,
     };
     services(&host, &world.intent, &world.view, &world.attachments, found, complete)

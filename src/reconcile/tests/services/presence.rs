@@ -6,7 +6,7 @@ use crate::facts::Presence;
 use crate::model::HealthState;
 
 /// The backends that get the new clients of the published port. They must get those of the virtual address, too.
-fn chosen(world: &World) -> Vec<u8> {
+pub(super) fn chosen(world: &World) -> Vec<u8> {
     let wanted = desired(world, &ServiceTables::default(), true);
     let of_vip = numbers(&wanted, only(wanted.tables.vips.values()).table);
     assert_eq!(tcp_backends(world, 8080).unwrap(), of_vip);
@@ -14,7 +14,7 @@ fn chosen(world: &World) -> Vec<u8> {
 }
 
 /// The backends whose flows go on.
-fn kept(world: &World) -> Vec<u8> {
+pub(super) fn kept(world: &World) -> Vec<u8> {
     let backends = desired(world, &ServiceTables::default(), true).tables.backends;
     backends.values().map(|backend| backend.endpoint.as_bytes()[0]).collect()
 }
