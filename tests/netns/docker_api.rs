@@ -117,7 +117,7 @@ fn get(node: &Node, path: &str) -> Result<Value> {
     Ok(serde_json::from_str(&command::output(&mut curl(&socket(node), path))?)?)
 }
 
-fn wait_for_names(node: &Node, expected: &[&str]) -> Result<()> {
+pub(crate) fn wait_for_names(node: &Node, expected: &[&str]) -> Result<()> {
     eventually(&format!("{} offers {expected:?}", node.name()), 3 * TIMEOUT, || {
         let list = get(node, "/containers/json")?;
         let names = list.as_array().context("no list")?.iter().map(|container| &container["Names"][0]);
@@ -126,9 +126,13 @@ fn wait_for_names(node: &Node, expected: &[&str]) -> Result<()> {
     })
 }
 
-/// Tells the agent about an endpoint's container, as Docker's driver does.
 fn set_labels(node: &Node, endpoint: &str, labels: &Value) -> Result<()> {
-    let body = json!({"container_info": {"labels": labels}}).to_string();
+    set_container_info(node, endpoint, &json!({"labels": labels}))
+}
+
+/// Tells the agent about an endpoint's container, as Docker's driver does.
+pub(crate) fn set_container_info(node: &Node, endpoint: &str, info: &Value) -> Result<()> {
+    let body = json!({"container_info": info}).to_string();
     command::output(curl(&node.socket(), &format!("/v1/endpoints/{endpoint}")).args(["--data", &body]))
         .map(drop)
 }

@@ -39,6 +39,7 @@ mod names_outside;
 mod namespaces;
 mod nodes;
 mod on_vpn;
+mod placement;
 mod podman;
 mod reachability;
 mod repair;

@@ -14,10 +14,8 @@ use self::hosts::{
     connect_vpn, iptables, lead_to_vpn_like_tailscale, lead_to_vpn_like_wireguard, move_to_bridge,
     prepare_docker, take_subnet_away, vpn_address,
 };
-use self::networks::{
-    SMALL_MTU, add_uplinks, bond_cards, filter_icmp_errors, lengthen_cable, translate_address,
-};
-pub use self::networks::{drop_foreign_sources, insert_routers};
+use self::networks::{SMALL_MTU, add_uplinks, bond_cards, filter_icmp_errors, translate_address};
+pub use self::networks::{drop_foreign_sources, insert_routers, lengthen_cable};
 pub use self::wireguard::{VpnSetup, WireGuard};
 use crate::external::ExternalNetwork;
 use crate::firewalld::Firewalld;

@@ -18,7 +18,10 @@ pub(super) const SMALL_MTU: u16 = 1400;
 const ROUTER_NUMBERS: [u8; 2] = [252, 253];
 
 /// Puts a cable between a node and the switch that a packet needs a quarter of 300 ms for.
-pub(super) fn lengthen_cable(lab: &Lab, node: &Node) -> Result<Cable> {
+///
+/// # Errors
+/// A command fails, or the lab has no switch.
+pub fn lengthen_cable(lab: &Lab, node: &Node) -> Result<Cable> {
     let (switch, port) = (lab.switch()?, node.name());
     let [bridge, near, far] = ["bridge", "near", "far"].map(|part| format!("{port}-{part}"));
     let delay = std::time::Duration::from_millis(75);
