@@ -11,7 +11,7 @@ use ipnet::IpNet;
 
 use super::{Device, Step};
 use crate::intent::Intent;
-use crate::model::{Node, NodeId, Tunnel, TunnelKey, TunnelStage};
+use crate::model::{Node, NodeId, ReservedAddress, Tunnel, TunnelKey, TunnelStage};
 
 /// How long a peer may be silent before its next address is tried. WireGuard repeats a handshake every five seconds, and a
 /// peer answers an echo about as often.
@@ -108,7 +108,8 @@ fn members(intent: &Intent, me: NodeId) -> BTreeMap<TunnelKey, (&Node, &Tunnel)>
 /// private one comes last, because it most likely belongs to a stranger.
 fn candidates(own: &Node, peer: &Node, tunnel: &Tunnel) -> Vec<SocketAddr> {
     let Some(nat) = &tunnel.nat else { return vec![SocketAddr::new(peer.addr, tunnel.port)] };
-    let private = nat.private.map(|private| SocketAddr::new(private, tunnel.port));
+    let private = nat.private.filter(|private| ReservedAddress::of(*private).is_none());
+    let private = private.map(|private| SocketAddr::new(private, tunnel.port));
     let own_public = own.nat().and_then(|own| own.public);
     let order = match own_public.zip(nat.public) {
         Some((own, public)) if own.ip() == public.ip() => [private, nat.public],

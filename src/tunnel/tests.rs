@@ -148,3 +148,15 @@ fn only_one_of_two_nodes_begins_the_first_handshake() {
     agent.pass(&intent, 0);
     assert_eq!([1, 3].map(|n| agent.peer(n).keepalive), [0, 5]);
 }
+
+#[test]
+fn no_packets_go_to_a_reserved_address_that_a_node_calls_its_private_one() {
+    let mut intent = sites();
+    let tunnel = intent.nodes.get_mut(&node_id(3)).unwrap().tunnel.as_mut().unwrap();
+    tunnel.nat.as_mut().unwrap().private = Some([127, 0, 0, 1].into());
+    let mut agent = Agent::of(2);
+    for second in [0, 10, 20] {
+        agent.pass(&intent, second);
+        assert_eq!(agent.endpoint(3), "203.0.113.1:1024");
+    }
+}

@@ -96,7 +96,7 @@ impl Readiness {
         let intent = member.intent();
         let underlay = state.local.underlay.as_ref().ok_or("it does not have its address")?;
         if asked.wanted && asked.stage == TunnelStage::Off {
-            self.check_beforehand(&intent, underlay).await?;
+            self.check_beforehand((&intent, member.node), underlay).await?;
         }
         if asked.step.is_none() {
             return Ok(());
@@ -125,12 +125,17 @@ impl Readiness {
         }
     }
 
-    async fn check_beforehand(&self, intent: &Intent, underlay: &Underlay) -> Result<(), String> {
+    async fn check_beforehand(&self, (intent, me): (&Intent, NodeId), underlay: &Underlay) -> Result<(), String> {
         check_host(&self.config)
             .await
             .map_err(|error| format!("{}; {}", error.error, error.hint.unwrap_or_default()))?;
         if underlay.ipsec {
             return Err("an IPsec policy would drop what comes out of the tunnel; remove it first".to_owned());
+        }
+        // Earlier versions allowed this. WireGuard gives an address to one peer only.
+        let addr = intent.nodes.get(&me).map(|own| own.addr);
+        if let Some(twin) = intent.nodes.values().find(|node| node.id != me && Some(node.addr) == addr) {
+            return Err(format!("{} has the same address; remove one of them", twin.hostname));
         }
         let port = self.config.tunnel_port;
         let publishes =
