@@ -14,7 +14,8 @@ fn the_quick_start_works_as_written() {
         for machine in &machines {
             machine.copy(&binaries::package()?, "/root/overlayd_0.1.0_amd64.deb")?;
         }
-        let (installing, rest) = QuickStart::read("README.md", "## Set up three hosts")?.split("Create a cluster")?;
+        let (installing, rest) =
+            QuickStart::read("README.md", "## Set up three hosts")?.split("Create a cluster")?;
         installing.run(&machines)?;
         machines.iter().try_for_each(Machine::provide_wireguard)?;
         let printed = rest.run(&machines)?;

@@ -25,7 +25,6 @@ impl QuickStart {
     }
 
     /// The part before these words, and the part after them.
-    #[cfg(feature = "runtimes")]
     pub(super) fn split(&self, words: &str) -> Result<(Self, Self)> {
         let (before, after) = self.0.split_once(words).with_context(|| format!("no \"{words}\""))?;
         Ok((Self(before.to_owned()), Self(after.to_owned())))
