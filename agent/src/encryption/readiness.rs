@@ -125,7 +125,11 @@ impl Readiness {
         }
     }
 
-    async fn check_beforehand(&self, (intent, me): (&Intent, NodeId), underlay: &Underlay) -> Result<(), String> {
+    async fn check_beforehand(
+        &self,
+        (intent, me): (&Intent, NodeId),
+        underlay: &Underlay,
+    ) -> Result<(), String> {
         check_host(&self.config)
             .await
             .map_err(|error| format!("{}; {}", error.error, error.hint.unwrap_or_default()))?;

@@ -18,8 +18,9 @@ const PATH: [&str; 2] = ["cluster", "encryption"];
 
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A step that ends within this time has waited for nobody.
-const USUAL_STEP: Duration = Duration::from_secs(3);
+/// A step that ends within this time has waited for nobody. A handshake that came before the peer was ready is repeated after five
+/// seconds.
+const USUAL_STEP: Duration = Duration::from_secs(8);
 
 pub(super) fn change(
     client: &Client,
