@@ -6,7 +6,8 @@ use anyhow::ensure;
 use overlay::api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
-    EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, binaries, command, eventually, release,
+    EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, Tunnel, binaries, command, eventually,
+    release,
 };
 
 use super::agreed_state;
@@ -124,4 +125,13 @@ impl Drop for OldAgent {
 #[test]
 fn a_cluster_of_format_3_comes_up_whole() {
     Lab::run(Topology::of(4), |lab| super::comes_up_whole(lab, "format3", 3));
+}
+
+/// This cluster encrypts, so packets pass only if each node still has its key.
+#[test]
+fn a_cluster_of_format_4_comes_up_whole() {
+    Lab::run(Topology::of(4), |lab| {
+        let _tunnels = Tunnel::on_all(lab)?;
+        super::comes_up_whole(lab, "format4", 4)
+    });
 }

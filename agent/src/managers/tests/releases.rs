@@ -1,5 +1,7 @@
 //! What earlier releases have stored means the same today.
 
+use std::iter::{once, repeat};
+
 use overlay::api::Backup;
 use overlay::intent::State;
 use overlay::model::{HealthCheck, Level};
@@ -36,7 +38,7 @@ fn logs_and_replicas_lead_to_the_state_in_the_backup() {
 #[test]
 fn a_backup_is_restored_with_all_options() {
     for (release, health) in
-        RELEASES.into_iter().zip([HealthCheck::None, HealthCheck::Ports, HealthCheck::Ports])
+        RELEASES.into_iter().zip(once(HealthCheck::None).chain(repeat(HealthCheck::Ports)))
     {
         let dir = tempfile::tempdir().unwrap();
         let node = Node { version: crate::version::current().to_owned(), ..node() };

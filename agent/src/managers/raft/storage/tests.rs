@@ -113,6 +113,11 @@ fn entries_of_level_3_keep_their_encoding() {
     is_encoded_as_in("format3");
 }
 
+#[test]
+fn entries_of_level_4_keep_their_encoding() {
+    is_encoded_as_in("format4");
+}
+
 fn is_encoded_as_in(release: &str) {
     let fixture = fixture(release);
     let dir = fixture.path().join("n1/state");
