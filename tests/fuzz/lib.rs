@@ -406,16 +406,18 @@ fn commands() -> Vec<Command> {
         Command::ForceNewCluster { node: id, epoch: 2 },
         Command::GrantMac(GrantMac { network, node: id, mac: MacAddr::locally_administered([9; 6]) }),
         Command::ReleaseBlock(ReleaseBlock { network, block }),
-        Command::SetEncryption { wanted: true },
-        Command::SetTunnel(SetTunnel { node: id, key: TunnelKey([7; 32]), port: 7945, private: None }),
-        Command::LocateNode { node: id, public: (Ipv4Addr::new(203, 0, 113, 1), 7945).into() },
-        Command::AdvanceEncryption { step: 1 },
         Command::RaiseLevel(Level(3)),
         Command::Batch(Batch {
             create_networks: vec![create],
             put_services: vec![service(network)],
             ..Batch::default()
         }),
+        Command::SetEncryption { wanted: true },
+        Command::SetTunnel(SetTunnel { node: id, key: TunnelKey([7; 32]), port: 7945, private: None }),
+        Command::LocateNode { node: id, public: (Ipv4Addr::new(203, 0, 113, 1), 7945).into() },
+        Command::AdvanceEncryption { step: 1 },
+        Command::SetWorkerPorts(Some(vec![publish().published()])),
+        Command::ForgetNodes([id].into()),
     ]
 }
 
