@@ -1,7 +1,7 @@
 //! Endpoints of an encrypted cluster, beside two hosts that talk through a WireGuard tunnel of the same kind and MTU. That is the
 //! kernel's, or else that of the `wireguard-go` in the `PATH`.
 //!
-//! No WireGuard device takes large frames of VXLAN. So plain traffic is also measured without them: the most that VXLAN can reach.
+//! No WireGuard device takes large frames of VXLAN. So plain traffic is also measured without large frames.
 
 use std::net::{IpAddr, SocketAddr};
 use std::process::Command;
