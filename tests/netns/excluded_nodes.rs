@@ -10,6 +10,7 @@ use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
 use overlayd::identity::{Authority, CertificateRequest, Identity};
 use overlayd::store::{Key, Store};
 
+use crate::mesh::{attach_backend, create_service};
 use crate::steps::{TIMEOUT, attach_each, authority, create_network, wait_for_ping};
 
 #[test]
@@ -32,7 +33,16 @@ fn a_node_reports_that_it_was_removed_while_it_was_stopped() {
 
         leave_and_join(n2, &token, n1)?;
         let again = lab.attach(n2, "blue", "again", &[])?;
-        wait_for_ping(&again, &on_n1)
+        wait_for_ping(&again, &on_n1)?;
+
+        // Health checks pass the gateway device, which is a new one now.
+        create_service(n2, "web", 8080)?;
+        let _backend = attach_backend(lab, n2, "web", "a", "1")?;
+        eventually("the backend is healthy", TIMEOUT * 2, || {
+            let backends = n2.ctl(&["service", "ps", "web"])?;
+            ensure!(backends.contains("Active"), "{backends}");
+            Ok(())
+        })
     });
 }
 

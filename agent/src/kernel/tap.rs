@@ -17,6 +17,9 @@ nix::ioctl_write_int!(
     203
 );
 
+/// The removal of the device shows as an error, and not as something to read.
+const FRAME_OR_REMOVAL: Interest = Interest::READABLE.add(Interest::ERROR);
+
 /// The agent's end of a TAP device.
 pub struct Tap(AsyncFd<Iface>);
 
@@ -51,7 +54,7 @@ impl Tap {
         let device = attach(name)?;
         device.set_non_blocking().context("making its reads non-blocking")?;
         // SAFETY: `Iface` owns the descriptor, and neither closes nor replaces it while it lives.
-        Ok(Self(unsafe { AsyncFd::register_with_interest(device, Interest::READABLE) }?))
+        Ok(Self(unsafe { AsyncFd::register_with_interest(device, FRAME_OR_REMOVAL) }?))
     }
 
     /// Waits for a frame, and returns its length.
@@ -59,7 +62,7 @@ impl Tap {
     /// # Errors
     /// The device was removed.
     pub async fn receive(&self, frame: &mut [u8]) -> io::Result<usize> {
-        self.0.async_io(Interest::READABLE, |device| device.recv(frame)).await
+        self.0.async_io(FRAME_OR_REMOVAL, |device| device.recv(frame)).await
     }
 
     /// Sends a frame. The kernel takes it at once or drops it, as any network does.
