@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use overlay::api::{
     Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
-    ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, JoinToken,
-    JoinTokenQuery, Rotation,
+    ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, EncryptionState,
+    JoinToken, JoinTokenQuery, Rotation, Status,
 };
 use overlay::model::{PortRange, Role};
 
@@ -75,7 +75,16 @@ pub(super) fn join(
     let post = |path| client.post::<ClusterJoined>(&["cluster", path], &request);
     let find = || enter::is_member(client)?.then(|| post("check-join")).transpose();
     match create_or_find(args.if_not_exists, || post("join"), find)? {
-        Outcome::Created(cluster) => Ok(out.write_all(render::cluster_joined(&cluster).as_bytes())?),
+        Outcome::Created(cluster) => {
+            // The node has joined, whatever becomes of this request.
+            if let Ok(Status { encryption: EncryptionState::Off, underlay: Some(own), .. }) =
+                client.get(&["status"])
+                && request.listen_addr.is_none()
+            {
+                encryption::warn_if_behind_nat(own.vtep, manager.ip(), progress)?;
+            }
+            Ok(out.write_all(render::cluster_joined(&cluster).as_bytes())?)
+        }
         Outcome::Found(cluster) => {
             let found = format!("this node is in the cluster already, as a {}", cluster.role);
             Outcome::Found(()).report(&found, progress)

@@ -83,6 +83,22 @@ pub(super) fn warn_if_public(addr: IpAddr, progress: &mut dyn Write) -> Result<(
     Ok(())
 }
 
+/// Warns of a node that has joined across the internet from a private address: only the tunnel could reach it there.
+pub(super) fn warn_if_behind_nat(
+    own: IpAddr,
+    manager: IpAddr,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    if is_public(manager) && !is_public(own) {
+        writeln!(
+            progress,
+            "warning: this node has the private address {own}, and if it is behind NAT, the other nodes cannot reach it\n\
+             hint: then run `overlayctl cluster leave`, `overlayctl cluster encryption on` on a manager, and join again"
+        )?;
+    }
+    Ok(())
+}
+
 fn is_public(addr: IpAddr) -> bool {
     match addr {
         IpAddr::V4(addr) => {
@@ -98,6 +114,18 @@ fn is_public(addr: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_private_node_of_a_public_manager_seems_behind_nat() {
+        let warns = |(own, manager): (&str, &str)| {
+            let mut said = Vec::new();
+            warn_if_behind_nat(own.parse().unwrap(), manager.parse().unwrap(), &mut said).unwrap();
+            !said.is_empty()
+        };
+        let pairs =
+            [("192.168.1.2", "203.0.113.1"), ("10.0.0.2", "10.0.0.1"), ("203.0.113.2", "203.0.113.1")];
+        assert_eq!(pairs.map(warns), [true, false, false]);
+    }
 
     #[test]
     fn only_public_addresses_get_a_warning() {
