@@ -81,7 +81,9 @@ pub(super) fn shows_both_directions(
     Ping::to(there.ip6()).all_answered(&here.netns)?;
     exchange(here, there, 1)?;
     eventually("the packets are in the file while the capture runs", TIMEOUT, || {
-        let copies = fs::read(&file)?.windows(PAYLOAD.len()).filter(|it| *it == PAYLOAD).count();
+        // The checksum before a payload, or the time after it, may have the same byte.
+        let copies =
+            fs::read(&file)?.split(|it| *it != PAYLOAD[0]).filter(|run| run.len() >= PAYLOAD.len()).count();
         ensure!(copies == 2, "{copies} of 2");
         Ok(())
     })?;
