@@ -20,23 +20,14 @@ pub fn run(ctx: &TcContext) -> Outcome {
         packet.read(ctx, 0)?;
         return service::receive_from_outside(ctx, node, packet);
     }
-    let (mut peer, mut ifindex) = (Address::NONE, 0);
-    let vni = read_tunnel(ctx, node, &mut peer)?;
-    receive_from_peer(ctx, packet, vni, &peer, &mut ifindex)?;
-    // The VXLAN device has already copied congestion marks to the inner packet.
-    Ok(if ifindex == 0 { Verdict::Redirect } else { skb::redirect_to_endpoint(ctx, ifindex) })
+    receive_from_peer(ctx, node, packet)
 }
 
-/// Sends the packet out, or sets the index of the host device of the endpoint that gets it. Not inlined, so that
-/// [`service::receive_from_outside`] has the stack to itself.
+/// Not inlined, so that [`service::receive_from_outside`] has the stack to itself.
 #[inline(never)]
-fn receive_from_peer(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    vni: u32,
-    peer: &Address,
-    ifindex: &mut u32,
-) -> Result<(), DropReason> {
+fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -> Outcome {
+    let mut peer = Address::NONE;
+    let (vni, peer) = (read_tunnel(ctx, node, &mut peer)?, &peer);
     // Processes and containers of this host reach the data port without passing tc_underlay, with any source address.
     if skb::origin(ctx) != skb::FROM_UNDERLAY {
         return Err(DropReason::NotFromUnderlay);
@@ -53,10 +44,15 @@ fn receive_from_peer(
             backend::receive_from_peer(ctx, packet, vni, inner.slot, peer)?;
             true
         }
-        Kind::BackendToClient => return service::forward_reply(ctx, packet, vni, peer),
+        Kind::BackendToClient => {
+            return service::forward_reply(ctx, packet, vni, peer).map(|()| Verdict::Redirect);
+        }
     };
-    *ifindex = inner.ifindex;
-    if changed { packet.headers.write(ctx) } else { Ok(()) }
+    if changed {
+        packet.headers.write(ctx)?;
+    }
+    // The VXLAN device has already copied congestion marks to the inner packet.
+    Ok(skb::redirect_to_endpoint(ctx, inner.ifindex))
 }
 
 /// Returns the VNI of the tunnel that the packet came through, and sets the VTEP of the peer at its other end. Not inlined, so that the

@@ -10,7 +10,7 @@ use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::node_flag;
-use overlay_abi::{Address, DropReason, Node};
+use overlay_abi::{DropReason, Node};
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::packet::context::{self, PacketContext};
@@ -20,15 +20,6 @@ use crate::service::{backend, vip};
 use crate::tunnel::decap::{self, Kind};
 use crate::tunnel::{echo, wireguard};
 use crate::{maps, service};
-
-/// The fields of the outer headers that are needed later.
-struct Outer {
-    /// The VTEP that has sent the packet.
-    source: Address,
-    ecn: u8,
-    /// The offset of the inner frame.
-    inner: usize,
-}
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -51,59 +42,42 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if node.refuses_clear() {
         wireguard::refuse_clear(ctx, node, packet.ip())?;
     }
-    match outer(ctx, node, &packet.headers) {
-        Ok(outer) => {
-            let vxlan = udp_or_vxlan(ctx, &packet.headers, 1)?;
-            let vni = vxlan::vni(&vxlan).ok_or(DropReason::NoVni)?;
-            if vni == overlay_packet::echo::VNI {
-                return echo::receive(ctx, outer.inner, &outer.source);
-            }
-            if node.ipsec != 0 {
-                // The kernel drops the packet if a policy demands IPsec.
-                return Ok(Verdict::Pass);
-            }
-            let mut verdict = Verdict::Redirect;
-            decapsulate(ctx, packet, vni, &outer, &mut verdict)?;
-            Ok(verdict)
+    if is_for_vtep(ctx, node, &packet.headers) {
+        let vni = vxlan::vni(&udp_or_vxlan(ctx, &packet.headers, 1)?).ok_or(DropReason::NoVni)?;
+        if vni == overlay_packet::echo::VNI {
+            return echo::receive(ctx, inner_offset(packet.ip()), packet.ip());
         }
-        // On other uplinks, `tc_client` serves the clients.
-        Err(NotForVtep)
-            if node.flags & node_flag::UNDERLAY_CLIENTS != 0
-                && skb::metadata(ctx).ifindex == node.underlay_ifindex =>
-        {
-            service::receive_from_outside(ctx, node, packet)
-        }
-        Err(NotForVtep) => Ok(Verdict::Pass),
+        // The kernel drops the packet if a policy demands IPsec.
+        return if node.ipsec != 0 { Ok(Verdict::Pass) } else { decapsulate(ctx, packet, vni) };
     }
+    // On other uplinks, `tc_client` serves the clients.
+    if node.flags & node_flag::UNDERLAY_CLIENTS != 0 && skb::metadata(ctx).ifindex == node.underlay_ifindex {
+        return service::receive_from_outside(ctx, node, packet);
+    }
+    Ok(Verdict::Pass)
 }
 
 /// Not inlined, so that [`service::receive_from_outside`] has the stack to itself.
 #[inline(never)]
-fn decapsulate(
-    ctx: &TcContext,
-    packet: &mut PacketContext,
-    vni: u32,
-    outer: &Outer,
-    verdict: &mut Verdict,
-) -> Result<(), DropReason> {
-    let inner = decap::check(ctx, packet, outer.inner, vni, &outer.source);
+fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome {
+    let (peer, ecn, offset) = (packet.ip().source(), packet.ip().ecn(), inner_offset(packet.ip()));
+    let inner = decap::check(ctx, packet, offset, vni, &peer);
     // tc_overlay counts what is wrong with a merged packet: there, it is one drop for each packet on the wire.
     if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint) {
         skb::set_origin(ctx, skb::FROM_UNDERLAY);
-        *verdict = Verdict::Pass;
-        return Ok(());
+        return Ok(Verdict::Pass);
     }
     let inner = inner?;
-    if outer.ecn == ip::ecn::CE && inner.ecn == ip::ecn::NOT_ECT {
+    if ecn == ip::ecn::CE && inner.ecn == ip::ecn::NOT_ECT {
         return Err(DropReason::CongestionUnmarked);
     }
-    let is_congested = outer.ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
-    remove_outer_headers(ctx, outer.inner, packet.ip())?;
+    let is_congested = ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
+    remove_outer_headers(ctx, offset, packet.ip())?;
     packet.set_arrival();
     match inner.kind {
         Kind::EndpointToEndpoint => drop(vip::reverse(ctx, packet, vni)?),
-        Kind::ClientToBackend => backend::receive_from_peer(ctx, packet, vni, inner.slot, &outer.source)?,
-        Kind::BackendToClient => service::forward_reply(ctx, packet, vni, &outer.source)?,
+        Kind::ClientToBackend => backend::receive_from_peer(ctx, packet, vni, inner.slot, &peer)?,
+        Kind::BackendToClient => service::forward_reply(ctx, packet, vni, &peer)?,
     }
     if inner.kind != Kind::BackendToClient {
         packet.headers.write(ctx)?;
@@ -113,32 +87,33 @@ fn decapsulate(
         // SAFETY: the context is valid.
         unsafe { bpf_skb_ecn_set_ce(ctx.skb.skb) };
     }
-    Ok(())
+    Ok(Verdict::Redirect)
 }
 
-/// The packet is not VXLAN for this node, or the VXLAN device will decapsulate it.
-struct NotForVtep;
-
-/// Reads the outer headers of a plain UDP packet to the data port of this node's VTEP. A packet for another address is only
-/// forwarded by this host.
+/// Whether it is a plain UDP packet to the data port of this node's VTEP. A packet for another address is only forwarded by this
+/// host, and one that is not plain is left to the VXLAN device.
 #[inline(always)]
-fn outer(ctx: &TcContext, node: &Node, headers: &Headers) -> Result<Outer, NotForVtep> {
+fn is_for_vtep(ctx: &TcContext, node: &Node, headers: &Headers) -> bool {
     let header = &headers.ip;
     if header.protocol() != ip::protocol::UDP || header.is_later_fragment() {
-        return Err(NotForVtep);
+        return false;
     }
-    let udp = ethernet::LEN + header.length();
-    let port = vxlan::udp_destination(&udp_or_vxlan(ctx, headers, 0).map_err(|_| NotForVtep)?);
-    if port != node.data_port || header.destination() != node.vtep {
-        return Err(NotForVtep);
+    let port = udp_or_vxlan(ctx, headers, 0).map(|udp| vxlan::udp_destination(&udp));
+    if port != Ok(node.data_port) || header.destination() != node.vtep {
+        return false;
     }
     let fixed = if header.is_v4() { ip::V4_LEN } else { ip::V6_LEN };
-    if header.length() != fixed || header.is_fragment() {
+    let is_plain = header.length() == fixed && !header.is_fragment();
+    if !is_plain {
         skb::set_origin(ctx, skb::FROM_UNDERLAY);
-        return Err(NotForVtep);
     }
-    let inner = udp + vxlan::UDP_LEN + vxlan::LEN;
-    Ok(Outer { source: header.source(), ecn: header.ecn(), inner })
+    is_plain
+}
+
+/// The offset of the inner frame of a plain packet.
+#[inline(always)]
+fn inner_offset(outer: &ip::Header) -> usize {
+    if outer.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN }
 }
 
 /// The UDP header (0) or the VXLAN header behind it (1). Both have the same length.

@@ -67,6 +67,12 @@ pub fn receive_from_outside(ctx: &TcContext, node: &Node, packet: &mut PacketCon
     if node.flags & node_flag::MESH == 0 {
         return Ok(Verdict::Pass);
     }
+    serve_outside(ctx, packet)
+}
+
+/// Not inlined, so that the callers' other work does not pay for its stack.
+#[inline(never)]
+fn serve_outside(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
     packet.set_arrival();
     if !fragment::read_transport(ctx, packet, 0) {
         return Ok(Verdict::Pass);

@@ -1,6 +1,8 @@
 //! Flows: their idle timeouts, and the states of TCP connections (RFC 9293, section 3.3.2), as far as one can tell from one
 //! direction.
 
+use core::mem::offset_of;
+
 use overlay_abi::services::{Backend, Flow, FlowKey, Service, state};
 use overlay_abi::{Address, Idle};
 use overlay_packet::ip;
@@ -13,16 +15,15 @@ use crate::packet::transport::{Part, Transport};
 /// How long a flow in this state lives without a packet.
 #[inline(always)]
 fn idle_timeout(protocol: u8, state: u8) -> u64 {
-    let Some(Idle { syn, established, fin, rst, single, stream }) = maps::idle_timeouts() else { return 0 };
-    let seconds = match (protocol, state) {
-        (ip::protocol::TCP, state::SYN) => syn,
-        (ip::protocol::TCP, state::ESTABLISHED) => established,
-        (ip::protocol::TCP, state::FIN) => fin,
-        (ip::protocol::TCP, _) => rst,
-        (_, state::ESTABLISHED) => stream,
-        _ => single,
+    let field = match (protocol, state) {
+        (ip::protocol::TCP, state::SYN) => offset_of!(Idle, syn),
+        (ip::protocol::TCP, state::ESTABLISHED) => offset_of!(Idle, established),
+        (ip::protocol::TCP, state::FIN) => offset_of!(Idle, fin),
+        (ip::protocol::TCP, _) => offset_of!(Idle, rst),
+        (_, state::ESTABLISHED) => offset_of!(Idle, stream),
+        _ => offset_of!(Idle, single),
     };
-    SECOND * u64::from(seconds)
+    SECOND * u64::from(maps::idle_timeout(field).unwrap_or(0))
 }
 
 /// The flow with this key, unless it has expired. The kernel may give its memory to another flow at any time, so read each

@@ -110,7 +110,7 @@ fn delete_flow(packet: &mut PacketContext, by: &Translation) {
 
 /// Takes a port for the flow of replies that [`prepare_reply_flow`] has filled in, and completes its key. `preferred` is tried
 /// first if it is not 0. Returns 0 if no port is free.
-#[inline(never)]
+#[inline(always)]
 fn take_port(packet: &mut PacketContext, preferred: u16, ports: Ports) -> u16 {
     if preferred != 0 && claim_port(packet, preferred, false) {
         return preferred;

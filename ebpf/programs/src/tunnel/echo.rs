@@ -9,7 +9,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::{Address, DropReason, Node, Probes, VtepKey};
 use overlay_packet::echo::{Echo, EchoKind, FROM_AT, KIND_AT, LEN, TIME_MASK, VNI, is_probe};
-use overlay_packet::{ethernet, vxlan};
+use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::next_hop;
@@ -19,12 +19,13 @@ use crate::{atomic, maps};
 #[map]
 static PROBES: HashMap<VtepKey, Probes> = HashMap::with_max_entries(VTEPS_SIZE, BPF_F_NO_PREALLOC);
 
-/// Handles the frame in VNI 0 that starts at `at`, from the VTEP `sender`.
+/// Handles the frame in VNI 0 that starts at `at`, behind the header `outer`.
 ///
 /// A node that is no peer yet gets no reply, so it learns that this node would not accept its packets. That is not counted as a
 /// drop: a node that joins is soon known, and asks again.
 #[inline(never)]
-pub fn receive(ctx: &TcContext, at: usize, sender: &Address) -> Outcome {
+pub fn receive(ctx: &TcContext, at: usize, outer: &ip::Header) -> Outcome {
+    let sender = &outer.source();
     let Some(echo) = Echo::read(&skb::load::<LEN>(ctx, at)?) else {
         return Err(DropReason::UnknownNetwork);
     };
