@@ -22,6 +22,7 @@ use crate::encryption::{self, Readiness};
 use crate::error::with_hint;
 use crate::eventloop::EventLoop;
 use crate::events::{self, Events};
+use crate::flow_growth;
 use crate::gateway::Gateway;
 use crate::health_check;
 use crate::kernel::bpf::{self, DataPath};
@@ -70,8 +71,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let health_checks = listen::of_setting("health_listen", config.health_listen, "answer health checks")?;
     let dashboard = listen::of_setting("dashboard_listen", config.dashboard_listen, "serve the dashboard")?;
     bpf::ensure_bpffs(&config.bpf_dir)?;
-    let flows = config.max_flows.map_or_else(bpf::flows_for_memory, Ok)?;
-    bpf::set_aside_other_size(&config.bpf_dir, flows)?;
+    let flow_table_sizes = bpf::flow_table_sizes(config.max_flows)?;
+    let flows = bpf::set_aside_other_size(&config.bpf_dir, &flow_table_sizes)?;
     let mut data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
     let observer = data_path.observer();
     let packet_events = Events::new(data_path.packet_events()?);
@@ -112,6 +113,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let examiner =
         Examiner::new(&config, state.clone(), requests.clone(), Arc::clone(&observer), probes, mark);
     tokio::spawn(examiner.run(questions));
+    tokio::spawn(flow_growth::watch(
+        Arc::clone(&observer),
+        *flow_table_sizes.end(),
+        config.idle,
+        requests.clone(),
+    ));
     encryption::start(&readiness, (&config, &store), state.clone(), probes_in_clear, mark);
     events::start(&packet_events, state.clone());
     let containers = docker::neighbours::watch(state.clone());

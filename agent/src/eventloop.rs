@@ -62,6 +62,8 @@ pub enum Request {
     Refresh(Reply<()>),
     /// Runs a pass with an audit, and returns the services whose tables it has found changed.
     Audit(Audit, Reply<Vec<Name>>),
+    /// Gives the flow table room for so many flows, and returns whether it did.
+    GrowFlowTable(u32, oneshot::Sender<bool>),
     /// The node has examined itself.
     Examined(Arc<Examinations>),
     /// Docker has started a container that a user has attached by hand.
@@ -264,6 +266,9 @@ impl EventLoop {
                     drop(reply.send(Ok(())));
                 }
                 Request::Audit(audit, reply) => drop(reply.send(Ok(self.audit(audit).await))),
+                Request::GrowFlowTable(flows, reply) => {
+                    let _ = reply.send(self.reconciler.grow_flow_table(flows));
+                }
                 Request::Examined(examined) => self.set_examined(examined),
                 Request::Refresh(reply) => {
                     self.publish();

@@ -48,6 +48,7 @@ pub mod encryption;
 pub mod error;
 pub mod eventloop;
 pub mod events;
+mod flow_growth;
 pub mod gateway;
 pub mod gossip;
 pub mod granted;

@@ -36,8 +36,8 @@ pub struct HostObservation {
     pub resolvers: Vec<(IpAddr, bool)>,
     /// The kernel's table of tracked connections.
     pub conntrack: Option<Usage>,
-    /// How many flows in use the data path has had to forget since the last observation.
-    pub evicted_flows: u64,
+    /// How many flows a full table has evicted or refused since the last observation.
+    pub lost_flows: u64,
     /// The host's Docker.
     pub docker: Option<DockerStatus>,
     /// The published ports on which processes of the host listen.
@@ -240,11 +240,11 @@ impl HostObservation {
     fn flow_table(&self) -> Option<Symptom> {
         let texts = [
             "the flow table is full",
-            "clients of services may lose their connections",
+            "clients of services may get no connection, or lose one",
             "raise the setting max_flows; `overlayctl status` there shows whose flows are forgotten",
         ];
-        let evidence = (self.evicted_flows > 0)
-            .then(|| format!("{} flows in use were just forgotten", self.evicted_flows));
+        let evidence = (self.lost_flows > 0)
+            .then(|| format!("{} flows were just forgotten, or found no place", self.lost_flows));
         shown_by(evidence, symptom("table_full", Severity::Error, texts))
     }
 

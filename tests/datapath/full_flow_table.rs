@@ -22,11 +22,12 @@ const BACKENDS: [usize; 2] = [2, 5];
 /// Far more connections than the table holds.
 const MANY: u32 = 4 * FLOWS;
 
-type SetFlags = fn(&mut TcpHeader);
+pub(crate) type SetFlags = fn(&mut TcpHeader);
 
-const SYN: SetFlags = |header| header.syn = true;
-const SYN_ACK: SetFlags = |header| (header.syn, header.ack) = (true, true);
-const ACK: SetFlags = |header| header.ack = true;
+pub(crate) const SYN: SetFlags = |header| header.syn = true;
+pub(crate) const SYN_ACK: SetFlags = |header| (header.syn, header.ack) = (true, true);
+pub(crate) const ACK: SetFlags = |header| header.ack = true;
+const FIN: SetFlags = |header| (header.fin, header.ack) = (true, true);
 
 /// Sends a packet into a device, and returns what the program sends on. `None` if it sends nothing.
 fn send(
@@ -41,13 +42,13 @@ fn send(
 }
 
 /// Sends a client's segment to the published port of endpoint 0.
-fn from_client(services: &mut TestServices, client: (IpAddr, u16), flags: SetFlags) {
+pub(crate) fn from_client(services: &mut TestServices, client: (IpAddr, u16), flags: SetFlags) {
     let packet = IpPacket::segment(client, (node_ip(1, false), FIRST_PORT), b"", flags);
     send(services, Program::TcUnderlay, "under0", &from_router(&packet)).expect("the backend gets it");
 }
 
 /// Sends endpoint 0's segment to a client. Returns whether the client gets it.
-fn reply(services: &mut TestServices, client: (IpAddr, u16), flags: SetFlags) -> bool {
+pub(crate) fn reply(services: &mut TestServices, client: (IpAddr, u16), flags: SetFlags) -> bool {
     let packet = IpPacket::segment((address(0, false), TARGET_PORT), client, b"", flags);
     send(services, Program::TcEndpoint, "ep0", &frame(mac(0), gateway_mac(VNI), &packet)).is_some()
 }
@@ -101,4 +102,35 @@ fn an_endpoint_with_many_connections_ends_only_its_own() {
     assert_eq!(ask(&mut services, 0, 40_000, ACK), BACKENDS[0]);
     let evicted = evicted(&services);
     assert!(evicted.keys().eq([&FlowUser::Endpoint(lab::vni(), lab::mac(1))]), "{evicted:?}");
+}
+
+/// A pool of connections has places beside each other, and the queue meets them each time it has gone round.
+#[test]
+fn short_connections_end_none_of_a_pool() {
+    let mut services = services(false);
+    services.add_service(SERVICE, &BACKENDS, Affinity::None);
+    let mut connect = |port, segments: &[SetFlags]| {
+        for flags in segments {
+            ask(&mut services, 0, port, *flags);
+        }
+    };
+    for port in 40_000..40_000 + FLOWS as u16 / 8 {
+        connect(port, &[SYN, ACK]);
+    }
+    for port in 1024..1024 + MANY as u16 {
+        connect(port, &[SYN, ACK, FIN]);
+    }
+    assert_eq!(evicted(&services), BTreeMap::new());
+}
+
+#[test]
+fn new_clients_of_a_table_full_of_connections_are_counted() {
+    let mut services = services(false);
+    let observer = services.node.data_path.observer();
+    let clients = |first: u16| (first..first + FLOWS as u16).map(|port| (client(false).0, port));
+    // A packet in the middle of a connection stores its flows, too.
+    clients(20_000).for_each(|client| from_client(&mut services, client, ACK));
+    assert_eq!(observer.refused_flows().unwrap(), 0);
+    clients(40_000).for_each(|client| from_client(&mut services, client, SYN));
+    assert_eq!(observer.refused_flows().unwrap(), u64::from(FLOWS));
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use overlay::config::FlowTimeouts;
-use overlay::reconcile::tables::{NodeEntry, Program, TableAction};
+use overlay::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 use overlay_abi::ABI_VERSION;
 use overlayd::kernel::bpf;
 
@@ -37,7 +37,7 @@ fn create_device(netns: &Netns, name: &str) {
 }
 
 #[test]
-fn the_next_agent_takes_over_tables_and_links() {
+fn the_next_agent_takes_over_tables_and_links_and_replaces_other_programs() {
     let (netns, bpffs) = (Netns::new(), Bpffs::new());
     create_device(&netns, "dev0.5");
     netns.enter(|| {
@@ -51,6 +51,8 @@ fn the_next_agent_takes_over_tables_and_links() {
         }
         let ids = PROGRAMS.map(|program| first.info(program).unwrap().id());
         drop(first);
+        // The programs of another build are as foreign as those on another map.
+        fs::remove_file(bpffs.dir().join(format!("v{ABI_VERSION}/maps/DROPS"))).unwrap();
 
         let mut second = bpffs.data_path().load().unwrap();
         assert_eq!(second.observe().unwrap().node, Some(node));
@@ -71,6 +73,28 @@ fn the_next_agent_takes_over_tables_and_links() {
         bpf::remove(&bpffs.dir()).unwrap();
         bpf::remove(&bpffs.dir()).unwrap();
         eventually("removed", || count_running(Program::TcEndpoint, "dev0.5") == 0);
+    });
+}
+
+#[test]
+fn the_next_agent_takes_over_the_same_programs_with_their_unpinned_maps() {
+    let (netns, bpffs) = (Netns::new(), Bpffs::new());
+    create_device(&netns, "dev0");
+    netns.enter(|| {
+        let programs = [Program::TcEndpoint, Program::XdpUnderlay];
+        let mut first = bpffs.data_path();
+        first.apply(&TableAction::PutVtep(vtep(2, false), VtepEntry { mtu: 1280, vpn: Some(7) })).unwrap();
+        for program in programs {
+            first.attach(program, "dev0").unwrap();
+        }
+        let (ids, tables) =
+            (programs.map(|program| first.info(program).unwrap().id()), first.observe().unwrap());
+        drop(first);
+
+        let mut second = bpffs.data_path();
+        assert_eq!(programs.map(|program| second.info(program).unwrap().id()), ids);
+        assert!(programs.into_iter().all(|program| second.attached(program, "dev0").unwrap()));
+        assert_eq!(second.observe().unwrap(), tables);
     });
 }
 

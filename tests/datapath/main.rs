@@ -23,6 +23,7 @@ mod golden_underlay;
 mod golden_vip;
 mod golden_xdp;
 mod golden_xdp_reply;
+mod growth;
 mod lab;
 mod lifecycle;
 mod netns;

@@ -71,7 +71,7 @@ impl TestServices {
         let all = TablesByFamily { v4: table, v6: table };
         self.apply(&ServiceAction::PutService(
             service_slot(service),
-            ServiceEntry { all, ..service_entry(service) },
+            ServiceEntry { all, source_ip: self.source_ip, ..service_entry(service) },
         ));
         let source_ip = self.source_ip;
         let (local_only, restricted) = (false, self.restricted);

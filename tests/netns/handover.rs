@@ -39,12 +39,16 @@ fn connections_survive_a_change_of_max_flows() {
         let size = |node: &Node| if node.name() == "n1" { 20_000 } else { 50_000 };
         connections_survive(lab, &[&|node| set_max_flows(node, size(node))])?;
         for node in &lab.all_nodes()[..2] {
-            let queue = node.bpf_dir().join(format!("v{ABI_VERSION}/maps/{}", map::FLOW_QUEUE));
-            let places = MapInfo::from_pin(queue)?.max_entries();
+            let places = flow_table_size(node)?;
             ensure!(places == size(node), "{} has room for {places} flows", node.name());
         }
         Ok(())
     });
+}
+
+pub(crate) fn flow_table_size(node: &Node) -> Result<u32> {
+    let queue = node.bpf_dir().join(format!("v{ABI_VERSION}/maps/{}", map::FLOW_QUEUE));
+    Ok(MapInfo::from_pin(queue)?.max_entries())
 }
 
 pub(crate) fn set_max_flows(node: &Node, flows: u32) -> Result<()> {
@@ -56,8 +60,22 @@ pub(crate) fn set_max_flows(node: &Node, flows: u32) -> Result<()> {
 /// What is done to a node while its agent is stopped.
 pub(crate) type Change<'a> = &'a dyn Fn(&Node) -> Result<()>;
 
-/// Makes each change to the clients' node and then to the backends' node, with connections of all kinds open.
+/// Restarts the clients' node and then the backends' node with each change, while connections of all kinds are open.
 pub(crate) fn connections_survive(lab: &Lab, changes: &[Change<'_>]) -> Result<()> {
+    connections_survive_events(lab, changes.len(), |number, node| {
+        node.stop()?;
+        changes[number](node)?;
+        node.start()?;
+        node.wait_ready(READY_TIMEOUT)
+    })
+}
+
+/// The same for `count` events of any kind, which get their number.
+pub(crate) fn connections_survive_events(
+    lab: &Lab,
+    count: usize,
+    event: impl Fn(usize, &Node) -> Result<()>,
+) -> Result<()> {
     let (_, most_files) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, most_files, most_files)?;
     let [n1, n2, n3] = lab.nodes();
@@ -116,21 +134,18 @@ pub(crate) fn connections_survive(lab: &Lab, changes: &[Change<'_>]) -> Result<(
         ]);
     }
     let mut lasting: Vec<_> = ways.iter().flat_map(|way| [way.tcp(), way.udp()]).collect::<Result<_>>()?;
-    for (change, node) in changes.iter().flat_map(|change| [(change, n1), (change, n2)]) {
+    for (number, node) in (0..count).flat_map(|number| [(number, n1), (number, n2)]) {
         lasting.iter_mut().try_for_each(|exchange| exchange())?;
-        node.stop()?;
-        change(node)?;
-        let mut new = connect_during(&ways, || start_and_replace_programs(node))?;
+        let mut new =
+            connect_during(&ways, || event(number, node).and_then(|()| wait_for_one_flow_table(node)))?;
         let result = lasting.iter_mut().chain(&mut new).try_for_each(|exchange| exchange());
-        result.with_context(|| format!("after the restart of {}", node.name()))?;
+        result.with_context(|| format!("after the event on {}", node.name()))?;
         ensure!(sticky_backend()? == remembered, "{} has lost the client's affinity", node.name());
     }
     Ok(())
 }
 
-fn start_and_replace_programs(node: &Node) -> Result<()> {
-    node.start()?;
-    node.wait_ready(READY_TIMEOUT)?;
+fn wait_for_one_flow_table(node: &Node) -> Result<()> {
     eventually("the former maps are removed", TIMEOUT, || {
         let tables: Vec<_> = node.pins().into_iter().filter(|pin| pin.ends_with(map::FLOWS)).collect();
         ensure!(tables.len() == 1, "{tables:?}");

@@ -8,6 +8,7 @@ mod disruption;
 mod distance;
 mod earlier_programs;
 mod firewalls;
+mod flow_growth;
 mod level3;
 mod monitoring;
 mod names;

@@ -30,16 +30,16 @@ pub(super) struct Host {
     state_dir: PathBuf,
     resolv_conf: PathBuf,
     observer: Arc<Observer>,
-    /// The number of evicted flows at the last observation.
-    evicted: Option<u64>,
+    /// The result of [`lost_flows`] at the last observation.
+    lost_flows: Option<u64>,
     resolvers_asked: Instant,
 }
 
 impl Host {
     pub(super) fn new(config: &Config, observer: Arc<Observer>) -> Self {
         let (state_dir, resolv_conf) = (config.state_dir.clone(), config.resolv_conf.clone());
-        let evicted = observer.evicted_total().ok();
-        Self { state_dir, resolv_conf, observer, evicted, resolvers_asked: Instant::now() }
+        let lost_flows = lost_flows(&observer);
+        Self { state_dir, resolv_conf, observer, lost_flows, resolvers_asked: Instant::now() }
     }
 
     pub(super) async fn observe(
@@ -52,12 +52,12 @@ impl Host {
             (self.state_dir.clone(), Arc::clone(&self.observer), Arc::clone(state));
         let of_kernel = tokio::task::spawn_blocking(move || {
             let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
-            (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), observer.evicted_total().ok())
+            (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), lost_flows(&observer))
         });
         let (of_kernel, resolvers, docker) =
             tokio::join!(of_kernel, self.resolvers(before, depth), docker::status());
-        let (disk, conntrack, held_ports, evicted) = of_kernel.unwrap_or_default();
-        let evicted_before = std::mem::replace(&mut self.evicted, evicted);
+        let (disk, conntrack, held_ports, lost) = of_kernel.unwrap_or_default();
+        let lost_before = std::mem::replace(&mut self.lost_flows, lost);
         let not_member = || HostObservation {
             not_member: Some((
                 "the agent is in no cluster".to_owned(),
@@ -71,7 +71,7 @@ impl Host {
             held_ports,
             resolvers,
             docker,
-            evicted_flows: evicted.zip(evicted_before).map_or(0, |(now, before)| now.saturating_sub(before)),
+            lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
             failures: state.local.failures.clone(),
             lacks_tunnel: state.local.tunnel.is_none()
                 && state
@@ -137,6 +137,11 @@ fn disk(state_dir: &Path) -> Option<Disk> {
         [found.blocks().saturating_sub(free), found.blocks()].map(|blocks| blocks * found.fragment_size());
     let is_read_only = found.flags().contains(FsFlags::ST_RDONLY);
     Some(Disk { path: state_dir.display().to_string(), space: Usage { used, size }, is_read_only })
+}
+
+/// The flows that a full table has evicted or refused.
+fn lost_flows(observer: &Observer) -> Option<u64> {
+    Some(observer.evicted_total().ok()? + observer.refused_flows().ok()?)
 }
 
 fn conntrack() -> Option<Usage> {

@@ -14,6 +14,17 @@ use super::{Pass, ReconcileInput, Reconciler};
 use crate::kernel::netlink::OverlayDevices;
 
 impl Reconciler {
+    /// Gives the flow table room for so many flows, which replaces all programs. Returns whether it did.
+    pub fn grow_flow_table(&mut self, flows: u32) -> bool {
+        // Copying a large table takes seconds.
+        let grown = tokio::task::block_in_place(|| self.data_path.grow_flow_table(flows, &self.config.idle));
+        grown.unwrap_or_else(|error| {
+            warn!(flows, error = format!("{error:#}"), "the flow table cannot grow");
+            self.forget();
+            false
+        })
+    }
+
     /// Brings the hooks up to date. Programs on former maps share no flows with this agent's, so all of them are replaced in
     /// one pass, as soon as the new maps have all that the former ones have.
     pub(super) fn programs(

@@ -1,5 +1,5 @@
 //! What the programs report about single packets, while `overlayctl monitor` or `overlayctl trace` asks for it. None of these maps
-//! is pinned: each agent has its own, so their layouts are no part of [`crate::ABI_VERSION`].
+//! is pinned: each build of the programs has its own, so their layouts are no part of [`crate::ABI_VERSION`].
 
 use crate::{Address, Mac};
 

@@ -45,7 +45,10 @@ pub use drop_reason::DropReason;
 pub use overlay_packet::{Address, Mac};
 
 /// The version of these layouts. The directory of the pinned maps is named after it.
-pub const ABI_VERSION: u32 = 10 + cfg!(feature = "next-abi") as u32;
+pub const ABI_VERSION: u32 = 11 + cfg!(feature = "next-abi") as u32;
+
+/// An earlier version with the same layouts. Its agents expect every map to have its full size.
+pub const SAME_LAYOUTS: Option<u32> = if ABI_VERSION == 11 { Some(10) } else { None };
 
 /// The names of the programs, and where each is attached.
 pub mod program {
@@ -79,7 +82,7 @@ pub mod program {
     pub const XDP_BATCH_SENT: &str = "xdp_batch_sent";
 }
 
-/// Names and sizes of the maps. Each name's comment says what the map's keys and values are.
+/// Names and full sizes of the maps. Each name's comment says what the map's keys and values are.
 pub mod map {
     /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
     pub const NODE: &str = "NODE";
@@ -99,7 +102,7 @@ pub mod map {
     pub const DIRECT_REPLIES: &str = "DIRECT_REPLIES";
     /// Per-CPU array, indexed by [`crate::DropReason`]: number of dropped packets (`u64`).
     pub const DROPS: &str = "DROPS";
-    /// Per-CPU array of one [`crate::XdpSent`]. It is not pinned: each agent counts from its start.
+    /// Per-CPU array of one [`crate::XdpSent`]. It is not pinned.
     pub const XDP_SENT: &str = "XDP_SENT";
     /// [`crate::VtepKey`] to the index (`u32`) of the VPN that the host's routes choose for this peer. It is not pinned.
     pub const PEER_VPNS: &str = "PEER_VPNS";
@@ -109,6 +112,8 @@ pub mod map {
     pub const TUNNEL: &str = "TUNNEL";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
+    /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
+    pub const STAMP: &str = "STAMP";
     /// Array of [`crate::layout::Field`]. No program reads it.
     pub const LAYOUT: &str = "LAYOUT";
     pub use crate::services::map::*;
@@ -148,8 +153,8 @@ pub mod map {
     pub const NETWORKS_SIZE: u32 = 8192;
     /// Endpoints, on any node, of those networks.
     pub const FDB_SIZE: u32 = 131_072;
-    /// IP addresses of those endpoints.
-    pub const NEIGHBOURS_SIZE: u32 = 131_072;
+    /// IP addresses of those endpoints, in both families.
+    pub const NEIGHBOURS_SIZE: u32 = 2 * FDB_SIZE;
     /// Peers.
     pub const VTEPS_SIZE: u32 = 16_384;
     /// Endpoints on this node.

@@ -7,7 +7,7 @@
 
 use crate::{Address, Mac};
 
-/// Names and sizes of the maps. Each name's comment says what the map's keys and values are.
+/// Names and full sizes of the maps. Each name's comment says what the map's keys and values are.
 pub mod map {
     /// Array of [`super::Port`], indexed by [`super::port_index`]: the ports that are open on all addresses.
     pub const PORTS: &str = "PORTS";
@@ -36,6 +36,8 @@ pub mod map {
     pub const FLOW_TABLE: &str = "FLOW_TABLE";
     /// Array of [`super::FlowShare`], indexed by [`super::FlowPlace::share`].
     pub const FLOW_SHARES: &str = "FLOW_SHARES";
+    /// Array of one `u64`: the new flows that found no place in a full table. It is not pinned.
+    pub const FLOWS_REFUSED: &str = "FLOWS_REFUSED";
     /// LRU hash map of [`super::FragmentKey`] to [`super::FragmentPorts`].
     pub const FRAGMENTS: &str = "FRAGMENTS";
     /// LRU hash map of [`super::AffinityKey`] to [`super::Affinity`].
@@ -71,7 +73,7 @@ pub mod map {
     pub const FLOW_SHARES_SIZE: u32 = super::share::ENDPOINTS + super::share::ENDPOINT_COUNT;
     /// Packets of which a fragment was seen lately. The agent makes the map smaller with a small flow table.
     pub const FRAGMENTS_SIZE: u32 = 16_384;
-    /// Clients with session affinity. The same holds for this map.
+    /// Clients with session affinity.
     pub const AFFINITY_SIZE: u32 = 65_536;
     /// Pairs of a service and a drop reason.
     pub const SERVICE_DROPS_SIZE: u32 = 65_536;
@@ -129,6 +131,8 @@ pub mod service_flag {
     pub const SNAT: u32 = 2;
     /// Clients get neither a reset nor an ICMP error when there is no backend.
     pub const DROP: u32 = 4;
+    /// The service has not had SNAT since it got its slot. So no client outside has a flow with SNAT, and none is looked up.
+    pub const NEVER_SNAT: u32 = 8;
     /// The bits from this one on are the number of containers that accept new flows, up to 2.
     pub const ACCEPTING_SHIFT: u32 = 30;
 }

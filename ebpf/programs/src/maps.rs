@@ -6,6 +6,8 @@
 //! Hash maps are not preallocated. An update then replaces an entry as a whole and RCU frees the old one, so that a program
 //! never reads a half-written entry.
 
+use core::arch::asm;
+
 use aya_ebpf::bindings::{BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
@@ -76,6 +78,8 @@ static SERVICE_DROPS: PerCpuHashMap<ServiceDropKey, u64> =
     PerCpuHashMap::pinned(SERVICE_DROPS_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static LAYOUT: Array<Field> = Array::pinned(LAYOUT_SIZE, 0);
+#[map]
+static STAMP: Array<u64> = Array::with_max_entries(1, 0);
 
 macro_rules! lookup {
     ($map:ident, $key:expr) => {
@@ -90,21 +94,15 @@ pub fn node() -> Option<&'static Node> {
     NODE.get(0).filter(|node| node.underlay_ifindex != 0)
 }
 
-/// The idle timeouts of flows, if this node is configured.
+/// The idle timeout at an offset in [`Idle`], if this node is configured.
 #[inline(always)]
-pub fn idle_timeouts() -> Option<Idle> {
-    let Idle { syn, established, fin, rst, single, stream } = &node()?.idle;
-    // SAFETY: a reference is valid to read. The reads are volatile because the compiler would otherwise compute the address
-    // of the one field that is used, and the verifier cannot bound that address.
-    let read = |field: &u32| unsafe { core::ptr::from_ref(field).read_volatile() };
-    Some(Idle {
-        syn: read(syn),
-        established: read(established),
-        fin: read(fin),
-        rst: read(rst),
-        single: read(single),
-        stream: read(stream),
-    })
+pub fn idle_timeout(mut offset: usize) -> Option<u32> {
+    // SAFETY: this does nothing. But the compiler no longer knows the offset, and keeps the check that the verifier needs.
+    unsafe { asm!("{0} = {0}", inout(reg) offset, options(nomem, nostack, pure)) };
+    let idle = core::ptr::from_ref(&node()?.idle);
+    // SAFETY: the number is inside of the struct, and the offsets of its fields are aligned.
+    (offset <= size_of::<Idle>() - size_of::<u32>())
+        .then(|| unsafe { idle.byte_add(offset).cast::<u32>().read() })
 }
 
 #[inline(always)]

@@ -56,7 +56,7 @@ fn a_host_has_symptoms_only_near_its_limits() {
         (certificate(3, None), "certificate_expires", Severity::Warning),
         (certificate(0, None), "certificate_expires", Severity::Error),
         (conntrack(990), "table_full", Severity::Error),
-        (HostObservation { evicted_flows: 1, ..healthy() }, "table_full", Severity::Error),
+        (HostObservation { lost_flows: 1, ..healthy() }, "table_full", Severity::Error),
         (resolvers(true), "resolver_dead", Severity::Warning),
         (resolvers(false), "resolver_dead", Severity::Error),
         (

@@ -24,7 +24,8 @@ struct Case {
     program: &'static str,
     size: TableSize,
     packets: PacketSequence,
-    goal: Option<u32>,
+    /// As a multiple of a known flow's time.
+    goal: Option<f64>,
 }
 
 /// The packets that the program gets.
@@ -51,28 +52,35 @@ const fn new_flows(packet_type: PacketType) -> PacketSequence {
     PacketSequence { packet_type, flows: 1 << 30, known_flows: false, published: true }
 }
 
-const fn case(name: &'static str, size: TableSize, packets: PacketSequence, goal: Option<u32>) -> Case {
+const fn case(name: &'static str, size: TableSize, packets: PacketSequence, goal: Option<f64>) -> Case {
     Case { name, program: XDP_UNDERLAY, size, packets, goal }
 }
 
-const fn reference(name: &'static str, program: &'static str) -> Case {
-    Case { name, program, size: SMALL_TABLES, packets: known_flows(1), goal: None }
+const fn reference(name: &'static str, program: &'static str, packets: PacketSequence) -> Case {
+    Case { name, program, size: SMALL_TABLES, packets, goal: None }
 }
+
+/// The case that all others are compared with, round by round.
+const KNOWN_FLOW: Case = case("packet of a known flow: 1 flow", SMALL_TABLES, known_flows(1), None);
 
 const UNPUBLISHED: PacketSequence = PacketSequence { published: false, ..known_flows(1000) };
 const LARGE_FLOW_TABLE: TableSize = TableSize { flows: 1 << 21, ..SMALL_TABLES };
 
-const CASES: [Case; 17] = [
-    reference("XDP_PASS", "measured_pass"),
-    reference("XDP_TX", "measured_tx"),
-    reference("encapsulation without lookups", "measured_encapsulation"),
-    case("packet of a known flow: 1 flow", SMALL_TABLES, known_flows(1), Some(110)),
-    case("1,000 flows", SMALL_TABLES, known_flows(1000), Some(115)),
-    case("32,000 flows", SMALL_TABLES, known_flows(32_000), Some(220)),
+const CASES: [Case; 21] = [
+    reference("XDP_PASS", "measured_pass", known_flows(1)),
+    reference("XDP_TX", "measured_tx", known_flows(1)),
+    reference("encapsulation without lookups", "measured_encapsulation", known_flows(1)),
+    KNOWN_FLOW,
+    reference("1 flow, without the code of monitor and trace", "measured_without_reports", known_flows(1)),
+    case("1,000 flows", SMALL_TABLES, known_flows(1000), None),
+    case("32,000 flows", SMALL_TABLES, known_flows(32_000), Some(2.0)),
+    reference("32,000 flows, floor: one lookup", "measured_lookup", known_flows(32_000)),
     case("1,000,000 flows", LARGE_FLOW_TABLE, known_flows(1_000_000), None),
-    case("new UDP flow, which is stored", SMALL_TABLES, new_flows(PacketType::Udp), Some(400)),
-    case("SYN, which stores no flow", SMALL_TABLES, new_flows(PacketType::Syn), Some(170)),
-    case("packet for an unpublished port, passed", SMALL_TABLES, UNPUBLISHED, Some(30)),
+    case("new UDP flow, which is stored", SMALL_TABLES, new_flows(PacketType::Udp), Some(4.0)),
+    reference("new UDP flow, floor: look up, store, delete", "measured_store", new_flows(PacketType::Udp)),
+    case("SYN, which stores no flow", SMALL_TABLES, new_flows(PacketType::Syn), Some(1.5)),
+    reference("SYN, floor: one lookup", "measured_lookup", new_flows(PacketType::Syn)),
+    case("packet for an unpublished port, passed", SMALL_TABLES, UNPUBLISHED, None),
     case("1,000 flows: 10 services", TableSize { services: 10, ..SMALL_TABLES }, known_flows(1000), None),
     case("100 services", TableSize { services: 100, ..SMALL_TABLES }, known_flows(1000), None),
     case("1,000 services", TableSize { services: 1000, ..SMALL_TABLES }, known_flows(1000), None),
@@ -90,37 +98,44 @@ const CASES: [Case; 17] = [
 /// Runs `rounds` rounds of each case whose name contains `filter`, and prints the results.
 pub(crate) fn print(rounds: usize, filter: &str) -> Result<()> {
     let title = format!("XDP, {rounds} rounds of {RUNS_PER_ROUND} packets");
-    println!("{title:<48}{:>12}{:>12}{:>9}{:>12}", "median, ns", "minimum, ns", "goal", "maps, MB");
+    println!("{title:<48}{:>12}{:>12}{:>18}{:>6}", "median, ns", "minimum, ns", "times known flow", "goal");
+    let mut known = prepare(&KNOWN_FLOW)?;
     for case in CASES.iter().filter(|case| case.name.contains(filter)) {
-        let mut loaded = LoadedPrograms::new(case.size)?;
-        let (times, baselines) = time(&mut loaded, case, rounds)?;
-        let [median, minimum] = [50, 0].map(|at| percentile(&times, at) - percentile(&baselines, at));
+        let mut loaded = prepare(case)?;
+        let (mut times, mut ratios) = (Vec::new(), Vec::new());
+        for _ in 0..rounds {
+            let own = time(&mut loaded, case)?;
+            ratios.push(own / time(&mut known, &KNOWN_FLOW)?);
+            times.push(own);
+        }
+        let (median, minimum, ratio) =
+            (percentile(&times, 50), percentile(&times, 0), percentile(&ratios, 50));
         let goal = case.goal.map_or(String::new(), |goal| goal.to_string());
-        let memory = loaded.memory()? as f64 / 1e6;
-        println!("{:<48}{median:>12.0}{minimum:>12.0}{goal:>9}{memory:>12.0}", case.name);
+        println!("{:<48}{median:>12.1}{minimum:>12.1}{ratio:>18.2}{goal:>6}", case.name);
     }
     Ok(())
 }
 
-/// Returns the time per packet in nanoseconds for each round, and the part of it that resets the packet.
-fn time(loaded: &mut LoadedPrograms, case: &Case, rounds: usize) -> Result<(Vec<f64>, Vec<f64>)> {
-    let packets = case.packets;
+/// Loads the programs, and stores the flows that the case knows.
+fn prepare(case: &Case) -> Result<LoadedPrograms> {
+    let (mut loaded, packets) = (LoadedPrograms::new(case.size)?, case.packets);
     let port = if packets.published { tables::FIRST_PORT } else { tables::UNPUBLISHED_PORT };
     loaded.set_packet_sequence([packets.flows, 0, u32::from(port), case.size.services])?;
     if packets.known_flows {
-        loaded.run(case.program, packets.packet_type, packets.flows)?;
+        loaded.run(XDP_UNDERLAY, packets.packet_type, packets.flows)?;
     }
-    let (mut times, mut baselines) = (Vec::new(), Vec::new());
-    for _ in 0..rounds {
-        baselines.push(loaded.run(BASELINE, packets.packet_type, RUNS_PER_ROUND)?.1.into());
-        times.push(round(loaded, case)?.into());
-    }
-    Ok((times, baselines))
+    Ok(loaded)
+}
+
+/// Returns the time per packet in one round, in nanoseconds, without the part that resets the packet.
+fn time(loaded: &mut LoadedPrograms, case: &Case) -> Result<f64> {
+    let (_, baseline) = loaded.run(BASELINE, case.packets.packet_type, RUNS_PER_ROUND)?;
+    Ok(round(loaded, case)? - baseline)
 }
 
 /// Runs one round in which every packet takes the expected path. On a busy machine, a next hop may expire during a
 /// round, which is then repeated.
-fn round(loaded: &mut LoadedPrograms, case: &Case) -> Result<u32> {
+fn round(loaded: &mut LoadedPrograms, case: &Case) -> Result<f64> {
     let expected = match case.program {
         BASELINE => tables::XDP_PASS,
         "measured_tx" => tables::XDP_TX,

@@ -1,11 +1,10 @@
 //! Loads the data path's programs together with those that time them, and fills their tables as an agent does.
 
-use std::fs;
 use std::net::Ipv4Addr;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result};
-use aya::maps::{Array, HashMap, Map};
+use aya::maps::{Array, HashMap};
 use aya::programs::{ProgramError, SchedClassifier, TestRunOptions, TestRunResult, Xdp};
 use aya::{Ebpf, EbpfLoader, Pod, TestRun as _};
 use nix::mount::{MsFlags, mount};
@@ -89,14 +88,16 @@ impl LoadedPrograms {
     }
 
     /// Runs a program `times` times. Returns its last verdict and the time per run in nanoseconds.
-    pub(super) fn run(&mut self, name: &str, packet_type: PacketType, times: u32) -> Result<(u32, u32)> {
+    pub(super) fn run(&mut self, name: &str, packet_type: PacketType, times: u32) -> Result<(u32, f64)> {
         self.learn_next_hops()?;
         let packet = packet(packet_type);
         let program =
             self.ebpf.program_mut(name).with_context(|| format!("the object has no program {name}"))?;
         let xdp: &mut Xdp = program.try_into()?;
+        // The kernel's own figure has only whole nanoseconds.
+        let start = Instant::now();
         let result = test_run(&packet, times, |options| xdp.test_run(options))?;
-        Ok((result.return_value, u32::try_from(result.duration.as_nanos())?))
+        Ok((result.return_value, start.elapsed().as_secs_f64() * 1e9 / f64::from(times)))
     }
 
     /// Makes the data path learn the next hops. First, XDP asks for them; then the guard learns them from outgoing
@@ -121,26 +122,6 @@ impl LoadedPrograms {
         Ok(())
     }
 
-    /// The memory that the maps use, in bytes, as the kernel reports it (`memlock` in fdinfo).
-    pub(super) fn memory(&self) -> Result<u64> {
-        let mut sum = 0;
-        for (name, map) in self.ebpf.maps() {
-            let (Map::Array(data)
-            | Map::HashMap(data)
-            | Map::LruHashMap(data)
-            | Map::PerCpuArray(data)
-            | Map::PerCpuHashMap(data)) = map
-            else {
-                continue;
-            };
-            let info = format!("/proc/self/fdinfo/{}", data.fd().as_fd().as_raw_fd());
-            let info = fs::read_to_string(info)?;
-            let memory = info.lines().find_map(|line| line.strip_prefix("memlock:"));
-            sum += memory.with_context(|| format!("{name}: no size"))?.trim().parse::<u64>()?;
-        }
-        Ok(sum)
-    }
-
     fn fill(&mut self, size: TableSize) -> Result<()> {
         let idle = Idle { syn: 60, established: 432_000, fin: 120, rst: 10, single: 30, stream: 120 };
         let node = Node {
@@ -160,7 +141,11 @@ impl LoadedPrograms {
         let table_size = if size.backends > 10 { MAGLEV_SIZES[1] } else { MAGLEV_SIZES[0] };
         for service in 0..size.services {
             let table = Table { digest: 1, offset: service * table_size, size: table_size };
-            let entry = Service { tables: [table; 4], flags: service_flag::PRESENT, ..Service::default() };
+            let entry = Service {
+                tables: [table; 4],
+                flags: service_flag::PRESENT | service_flag::NEVER_SNAT,
+                ..Service::default()
+            };
             self.set(map::SERVICES, service + 1, entry)?;
             let port = Port { service: service + 1, target: 80, flags: 0 };
             for udp in [false, true] {

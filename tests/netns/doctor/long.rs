@@ -13,7 +13,8 @@ use overlay_harness::dns::Dnsmasq;
 use overlay_harness::{Lab, Node, Topology, binaries, command, eventually, firewall};
 
 use super::{examine, expect_finding, expect_in_status, expect_quiet};
-use crate::mesh::{attach_backend, create_service};
+use crate::handover::set_max_flows;
+use crate::mesh::{attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
 use crate::steps::{TIMEOUT, create_network};
 
 /// Makes the switch drop the packets from each first node to the second one that match `selector`.
@@ -144,6 +145,38 @@ fn faults_of_hosts_are_named() {
         expect_finding(n2, "table_full", &[n2], &["tracked connections"])?;
         n2.netns().output(Command::new("conntrack").arg("--flush"))?;
         expect_quiet(n2)
+    });
+}
+
+/// UDP clients from outside evict nobody. When their flows fill the table, further ones get no reply.
+#[test]
+fn a_full_flow_table_is_named() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        set_max_flows(n2, 1024)?;
+        let external = cluster_with_client(lab)?;
+        create_service(n1, "web", 8080)?;
+        let _backend = attach_backend(lab, n2, "web", "web1", "1")?;
+        wait_for_backends(&external, &targets(&[n2], 8080), &["web1"])?;
+        expect_quiet(n1)?;
+        let new_clients = || {
+            (0..200).try_for_each(|_| {
+                let socket = UdpSocket::bind("0.0.0.0:0")?;
+                (0..2).try_for_each(|_| socket.send_to(b"?", (n2.addr(), 8080)).map(drop))
+            })
+        };
+        eventually("doctor finds the full table", TIMEOUT * 4, || {
+            external.client().run(|| Ok(new_clients()?))?;
+            let findings = examine(n1)?.1.findings;
+            let [finding] = &findings[..] else { anyhow::bail!("{findings:#?}") };
+            ensure!(
+                finding.summary.contains("flow table") && finding.place.nodes == [n2.name()],
+                "{finding:#?}"
+            );
+            Ok(())
+        })?;
+        n2.ctl(&["flow", "flush", "--all"])?;
+        expect_quiet(n1)
     });
 }
 

@@ -1,4 +1,4 @@
-//! Reads hash maps in batches. Programs write large maps all the time. Reading them key by key would need two system
+//! Reads and writes maps in batches. Programs write large maps all the time. Reading them key by key would need two system
 //! calls for each entry, and would start again whenever the current key was removed meanwhile.
 
 use std::io;
@@ -7,6 +7,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use anyhow::{Context as _, Result};
 use aya::Pod;
 use aya::maps::{MapData, MapType};
+use aya::util::nr_cpus;
 
 use super::pod;
 
@@ -14,11 +15,13 @@ use super::pod;
 /// the kernel returns whole buckets only.
 const BATCH_SIZE: u32 = 4096;
 
-/// The command `BPF_MAP_LOOKUP_BATCH` of bpf(2).
+/// The commands `BPF_MAP_LOOKUP_BATCH` and `BPF_MAP_UPDATE_BATCH` of bpf(2).
 const LOOKUP_BATCH: libc::c_long = 24;
+const UPDATE_BATCH: libc::c_long = 26;
 
-/// The attributes of that command in `union bpf_attr` (linux/bpf.h).
+/// The attributes of these commands in `union bpf_attr` (linux/bpf.h).
 #[repr(C)]
+#[derive(Default)]
 struct Attributes {
     in_batch: u64,
     out_batch: u64,
@@ -49,17 +52,12 @@ pub(super) fn for_each_entry<K: Pod + Default, V: Pod + Default>(
     })
 }
 
-/// The same with the bytes of keys and values, and also for an array.
+/// The same with the bytes of keys and values, and also for an array. A per-CPU map has the values of all CPUs in one.
 pub(super) fn for_each_raw_entry(
     map: &MapData,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
 ) -> Result<()> {
-    let info = map.info()?;
-    anyhow::ensure!(
-        matches!(info.map_type()?, MapType::Hash | MapType::LruHash | MapType::Array),
-        "the map is of another kind"
-    );
-    let (key_size, value_size) = (info.key_size() as usize, info.value_size() as usize);
+    let (key_size, value_size) = entry_size(map)?;
     let [mut keys, mut values] = [key_size, value_size].map(|size| vec![0; size * BATCH_SIZE as usize]);
     let mut cursor = None;
     loop {
@@ -71,6 +69,69 @@ pub(super) fn for_each_raw_entry(
         }
         cursor = next;
     }
+}
+
+/// The sizes of a key and a value in a batch.
+fn entry_size(map: &MapData) -> Result<(usize, usize)> {
+    let info = map.info()?;
+    let (key, value) = (info.key_size() as usize, info.value_size() as usize);
+    match info.map_type()? {
+        MapType::Hash | MapType::LruHash | MapType::Array => Ok((key, value)),
+        MapType::PerCpuHash | MapType::PerCpuArray => Ok((key, value.next_multiple_of(8) * possible_cpus()?)),
+        _ => anyhow::bail!("the map is of another kind"),
+    }
+}
+
+pub(super) fn possible_cpus() -> Result<usize> {
+    nr_cpus().map_err(|(what, error)| anyhow::Error::new(error).context(what))
+}
+
+/// All entries of a map.
+#[derive(Default)]
+pub(super) struct Entries {
+    count: u32,
+    keys: Vec<u8>,
+    values: Vec<u8>,
+}
+
+pub(super) fn read_all(map: &MapData) -> Result<Entries> {
+    let mut entries = Entries::default();
+    for_each_raw_entry(map, |key, value| {
+        entries.count += 1;
+        entries.keys.extend(key);
+        entries.values.extend(value);
+        Ok(())
+    })?;
+    Ok(entries)
+}
+
+impl Entries {
+    pub(super) fn write_to(&self, map: &MapData) -> Result<()> {
+        let ((key_size, value_size), count) = (entry_size(map)?, self.count as usize);
+        anyhow::ensure!(
+            (self.keys.len(), self.values.len()) == (count * key_size, count * value_size),
+            "the map's entries have another size"
+        );
+        let mut attributes = Attributes {
+            keys: self.keys.as_ptr() as u64,
+            values: self.values.as_ptr() as u64,
+            count: self.count,
+            map_fd: map.fd().as_fd().as_raw_fd().cast_unsigned(),
+            ..Attributes::default()
+        };
+        // SAFETY: the kernel reads `count` keys and values of the map's sizes, and the buffers have as many.
+        unsafe { call(UPDATE_BATCH, &mut attributes) }.context("writing a batch")
+    }
+}
+
+/// # Safety
+/// The buffers that the attributes point to must have room for `count` entries of the map.
+unsafe fn call(command: libc::c_long, attributes: &mut Attributes) -> io::Result<()> {
+    // SAFETY: the attributes live until the call returns, and the caller answers for the buffers.
+    let done = unsafe {
+        libc::syscall(libc::SYS_bpf, command, std::ptr::from_mut(attributes), size_of::<Attributes>())
+    };
+    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Reads the entries after `cursor`. Returns their number, and the next cursor if there are more entries.
@@ -88,25 +149,13 @@ fn read_batch(
         values: values.as_mut_ptr() as u64,
         count: BATCH_SIZE,
         map_fd: map.fd().as_fd().as_raw_fd().cast_unsigned(),
-        elem_flags: 0,
-        flags: 0,
+        ..Attributes::default()
     };
-    // SAFETY: the attributes and the buffers that they point to live until the call returns. The kernel writes at most
-    // `count` keys and values of the map's sizes, for which the only caller has made room.
-    let done = unsafe {
-        libc::syscall(
-            libc::SYS_bpf,
-            LOOKUP_BATCH,
-            std::ptr::from_mut(&mut attributes),
-            size_of::<Attributes>(),
-        )
-    };
-    if done == 0 {
-        return Ok((attributes.count as usize, Some(next)));
-    }
-    match io::Error::last_os_error() {
+    // SAFETY: the kernel writes at most `count` keys and values of the map's sizes, for which the only caller has made room.
+    match unsafe { call(LOOKUP_BATCH, &mut attributes) } {
+        Ok(()) => Ok((attributes.count as usize, Some(next))),
         // These are the last entries.
-        error if error.kind() == io::ErrorKind::NotFound => Ok((attributes.count as usize, None)),
-        error => Err(error),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((attributes.count as usize, None)),
+        Err(error) => Err(error),
     }
 }

@@ -9,7 +9,8 @@ use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
-use overlay_abi::{ABI_VERSION, map};
+use overlay_abi::{ABI_VERSION, SAME_LAYOUTS, map};
+use tracing::warn;
 
 use super::links::remove_filters;
 use super::{ALL_PROGRAMS, program_name};
@@ -19,10 +20,65 @@ const FORMER_PROGRAMS: [&str; 1] = ["tc_local"];
 
 /// The directory of the links' pins.
 pub(super) const LINKS: &str = "links";
+/// The directory of the maps' pins, in that of a version.
+pub(super) const MAPS: &str = "maps";
+/// The directory of [`Staging`].
+const STAGING: &str = "overlayd-staging";
+
+/// Maps that are set aside get a version from this one on. So every release removes them once it has replaced their programs.
+pub(super) const SET_ASIDE: u32 = 1000;
 
 /// Returns the directory name for the pinned maps of one ABI version.
 pub(super) fn version_dir(abi: u32) -> String {
     format!("v{abi}")
+}
+
+/// Returns the directory of one version's pinned maps.
+pub(super) fn map_pins(dir: &Path, abi: u32) -> PathBuf {
+    dir.join(version_dir(abi)).join(MAPS)
+}
+
+/// Returns the version under which this agent pins its maps. Maps with the same layouts stay where an earlier release has made
+/// them, so an upgrade and the way back copy no flows.
+pub(super) fn own_version(dir: &Path) -> u32 {
+    let exists = |abi| map_pins(dir, abi).exists();
+    SAME_LAYOUTS.filter(|earlier| exists(*earlier) && !exists(ABI_VERSION)).unwrap_or(ABI_VERSION)
+}
+
+/// Gives the maps of a version one that no agent has, and returns it.
+pub(super) fn set_aside(dir: &Path, abi: u32) -> Result<u32> {
+    let folder = |abi| dir.join(version_dir(abi));
+    let aside = (SET_ASIDE..u32::MAX).find(|aside| !folder(*aside).exists()).context("no name is free")?;
+    fs::rename(folder(abi), folder(aside)).with_context(|| format!("moving {}", folder(abi).display()))?;
+    Ok(aside)
+}
+
+/// A directory for pins that are needed only for a moment. It is removed with this value.
+pub(super) struct Staging(PathBuf);
+
+impl Staging {
+    pub(super) fn new(dir: &Path) -> Result<Self> {
+        let path = dir.join(STAGING);
+        // An agent may have been killed.
+        drop(Self(path.clone()));
+        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
+        Ok(Self(path))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Staging {
+    fn drop(&mut self) {
+        match fs::remove_dir_all(&self.0) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                warn!(%error, folder = %self.0.display(), "cannot remove pins");
+            }
+            _ => {}
+        }
+    }
 }
 
 /// Ensures that `dir` is a directory on a bpffs. If it is on another file system, a bpffs is mounted on it. Below
@@ -61,11 +117,12 @@ pub fn remove(dir: &Path) -> Result<Vec<PathBuf>> {
         Err(Errno::ENOENT | Errno::ENOTDIR) => return Ok(Vec::new()),
         Err(error) => return Err(error).with_context(|| format!("reading {}", dir.display())),
     }
+    drop(Staging(dir.join(STAGING)));
     let mut left = Vec::new();
     // "links" is sorted before the versions.
     for (name, path) in entries(dir)? {
         left.extend(match abi_of(&name) {
-            Some(abi) => remove_version(&path, abi)?,
+            Some(abi) => remove_version(dir, abi)?,
             None if name == LINKS && is_folder(&path) => remove_pins(&path, is_link)?,
             None => vec![path],
         });
@@ -77,14 +134,17 @@ pub fn remove(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Removes the pinned maps of all other ABI versions below `dir`, and returns the names of their directories.
 pub(super) fn remove_other_versions(dir: &Path, abi: u32) -> Result<Vec<String>> {
     let mut removed = Vec::new();
-    for (name, path) in entries(dir)? {
-        if let Some(other) = abi_of(&name).filter(|other| *other != abi)
-            && remove_version(&path, other)?.is_empty()
-        {
-            removed.push(name);
+    for other in versions(dir)? {
+        if other != abi && remove_version(dir, other)?.is_empty() {
+            removed.push(version_dir(other));
         }
     }
     Ok(removed)
+}
+
+/// Returns the versions that have a directory below `dir`.
+pub(super) fn versions(dir: &Path) -> Result<Vec<u32>> {
+    Ok(entries(dir)?.keys().filter_map(|name| abi_of(name)).collect())
 }
 
 fn abi_of(folder: &str) -> Option<u32> {
@@ -97,10 +157,10 @@ fn is_link(pin: &str) -> bool {
 }
 
 /// Removes the directory of one ABI version, and returns what is left of it.
-fn remove_version(folder: &Path, abi: u32) -> Result<Vec<PathBuf>> {
-    let maps = folder.join("maps");
+pub(super) fn remove_version(dir: &Path, abi: u32) -> Result<Vec<PathBuf>> {
+    let (folder, maps) = (&dir.join(version_dir(abi)), map_pins(dir, abi));
     if !is_folder(folder) || !is_folder(&maps) {
-        return Ok(vec![folder.to_owned()]);
+        return Ok(vec![folder.clone()]);
     }
     // Another release has maps that this one does not know. All releases have these two, and use capital letters.
     let is_other_release =

@@ -55,13 +55,17 @@ impl PacketEvents {
         let data = |name| tables::duplicate(ebpf, name);
         let send_probe =
             ebpf.program(program::SEND_PROBE).context("the BPF object lacks a program")?.info()?;
-        Ok(Self {
+        let mut events = Self {
             watch: Map::Array(data(WATCH)?).try_into()?,
             ring: Map::RingBuf(data(EVENTS)?).try_into()?,
             lost: Map::PerCpuArray(data(EVENTS_LOST)?).try_into()?,
             lost_before: 0,
             send_probe: SchedClassifier::from_program_info(send_probe, program::SEND_PROBE.into())?,
-        })
+        };
+        // Programs that were taken over may have reported to an earlier agent.
+        events.take();
+        events.take_lost()?;
+        Ok(events)
     }
 
     /// Makes the programs report these packets and no others, for the next ten seconds.

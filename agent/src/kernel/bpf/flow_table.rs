@@ -1,49 +1,22 @@
-//! The size of the flow table, and the flows that did not fit.
+//! The state of the flow table, and the flows that did not fit.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, Map, MapData, MapInfo};
-use nix::sys::sysinfo::sysinfo;
 use overlay::flows::FlowUser;
 use overlay::model::{MacAddr, Vni};
 use overlay_abi::LocalEndpoint;
-use overlay_abi::map::{
-    AFFINITY, AFFINITY_SIZE, FLOW_QUEUE, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_RESERVE, FRAGMENTS,
-    FRAGMENTS_SIZE, MIN_FLOWS,
-};
+use overlay_abi::map::{FLOW_QUEUE, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_RESERVE};
 use overlay_abi::services::{FlowShare, FlowTable, share};
 
 use super::encode::Encode as _;
 use super::{batch, mmap};
 
-/// The host's memory for each flow, in bytes. A flow itself takes about 250.
-const MEMORY_PER_FLOW: u64 = 16 * 1024;
-const MAX_FLOWS: u64 = 1 << 22;
-/// Each CPU sets up to 128 entries of an LRU map aside, so a smaller one would forget early.
-const MIN_LRU_SIZE: u32 = 4096;
-
-/// Returns how many flows the table of this host should hold.
-///
-/// # Errors
-/// The kernel does not tell the size of the memory.
-pub fn flows_for_memory() -> Result<u32> {
-    let flows = sysinfo().context("reading the size of the memory")?.ram_total() / MEMORY_PER_FLOW;
-    // The kernel makes room for a power of two.
-    let flows = flows.next_power_of_two().clamp(MIN_FLOWS.into(), MAX_FLOWS);
-    Ok(u32::try_from(flows)? - FLOWS_RESERVE)
-}
-
-/// The maps whose sizes follow the number of flows, with these sizes.
-pub(super) fn map_sizes(flows: u32) -> [(&'static str, u32); 4] {
-    let lru = flows.next_power_of_two().max(MIN_LRU_SIZE);
-    [
-        (FLOW_QUEUE, flows),
-        (FLOWS, flows + FLOWS_RESERVE),
-        (AFFINITY, lru.min(AFFINITY_SIZE)),
-        (FRAGMENTS, lru.min(FRAGMENTS_SIZE)),
-    ]
+/// Returns how many flows the table that is pinned in `maps` has room for, if there is one.
+pub(super) fn pinned_size(maps: &Path) -> Option<u32> {
+    Some(MapInfo::from_pin(maps.join(FLOWS)).ok()?.max_entries().saturating_sub(FLOWS_RESERVE))
 }
 
 /// Lets the programs store new flows in the table that is pinned in `maps`, or keeps them from it.

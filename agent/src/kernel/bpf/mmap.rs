@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::c_void;
+use std::io;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 use std::sync::atomic::{Ordering, fence};
@@ -12,6 +13,7 @@ use std::sync::atomic::{Ordering, fence};
 use anyhow::{Context as _, Result, ensure};
 use aya::Pod;
 use aya::maps::MapData;
+use nix::errno::Errno;
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
 /// Mappings begin at a multiple of this many bytes. It is a multiple of every page size that Linux uses.
@@ -49,7 +51,11 @@ pub(super) fn write(array: &MapData, offset: usize, bytes: &[u8]) -> Result<()> 
     let info = array.info()?;
     let size = info.max_entries() as usize * info.value_size() as usize;
     let end = offset + bytes.len();
-    ensure!(end <= size, "the array ends before byte {end}");
+    if end > size {
+        // As the kernel answers for an element beyond the end.
+        return Err(io::Error::from(Errno::E2BIG))
+            .with_context(|| format!("the array ends before byte {end}"));
+    }
     let start = offset - offset % ALIGNMENT;
     let mapping = Mapping::open(array, start, end - start, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE)?;
     // SAFETY: the bytes from `start` to `end` stay mapped until `mapping` is dropped, and belong to nothing else in

@@ -12,41 +12,43 @@ mod encode;
 mod events;
 mod filters;
 mod flow_table;
+mod growth;
 mod handover;
 mod links;
 mod mmap;
 mod next_hops;
+mod object;
 mod observer;
 mod pod;
+mod sizes;
 mod tables;
 mod xdp_sent;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use aya::maps::{MapInfo, PerCpuArray};
-use aya::programs::{ProgramError, ProgramInfo, SchedClassifier, Xdp};
-use aya::{Ebpf, EbpfLoader};
+use aya::Ebpf;
+use aya::maps::{MapData, MapInfo, PerCpuArray};
+use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
 use overlay::lb::{BackendSlot, Region};
+use overlay::model::Affinity;
 use overlay::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
-use overlay_abi::{ABI_VERSION, DropReason, map, program};
+use overlay_abi::{DropReason, map, program};
 
 pub use bpffs::{ensure_bpffs, remove};
 pub use echo::{EchoClient, Probes};
 pub use events::{PacketEvents, PacketKinds, Reported};
-pub use flow_table::flows_for_memory;
 use handover::Handover;
 pub use handover::set_aside_other_size;
 pub use next_hops::NextHops;
+use object::load;
 pub use observer::{MapUsage, Observer};
+use sizes::Group;
+pub use sizes::{flow_table_sizes, next_flow_table_size};
 use xdp_sent::XdpSent;
-
-/// The BPF object with all programs, built by `build.rs`.
-static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/overlay-programs"));
 
 /// All programs of the object.
 const ALL_PROGRAMS: [Program; 10] = [
@@ -64,9 +66,6 @@ const ALL_PROGRAMS: [Program; 10] = [
 
 /// The large programs that only nodes with published ports need.
 const ON_DEMAND: [Program; 2] = [Program::TcClient, Program::XdpUnderlay];
-
-/// The maximum number of attempts to load a program; libbpf uses the same number.
-const MAX_LOAD_ATTEMPTS: usize = 5;
 
 /// Returns the name that a program has in the object, in `bpftool` and in the names of pins.
 pub const fn program_name(program: Program) -> &'static str {
@@ -92,44 +91,29 @@ pub struct DataPath {
     handover: Handover,
     observer: Arc<Observer>,
     dir: PathBuf,
-    map_pins: PathBuf,
+    /// The version under which the maps are pinned.
+    version: u32,
     link_pins: PathBuf,
 }
 
 impl DataPath {
-    /// Opens the data path with its maps, but without loading the programs. The maps are pinned below
-    /// `dir`/v`ABI_VERSION`/maps. Maps that are already pinned there are used with their content. If there is none, the
-    /// flow table gets room for `flows`.
+    /// Opens the data path with its maps, which are pinned below `dir`. Maps that are already pinned there are used with their
+    /// content. If there is none, the flow table gets room for `flows`. No program is loaded, but those that an earlier agent
+    /// has loaded are taken over if they are the same.
     ///
     /// # Errors
     /// `dir` is not on a bpffs (see [`ensure_bpffs`]), or the kernel refuses a map.
     pub fn open(dir: &Path, flows: u32) -> Result<Self> {
-        let map_pins = dir.join(bpffs::version_dir(ABI_VERSION)).join("maps");
-        let link_pins = dir.join(bpffs::LINKS);
+        let version = bpffs::own_version(dir);
+        let (map_pins, link_pins) = (bpffs::map_pins(dir, version), dir.join(bpffs::LINKS));
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
-        let mut loader = EbpfLoader::new();
-        for (name, size) in flow_table::map_sizes(flows) {
-            loader.map_max_entries(name, size);
-        }
-        let ebpf = loader
-            .default_map_pin_directory(&map_pins)
-            .map_max_entries(map::COUNTERS, tables::counters_for_cpus()?)
-            .load(OBJECT)
-            .context("creating the data path's maps; hint: the agent needs CAP_BPF and CAP_NET_ADMIN, and memory for max_flows")?;
+        let ebpf = object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?;
         flow_table::admit_new_flows(&map_pins, true)?;
-        let handover = Handover::prepare(dir, &ebpf)?;
-        let observer = Arc::new(Observer::of(&ebpf)?);
-        Ok(Self {
-            ebpf,
-            xdp_sent: XdpSent::default(),
-            handover,
-            observer,
-            dir: dir.to_owned(),
-            map_pins,
-            link_pins,
-        })
+        let handover = Handover::prepare(dir, version, &ebpf)?;
+        let (observer, xdp_sent) = (Arc::new(Observer::of(&ebpf)?), XdpSent::of(&ebpf)?);
+        Ok(Self { ebpf, xdp_sent, handover, observer, dir: dir.to_owned(), version, link_pins })
     }
 
     /// Loads all programs. The kernel verifies them, which takes half a second of CPU time.
@@ -176,9 +160,15 @@ impl DataPath {
     /// Writes or removes one entry. Removing an entry that does not exist succeeds.
     ///
     /// # Errors
-    /// The kernel refuses, for example because a map is full.
+    /// The kernel refuses, for example because a map is full at its full size.
     pub fn apply(&mut self, action: &TableAction) -> Result<()> {
-        tables::apply(&mut self.ebpf, action).with_context(|| format!("applying {action:?}"))
+        let applied = match action {
+            TableAction::PutFdb(..) | TableAction::PutNeighbour(..) => {
+                self.write_or_grow(Group::Endpoints, |ebpf| tables::apply(ebpf, action))
+            }
+            _ => tables::apply(&mut self.ebpf, action),
+        };
+        applied.with_context(|| format!("applying {action:?}"))
     }
 
     /// Reads the tables of services, without the content of the Maglev tables.
@@ -195,7 +185,11 @@ impl DataPath {
     /// # Errors
     /// As for [`DataPath::apply`].
     pub fn apply_service(&mut self, action: &ServiceAction) -> Result<()> {
-        tables::apply_service(&mut self.ebpf, action)
+        if matches!(action, ServiceAction::PutService(_, service) if service.affinity != Affinity::None) {
+            self.grow(Group::Affinity)?;
+        }
+        let flows_follow = self.needs_handover();
+        self.write_or_grow(Group::Services, |ebpf| tables::apply_service(ebpf, action, flows_follow))
     }
 
     /// Returns whether a region of the Maglev tables has these entries.
@@ -266,13 +260,13 @@ impl DataPath {
     /// # Errors
     /// The kernel refuses a pin.
     pub fn repair_pins(&mut self) -> Result<Vec<String>> {
-        fs::create_dir_all(&self.map_pins)
-            .with_context(|| format!("creating {}", self.map_pins.display()))?;
-        fs::create_dir_all(&self.link_pins)
-            .with_context(|| format!("creating {}", self.link_pins.display()))?;
+        let map_pins = bpffs::map_pins(&self.dir, self.version);
+        for path in [&map_pins, &self.link_pins] {
+            fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
+        }
         let mut repaired = Vec::new();
         for name in map::ALL {
-            let path = self.map_pins.join(name);
+            let path = map_pins.join(name);
             let map = tables::map(&self.ebpf, name)?;
             let pinned = MapInfo::from_pin(&path).map(|info| info.id()).ok();
             if pinned == Some(tables::id(map)?) {
@@ -294,7 +288,7 @@ impl DataPath {
     /// The directories cannot be listed or removed.
     pub fn remove_other_versions(&mut self) -> Result<Vec<String>> {
         self.handover = Handover::default();
-        bpffs::remove_other_versions(&self.dir, ABI_VERSION)
+        bpffs::remove_other_versions(&self.dir, self.version)
     }
 
     /// Returns the kernel's information about a loaded program.
@@ -323,31 +317,13 @@ impl DataPath {
     pub fn xdp(&mut self, program: Program) -> Result<&mut Xdp> {
         Ok(program_mut(&mut self.ebpf, program)?.try_into()?)
     }
+
+    fn map_data(&self, name: &str) -> Result<&MapData> {
+        tables::data(tables::map(&self.ebpf, name)?)
+    }
 }
 
 fn program_mut(ebpf: &mut Ebpf, program: Program) -> Result<&mut aya::programs::Program> {
     let name = program_name(program);
     ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))
-}
-
-/// Loads a program unless it is loaded, and tries again if the kernel interrupts the verification because the thread got a
-/// signal (`EAGAIN`, kernel/bpf/verifier.c).
-fn load(ebpf: &mut Ebpf, name: &str) -> Result<()> {
-    let program = ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))?;
-    let mut attempts = 0;
-    while program.fd().is_err() {
-        attempts += 1;
-        let loaded = match &mut *program {
-            aya::programs::Program::Xdp(xdp) => xdp.load(),
-            other => <&mut SchedClassifier>::try_from(other)?.load(),
-        };
-        match loaded {
-            Err(ProgramError::LoadError { io_error, .. })
-                if io_error.kind() == ErrorKind::WouldBlock && attempts < MAX_LOAD_ATTEMPTS => {}
-            result => result.with_context(|| {
-                format!("loading the BPF program {name}; hint: it needs the verifier of Linux 6.1 or later")
-            })?,
-        }
-    }
-    Ok(())
 }

@@ -6,18 +6,21 @@ mod usage;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::fd::AsFd as _;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
-use aya::maps::{HashMap, Map, MapData, MapError};
+use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use overlay::flows::{Backend, BackendIndex, FlowEntry, FlowUser};
 use overlay::lb::{BackendSlot, ServiceSlot};
 use overlay::model::ServiceId;
 use overlay::reconcile::tables::{BackendEntry, ServiceEntry};
 use overlay::traffic::{Counts, Traffic};
 use overlay_abi::DropReason;
-use overlay_abi::map::{BACKENDS, COUNTERS, ENDPOINTS, FLOW_SHARES, FLOWS, SERVICE_DROPS, SERVICES};
-use overlay_abi::services::{Counter, Flow, FlowKey};
+use overlay_abi::map::{
+    BACKENDS, COUNTERS, ENDPOINTS, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_REFUSED, SERVICE_DROPS, SERVICES,
+};
+use overlay_abi::services::{Counter, Flow, FlowKey, FlowTable};
 
 pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot};
@@ -25,22 +28,28 @@ use super::{batch, flow_table, tables};
 use crate::clock;
 
 /// Reads flows and counters, and deletes flows. Its methods block, for up to a second.
-pub struct Observer {
+pub struct Observer(Mutex<Arc<Maps>>);
+
+struct Maps {
     flows: MapData,
+    flow_table: Map,
+    flows_refused: Map,
     flow_shares: MapData,
     endpoints: MapData,
     services: MapData,
     backends: MapData,
     counters: Map,
     service_drops: Map,
-    hash_maps: Vec<(&'static str, MapData)>,
+    hash_maps: Vec<MapData>,
 }
 
-impl Observer {
-    pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
+impl Maps {
+    fn of(ebpf: &Ebpf) -> Result<Self> {
         let data = |name| tables::duplicate(ebpf, name);
         Ok(Self {
             flows: data(FLOWS)?,
+            flow_table: Map::Array(data(FLOW_TABLE)?),
+            flows_refused: Map::Array(data(FLOWS_REFUSED)?),
             flow_shares: data(FLOW_SHARES)?,
             endpoints: data(ENDPOINTS)?,
             services: data(SERVICES)?,
@@ -49,6 +58,30 @@ impl Observer {
             service_drops: Map::PerCpuHashMap(data(SERVICE_DROPS)?),
             hash_maps: usage::hash_maps(ebpf)?,
         })
+    }
+}
+
+impl Observer {
+    pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
+        Ok(Self(Mutex::new(Arc::new(Maps::of(ebpf)?))))
+    }
+
+    /// Reads the maps of this object from now on.
+    pub(super) fn follow(&self, ebpf: &Ebpf) -> Result<()> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(Maps::of(ebpf)?);
+        Ok(())
+    }
+
+    fn maps(&self) -> Arc<Maps> {
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Returns the size and state of the flow table. This does not block.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn flow_table(&self) -> Result<FlowTable> {
+        Ok(Array::try_from(&self.maps().flow_table)?.get(&0, 0)?)
     }
 
     /// Reads the backends to which flows can refer.
@@ -92,7 +125,7 @@ impl Observer {
         &self,
         slots: impl IntoIterator<Item = BackendSlot>,
     ) -> Result<BTreeMap<BackendSlot, Counter>> {
-        tables::counters(&self.counters, slots)
+        tables::counters(&self.maps().counters, slots)
     }
 
     /// Returns the number of packets that this node dropped, by service and reason, summed over all CPUs, since each
@@ -101,17 +134,23 @@ impl Observer {
     /// # Errors
     /// The map cannot be read, or holds a value that no program of this version writes.
     pub fn service_drops(&self) -> Result<BTreeMap<(ServiceSlot, DropReason), u64>> {
-        tables::service_drops(&self.service_drops)
+        tables::service_drops(&self.maps().service_drops)
     }
 
     fn service_ids(&self) -> Result<BTreeMap<ServiceSlot, ServiceId>> {
-        tables::elements(&self.services, SERVICES, tables::is_present, decode_slot, |raw| {
+        tables::elements(&self.maps().services, SERVICES, tables::is_present, decode_slot, |raw| {
             Ok(ServiceEntry::decode(raw)?.service)
         })
     }
 
     fn backend_entries(&self) -> Result<BTreeMap<BackendSlot, BackendEntry>> {
-        tables::elements(&self.backends, BACKENDS, tables::is_backend, decode_slot, BackendEntry::decode)
+        tables::elements(
+            &self.maps().backends,
+            BACKENDS,
+            tables::is_backend,
+            decode_slot,
+            BackendEntry::decode,
+        )
     }
 
     /// Returns how many flows were evicted while they were in use, by their users, since the table was created.
@@ -119,7 +158,15 @@ impl Observer {
     /// # Errors
     /// As for [`Observer::backends`].
     pub fn evicted_flows(&self) -> Result<BTreeMap<FlowUser, u64>> {
-        flow_table::evicted(&self.flow_shares, &self.endpoints)
+        flow_table::evicted(&self.maps().flow_shares, &self.maps().endpoints)
+    }
+
+    /// Returns how many new flows have found no place in the table.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn refused_flows(&self) -> Result<u64> {
+        Ok(Array::try_from(&self.maps().flows_refused)?.get(&0, 0)?)
     }
 
     /// Calls `visit` for every flow in the map, also for expired ones.
@@ -139,7 +186,7 @@ impl Observer {
     /// # Errors
     /// As for [`Observer::backends`], or the kernel refuses to delete a flow. Other flows may be deleted already.
     pub fn delete_flows(&self, mut is_selected: impl FnMut(&FlowEntry) -> bool) -> Result<usize> {
-        let fd = self.flows.fd().as_fd().try_clone_to_owned()?;
+        let fd = self.maps().flows.fd().as_fd().try_clone_to_owned()?;
         let mut map: HashMap<_, FlowKey, Flow> = HashMap::try_from(Map::HashMap(MapData::from_fd(fd)?))?;
         let mut deleted = 0;
         self.for_each_entry(|key, flow| {
@@ -161,7 +208,7 @@ impl Observer {
 
     fn for_each_entry(&self, mut visit: impl FnMut(&FlowKey, FlowEntry) -> Result<()>) -> Result<()> {
         let now = clock::since_boot();
-        batch::for_each_entry(&self.flows, |key: &FlowKey, flow: &Flow| {
+        batch::for_each_entry(&self.maps().flows, |key: &FlowKey, flow: &Flow| {
             visit(key, decode_flow(key, flow, now)?)
         })
         .with_context(|| format!("reading the BPF map {FLOWS}"))

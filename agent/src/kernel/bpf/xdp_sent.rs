@@ -21,7 +21,6 @@ const TRACEPOINTS: [(&str, &str); 3] = [
 const SAMPLE: u64 = 32;
 
 /// What the last look at the counters has shown.
-#[derive(Default)]
 pub(super) struct XdpSent {
     is_watched: bool,
     /// Packets that were sent, and those that were lost.
@@ -29,6 +28,15 @@ pub(super) struct XdpSent {
 }
 
 impl XdpSent {
+    pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
+        Ok(Self { is_watched: false, seen: counts(ebpf)? })
+    }
+
+    /// The tracepoints' programs have gone with their object.
+    pub(super) const fn forget_tracepoints(&mut self) {
+        self.is_watched = false;
+    }
+
     /// Starts to count losses. Without that, the node works too, so an error is only logged.
     pub(super) fn watch(&mut self, ebpf: &mut Ebpf) {
         if self.is_watched {
@@ -45,9 +53,7 @@ impl XdpSent {
 
     /// See [`super::DataPath::xdp_losses`].
     pub(super) fn losses(&mut self, ebpf: &Ebpf) -> Result<Option<String>> {
-        let counts: PerCpuArray<_, abi::XdpSent> = PerCpuArray::try_from(tables::map(ebpf, map::XDP_SENT)?)?;
-        let counts = counts.get(&0, 0).context("reading the BPF map XDP_SENT")?;
-        let now = counts.iter().fold((0, 0), |(sent, lost), cpu| (sent + cpu.packets, lost + cpu.lost));
+        let now = counts(ebpf)?;
         let (sent, lost) = (now.0 - self.seen.0, now.1 - self.seen.1);
         if sent < SAMPLE {
             return Ok(None);
@@ -55,6 +61,12 @@ impl XdpSent {
         self.seen = now;
         Ok((lost > sent / 2).then(|| format!("lost {lost} of the last {sent} packets that XDP sent")))
     }
+}
+
+fn counts(ebpf: &Ebpf) -> Result<(u64, u64)> {
+    let counts: PerCpuArray<_, abi::XdpSent> = PerCpuArray::try_from(tables::map(ebpf, map::XDP_SENT)?)?;
+    let counts = counts.get(&0, 0).context("reading the BPF map XDP_SENT")?;
+    Ok(counts.iter().fold((0, 0), |(sent, lost), cpu| (sent + cpu.packets, lost + cpu.lost)))
 }
 
 fn attach(ebpf: &mut Ebpf, program: &str, tracepoint: &str) -> Result<()> {

@@ -37,7 +37,7 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
         paths: doctor::paths(&state).into_values().collect(),
         drops,
         dns: counters::read().collect(),
-        maps: context.observer.usage(flows.live)?,
+        maps: context.observer.usage(flows.live, context.config.max_flows)?,
         evicted_flows: context.observer.evicted_total()?,
         ..Reading::default()
     };

@@ -57,7 +57,7 @@ pub fn run(ctx: &XdpContext) -> xdp_action::Type {
 }
 
 #[inline(always)]
-fn forward(ctx: &XdpContext) -> xdp_action::Type {
+pub fn forward(ctx: &XdpContext) -> xdp_action::Type {
     // Each address family has its own copy of the code, because the compiler knows most bytes of an IPv4 address.
     match xdp::load(ctx, 12).map(u16::from_be) {
         Some(ethernet::IPV4) if xdp_snat_reply::is_vxlan(ctx, true) => xdp_snat_reply::forward4(ctx),
@@ -135,7 +135,7 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize, ethertype: u16) 
 fn select_backend(packet: &ClientPacket) -> Option<Selected> {
     let transport = packet.transport();
     let snat = select::has_snat(packet.port);
-    let (slot, snat_port) = match select::known_backend(&packet.key, &transport, snat) {
+    let (slot, snat_port) = match select::known_backend(&packet.key, &transport, packet.port, snat) {
         // tc finds the port for a new flow with SNAT.
         (0, _) if !snat && maps::is_host_address(packet.key.destination) => {
             (select::new_backend(&packet.key, &transport, packet.port, false), 0)
@@ -154,8 +154,8 @@ impl ClientPacket {
 }
 
 /// Puts this node's address and `port` in the client's place. False if another client has that port by now; the packet is unchanged
-/// then, and tc finds another port.
-#[inline(always)]
+/// then, and tc finds another port. Not inlined, so that its data is on the stack only with SNAT.
+#[inline(never)]
 fn translate(ctx: &XdpContext, packet: &ClientPacket, port: u16) -> bool {
     let key = &packet.key;
     let (v4, udp) = (packet.ethertype == ethernet::IPV4, key.protocol == ip::protocol::UDP);

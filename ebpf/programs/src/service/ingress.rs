@@ -116,7 +116,7 @@ extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_t
     let asked = (loopback::replace(packet.ip().destination()), packet.transport.destination_port);
     packet.key = FlowKey::new(scope::INGRESS, 0, packet.transport.protocol, packet.source(), asked);
     let snat = select::has_snat(port) || from_this_host;
-    let (slot, snat_port) = select::known_backend(&packet.key, &packet.transport, snat);
+    let (slot, snat_port) = select::known_backend(&packet.key, &packet.transport, port, snat);
     if slot != 0 {
         (packet.snat, packet.snat_port) = (snat_port != 0, snat_port);
         return slot;
@@ -126,7 +126,7 @@ extern "C" fn find_backend(packet: *mut PacketContext, port: *const Port, from_t
 }
 
 /// Rejects a packet of a service that has no backend for it. `slot` is 0 or [`BACKEND_GONE`]; in the second case the flow ends.
-#[inline(never)]
+#[inline(always)]
 pub fn reject_without_backend(
     ctx: &TcContext,
     packet: &PacketContext,

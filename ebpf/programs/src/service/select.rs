@@ -3,7 +3,9 @@
 //! A flow with SNAT has an entry in scope [`scope::SNAT_REPLY`], because its replies return here. If it kept its client's port,
 //! that entry is the only one, and the lookup goes through it.
 
-use overlay_abi::services::{AffinityKey, Backend, Flow, FlowKey, Port, Service, port_flag, scope};
+use overlay_abi::services::{
+    AffinityKey, Backend, Flow, FlowKey, Port, Service, port_flag, scope, service_flag,
+};
 use overlay_abi::{Address, Mac, gateway_mac, ingress_mac};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
@@ -41,24 +43,29 @@ pub fn has_snat(port: &Port) -> bool {
 /// The slot of the backend that a known flow has; 0 if the flow is new, or [`BACKEND_GONE`]. With it comes the port that SNAT has
 /// given to the client, or 0. `snat` says whether new flows get SNAT: then the SNAT entry is likely and is looked up first.
 #[inline(always)]
-pub fn known_backend(key: &FlowKey, transport: &Transport, snat: bool) -> (u32, u16) {
+pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bool) -> (u32, u16) {
     if snat && let slot @ 1.. = known_by_snat_entry(key, transport, snat) {
         return (slot, key.source_port);
     }
     if let Some(flow) = flow::find(key, transport.now) {
-        let port = flow.port;
+        let snat_port = flow.port;
         if !flow::is_reopened(flow, transport)
             && let slot @ 1.. = backend_of(flow, transport)
         {
-            return (slot, port);
+            return (slot, snat_port);
         }
         // A new flow replaces this one. Its SYN stores nothing, so the packets after the SYN would still find the old entry.
         maps::delete_flow(key);
     }
-    if snat {
+    if snat || never_had_snat(port) {
         return (0, 0);
     }
     (known_by_snat_entry(key, transport, snat), key.source_port)
+}
+
+#[inline(always)]
+fn never_had_snat(port: &Port) -> bool {
+    maps::service(port.service).is_some_and(|service| service.flags & service_flag::NEVER_SNAT != 0)
 }
 
 /// The key of the replies to a client that kept its own port.

@@ -1,7 +1,7 @@
 //! The flow table, and who may keep how many flows in it.
 //!
 //! While the table has room, everybody may use it. When it is full, each new flow takes the place of an old one. FLOW_QUEUE has the
-//! places of all flows, oldest first. The first one goes that nobody needs. If there is none among the oldest, a user with less than
+//! places of all flows, oldest first. The first one goes that nobody needs. If there is none among the oldest and a sample of the others, a user with less than
 //! its share takes the place of one with more, and all others one of their own. A new flow that finds no place is not stored. So
 //! neither a container with many connections nor a flood of packets ends the connections of others.
 
@@ -21,6 +21,8 @@ static FLOW_QUEUE: Array<FlowPlace> = Array::pinned(MIN_FLOWS, 0);
 static FLOW_TABLE: Array<FlowTable> = Array::pinned(1, 0);
 #[map]
 static FLOW_SHARES: Array<FlowShare> = Array::pinned(FLOW_SHARES_SIZE, BPF_F_MMAPABLE);
+#[map]
+static FLOWS_REFUSED: Array<u64> = Array::with_max_entries(1, 0);
 
 /// The flow that is about to be stored. A global function takes no references that could be a map's key.
 struct NewFlow {
@@ -33,14 +35,19 @@ static NEW_FLOW: PerCpuArray<NewFlow> = PerCpuArray::with_max_entries(1, 0);
 
 /// How many places a new flow tries.
 const TRIES: u32 = 128;
+/// The first try that skips places.
+const FIRST_SKIPPING: u32 = 16;
 /// The first try that may end a connection.
 const FIRST_EVICTING: u32 = 64;
 
 /// Stores a flow. It is not stored if there is no place or no memory for it.
 #[inline(always)]
 pub fn put(key: &FlowKey, flow: &Flow) {
-    if !claim(key, flow) {
-        overwrite(key, flow);
+    // With this copy, the caller needs none on its stack.
+    if !claim(key, flow)
+        && let Some(new) = new_flow()
+    {
+        overwrite(key, &new.flow);
     }
 }
 
@@ -54,7 +61,11 @@ pub fn overwrite(key: &FlowKey, flow: &Flow) {
 #[inline(always)]
 pub fn claim(key: &FlowKey, flow: &Flow) -> bool {
     let Some(new) = new_flow() else { return false };
-    (new.key, new.flow) = (*key, *flow);
+    // SAFETY: all are valid, and no caller passes the new flow itself. An assignment would copy through the stack.
+    unsafe {
+        core::ptr::copy_nonoverlapping(key, &raw mut new.key, 1);
+        core::ptr::copy_nonoverlapping(flow, &raw mut new.flow, 1);
+    }
     claim_new_flow()
 }
 
@@ -77,8 +88,20 @@ extern "C" fn claim_new_flow() -> bool {
     let is_placed = (0..TRIES).any(|n| try_place(n));
     if !is_placed {
         maps::delete_flow(key);
+        count_refusal();
     }
     is_placed
+}
+
+/// A table without places is being handed over, and not full.
+#[inline(always)]
+fn count_refusal() {
+    if table().is_some_and(|table| table.size != 0)
+        && let Some(refused) = FLOWS_REFUSED.get_ptr_mut(0)
+    {
+        // SAFETY: the memory is the map's.
+        add(unsafe { &mut *refused }, 1);
+    }
 }
 
 /// Takes the next place for the new flow, unless the flow there stays. Returns whether it did.
@@ -88,7 +111,7 @@ extern "C" fn claim_new_flow() -> bool {
 #[inline(never)]
 extern "C" fn try_place(n: u32) -> bool {
     let (Some(NewFlow { key, flow }), Some(table)) = (new_flow(), table()) else { return false };
-    let Some(place) = next_place(table) else { return false };
+    let Some(place) = next_place(table, n) else { return false };
     let is_other = place.key != *key;
     if is_other && is_needed(place, flow.seen) {
         if n < FIRST_EVICTING || !may_evict(table, key, flow, place) {
@@ -109,17 +132,24 @@ extern "C" fn try_place(n: u32) -> bool {
     true
 }
 
-/// The next place. No other program gets the same one until all others had their turn.
+/// The place for try `n`. No other program gets the same one until the queue has gone round.
 #[inline(always)]
-fn next_place(table: &mut FlowTable) -> Option<&'static mut FlowPlace> {
+fn next_place(table: &mut FlowTable, n: u32) -> Option<&'static mut FlowPlace> {
     // The compiler takes the size for changed after the addition.
     let size = table.size;
     if size == 0 {
         return None;
     }
-    let index = add(&mut table.next, 1) % size;
+    let index = add(&mut table.next, step(size, n).cast_signed()) % size;
     // SAFETY: the memory is the map's, and any bytes are a valid place.
     FLOW_QUEUE.get_ptr_mut(index as u32).map(|place| unsafe { &mut *place })
+}
+
+/// How far the queue moves on after try `n`. Connections that began together have places beside each other. Steps that double
+/// pass any number of them, and then sample the whole table before a connection is ended.
+#[inline(always)]
+fn step(size: u64, n: u32) -> u64 {
+    if n < FIRST_SKIPPING || n >= FIRST_EVICTING { 1 } else { (1 << (n - FIRST_SKIPPING)).min(size / 32 + 1) }
 }
 
 /// Whether somebody needs the flow in this place: it has neither ended nor expired, and is more than an attempt.

@@ -26,9 +26,9 @@ const PEERS_SIZE: u32 = 1 << 15;
 const CLIENTS_SIZE: u32 = 1 << 15;
 
 #[map]
-static PEER_NEXT_HOPS: Array<PeerNextHop> = Array::with_max_entries(PEERS_SIZE, 0);
+static PEER_HOPS: Array<PeerNextHop> = Array::with_max_entries(PEERS_SIZE, 0);
 #[map]
-static CLIENT_NEXT_HOPS: Array<ClientNextHop> = Array::with_max_entries(CLIENTS_SIZE, 0);
+static CLIENT_HOPS: Array<ClientNextHop> = Array::with_max_entries(CLIENTS_SIZE, 0);
 /// When a lookup last found no fresh entry; 0 if that never happened.
 #[map]
 static LATEST_MISS: Array<u64> = Array::with_max_entries(1, 0);
@@ -106,14 +106,14 @@ fn hash(from: &Address, to: &Address) -> u32 {
 fn peer(hash: u32) -> Option<&'static mut PeerNextHop> {
     let index = hash >> (32 - PEERS_SIZE.trailing_zeros());
     // SAFETY: any bytes are a valid value. Where two CPUs write at once, packets go astray until the next renewal at worst.
-    PEER_NEXT_HOPS.get_ptr_mut(index).map(|hop| unsafe { &mut *hop })
+    PEER_HOPS.get_ptr_mut(index).map(|hop| unsafe { &mut *hop })
 }
 
 #[inline(always)]
 fn client(hash: u32) -> Option<&'static mut ClientNextHop> {
     let index = hash >> (32 - CLIENTS_SIZE.trailing_zeros());
     // SAFETY: as in `peer`.
-    CLIENT_NEXT_HOPS.get_ptr_mut(index).map(|hop| unsafe { &mut *hop })
+    CLIENT_HOPS.get_ptr_mut(index).map(|hop| unsafe { &mut *hop })
 }
 
 #[inline(always)]

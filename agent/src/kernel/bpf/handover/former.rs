@@ -17,8 +17,9 @@ use overlay_abi::services::{
 use tracing::{info, warn};
 
 use super::layout::Layout;
-use super::{SET_ASIDE, carry_program, releases};
+use super::{carry_program, releases};
 use crate::clock;
+use crate::kernel::bpf::bpffs::SET_ASIDE;
 use crate::kernel::bpf::encode::decode_flow;
 use crate::kernel::bpf::{batch, flow_table, mmap, pod, tables};
 

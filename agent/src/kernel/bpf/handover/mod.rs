@@ -14,7 +14,7 @@ mod former;
 mod layout;
 mod releases;
 
-use std::fs;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -22,33 +22,34 @@ use aya::Ebpf;
 use aya::maps::MapInfo;
 use aya::programs::SchedClassifier;
 use overlay::config::FlowTimeouts;
-use overlay_abi::{ABI_VERSION, map, program};
+use overlay_abi::{map, program};
 use tracing::{info, warn};
 
-use super::{DataPath, bpffs, tables};
+use super::{DataPath, bpffs, flow_table, tables};
 use former::FormerMaps;
 use layout::Layout;
 
-/// Maps of another size get a version from this one on. So every release removes them once it has replaced their programs.
-const SET_ASIDE: u32 = 1000;
-
-/// Makes the maps that are pinned below `dir` former ones, unless their table holds this number of flows. The kernel cannot
-/// resize a map.
+/// Makes the maps that are pinned below `dir` former ones, unless their flow table has one of these sizes. Returns the size for a
+/// new table, which is that of the former ones if it can be.
 ///
 /// # Errors
 /// The pins cannot be moved.
-pub fn set_aside_other_size(dir: &Path, flows: u32) -> Result<()> {
-    let folder = |version| dir.join(bpffs::version_dir(version));
-    let own = folder(ABI_VERSION);
-    let differs = |name, size| {
-        MapInfo::from_pin(own.join("maps").join(name)).is_ok_and(|map| map.max_entries() != size)
-    };
-    if !differs(map::FLOW_QUEUE, flows) && !differs(map::FLOWS, flows + map::FLOWS_RESERVE) {
-        return Ok(());
+pub fn set_aside_other_size(dir: &Path, sizes: &RangeInclusive<u32>) -> Result<u32> {
+    let own = bpffs::own_version(dir);
+    let size = |version| flow_table::pinned_size(&bpffs::map_pins(dir, version));
+    let places =
+        MapInfo::from_pin(bpffs::map_pins(dir, own).join(map::FLOW_QUEUE)).ok().map(|map| map.max_entries());
+    match (size(own), places) {
+        (None, None) => {}
+        (Some(flows), None) | (None, Some(flows)) if sizes.contains(&flows) => return Ok(flows),
+        (Some(flows), Some(places)) if flows == places && sizes.contains(&flows) => return Ok(flows),
+        _ => {
+            info!("the flow table gets another size");
+            bpffs::set_aside(dir, own)?;
+        }
     }
-    info!(flows, "the flow table gets another size");
-    let aside = (SET_ASIDE..u32::MAX).map(folder).find(|aside| !aside.exists()).context("no name is free")?;
-    fs::rename(&own, &aside).with_context(|| format!("moving {} to {}", own.display(), aside.display()))
+    let former = bpffs::versions(dir)?.into_iter().filter_map(size).max().unwrap_or(0);
+    Ok(former.clamp(*sizes.start(), *sizes.end()))
 }
 
 /// The former maps whose programs may still run.
@@ -57,18 +58,14 @@ pub(super) struct Handover(Vec<FormerMaps>);
 
 impl Handover {
     /// Finds the former maps below `dir`, and describes the present ones for the agents to come.
-    pub(super) fn prepare(dir: &Path, ebpf: &Ebpf) -> Result<Self> {
+    pub(super) fn prepare(dir: &Path, own: u32, ebpf: &Ebpf) -> Result<Self> {
         Layout::own()
             .write(tables::duplicate(ebpf, map::LAYOUT)?)
             .context("writing to the BPF map LAYOUT")?;
         let mut handover = Self::default();
-        for entry in fs::read_dir(dir)? {
-            let entry = entry?;
-            let maps = entry.path().join("maps");
-            let version = entry.file_name().to_str().and_then(|name| name.strip_prefix('v')?.parse().ok());
-            if let Some(version) = version.filter(|version| *version != ABI_VERSION)
-                && maps.join(map::FLOWS).exists()
-            {
+        for version in bpffs::versions(dir)? {
+            let maps = bpffs::map_pins(dir, version);
+            if version != own && maps.join(map::FLOWS).exists() {
                 handover.0.extend(FormerMaps::open(maps, version).inspect_err(report).ok());
             }
         }

@@ -119,7 +119,7 @@ pub(super) fn backend_identity_3(backend: &Backend) -> ([u8; 16], u32) {
 
 #[cfg(test)]
 mod tests {
-    use overlay_abi::ABI_VERSION;
+    use overlay_abi::SAME_LAYOUTS;
     use overlay_abi::layout::Field;
     use overlay_abi::services::{Flow, FlowTable, state};
 
@@ -135,7 +135,7 @@ mod tests {
                 || unused.contains(&released.name) && Field { name: released.name, ..*own } == *released
         };
         let is_same = own.0.len() == released.0.len() && own.0.iter().zip(&released.0).all(is_kept);
-        assert!(ABI_VERSION != 10 || is_same, "a changed layout needs a new ABI_VERSION");
+        assert!(SAME_LAYOUTS != Some(10) || is_same, "a changed layout needs a new ABI_VERSION");
         for field in released.0.iter().filter(|field| !unused.contains(&field.name)) {
             let name = String::from_utf8_lossy(&field.name);
             assert!(own.find(field).is_some(), "an upgrade would lose {name}: keep its name and size");

@@ -4,13 +4,13 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapData;
 use overlay_abi::map::{
-    BACKENDS, BACKENDS_SIZE, ENDPOINTS, FDB, FLOWS, FLOWS_RESERVE, NEIGHBOURS, NETWORKS, SERVICES,
-    SERVICES_SIZE, VIPS, VTEPS,
+    BACKENDS, BACKENDS_SIZE, ENDPOINTS, ENDPOINTS_SIZE, FDB, FDB_SIZE, FLOWS, NEIGHBOURS, NEIGHBOURS_SIZE,
+    NETWORKS, NETWORKS_SIZE, SERVICES, SERVICES_SIZE, VIPS, VIPS_SIZE, VTEPS, VTEPS_SIZE,
 };
 use overlay_abi::services::FlowShare;
 
 use super::Observer;
-use crate::kernel::bpf::{batch, mmap, tables};
+use crate::kernel::bpf::{batch, flow_table_sizes, mmap, tables};
 
 /// The use of one map.
 pub struct MapUsage {
@@ -18,14 +18,22 @@ pub struct MapUsage {
     pub name: &'static str,
     /// The number of entries.
     pub entries: u64,
-    /// The number of entries that it has room for.
+    /// The number of entries that it has room for at its full size.
     pub capacity: u32,
 }
 
-/// Opens the hash maps whose entries are counted.
-pub(super) fn hash_maps(ebpf: &Ebpf) -> Result<Vec<(&'static str, MapData)>> {
-    let open = |name| Ok((name, tables::duplicate(ebpf, name)?));
-    [NETWORKS, FDB, NEIGHBOURS, VTEPS, ENDPOINTS, VIPS].into_iter().map(open).collect()
+/// The hash maps whose entries are counted, with their full sizes.
+const HASH_MAPS: [(&str, u32); 6] = [
+    (NETWORKS, NETWORKS_SIZE),
+    (FDB, FDB_SIZE),
+    (NEIGHBOURS, NEIGHBOURS_SIZE),
+    (VTEPS, VTEPS_SIZE),
+    (ENDPOINTS, ENDPOINTS_SIZE),
+    (VIPS, VIPS_SIZE),
+];
+
+pub(super) fn hash_maps(ebpf: &Ebpf) -> Result<Vec<MapData>> {
+    HASH_MAPS.into_iter().map(|(name, _)| tables::duplicate(ebpf, name)).collect()
 }
 
 impl Observer {
@@ -33,8 +41,8 @@ impl Observer {
     ///
     /// # Errors
     /// As for [`Observer::backends`].
-    pub fn usage(&self, live_flows: u64) -> Result<Vec<MapUsage>> {
-        let flows = self.flows.info()?.max_entries().saturating_sub(FLOWS_RESERVE);
+    pub fn usage(&self, live_flows: u64, max_flows: Option<u32>) -> Result<Vec<MapUsage>> {
+        let flows = *flow_table_sizes(max_flows)?.end();
         let mut usage = vec![
             MapUsage { name: FLOWS, entries: live_flows, capacity: flows },
             MapUsage { name: SERVICES, entries: self.service_ids()?.len() as u64, capacity: SERVICES_SIZE },
@@ -44,14 +52,14 @@ impl Observer {
                 capacity: BACKENDS_SIZE,
             },
         ];
-        for (name, map) in &self.hash_maps {
+        for ((name, capacity), map) in HASH_MAPS.into_iter().zip(&self.maps().hash_maps) {
             let mut entries = 0;
             batch::for_each_raw_entry(map, |_, _| {
                 entries += 1;
                 Ok(())
             })
             .with_context(|| format!("reading the BPF map {name}"))?;
-            usage.push(MapUsage { name, entries, capacity: map.info()?.max_entries() });
+            usage.push(MapUsage { name, entries, capacity });
         }
         Ok(usage)
     }
@@ -61,6 +69,6 @@ impl Observer {
     /// # Errors
     /// The map cannot be read.
     pub fn evicted_total(&self) -> Result<u64> {
-        Ok(mmap::read::<FlowShare>(&self.flow_shares)?.values().map(|share| share.evicted).sum())
+        Ok(mmap::read::<FlowShare>(&self.maps().flow_shares)?.values().map(|share| share.evicted).sum())
     }
 }

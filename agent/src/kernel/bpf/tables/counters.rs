@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{Map, PerCpuArray, PerCpuHashMap, PerCpuValues};
-use aya::util::nr_cpus;
 use overlay::lb::{BackendSlot, ServiceSlot, Slot as _};
 use overlay_abi::DropReason;
 use overlay_abi::map::{BACKENDS_SIZE, COUNTERS, SERVICE_DROPS};
 use overlay_abi::services::{Counter, ServiceDropKey};
 
+use super::super::batch::possible_cpus;
 use super::super::encode::decode_slot;
 
 /// The most memory that the counters of backends take, in bytes. Each possible CPU has its own, and some virtual
@@ -22,10 +22,6 @@ const COUNTERS_MEMORY: usize = 64 << 20;
 pub(in crate::kernel::bpf) fn counters_for_cpus() -> Result<u32> {
     let backends = COUNTERS_MEMORY / (possible_cpus()? * size_of::<Counter>());
     Ok(u32::try_from(backends)?.min(BACKENDS_SIZE))
-}
-
-fn possible_cpus() -> Result<usize> {
-    nr_cpus().map_err(|(what, error)| anyhow::Error::new(error).context(what))
 }
 
 pub(in crate::kernel::bpf) fn counters(

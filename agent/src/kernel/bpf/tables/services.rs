@@ -50,12 +50,19 @@ pub(in crate::kernel::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
     })
 }
 
-pub(in crate::kernel::bpf) fn apply(ebpf: &mut Ebpf, action: &ServiceAction) -> Result<()> {
+/// `flows_follow` says that flows are still to be carried over from former maps.
+pub(in crate::kernel::bpf) fn apply(
+    ebpf: &mut Ebpf,
+    action: &ServiceAction,
+    flows_follow: bool,
+) -> Result<()> {
     match action {
         ServiceAction::PutBackend(slot, backend) => put_backend(ebpf, slot.get(), &backend.encode()),
         ServiceAction::DeleteBackend(slot) => set(ebpf, BACKENDS, slot.get(), Backend::default()),
         ServiceAction::WriteTable(region, slots) => write_table(ebpf, *region, slots),
-        ServiceAction::PutService(slot, service) => put_service(ebpf, slot.get(), &service.encode()),
+        ServiceAction::PutService(slot, service) => {
+            put_service(ebpf, slot.get(), &service.encode(), flows_follow)
+        }
         ServiceAction::DeleteService(slot) => set(ebpf, SERVICES, slot.get(), Service::default()),
         ServiceAction::PutVip(vni, address, vip) => put(ebpf, VIPS, (*vni, *address).encode(), vip.encode()),
         ServiceAction::DeleteVip(vni, address) => delete::<_, Vip>(ebpf, VIPS, (*vni, *address).encode()),
@@ -102,11 +109,16 @@ fn put_backend(ebpf: &mut Ebpf, slot: u32, backend: &Backend) -> Result<()> {
 }
 
 /// Writes a service's slot. If another service had the slot before, its drop counters are reset first.
-fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service) -> Result<()> {
-    if get::<Service>(ebpf, SERVICES, slot)?.id != service.id {
+fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service, flows_follow: bool) -> Result<()> {
+    let former: Service = get(ebpf, SERVICES, slot)?;
+    let is_new = former.id != service.id;
+    if is_new {
         counters::reset_service_drops(ebpf, slot)?;
     }
-    set(ebpf, SERVICES, slot, *service)
+    let had_snat = if is_new { flows_follow } else { former.flags & service_flag::NEVER_SNAT == 0 };
+    let never_snat =
+        if had_snat || service.flags & service_flag::SNAT != 0 { 0 } else { service_flag::NEVER_SNAT };
+    set(ebpf, SERVICES, slot, Service { flags: service.flags | never_snat, ..*service })
 }
 
 pub(in crate::kernel::bpf) const fn is_backend(backend: &Backend) -> bool {

@@ -1,0 +1,68 @@
+//! Finds out when the flow table should grow, and asks the event loop for that.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use overlay::config::FlowTimeouts;
+use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
+
+use crate::eventloop::Request;
+use crate::kernel::bpf::{Observer, next_flow_table_size};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Counting takes a while. So it waits until new flows have taken one part in so many of the places.
+const RECOUNT_PART: u64 = 8;
+
+/// Lets the table grow whenever live flows fill half of it, until it has room for `most`.
+pub(crate) async fn watch(
+    observer: Arc<Observer>,
+    most: u32,
+    idle: FlowTimeouts,
+    requests: mpsc::Sender<Request>,
+) {
+    if let Err(error) = try_watch(&observer, most, idle, &requests).await {
+        warn!(error = format!("{error:#}"), "the flow table will not grow; hint: set max_flows");
+    }
+}
+
+async fn try_watch(
+    observer: &Arc<Observer>,
+    most: u32,
+    idle: FlowTimeouts,
+    requests: &mpsc::Sender<Request>,
+) -> Result<()> {
+    let mut counted_at = 0;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let table = observer.flow_table()?;
+        if table.size >= u64::from(most) {
+            return Ok(());
+        }
+        if table.next.abs_diff(counted_at) < table.size / RECOUNT_PART {
+            continue;
+        }
+        let observer = Arc::clone(observer);
+        let live = tokio::task::spawn_blocking(move || count_live(&observer, &idle)).await??;
+        counted_at = table.next;
+        if live >= table.size / 2 {
+            let flows = next_flow_table_size(table.size.try_into()?).min(most);
+            let (reply, grown) = oneshot::channel();
+            if requests.send(Request::GrowFlowTable(flows, reply)).await.is_err() {
+                return Ok(());
+            }
+            // The new table may be half full, too. A failure is repeated only after more flows.
+            if grown.await == Ok(true) {
+                counted_at = 0;
+            }
+        }
+    }
+}
+
+fn count_live(observer: &Observer, idle: &FlowTimeouts) -> Result<u64> {
+    let mut live = 0;
+    observer.for_each_flow(|flow| live += u64::from(flow.is_live(idle)))?;
+    Ok(live)
+}
