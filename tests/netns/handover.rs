@@ -146,7 +146,7 @@ pub(crate) fn connections_survive_events(
 }
 
 fn wait_for_one_flow_table(node: &Node) -> Result<()> {
-    eventually("the former maps are removed", TIMEOUT, || {
+    eventually("the former maps are removed", 6 * TIMEOUT, || {
         let tables: Vec<_> = node.pins().into_iter().filter(|pin| pin.ends_with(map::FLOWS)).collect();
         ensure!(tables.len() == 1, "{tables:?}");
         Ok(())

@@ -25,7 +25,7 @@ fn connections_survive_the_growth_of_the_flow_table() {
                 let socket = UdpSocket::bind("0.0.0.0:0")?;
                 Ok(ports.try_for_each(|port| socket.send_to(b"?", (vip, port)).map(drop))?)
             })?;
-            eventually("the table has grown", 3 * TIMEOUT, || {
+            eventually("the table has grown", 6 * TIMEOUT, || {
                 ensure!(flow_table_size(node)? > first, "it has room for {first} flows");
                 Ok(())
             })

@@ -70,6 +70,12 @@ fn open_with(staging: &Staging, map_pins: &Path, sizes: &Sizes, unpinned: &Unpin
     for (name, size) in sizes {
         loader.map_max_entries(name, *size);
     }
+    // aya checks indexes against the size that it was told, also for a map that exists.
+    for name in map::ALL {
+        if let Ok(pinned) = MapInfo::from_pin(map_pins.join(name)) {
+            loader.map_max_entries(name, pinned.max_entries());
+        }
+    }
     // aya uses an existing map only if it has a pin.
     for (number, (name, map)) in unpinned.iter().enumerate() {
         let pin = staging.path().join(number.to_string());
