@@ -6,24 +6,30 @@ use super::Examination;
 use super::text::list;
 use crate::api::{Finding, Place};
 use crate::intent::{Constrained, UnmetConstraint};
-use crate::model::Severity;
+use crate::model::{Name, Severity};
 
 pub(super) fn findings(Examination { intent, view, .. }: &Examination<'_>) -> Vec<Finding> {
-    let constrained = intent.services.values().filter(|service| !service.options.constraints.is_empty());
-    let constrained: BTreeSet<_> = constrained.map(|service| &service.name).collect();
-    let (ignored, mut causes) = (view.only_ignored(), BTreeMap::<_, BTreeSet<_>>::new());
-    let backends = view
-        .endpoints()
-        .filter(|(_, it)| it.service.as_ref().is_some_and(|it| constrained.contains(&it.service)));
-    for (node, endpoint) in ignored.endpoints().chain(backends) {
-        if let Some(unmet) = intent.why_ignored(node, endpoint) {
-            causes.entry(unmet).or_default().insert(endpoint.name.to_string());
+    let services = intent.services.values().filter(|service| !service.options.constraints.is_empty());
+    let services: BTreeSet<_> = services.map(|service| &service.name).collect();
+    let networks = intent.networks.values().filter(|network| !network.options.constraints.is_empty());
+    let networks: BTreeSet<_> = networks.map(|network| network.id).collect();
+    let ignored = view.only_ignored();
+    // The view follows a change of the intent a moment later.
+    let constrained = view.endpoints().filter(|(_, it)| {
+        networks.contains(&it.network) || it.service.as_ref().is_some_and(|it| services.contains(&it.service))
+    });
+    let (mut causes, mut served) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
+    for (node, endpoint) in ignored.endpoints().chain(constrained) {
+        match intent.why_ignored(node, endpoint) {
+            Some(unmet) => causes.entry(unmet).or_default().extend([endpoint.name.to_string()]),
+            None => served.extend(endpoint.service.as_ref().map(|it| &it.service)),
         }
     }
-    causes.into_iter().map(|(unmet, endpoints)| finding(&unmet, Vec::from_iter(endpoints))).collect()
+    causes.into_iter().map(|(unmet, endpoints)| finding(&unmet, Vec::from_iter(endpoints), &served)).collect()
 }
 
-fn finding(unmet: &UnmetConstraint, endpoints: Vec<String>) -> Finding {
+/// `served` has the services that have a backend left.
+fn finding(unmet: &UnmetConstraint, endpoints: Vec<String>, served: &BTreeSet<&Name>) -> Finding {
     let UnmetConstraint { constrained, constraint, hostname } = unmet;
     let summary = format!(
         "{hostname} does not meet the constraint {constraint} of the {constrained}, so the nodes ignore {} there",
@@ -35,6 +41,11 @@ fn finding(unmet: &UnmetConstraint, endpoints: Vec<String>) -> Finding {
             Severity::Error,
             format!("those containers reach no other node in {name}, and get no clients"),
             Place { network: Some(name.to_string()), ..place },
+        ),
+        Constrained::Service(name) if !served.contains(name) => (
+            Severity::Error,
+            format!("{name} has no other backend, so its clients are refused"),
+            Place { service: Some(name.to_string()), ..place },
         ),
         Constrained::Service(name) => (
             Severity::Warning,

@@ -49,14 +49,27 @@ fn other_nodes_ignore_a_worker_outside_the_constraints() {
             Ok(())
         };
 
-        n1.ctl(&["service", "update", "web", "--constraint-add", "node.role==manager"])?;
+        let warns = |command: &[&str], words: &str| {
+            let output = n1.ctl_output(command)?;
+            let said = String::from_utf8(output.stderr)?;
+            ensure!(
+                output.status.success() && said.starts_with("warning: ") && said.contains(words),
+                "{said}"
+            );
+            Ok(())
+        };
+
+        let constrain = |constraint| ["service", "update", "web", "--constraint-add", constraint];
+        warns(&constrain("node.labels.zone==c"), "web has no other backend")?;
+        n1.ctl(&["service", "update", "web", "--constraint-rm", "node.labels.zone==c"])?;
+        warns(&constrain("node.role==manager"), "ignore web2 there; those containers get no clients")?;
         is_shut_out("of the service web")?;
         wait_for_ping(client, outsider)?;
         expect_error(n2, &["service", "update", "web", "--constraint-rm", "node.role==manager"], &[])?;
         n1.ctl(&["service", "update", "web", "--constraint-rm", "node.role == manager"])?;
         wait_for_addresses(client, "tasks.web", &[client, outsider])?;
 
-        label(n2, "zone=b")?;
+        warns(&["node", "update", "n2", "--label-add", "zone=b"], "of the network blue")?;
         is_shut_out("of the network blue")?;
         wait_for_addresses(client, "web2", &[])?;
         let target = SocketAddr::new(client.ip4(), TARGET_PORT);

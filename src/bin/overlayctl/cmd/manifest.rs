@@ -26,6 +26,9 @@ pub(super) fn apply(
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
     let applied: Applied = client.post(&["apply"], &request)?;
     service::warn(&applied.warnings, progress)?;
+    if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
+        service::warn_of_ignored(client, progress)?;
+    }
     for object in &applied.objects {
         if (object.kind, object.result) == (ObjectKind::Network, ApplyResult::Created) {
             network::warn_if_reserved(&object.name, progress)?;

@@ -5,7 +5,7 @@ use std::io::Write;
 use overlay::api::{IntentVersion, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeUpdate, ShutdownPrepared};
 use overlay::model::Role;
 
-use super::{confirm, for_each};
+use super::{confirm, for_each, service};
 use crate::args::{ListArgs, NodeRmArgs, NodeUpdateArgs, NodesArgs};
 use crate::client::Client;
 use crate::error::Error;
@@ -34,6 +34,9 @@ pub(super) fn update(
         labels_add: args.change.label_add.iter().cloned().collect(),
     };
     let changed: IntentVersion = client.post(&["nodes", &args.node], &request)?;
+    if !request.labels_add.is_empty() || !request.labels_rm.is_empty() {
+        service::warn_of_ignored(client, progress)?;
+    }
     confirm::wait(client, changed, args.wait, progress)?;
     Ok(writeln!(out, "{}", args.node)?)
 }

@@ -5,6 +5,7 @@ use std::io::Write;
 use overlay::api::former::ServiceBody;
 use overlay::api::{
     BackendUpdate, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate,
+    Status,
 };
 use overlay::manifest;
 use overlay::model::{Service, ServiceOptions};
@@ -87,6 +88,9 @@ pub(super) fn update(
     };
     let changed: ServiceChanged = client.post(&["services", &args.service], &request)?;
     warn(&changed.warnings, progress)?;
+    if !request.constraints_add.is_empty() {
+        warn_of_ignored(client, progress)?;
+    }
     Ok(writeln!(out, "{}", args.service)?)
 }
 
@@ -115,4 +119,12 @@ pub(super) fn warn(warnings: &[String], progress: &mut dyn Write) -> Result<(), 
         writeln!(progress, "warning: {warning}")?;
     }
     Ok(())
+}
+
+/// After a change of constraints or of nodes' labels: warns of the endpoints that the nodes ignore now.
+pub(super) fn warn_of_ignored(client: &Client, progress: &mut dyn Write) -> Result<(), Error> {
+    // The change has been made, whatever happens here.
+    let findings = client.get::<Status>(&["status"]).map(|status| status.findings).unwrap_or_default();
+    let unmet = findings.iter().filter(|finding| finding.kind == "constraint_unmet");
+    warn(&Vec::from_iter(unmet.map(|finding| format!("{}; {}", finding.summary, finding.affected))), progress)
 }
