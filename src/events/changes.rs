@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::api::{Event, EventKind};
+use crate::api::{EncryptionState, Event, EventKind};
 use crate::facts::{NodeView, Presence, View};
 use crate::intent::Intent;
 use crate::model::{ContainerState, Endpoint, HealthState, Node, NodeId, Service};
@@ -66,6 +66,7 @@ impl ClusterState {
         let mut changes = Changes { old: self, new, time_ms, events: Vec::new() };
         if !Arc::ptr_eq(&self.intent, &new.intent) {
             changes.members();
+            changes.encryption();
             changes.networks();
             changes.services();
         }
@@ -112,6 +113,7 @@ impl Changes<'_> {
 
     fn members(&mut self) {
         let role = |node: &Node| if node.manager { "manager" } else { "worker" };
+        let key = |node: &Node| node.tunnel.as_ref().map(|tunnel| tunnel.key);
         for (id, old, new) in pairs(&self.old.intent.nodes, &self.new.intent.nodes) {
             let whats = match (old, new) {
                 (Some(old), Some(new)) if old == new => continue,
@@ -120,12 +122,28 @@ impl Changes<'_> {
                     (old.availability != new.availability).then(|| format!("is set to {}", new.availability)),
                     (old.addr != new.addr).then(|| format!("has moved from {} to {}", old.addr, new.addr)),
                     (old.version != new.version).then(|| format!("runs version {} now", new.version)),
+                    key(old)
+                        .zip(key(new))
+                        .filter(|(old, new)| old != new)
+                        .map(|_| "has a new key".to_owned()),
                 ],
                 (None, Some(new)) => vec![Some(format!("has joined as a {}", role(new)))],
                 (_, None) => vec![Some("was removed".to_owned())],
             };
             whats.into_iter().flatten().for_each(|what| self.add_for_node(*id, &what));
         }
+    }
+
+    fn encryption(&mut self) {
+        let [old, new] = [self.old, self.new].map(|state| EncryptionState::from(state.intent.encryption()));
+        let what = match new {
+            _ if old == new => return,
+            EncryptionState::TurningOn => "being turned on",
+            EncryptionState::On => "on",
+            EncryptionState::TurningOff => "being turned off",
+            EncryptionState::Off => "off",
+        };
+        self.add(format!("encryption is {what}"), |_| {});
     }
 
     fn networks(&mut self) {

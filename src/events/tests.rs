@@ -7,7 +7,8 @@ use super::*;
 use crate::api::{Event, EventKind, EventQuery};
 use crate::facts::{Presence, View};
 use crate::fixtures::{self, World, attachment, create, create_service, node_id, publish};
-use crate::model::{Endpoint, EndpointId, Health, HealthState, ServiceMembership, Weight};
+use crate::intent::Encryption;
+use crate::model::{Endpoint, EndpointId, Health, HealthState, ServiceMembership, Tunnel, TunnelKey, Weight};
 
 /// `c1` is on this node. `c2` on host-2 is the backend of `db`, which publishes 8080:80. `c3` on host-3 is in `other`.
 pub(crate) fn world() -> World {
@@ -147,6 +148,17 @@ fn a_change_says_which_backend_went_and_why() {
         }),
         ["service db has other ports now", "backend c2 of db in mynet was drained"]
     );
+    assert_eq!(
+        changes(&|world| world.intent.cluster.as_mut().unwrap().encryption = Encryption::ON),
+        ["encryption is on"]
+    );
+    let with_key = |byte| {
+        let mut world = world();
+        world.intent.nodes.get_mut(&node_id(2)).unwrap().tunnel =
+            Some(Tunnel { key: TunnelKey([byte; 32]), port: 7945, nat: None });
+        state(&world)
+    };
+    assert_eq!(with_key(1).changes_to(&with_key(2), 0)[0].message, "node host-2 has a new key");
 }
 
 #[test]

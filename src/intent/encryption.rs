@@ -31,6 +31,11 @@ impl Encryption {
         *self == Self::default()
     }
 
+    /// Whether nodes have a tunnel.
+    pub fn has_tunnel(&self) -> bool {
+        self.stage != TunnelStage::Off
+    }
+
     /// Whether nodes send through the tunnel.
     pub fn sends(&self) -> bool {
         self.stage >= TunnelStage::Sending
@@ -38,7 +43,7 @@ impl Encryption {
 
     /// Whether nodes need keys and WireGuard.
     pub fn needs_tunnel(&self) -> bool {
-        self.wanted || self.stage != TunnelStage::Off
+        self.wanted || self.has_tunnel()
     }
 }
 

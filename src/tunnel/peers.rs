@@ -99,7 +99,7 @@ impl Search {
 }
 
 fn members(intent: &Intent, me: NodeId) -> BTreeMap<TunnelKey, (&Node, &Tunnel)> {
-    let has_tunnel = intent.encryption().stage != TunnelStage::Off;
+    let has_tunnel = intent.encryption().has_tunnel();
     let others = intent.nodes.values().filter(|node| has_tunnel && node.id != me);
     others.filter_map(|node| node.tunnel.as_ref().map(|tunnel| (tunnel.key, (node, tunnel)))).collect()
 }

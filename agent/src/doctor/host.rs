@@ -11,7 +11,6 @@ use overlay::config::Config;
 use overlay::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
 use overlay::facts::Report;
 use overlay::intent::Intent;
-use overlay::model::TunnelStage;
 use overlay::model::{Publish, PublishMode, Service};
 use overlay::names::ResolvConf;
 use tokio::time::Instant;
@@ -74,10 +73,7 @@ impl Host {
             lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
             failures: state.local.failures.clone(),
             lacks_tunnel: state.local.tunnel.is_none()
-                && state
-                    .member
-                    .as_ref()
-                    .is_some_and(|member| member.intent().encryption().stage != TunnelStage::Off),
+                && state.member.as_ref().is_some_and(|member| member.intent().encryption().has_tunnel()),
             firewall: state.local.firewall.clone(),
             ..state.member.as_ref().map_or_else(not_member, |member| of_member(member, state))
         }

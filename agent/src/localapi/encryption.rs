@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::extract::State;
 use overlay::api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
 use overlay::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
-use overlay::model::{Level, NodeId, Tunnel, TunnelStage};
+use overlay::model::{Level, NodeId, Tunnel};
 use overlay::tunnel::without_session;
 
 use super::{ApiResult, Body, Context, Json, consistency, parse};
@@ -45,7 +45,7 @@ pub(super) async fn change(State(context): State<Context>, body: Body) -> ApiRes
     consistency::sync_replica(&member).await?;
     let intent = member.intent();
     if intent.encryption().wanted != on {
-        if on && intent.encryption().stage == TunnelStage::Off && intent.is_manager(member.node) {
+        if on && !intent.encryption().has_tunnel() && intent.is_manager(member.node) {
             intent.check_level(Level::FOURTH)?;
             check_hosts(&context, &member).await?;
         }

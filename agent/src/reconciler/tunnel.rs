@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use overlay::model::TunnelStage;
 use overlay::reconcile::links::{LinkAction, TunnelDevice};
 use overlay::tunnel::{self, Peers, Step};
 use overlay_abi::mark_for_tunnel;
@@ -51,7 +50,7 @@ impl Reconciler {
     pub(super) async fn tunnel_device(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
         let name = self.config.tunnel_device.clone();
         let observed = self.interfaces().await?.tunnel(&name);
-        let is_wanted = input.intent.encryption().stage != TunnelStage::Off;
+        let is_wanted = input.intent.encryption().has_tunnel();
         match (is_wanted, &observed) {
             (true, None) => {
                 pass.record(
@@ -106,7 +105,7 @@ impl Reconciler {
     ) {
         let device =
             observed.links.tunnel.as_ref().zip(observed.ifindexes.get(&self.config.tunnel_device).copied());
-        let is_wanted = input.intent.encryption().stage != TunnelStage::Off;
+        let is_wanted = input.intent.encryption().has_tunnel();
         match device {
             Some((device, index)) if is_wanted => {
                 let result = self.configure_wireguard(input, device, index);
@@ -126,7 +125,7 @@ impl Reconciler {
     /// Sets the routes. Without the device, they lead nowhere.
     pub(super) async fn tunnel_routes(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
         let routes = match input.underlay {
-            _ if input.intent.encryption().stage == TunnelStage::Off => None,
+            _ if !input.intent.encryption().has_tunnel() => None,
             None => return Ok(()),
             Some(underlay) => {
                 let name = self.config.tunnel_device.clone();

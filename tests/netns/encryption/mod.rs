@@ -98,7 +98,10 @@ fn wait_for_state(nodes: &[&Node], state: EncryptionState) -> Result<()> {
 }
 
 pub(crate) fn turn(nodes: &[&Node], on: bool) -> Result<()> {
-    nodes[0].ctl(&["cluster", "encryption", if on { "on" } else { "off" }, "--detach"])?;
+    let output =
+        nodes[0].ctl_output(&["cluster", "encryption", if on { "on" } else { "off" }, "--detach"])?;
+    let said = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success() && said.contains("--opt encrypted") != on, "{said}");
     wait_for_state(nodes, if on { EncryptionState::On } else { EncryptionState::Off })
 }
 

@@ -33,7 +33,8 @@ pub(crate) enum NodeCommand {
     PrepareShutdown,
     /// Replace the key with which this node encrypts its packets
     ///
-    /// Prints the new public key. The node's traffic pauses until the other nodes have it, for some seconds at most.
+    /// Prints the new public key, in hexadecimal digits. The node's traffic pauses until the other nodes have it, and for up to
+    /// 15 seconds more.
     #[command(after_help = ROTATE_KEY_EXAMPLES)]
     RotateKey,
     /// Promote workers to managers

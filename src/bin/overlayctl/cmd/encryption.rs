@@ -36,6 +36,12 @@ pub(super) fn change(
         false => (EncryptionState::TurningOff, EncryptionState::Off),
     };
     let mut now: EncryptionProgress = client.post(&PATH, &EncryptionChange { on })?;
+    if now.state == EncryptionState::TurningOff {
+        writeln!(
+            progress,
+            "warning: all networks will travel in clear, also those created with --opt encrypted"
+        )?;
+    }
     let (mut step, mut began, mut awaited) = (None, Instant::now(), Vec::new());
     while now.state == changing && !args.detach {
         if step.replace(now.stage) != Some(now.stage) {

@@ -177,10 +177,11 @@ fn data_port(status: &Status) -> String {
     let DataPortStatus { port, asked, reached, unknown, .. } = &status.data_port;
     let unknown =
         if unknown.is_empty() { String::new() } else { format!(", {} not checked yet", unknown.len()) };
+    let inside = if status.encryption == EncryptionState::On { " inside the tunnel" } else { "" };
     match (status.node, asked) {
         (None, _) => "not in use yet".to_owned(),
-        (_, 0) => format!("UDP {port}, no other nodes"),
-        _ => format!("UDP {port}, {reached} of {asked} other nodes reply{unknown}"),
+        (_, 0) => format!("UDP {port}{inside}, no other nodes"),
+        _ => format!("UDP {port}{inside}, {reached} of {asked} other nodes reply{unknown}"),
     }
 }
 
