@@ -4,6 +4,7 @@
 //! or ends.
 
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
+use hyper::body::Incoming;
 use overlay::intent::{Command, Intent, IntentError, Leftovers, Reply, Revision};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,11 +20,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::candidates::{candidates, own_addr, preferred_to};
 use super::error::{FollowError, ProposeError};
 use super::failure::{AfterFailure, ExclusionReports, FollowFailure};
 use super::intent_log::{IntentLog, Majority, ManagerLink};
 use super::leftovers;
-use super::own_address::{OwnAddress, api_addr};
+use super::own_address::OwnAddress;
 use super::replica::{Replica, stored_intent};
 use super::watch_stream::StreamReader;
 use crate::cluster_api::client::{self, ClientError};
@@ -34,6 +37,9 @@ use crate::store::Store;
 /// The pause after all managers have failed. It doubles from the shortest to the longest.
 const MIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause before a worker tries the managers that it prefers to the one that it follows. It doubles, too.
+const MIN_RETURN_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_RETURN_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a request that succeeded waits until this node's replica contains its result.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a request keeps trying other managers after one did not answer.
@@ -65,6 +71,15 @@ struct Shared {
     /// that it did not know. So the node asks for the whole intent after each start.
     is_from_disk: AtomicBool,
     link: watch::Sender<ManagerLink>,
+}
+
+/// An open watch stream.
+struct Stream {
+    addr: SocketAddr,
+    /// The revision after which this node has asked for changes.
+    held: Revision,
+    body: Incoming,
+    reader: StreamReader,
 }
 
 impl Follower {
@@ -215,8 +230,8 @@ impl Shared {
                 failures = 0;
             }
             let mut candidates = self.candidates().into_iter();
-            while let Some(addr) = self.recalled.send_replace(None).or_else(|| candidates.next()) {
-                let FollowFailure { exclusion, cause } = self.follow_one(addr, &mut failures).await;
+            while let Some(mut addr) = self.recalled.send_replace(None).or_else(|| candidates.next()) {
+                let FollowFailure { exclusion, cause } = self.follow_one(&mut addr, &mut failures).await;
                 let ManagerLink { reachable, majority, excluded: before, .. } = self.link.borrow().clone();
                 if reachable && !self.is_own(addr) {
                     reports.clear();
@@ -237,44 +252,69 @@ impl Shared {
         "a manager at another address has called this node".to_owned().into()
     }
 
-    /// Follows a manager until that fails, and returns the reason. Any valid line from the manager resets `failures`.
-    async fn follow_one(&self, addr: SocketAddr, failures: &mut u32) -> FollowFailure {
+    /// Follows a manager until that fails, and returns the reason. Any valid line from the manager resets `failures`. A worker
+    /// moves on to a manager that it prefers, and changes `addr` then.
+    async fn follow_one(&self, addr: &mut SocketAddr, failures: &mut u32) -> FollowFailure {
+        let own = Arc::clone(&*self.replicated.lock().await);
+        let mut stream = tokio::select! {
+            opened = self.open(*addr, own) => match opened {
+                Ok(stream) => stream,
+                Err(failure) => return failure,
+            },
+            recalled = self.recalled_from(Some(*addr)) => return recalled,
+        };
+        loop {
+            let mut preferred = pin!(self.open_preferred(*addr));
+            let (next, intent) = loop {
+                let intent = tokio::select! {
+                    line = stream.next() => match line {
+                        Ok(intent) => intent,
+                        Err(failure) => return failure,
+                    },
+                    opened = &mut preferred => break opened,
+                    recalled = self.recalled_from(Some(*addr)) => return recalled,
+                };
+                *failures = 0;
+                self.update(*addr, intent, stream.reader.majority().clone()).await;
+            };
+            (*addr, stream) = (next.addr, next);
+            self.update(*addr, intent, Majority::Answers).await;
+        }
+    }
+
+    /// Asks a manager for the changes since the replica `own`.
+    async fn open(&self, addr: SocketAddr, own: Arc<Intent>) -> Result<Stream, FollowFailure> {
+        let held = Revision::of(&own);
         let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
             (WATCH.to_owned(), Arc::default())
         } else {
-            let known = Arc::clone(&*self.replicated.lock().await);
-            (format!("{WATCH}?held={}", Revision::of(&known)), known)
+            (format!("{WATCH}?held={held}"), own)
         };
-        let tls = self.credentials.client_config();
-        let mut body = tokio::select! {
-            body = client::get(addr, &tls, &path) => match body {
-                Ok(body) => body,
-                Err(error) => return FollowFailure::from_client(addr, &error),
-            },
-            recalled = self.recalled_from(Some(addr)) => return recalled,
-        };
-        let mut stream = StreamReader::new(known);
+        let body = client::get(addr, &self.credentials.client_config(), &path).await;
+        let body = body.map_err(|error| FollowFailure::from_client(addr, &error))?;
+        Ok(Stream { addr, held, body, reader: StreamReader::new(known) })
+    }
+
+    /// Completes with the stream and the intent of a manager that this node prefers to the `followed` one, as soon as one has a
+    /// majority and is not behind. The other stream stays open meanwhile, so the node is never without a manager.
+    async fn open_preferred(&self, followed: SocketAddr) -> (Stream, Arc<Intent>) {
+        let (mut intents, mut pause) = (self.intent.subscribe(), MIN_RETURN_INTERVAL);
         loop {
-            let frame = tokio::select! {
-                frame = timeout(KEEPALIVE_TIMEOUT, body.frame()) => frame,
-                recalled = self.recalled_from(Some(addr)) => return recalled,
-            };
-            let data = match frame {
-                Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
-                Ok(Some(Err(error))) => return format!("the connection broke: {error}").into(),
-                Ok(None) => return "the manager closed the connection".to_owned().into(),
-                Err(_) => {
-                    let seconds = KEEPALIVE_TIMEOUT.as_secs();
-                    return format!("the manager has sent nothing for {seconds} s").into();
+            drop(intents.wait_for(|intent| !preferred_to(&self.own, intent, followed).is_empty()).await);
+            sleep(rand::random_range(pause / 2..=pause)).await;
+            pause = MAX_RETURN_INTERVAL.min(pause * 2);
+            let preferred = preferred_to(&self.own, &intents.borrow(), followed);
+            for addr in preferred {
+                // This future is not polled during an update, so the update must never queue behind it for the lock.
+                let own = self.replicated.try_lock().map(|own| Arc::clone(&own));
+                if let Ok(own) = own
+                    && let Ok(mut stream) = self.open(addr, own).await
+                    && let Ok(intent) = stream.next().await
+                    && *stream.reader.majority() == Majority::Answers
+                    && Revision::of(&intent) >= stream.held
+                {
+                    return (stream, intent);
                 }
-            };
-            match stream.receive(&data) {
-                Ok(Some(intent)) => {
-                    *failures = 0;
-                    self.update(addr, intent, stream.majority().clone()).await;
-                }
-                Ok(None) => {}
-                Err(error) => return error.to_string().into(),
             }
         }
     }
@@ -383,6 +423,26 @@ impl Shared {
     }
 }
 
+impl Stream {
+    /// Waits for the next line, and returns the manager's intent. Nothing is lost if the future is dropped.
+    async fn next(&mut self) -> Result<Arc<Intent>, FollowFailure> {
+        loop {
+            let data = match timeout(KEEPALIVE_TIMEOUT, self.body.frame()).await {
+                Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+                Ok(Some(Err(error))) => return Err(format!("the connection broke: {error}").into()),
+                Ok(None) => return Err("the manager closed the connection".to_owned().into()),
+                Err(_) => {
+                    let seconds = KEEPALIVE_TIMEOUT.as_secs();
+                    return Err(format!("the manager has sent nothing for {seconds} s").into());
+                }
+            };
+            if let Some(intent) = self.reader.receive(&data).map_err(|error| error.to_string())? {
+                return Ok(intent);
+            }
+        }
+    }
+}
+
 fn with_leftovers(intent: &Arc<Intent>, leftovers: &Leftovers) -> Arc<Intent> {
     if leftovers.is_empty() { Arc::clone(intent) } else { Arc::new(leftovers.add_to(intent)) }
 }
@@ -397,30 +457,6 @@ const fn priority(error: &ProposeError) -> u8 {
         ProposeError::Excluded(_) => 1,
         _ => 0,
     }
-}
-
-/// The managers' addresses in the order in which to try them: this node's own if it is a manager, the manager that is
-/// followed now, the managers in the intent, the seeds.
-fn candidates(
-    own: &OwnAddress,
-    intent: &Intent,
-    seeds: &[SocketAddr],
-    followed: Option<SocketAddr>,
-) -> Vec<SocketAddr> {
-    let managers = intent.managers().map(|manager| api_addr(manager, own));
-    let mut addresses = Vec::new();
-    for addr in own_addr(own, intent).into_iter().chain(followed).chain(managers).chain(seeds.iter().copied())
-    {
-        if !addresses.contains(&addr) {
-            addresses.push(addr);
-        }
-    }
-    addresses
-}
-
-/// This node's own address, if it is a manager.
-fn own_addr(own: &OwnAddress, intent: &Intent) -> Option<SocketAddr> {
-    intent.nodes.get(&own.node).filter(|node| node.manager).map(|node| api_addr(node, own))
 }
 
 /// A random time from a range that doubles with every failure, so that not all followers return at the same time.

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `intent_log` | [`IntentLog`]: how the rest of the agent reads the intent and proposes changes |
 //! | `follower` | [`Follower`], the only implementation: connects to one manager after the other |
+//! | `candidates` | the order in which this node tries the managers |
 //! | `watch_stream` | both ends of the stream that carries the intent from a manager to its followers |
 //! | `replica` | the copy of the intent on disk, from which a node starts when it reaches no manager |
 //! | `failure` | whether another manager may be asked after one failed, and when this node counts as excluded |
@@ -16,6 +17,7 @@
 //! | `renewal` | renews this node's certificate |
 //! | `error` | why a command did not take effect |
 
+pub(crate) mod candidates;
 mod error;
 mod failure;
 mod follower;

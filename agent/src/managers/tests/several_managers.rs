@@ -1,6 +1,7 @@
 //! Several managers, some of which fail, lose their log or are demoted.
 
 use super::*;
+use crate::intent_follower::candidates::rank;
 
 /// A node that has joined and serves the API. It becomes a manager when it is promoted.
 pub(super) struct Member {
@@ -64,6 +65,44 @@ async fn any_manager_forwards_commands_to_the_leader_and_reads_show_them() {
         let intent = log.watch().borrow().clone();
         assert!(has_network(&intent, "two") && has_network(&intent, "three"));
         assert!(intent.version >= group.version);
+    }
+}
+
+#[tokio::test]
+async fn workers_spread_over_the_managers_and_return_to_one_that_comes_back() {
+    let (first, second, third) = three_managers().await;
+    let managers = [
+        (first.cluster.identity.node, first.addr()),
+        (second.id(), second.server.local_addr()),
+        (third.id(), third.server.local_addr()),
+    ];
+    let (mut workers, mut followed) = (Vec::new(), BTreeSet::new());
+    while followed.len() < managers.len() {
+        // By chance, 60 workers leave one manager out in one of 10^10 runs.
+        assert!(workers.len() < 60, "all workers follow {followed:?}");
+        let worker = first.worker().await;
+        let me = worker.membership.identity.node;
+        let (_, preferred) = managers.into_iter().min_by_key(|(manager, _)| rank(me, *manager)).unwrap();
+        wait_until(worker.log.status(), |link| link.reachable && link.addr == preferred).await;
+        followed.insert(preferred);
+        workers.push(worker);
+    }
+    let addr = third.server.local_addr();
+    workers.retain(|worker| worker.log.status().borrow().addr == addr);
+    let dir = third.stop().await;
+    for worker in &workers {
+        wait_until(worker.log.status(), |link| link.reachable && link.addr != addr).await;
+    }
+    first.log.propose(network("meanwhile")).await.unwrap();
+
+    let _third = Member::start(dir).await;
+    for worker in &workers {
+        let link = wait_until(worker.log.status(), |link| link.addr == addr || !link.reachable).await;
+        assert!(link.reachable, "a worker was without a manager: {link:?}");
+    }
+    first.log.propose(network("afterwards")).await.unwrap();
+    for worker in &workers {
+        wait_until(worker.log.watch(), |intent| has_network(intent, "afterwards")).await;
     }
 }
 
