@@ -38,7 +38,7 @@ pub fn nodes_to_measure(intent: &Intent, view: &View) -> BTreeSet<NodeId> {
         return BTreeSet::new();
     }
     let backends =
-        view.endpoints().filter(|(_, it)| it.service.as_ref().is_some_and(|it| names.contains(&it.service)));
+        view.backends().filter(|(_, it)| it.service.as_ref().is_some_and(|it| names.contains(&it.service)));
     backends.map(|(node, _)| node).collect()
 }
 

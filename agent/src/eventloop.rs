@@ -1,5 +1,6 @@
 //! The agent's event loop. Each request, new intent, new facts, change in the kernel and timer tick leads to one pass
-//! of the reconciler. Then the loop announces this node's facts to the other nodes.
+//! of the reconciler. Then the loop announces this node's facts to the other nodes. The most frequent event in a large cluster,
+//! an endpoint that comes or goes on another node, needs only a short pass.
 
 mod endpoints;
 mod membership;
@@ -214,7 +215,7 @@ impl EventLoop {
                 address_changed = member_changed(self.member.as_mut()) => {
                     if address_changed {
                         self.follow_address().await;
-                    } else if !self.inputs_changed() {
+                    } else if self.follow_without_whole_pass() {
                         continue;
                     }
                 }

@@ -27,6 +27,7 @@ use overlay::reachability::ReachabilityReport;
 use overlay::reconcile::desired;
 use overlay::reconcile::links::{FarEnd, Underlay};
 use overlay::reconcile::mesh::Mesh;
+use overlay::reconcile::plan::Planner;
 use overlay::reconcile::tables::{Program, ServiceTables, Tables};
 use overlay::tunnel::SecretKey;
 use tracing::warn;
@@ -77,7 +78,7 @@ pub struct Reconciler {
     netlink: Netlink,
     data_path: DataPath,
     mark: u32,
-    desired: desired::DesiredTables,
+    planner: Planner,
     /// The host's devices and addresses, if they were read. The kernel reports their changes.
     interfaces: Option<Interfaces>,
     /// The way to these VTEPs. The kernel reports no changed IPsec policies, so this is read again like the tables.
@@ -110,7 +111,7 @@ pub struct Reconciler {
 impl Reconciler {
     /// Continues with what an earlier run left in the kernel. `mark` is the mark of the data path's own packets.
     pub fn new(config: Config, netlink: Netlink, data_path: DataPath, mark: u32) -> Self {
-        let (desired, interfaces, to_nodes, local_addresses) = Default::default();
+        let (planner, interfaces, to_nodes, local_addresses) = Default::default();
         let (tables, services, hooks) = Default::default();
         let (failures, mesh, xdp_failure, firewall, veths, far_ends, repaired) = Default::default();
         Self {
@@ -118,7 +119,7 @@ impl Reconciler {
             netlink,
             data_path,
             mark,
-            desired,
+            planner,
             interfaces,
             to_nodes,
             local_addresses,
@@ -204,6 +205,7 @@ impl Reconciler {
 }
 
 /// The failures of the previous pass, and those of this one.
+#[derive(Default)]
 struct Pass {
     previous: BTreeMap<String, FailedAction>,
     current: BTreeMap<String, FailedAction>,

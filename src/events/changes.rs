@@ -203,8 +203,11 @@ impl Changes<'_> {
 
     fn facts(&mut self) {
         let (old_view, new_view) = (&self.old.view, &self.new.view);
-        let old_nodes: BTreeMap<_, _> = old_view.node_views().collect();
-        let new_nodes: BTreeMap<_, _> = new_view.node_views().collect();
+        let changed = new_view.only_endpoints_changed(old_view);
+        let [old_nodes, new_nodes] = [old_view, new_view].map(|view| match &changed {
+            Some(nodes) => nodes.iter().filter_map(|node| Some((*node, view.node_view(*node)?))).collect(),
+            None => view.node_views().collect::<BTreeMap<_, _>>(),
+        });
         let nothing = NodeView::default();
         for (node, old, new) in pairs(&old_nodes, &new_nodes) {
             let is_member = self.new.intent.nodes.contains_key(node);

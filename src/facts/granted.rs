@@ -21,13 +21,14 @@ pub struct GrantedView {
     intent: Arc<Intent>,
     announced: Arc<View>,
     nodes: BTreeMap<NodeId, CheckedNode>,
+    /// The nodes of which some endpoints are left out.
+    filtered: BTreeSet<NodeId>,
     view: Arc<View>,
 }
 
-/// The facts of one node, before and after the check.
+/// The facts of one node after the check.
 #[derive(Debug, Clone)]
 struct CheckedNode {
-    announced: Arc<NodeView>,
     granted: Arc<NodeView>,
     ungranted: Option<UngrantedEndpoints>,
     /// The networks whose constraints the node does not meet.
@@ -49,7 +50,7 @@ impl GrantedView {
     /// Computes the view of the facts `announced` that `intent` allows. It is the same `Arc` as `announced` if all
     /// endpoints are allowed.
     pub fn update(&mut self, intent: &Arc<Intent>, announced: &Arc<View>) -> Arc<View> {
-        let changed_nodes = if Arc::ptr_eq(intent, &self.intent) {
+        let mut changed_nodes = if Arc::ptr_eq(intent, &self.intent) {
             BTreeSet::new()
         } else {
             let constrained = constrained_networks(intent);
@@ -65,25 +66,24 @@ impl GrantedView {
         if changed_nodes.is_empty() && Arc::ptr_eq(announced, &self.announced) {
             return Arc::clone(&self.view);
         }
-        let mut before = std::mem::take(&mut self.nodes);
-        for (node, facts) in announced.node_views() {
-            let is_unchanged = |checked: &CheckedNode| {
-                Arc::ptr_eq(&checked.announced, facts) && !changed_nodes.contains(&node)
+        changed_nodes.extend(announced.changed_nodes(&self.announced));
+        for node in changed_nodes {
+            self.filtered.remove(&node);
+            let Some(facts) = announced.node_view(node) else {
+                self.nodes.remove(&node);
+                continue;
             };
-            let checked = before
-                .remove(&node)
-                .filter(is_unchanged)
-                .unwrap_or_else(|| CheckedNode::new(node, facts, intent));
+            let checked = CheckedNode::new(node, facts, intent);
+            if !Arc::ptr_eq(&checked.granted, facts) {
+                self.filtered.insert(node);
+            }
             self.nodes.insert(node, checked);
         }
         self.announced = Arc::clone(announced);
-        self.view = if self.nodes.values().all(|checked| Arc::ptr_eq(&checked.granted, &checked.announced)) {
-            Arc::clone(announced)
-        } else {
-            let mut view = View::clone(announced);
-            self.nodes.iter().for_each(|(node, checked)| view.insert(*node, Arc::clone(&checked.granted)));
-            Arc::new(view)
-        };
+        self.view = Arc::clone(announced);
+        for node in &self.filtered {
+            Arc::make_mut(&mut self.view).insert(*node, Arc::clone(&self.nodes[node].granted));
+        }
         Arc::clone(&self.view)
     }
 
@@ -108,7 +108,7 @@ impl CheckedNode {
             }
             Arc::make_mut(&mut granted).endpoints.remove(id);
         }
-        Self { announced: Arc::clone(announced), granted, ungranted, closed }
+        Self { granted, ungranted, closed }
     }
 }
 

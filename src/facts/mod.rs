@@ -9,7 +9,8 @@
 //! | `node`, `endpoint`, `annex`, `restart`, `report` | the record types and their encoding |
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
-//! | `view`, `granted` | the decoded facts, and the check of endpoints against the managers' grants |
+//! | `view`, `node_view`, `shards` | the decoded facts |
+//! | `granted`, `vteps` | the check of endpoints and VTEPs against the intent |
 //! | `presence` | how far each node can be relied on |
 //!
 //! # The algorithm
@@ -57,10 +58,12 @@ mod endpoint;
 mod generation;
 mod granted;
 mod node;
+mod node_view;
 mod presence;
 mod record;
 mod report;
 mod restart;
+mod shards;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -70,11 +73,12 @@ mod vteps;
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
 pub use node::{MAX_UNREACHED, NodeFact};
+pub use node_view::NodeView;
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
 pub use store::{FactStore, MergeOutcome, RETENTION};
-pub use view::{NodeView, View};
+pub use view::View;
 pub use vteps::CheckedVteps;
 
 /// Encodes the body of a record. This can't fail, because the callers pass only plain data of this module.

@@ -258,6 +258,15 @@ impl FactStore {
         view
     }
 
+    /// Returns `view` with the current facts of these owners. The other owners cost no time.
+    pub fn refreshed(&self, view: &View, owners: &BTreeSet<NodeId>) -> View {
+        let mut view = view.clone();
+        for owner in owners {
+            view.insert(*owner, self.owners.get(owner).map(OwnerFacts::view).cloned().unwrap_or_default());
+        }
+        view
+    }
+
     /// Copies the facts of all other owners from another store in this process, and shares the memory. Simulations use
     /// it to start a node that already knows the others.
     pub fn copy_others_from(&mut self, other: &Self) {

@@ -1,50 +1,69 @@
 //! The decoded facts of all nodes that are alive. The rest of the agent reads facts in this form.
 //!
 //! A view consists of one [`NodeView`] per node, and views share them. After one of 1,000 nodes has changed, a new view
-//! needs only one new `NodeView` and copies 1,000 pointers, whatever the number of endpoints.
+//! needs only one new `NodeView`, and [`View::changed_nodes`] finds it without a look at the others.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::{NodeFact, Presence, RecordKey, endpoint, node, report, restart};
+use super::shards::Shards;
+use super::{NodeFact, NodeView, Presence};
 use crate::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 /// The facts of all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct View {
-    nodes: BTreeMap<NodeId, Arc<NodeView>>,
+    nodes: Shards,
     /// What this node has observed against some of them.
     doubts: BTreeMap<NodeId, Presence>,
     departed: BTreeMap<NodeId, NodeFact>,
     unheard: BTreeMap<NodeId, IpAddr>,
 }
 
-/// The facts of one node.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeView {
-    /// What the node announces about itself.
-    pub fact: Option<NodeFact>,
-    /// The node's endpoints.
-    pub endpoints: BTreeMap<EndpointId, Endpoint>,
-    /// The endpoints that it announces in networks whose constraints it does not meet. They are only shown to users.
-    pub ignored: BTreeMap<EndpointId, Endpoint>,
-    /// Set if the node's agent has stopped and will start again. The other nodes keep its facts for this time, because
-    /// its data path keeps running.
-    pub restart_hold: Option<Duration>,
-}
-
 impl View {
     /// The facts of each node, in the order of the nodes' ids. If a node's facts have not changed since an earlier
     /// view, both views share the same `Arc`.
     pub fn node_views(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeView>)> {
-        self.nodes.iter().map(|(owner, node)| (*owner, node))
+        self.nodes.iter()
+    }
+
+    /// The facts of one node.
+    pub fn node_view(&self, node: NodeId) -> Option<&Arc<NodeView>> {
+        self.nodes.get(node)
+    }
+
+    /// The nodes whose facts may differ from those in the view `before`, also nodes that only one of the views has.
+    pub fn changed_nodes(&self, before: &Self) -> Vec<NodeId> {
+        self.nodes.changed_since(&before.nodes)
+    }
+
+    /// Returns [`View::changed_nodes`] if the views differ in nothing but endpoints.
+    pub fn only_endpoints_changed(&self, before: &Self) -> Option<Vec<NodeId>> {
+        let Self { nodes: _, doubts, departed, unheard } = self;
+        if (doubts, departed, unheard) != (&before.doubts, &before.departed, &before.unheard) {
+            return None;
+        }
+        let is_same_node = |node: &NodeId| {
+            let both = before.node_view(*node).zip(self.node_view(*node));
+            both.is_some_and(|(old, new)| old.fact == new.fact && old.restart_hold == new.restart_hold)
+        };
+        Some(self.changed_nodes(before)).filter(|nodes| nodes.iter().all(is_same_node))
+    }
+
+    /// A view of nothing but the facts of these nodes.
+    #[must_use]
+    pub fn only(&self, nodes: &[NodeId]) -> Self {
+        let mut view = Self::default();
+        for (node, facts) in nodes.iter().filter_map(|node| Some((*node, self.node_view(*node)?))) {
+            view.insert(node, Arc::clone(facts));
+        }
+        view
     }
 
     /// What each node announces about itself, in the order of the nodes' ids.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeFact)> {
-        self.nodes.iter().filter_map(|(owner, node)| Some((*owner, node.fact.as_ref()?)))
+        self.nodes.iter().filter_map(|(owner, node)| Some((owner, node.fact.as_ref()?)))
     }
 
     /// All known endpoints with their nodes. Those of this node, `me`, come from `attachments`, which are newer than its facts.
@@ -57,14 +76,30 @@ impl View {
         local.chain(self.endpoints().filter(move |(owner, _)| *owner != me))
     }
 
+    /// Those of [`View::endpoints`] that name a service. The others cost no time.
+    pub fn backends(&self) -> impl Iterator<Item = (NodeId, &Endpoint)> {
+        self.nodes.backends()
+    }
+
+    /// The same of [`View::endpoints_with`].
+    pub fn backends_with<'a>(
+        &'a self,
+        me: NodeId,
+        attachments: &'a BTreeMap<EndpointId, Attachment>,
+    ) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {
+        let local = attachments.values().map(move |attachment| (me, &attachment.endpoint));
+        let local = local.filter(|(_, endpoint)| endpoint.service.is_some());
+        local.chain(self.backends().filter(move |(owner, _)| *owner != me))
+    }
+
     /// What `node` announces about itself.
     pub fn node(&self, node: NodeId) -> Option<&NodeFact> {
-        self.nodes.get(&node)?.fact.as_ref()
+        self.nodes.get(node)?.fact.as_ref()
     }
 
     /// Whether the agent of `node` has stopped and announced that it will start again.
     pub fn is_restarting(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|node| node.restart_hold.is_some())
+        self.nodes.get(node).is_some_and(|node| node.restart_hold.is_some())
     }
 
     /// How far this node can rely on `node`.
@@ -122,7 +157,9 @@ impl View {
 
     /// All endpoints with their nodes, in the order of the nodes' ids and then the endpoints' ids.
     pub fn endpoints(&self) -> impl Iterator<Item = (NodeId, &Endpoint)> {
-        self.nodes.iter().flat_map(|(owner, node)| node.endpoints.values().map(|endpoint| (*owner, endpoint)))
+        self.nodes
+            .iter()
+            .flat_map(|(owner, node)| node.endpoints.values().map(move |endpoint| (owner, endpoint)))
     }
 
     /// A view of nothing but the endpoints in [`NodeView::ignored`].
@@ -137,50 +174,25 @@ impl View {
 
     /// The endpoints of one node.
     pub fn endpoints_of(&self, owner: NodeId) -> impl Iterator<Item = &Endpoint> {
-        self.nodes.get(&owner).into_iter().flat_map(|node| node.endpoints.values())
+        self.nodes.get(owner).into_iter().flat_map(|node| node.endpoints.values())
     }
 
     /// The number of endpoints.
     pub fn endpoint_count(&self) -> usize {
-        self.nodes.values().map(|node| node.endpoints.len()).sum()
+        self.nodes.iter().map(|(_, node)| node.endpoints.len()).sum()
     }
 
     /// Returns the facts of a node for changing them. Other views that share them stay unchanged.
     pub fn node_view_mut(&mut self, owner: NodeId) -> &mut NodeView {
-        Arc::make_mut(self.nodes.entry(owner).or_default())
+        Arc::make_mut(self.nodes.entry(owner))
     }
 
     /// Sets the facts of a node. One without any is left out.
     pub(super) fn insert(&mut self, owner: NodeId, node: Arc<NodeView>) {
         if *node == NodeView::default() {
-            self.nodes.remove(&owner);
+            self.nodes.remove(owner);
         } else {
-            self.nodes.insert(owner, node);
+            *self.nodes.entry(owner) = node;
         }
-    }
-}
-
-impl NodeView {
-    /// Decodes the records of one owner. Tombstones, and records with an unknown type or a malformed body, are skipped.
-    pub(super) fn decode(records: &BTreeMap<&RecordKey, Option<&[u8]>>) -> Self {
-        let mut view = Self::default();
-        for (key, body) in records.iter().filter_map(|(key, body)| Some((*key, (*body)?))) {
-            match key.kind {
-                node::KIND => view.fact = node::decode(body).or(view.fact.take()),
-                endpoint::KIND => {
-                    let endpoint = endpoint::decode(key, body, |other| *records.get(other)?);
-                    view.endpoints.extend(endpoint.map(|endpoint| (endpoint.id, endpoint)));
-                }
-                restart::KIND => view.restart_hold = restart::decode(body),
-                // The node's own record has a lower type, so it has been read.
-                kind @ (report::SYMPTOM | report::PATH) => {
-                    if let Some(fact) = &mut view.fact {
-                        report::decode_into(&mut fact.report, kind, body);
-                    }
-                }
-                _ => {}
-            }
-        }
-        view
     }
 }

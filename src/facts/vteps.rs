@@ -24,7 +24,10 @@ impl CheckedVteps {
     /// Returns `announced` with valid VTEPs only. It is the same `Arc` if all are valid.
     pub fn update(&mut self, intent: &Arc<Intent>, announced: &Arc<View>) -> Arc<View> {
         if !Arc::ptr_eq(intent, &self.intent) || !Arc::ptr_eq(announced, &self.announced) {
-            let view = corrected(intent, announced);
+            let stays_valid = Arc::ptr_eq(intent, &self.intent)
+                && Arc::ptr_eq(&self.view, &self.announced)
+                && announced.only_endpoints_changed(&self.announced).is_some();
+            let view = if stays_valid { Arc::clone(announced) } else { corrected(intent, announced) };
             *self = Self { intent: Arc::clone(intent), announced: Arc::clone(announced), view };
         }
         Arc::clone(&self.view)

@@ -21,6 +21,7 @@ type Index<K> = BTreeSet<(NetworkId, K, Holder)>;
 /// All names and addresses of a cluster, as one node knows them.
 #[derive(Default)]
 pub struct Directory {
+    me: NodeId,
     pub(super) intent: Arc<Intent>,
     /// How far the other nodes are, for services that prefer the nearest backends.
     pub round_trips: Arc<RoundTrips>,
@@ -52,6 +53,9 @@ impl Directory {
     /// Takes over a newer state. `local` has the endpoints on this node, `me`, whose facts in `view` can be older. Only
     /// nodes whose facts have changed cost anything.
     pub fn update(&mut self, intent: &Arc<Intent>, view: &Arc<View>, me: NodeId, local: &Arc<NodeView>) {
+        if me != self.me {
+            *self = Self { me, ..Self::default() };
+        }
         if !Arc::ptr_eq(&self.intent, intent) {
             self.intent = Arc::clone(intent);
             self.services.clear();
@@ -59,20 +63,14 @@ impl Directory {
                 self.services.entry(Key::of(service.name.as_str())).or_default().push(service.id);
             }
         }
+        if self.nodes.get(&me).is_none_or(|old| !Arc::ptr_eq(old, local)) {
+            self.replace(me, Some(local));
+        }
         // Most queries find everything as the last one left it.
-        if Arc::ptr_eq(&self.view, view) && self.nodes.get(&me).is_some_and(|old| Arc::ptr_eq(old, local)) {
-            return;
-        }
-        self.view = Arc::clone(view);
-        let others = view.node_views().filter(|(node, _)| *node != me);
-        let new: BTreeMap<_, _> = others.chain([(me, local)]).collect();
-        let gone: Vec<_> = self.nodes.keys().filter(|node| !new.contains_key(node)).copied().collect();
-        for node in gone {
-            self.replace(node, None);
-        }
-        for (node, facts) in new {
-            if self.nodes.get(&node).is_none_or(|old| !Arc::ptr_eq(old, facts)) {
-                self.replace(node, Some(facts));
+        if !Arc::ptr_eq(&self.view, view) {
+            let before = std::mem::replace(&mut self.view, Arc::clone(view));
+            for node in view.changed_nodes(&before).into_iter().filter(|node| *node != me) {
+                self.replace(node, view.node_view(node));
             }
         }
     }
@@ -84,10 +82,10 @@ impl Directory {
             None => self.nodes.remove(&node),
         };
         let old = old.unwrap_or_default();
-        for endpoint in old.endpoints.values().filter(|endpoint| !has(&new, endpoint)) {
+        for endpoint in old.endpoints_not_in(&new) {
             self.index(node, endpoint, false);
         }
-        for endpoint in new.endpoints.values().filter(|endpoint| !has(&old, endpoint)) {
+        for endpoint in new.endpoints_not_in(&old) {
             self.index(node, endpoint, true);
         }
     }
@@ -164,8 +162,4 @@ fn set<T: Ord>(index: &mut BTreeSet<T>, key: T, is_present: bool) {
     } else {
         index.remove(&key);
     }
-}
-
-fn has(facts: &NodeView, endpoint: &Endpoint) -> bool {
-    facts.endpoints.get(&endpoint.id) == Some(endpoint)
 }

@@ -10,6 +10,7 @@ pub mod host_access;
 pub mod links;
 pub mod mesh;
 pub mod plan;
+pub mod scope;
 pub mod tables;
 
 #[cfg(test)]

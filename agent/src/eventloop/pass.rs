@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use overlay::facts::{NodeFact, View};
 use overlay::intent::Intent;
-use overlay::model::{Name, Nat, NodeId};
-use overlay::preference;
+use overlay::model::{Attachment, Name, Nat, NodeId};
 use overlay::reachability::Peer;
+use overlay::reconcile::scope;
+use overlay::{attach, preference};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -143,16 +144,31 @@ impl EventLoop {
         own.map(|own| view.peers_to_check(me, own.advertised, own.mtu)).unwrap_or_default()
     }
 
-    /// Returns whether the intent or the facts differ from those of the last pass. The snapshot also contains gossip's
-    /// counters, which change every second.
-    pub(super) fn inputs_changed(&self) -> bool {
-        let (Some(member), Some((intent, view, settled))) = (&self.member, &self.last_input) else {
-            return true;
+    /// Follows the current intent and facts if these differ from those of the last pass in endpoints at most, and returns whether
+    /// it has. The snapshot also contains gossip's counters, which need no pass at all.
+    pub(super) fn follow_without_whole_pass(&mut self) -> bool {
+        let (Some(member), Some((intent, view, settled))) = (&self.member, &mut self.last_input) else {
+            return false;
         };
-        let snapshot = member.snapshot();
-        !Arc::ptr_eq(intent, &member.intent())
-            || !Arc::ptr_eq(view, &snapshot.view)
-            || *settled != snapshot.settled
+        let (me, snapshot) = (member.node(), member.snapshot());
+        if !Arc::ptr_eq(intent, &member.intent()) || *settled != snapshot.settled {
+            return false;
+        }
+        if Arc::ptr_eq(view, &snapshot.view) {
+            return true;
+        }
+        let Some(nodes) = scope::only_endpoints(me, view, &snapshot.view) else { return false };
+        let (changed, none) = (snapshot.view.only(&nodes), BTreeMap::new());
+        let is_replaced = |it: &Attachment| attach::is_replaced(&it.endpoint, me, intent, &changed, &none);
+        if self.attachments.missing().values().any(is_replaced)
+            || !self.reconciler.follow_endpoints(intent, &snapshot.view, *settled, &nodes)
+        {
+            return false;
+        }
+        *view = Arc::clone(&snapshot.view);
+        // The state itself is the same, but its readers also wait for new facts.
+        self.state.send_modify(|_| {});
+        true
     }
 
     /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.

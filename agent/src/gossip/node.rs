@@ -161,12 +161,16 @@ pub(super) struct Node {
     counters: Counters,
     /// When each reason for refusing data was last logged.
     last_logged: BTreeMap<ReceiveError, Duration>,
-    /// Whether facts or members may have changed since the last snapshot.
+    /// Whether members, or facts of owners that are not in `changed_owners`, may have changed since the last snapshot.
     snapshot_outdated: bool,
+    /// The live members whose facts have changed since then, and this node if its own have.
+    changed_owners: BTreeSet<NodeId>,
     /// The time between two snapshots, unless only the counters change.
     publish_interval: Duration,
     publish_at: Option<Duration>,
     published_at: Option<Duration>,
+    /// When the last snapshot was published in which more than the counters had changed.
+    news_published_at: Option<Duration>,
     snapshot: Arc<Snapshot>,
 }
 
@@ -183,7 +187,7 @@ impl Node {
         timers.set(Duration::from_millis(rng.random_range(SYNC_INTERVAL_MS)), Timer::Sync);
         timers.set(SETTLED_AFTER, Timer::Settle);
         timers.set(EXPIRE_INTERVAL, Timer::Expire);
-        let alive = BTreeSet::from([node]);
+        let alive = Arc::new(BTreeSet::from([node]));
         let snapshot = Snapshot { alive, ..Snapshot::default() };
         Self {
             me: node,
@@ -220,9 +224,11 @@ impl Node {
             counters: Counters::default(),
             last_logged: BTreeMap::new(),
             snapshot_outdated: false,
+            changed_owners: BTreeSet::new(),
             publish_interval: MIN_PUBLISH_INTERVAL,
             publish_at: None,
             published_at: None,
+            news_published_at: None,
             snapshot: Arc::new(snapshot),
         }
     }
@@ -255,7 +261,7 @@ impl Node {
             Input::Announce(fact, endpoints) => {
                 if self.store.announce(&fact, &endpoints).is_some() {
                     self.sign_facts();
-                    self.snapshot_outdated = true;
+                    self.changed_owners.insert(self.me);
                     if !std::mem::replace(&mut self.push_scheduled, true) {
                         self.set_random_timer(now, COALESCE_MS, Timer::PushChanges);
                     }
@@ -264,6 +270,7 @@ impl Node {
             Input::Leave(hold) => {
                 self.store.announce_restart(hold);
                 self.sign_facts();
+                self.changed_owners.insert(self.me);
                 self.push_changes(now);
             }
             Input::Liveness(liveness) => {
@@ -349,6 +356,7 @@ impl Node {
             Timer::Expire => {
                 self.store.expire(now, &self.shown_nodes());
                 self.forget_signatures();
+                self.snapshot_outdated = true;
                 self.timers.set(now + EXPIRE_INTERVAL, Timer::Expire);
             }
             Timer::Publish => self.publish(now),

@@ -14,7 +14,7 @@ pub struct Snapshot {
     pub view: Arc<View>,
     /// The nodes with a live agent that the intent lists, and this node. A node whose failure is only suspected counts as
     /// alive. So does a node whose agent is restarting, unless its data path is lost.
-    pub alive: BTreeSet<NodeId>,
+    pub alive: Arc<BTreeSet<NodeId>>,
     /// The other nodes that the intent lists, but whose facts this node lacks.
     pub missing: BTreeSet<NodeId>,
     /// Whether this node has received all facts that it can get. It has when no live node's facts are missing, and one

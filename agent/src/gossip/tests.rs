@@ -104,7 +104,7 @@ async fn announced_facts_reach_all_other_nodes() {
         member.wait_for_endpoints(2, &[20]).await;
         let all = |snapshot: &Snapshot| snapshot.view.node(node(3)) == Some(&fact(3));
         let snapshot = member.wait_for("node 3's fact", all).await;
-        assert_eq!(snapshot.alive, BTreeSet::from([node(1), node(2), node(3)]));
+        assert_eq!(*snapshot.alive, BTreeSet::from([node(1), node(2), node(3)]));
     }
 
     members[0].announce(1, [11, 12]);
@@ -150,7 +150,10 @@ async fn a_silent_node_waits_for_its_first_announcement() {
     let gossip = gossip.unwrap();
     let mut member = Member { snapshots: gossip.watch(), gossip };
     tokio::time::sleep(TIMEOUT * 10).await;
-    assert_eq!(**member.snapshots.borrow(), Snapshot { alive: [node(1)].into(), ..Snapshot::default() });
+    assert_eq!(
+        **member.snapshots.borrow(),
+        Snapshot { alive: Arc::new([node(1)].into()), ..Snapshot::default() }
+    );
     member.announce(1, [10]);
     member.wait_for_endpoints(1, &[10]).await;
     member.wait_for("the other one is taken for dead", |snapshot| snapshot.settled).await;
@@ -207,7 +210,7 @@ async fn a_node_that_was_removed_from_the_intent_is_not_shown() {
     first.wait_for_endpoints(2, &[20]).await;
     cluster.peers.send_modify(|peers| peers.retain(|peer| peer.node != node(2)));
     first.wait_for_endpoints(2, &[]).await;
-    assert_eq!(first.gossip.watch().borrow().alive, BTreeSet::from([node(1)]));
+    assert_eq!(*first.gossip.watch().borrow().alive, BTreeSet::from([node(1)]));
 }
 
 #[tokio::test]

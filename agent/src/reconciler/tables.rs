@@ -1,10 +1,14 @@
 //! The reconciler's steps that write the BPF maps.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 use overlay::config::MeshHook;
-use overlay::reconcile::tables::Program;
+use overlay::facts::View;
+use overlay::intent::Intent;
+use overlay::model::NodeId;
+use overlay::reconcile::tables::{Program, Tables};
 use overlay::reconcile::{desired, plan};
 use tracing::{debug, warn};
 
@@ -17,33 +21,64 @@ impl Reconciler {
         ifindexes: &BTreeMap<String, u32>,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
-        let observed = match self.tables.take() {
+        let mut observed = match self.tables.take() {
             Some(tables) => tables,
             None => {
                 for pin in self.data_path.repair_pins()? {
                     warn!(pin, "a pinned map was removed; pinned again");
                 }
-                self.data_path.observe().context("cannot read the data path's maps")?
+                let tables = self.data_path.observe().context("cannot read the data path's maps")?;
+                self.planner.compare_all(&tables);
+                tables
             }
         };
         let host = input.host(&self.config, self.mark);
-        let desired = self.desired.update(&host, input.intent, input.view, input.attachments, ifindexes);
-        let mut now = observed;
-        let mut complete = input.complete;
+        self.planner.update(&host, input.intent, input.view, input.attachments, ifindexes);
+        let is_written = self.write_tables(&mut observed, input.intent, input.view, input.complete, pass);
+        self.tables = Some(observed);
+        Ok(input.complete && is_written)
+    }
+
+    /// Runs a short pass, which writes only the entries of these nodes' endpoints. Nothing else may have changed since the
+    /// last pass; see [`overlay::reconcile::scope`]. Returns false if a whole pass is needed all the same.
+    pub fn follow_endpoints(
+        &mut self,
+        intent: &Intent,
+        view: &View,
+        complete: bool,
+        nodes: &[NodeId],
+    ) -> bool {
+        let Some(mut observed) = self.tables.take_if(|_| self.failures.is_empty()) else { return false };
+        let mut pass = Pass::default();
+        self.planner.update_endpoints(view, nodes);
+        let is_written = self.write_tables(&mut observed, intent, view, complete, &mut pass);
+        (self.tables, self.failures) = (Some(observed), pass.current);
+        is_written
+    }
+
+    /// Returns whether all steps have succeeded.
+    fn write_tables(
+        &mut self,
+        observed: &mut Tables,
+        intent: &Intent,
+        view: &View,
+        complete: bool,
+        pass: &mut Pass,
+    ) -> bool {
         let (mut actions, kept) =
-            (plan::plan_tables(desired, &now, input.complete), input.view.vteps_to_keep());
-        plan::spare_peers(&mut actions, &now, input.intent, |vtep| kept.contains_key(vtep));
+            (self.planner.plan(observed, complete), LazyCell::new(|| view.vteps_to_keep()));
+        plan::spare_peers(&mut actions, observed, intent, |vtep| kept.contains_key(vtep));
+        let mut is_written = true;
         for action in actions {
             debug!(%action, "table");
             let result = self.data_path.apply(&action);
             if result.is_ok() {
-                now.apply(&action);
+                observed.apply(&action);
             }
-            complete &= result.is_ok();
+            is_written &= result.is_ok();
             pass.record(&action, result);
         }
-        self.tables = Some(now);
-        Ok(complete)
+        is_written
     }
 
     /// Writes the service tables. Later entries refer to earlier ones, so the first failure ends the step, and the next

@@ -30,7 +30,7 @@ impl<K, V> Default for Claims<K, V> {
     }
 }
 
-impl<K: Ord + Copy, V: Copy> Claims<K, V> {
+impl<K: Ord + Copy, V: Copy + PartialEq> Claims<K, V> {
     pub(super) fn add(&mut self, key: K, claimant: Claimant, value: V) {
         self.claims.insert((key, claimant), value);
         self.changed_keys.insert(key);
@@ -41,13 +41,18 @@ impl<K: Ord + Copy, V: Copy> Claims<K, V> {
         self.changed_keys.insert(key);
     }
 
-    /// Updates `table`: each key whose claims have changed gets the value of its first claimant.
-    pub(super) fn resolve(&mut self, table: &mut BTreeMap<K, V>) {
+    /// Updates `table`: each key whose claims have changed gets the value of its first claimant. Adds the keys to `changes`
+    /// whose value is another one now.
+    pub(super) fn resolve(&mut self, table: &mut BTreeMap<K, V>, changes: &mut BTreeSet<K>) {
         for key in std::mem::take(&mut self.changed_keys) {
             let first = self.claims.range((key, Claimant::Gateway)..).next();
-            match first.filter(|((claimed, _), _)| *claimed == key) {
-                Some((_, value)) => drop(table.insert(key, *value)),
-                None => drop(table.remove(&key)),
+            let value = first.filter(|((claimed, _), _)| *claimed == key).map(|(_, value)| *value);
+            let before = match value {
+                Some(value) => table.insert(key, value),
+                None => table.remove(&key),
+            };
+            if before != value {
+                changes.insert(key);
             }
         }
     }

@@ -33,11 +33,13 @@ pub fn links(
     });
     let gateway =
         vxlan.is_some().then(|| GatewayDevice { name: host.config.gateway_device.clone(), up: true });
+    let mut mtus = BTreeMap::new();
     let veths = attachments
         .values()
         .filter_map(|attachment| {
             let network = intent.networks.get(&attachment.endpoint.network)?;
-            let spec = veth(host, intent, network, effective_mtu(network, view, host.underlay), attachment);
+            let mtu = mtus.entry(network.id).or_insert_with(|| effective_mtu(network, view, host.underlay));
+            let spec = veth(host, intent, network, *mtu, attachment);
             Some((spec.host_ifname.clone(), spec))
         })
         .collect();

@@ -17,27 +17,25 @@ use crate::model::{
     Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, TunnelStage, UnderlayFamily, Vni,
 };
 use crate::reconcile::tables::{
-    Destination, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
+    Destination, Keys, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
 };
 
 /// The tables that a node should have, and the state from which they were computed.
 #[derive(Debug, Clone, Default)]
 pub struct DesiredTables {
     tables: Tables,
+    me: NodeId,
     fdb: Claims<(Vni, MacAddr), Destination>,
     neighbours: Claims<(Vni, IpAddr), MacAddr>,
-    scope: Option<ClaimScope>,
+    /// The networks that have a local endpoint. Only endpoints in these have claims.
+    networks: Vnis,
     local_claims: LocalClaims,
     peers: BTreeMap<NodeId, Peer>,
+    /// What has changed since [`DesiredTables::take_changes`].
+    changes: Keys,
 }
 
-/// The parameters that all claims depend on. They rarely change, and then all claims are computed again.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct ClaimScope {
-    me: NodeId,
-    /// The networks that have a local endpoint.
-    networks: BTreeMap<NetworkId, Vni>,
-}
+type Vnis = BTreeMap<NetworkId, Vni>;
 
 /// The claims of this node: those of its endpoints, and those of its networks' gateways. A gateway also claims the
 /// virtual addresses of services, because it answers ARP and ND requests for them.
@@ -78,11 +76,6 @@ impl DesiredTables {
             .filter_map(|attachment| intent.networks.get(&attachment.endpoint.network))
             .map(|network| (network.id, network))
             .collect();
-        let vnis = networks.values().map(|network| (network.id, network.vni)).collect();
-        let scope = ClaimScope { me: host.me, networks: vnis };
-        if self.scope.as_ref() != Some(&scope) {
-            *self = Self::default();
-        }
         let local_endpoints: Vec<LocalEndpoint<'_>> = attachments
             .values()
             .filter_map(|attachment| {
@@ -97,12 +90,19 @@ impl DesiredTables {
             })
             .collect();
         let peers = peers(host, view);
+        // A node that becomes a peer, or stops being one, has the same claimants in both roles.
+        if std::mem::replace(&mut self.me, host.me) != host.me {
+            self.update_local_claims(LocalClaims::default());
+            self.update_peer(host.me, None);
+        }
         self.update_local_claims(LocalClaims::of(host.me, intent, &networks, &local_endpoints));
-        self.update_peer_claims(&scope, &peers);
-        self.scope = Some(scope);
+        self.update_networks(networks.values().map(|network| (network.id, network.vni)).collect());
+        let gone: Vec<NodeId> = self.peers.keys().filter(|node| !peers.contains_key(node)).copied().collect();
+        gone.into_iter().for_each(|node| self.update_peer(node, None));
+        peers.iter().for_each(|(node, peer)| self.update_peer(*node, Some(peer)));
+        self.resolve();
 
-        self.fdb.resolve(&mut self.tables.fdb);
-        self.neighbours.resolve(&mut self.tables.neighbours);
+        self.changes.small_tables = true;
         self.tables.node = node(host, ifindexes);
         self.tables.vteps = vteps(host, view, &peers);
         // A client's packets may come through any node.
@@ -120,6 +120,33 @@ impl DesiredTables {
         &self.tables
     }
 
+    /// Does the same as [`DesiredTables::update`] if nothing but the endpoints of these nodes has changed since the last update.
+    /// The other nodes cost no time.
+    pub fn update_endpoints(&mut self, view: &View, nodes: &[NodeId]) {
+        for node in nodes {
+            if let Some((peer, node_view)) = self.peers.get(node).zip(view.node_view(*node)) {
+                let peer = Peer { node_view: Arc::clone(node_view), vtep: peer.vtep };
+                self.update_peer(*node, Some(&peer));
+            }
+        }
+        self.resolve();
+    }
+
+    /// The tables as of the last update.
+    pub const fn tables(&self) -> &Tables {
+        &self.tables
+    }
+
+    /// Returns where the tables have changed since the last call.
+    pub(in crate::reconcile) fn take_changes(&mut self) -> Keys {
+        std::mem::take(&mut self.changes)
+    }
+
+    fn resolve(&mut self) {
+        self.fdb.resolve(&mut self.tables.fdb, &mut self.changes.fdb);
+        self.neighbours.resolve(&mut self.tables.neighbours, &mut self.changes.neighbours);
+    }
+
     fn update_local_claims(&mut self, claims: LocalClaims) {
         if claims == self.local_claims {
             return;
@@ -133,50 +160,60 @@ impl DesiredTables {
         });
     }
 
-    fn update_peer_claims(&mut self, scope: &ClaimScope, peers: &BTreeMap<NodeId, Peer>) {
-        let same = |a: &Peer, b: &Peer| Arc::ptr_eq(&a.node_view, &b.node_view) && a.vtep == b.vtep;
-        let before = std::mem::take(&mut self.peers);
-        for (node, peer) in &before {
-            if !peers.get(node).is_some_and(|now| same(now, peer)) {
-                self.remove_claims(*node, peer, scope);
+    /// Removes the peers' claims in the networks that this node has left, and adds those in the networks that it has joined.
+    fn update_networks(&mut self, networks: Vnis) {
+        if networks == self.networks {
+            return;
+        }
+        let before = std::mem::replace(&mut self.networks, networks);
+        for (node, peer) in self.peers.clone() {
+            for endpoint in peer.node_view.endpoints.values() {
+                let [old, new] = [&before, &self.networks].map(|vnis| vnis.get(&endpoint.network).copied());
+                if old != new {
+                    self.remove_claims(node, endpoint, old);
+                    self.add_claims(node, endpoint, new, peer.vtep);
+                }
             }
         }
-        for (node, peer) in peers {
-            if !before.get(node).is_some_and(|before| same(before, peer)) {
-                self.add_claims(*node, peer, scope);
-            }
-        }
-        self.peers = peers.clone();
     }
 
-    fn add_claims(&mut self, node: NodeId, peer: &Peer, scope: &ClaimScope) {
-        for (vni, endpoint) in peer.endpoints(scope) {
-            let claimant = Claimant::Endpoint(node, endpoint.id);
-            let to = Destination::Remote { vtep: peer.vtep, forward: endpoint.forward };
-            self.fdb.add((vni, endpoint.mac), claimant, to);
-            for address in endpoint.addresses() {
-                self.neighbours.add((vni, address), claimant, endpoint.mac);
-            }
+    /// Replaces the claims of those of a peer's endpoints that have changed.
+    fn update_peer(&mut self, node: NodeId, peer: Option<&Peer>) {
+        let is_same = |(a, b): (&Peer, &Peer)| Arc::ptr_eq(&a.node_view, &b.node_view) && a.vtep == b.vtep;
+        if self.peers.get(&node).zip(peer).is_some_and(is_same) {
+            return;
+        }
+        let (before, nothing) = (self.peers.remove(&node), NodeView::default());
+        let (old_unless_moved, new_unless_moved) = match before.as_ref().zip(peer) {
+            Some((old, new)) if old.vtep == new.vtep => (&*old.node_view, &*new.node_view),
+            _ => (&nothing, &nothing),
+        };
+        for endpoint in before.iter().flat_map(|old| old.node_view.endpoints_not_in(new_unless_moved)) {
+            self.remove_claims(node, endpoint, self.networks.get(&endpoint.network).copied());
+        }
+        let Some(peer) = peer else { return };
+        for endpoint in peer.node_view.endpoints_not_in(old_unless_moved) {
+            self.add_claims(node, endpoint, self.networks.get(&endpoint.network).copied(), peer.vtep);
+        }
+        self.peers.insert(node, peer.clone());
+    }
+
+    /// Adds the claims of a peer's endpoint. It has none without a `vni`.
+    fn add_claims(&mut self, node: NodeId, endpoint: &Endpoint, vni: Option<Vni>, vtep: IpAddr) {
+        let (Some(vni), claimant) = (vni, Claimant::Endpoint(node, endpoint.id)) else { return };
+        self.fdb.add((vni, endpoint.mac), claimant, Destination::Remote { vtep, forward: endpoint.forward });
+        for address in endpoint.addresses() {
+            self.neighbours.add((vni, address), claimant, endpoint.mac);
         }
     }
 
     /// Removes the claims that [`Self::add_claims`] added.
-    fn remove_claims(&mut self, node: NodeId, peer: &Peer, scope: &ClaimScope) {
-        for (vni, endpoint) in peer.endpoints(scope) {
-            let claimant = Claimant::Endpoint(node, endpoint.id);
-            self.fdb.remove((vni, endpoint.mac), claimant);
-            for address in endpoint.addresses() {
-                self.neighbours.remove((vni, address), claimant);
-            }
+    fn remove_claims(&mut self, node: NodeId, endpoint: &Endpoint, vni: Option<Vni>) {
+        let (Some(vni), claimant) = (vni, Claimant::Endpoint(node, endpoint.id)) else { return };
+        self.fdb.remove((vni, endpoint.mac), claimant);
+        for address in endpoint.addresses() {
+            self.neighbours.remove((vni, address), claimant);
         }
-    }
-}
-
-impl Peer {
-    /// Returns the peer's endpoints in networks that have a local endpoint.
-    fn endpoints(&self, scope: &ClaimScope) -> impl Iterator<Item = (Vni, &Endpoint)> {
-        let endpoints = self.node_view.endpoints.values();
-        endpoints.filter_map(|endpoint| Some((*scope.networks.get(&endpoint.network)?, endpoint)))
     }
 }
 

@@ -3,16 +3,18 @@
 //! If the states are equal, the plan is empty. If a step fails, the next plan continues from the state that was
 //! reached.
 
+mod planner;
 mod services;
 
+pub use planner::Planner;
 pub use services::plan_services;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::desired::DesiredLinks;
 use super::links::{FarEnd, LinkAction, Links, VethSpec};
-use super::tables::{Destination, TableAction, Tables};
+use super::tables::{Destination, Keys, TableAction, Tables};
 use crate::intent::Intent;
 use crate::model::{MacAddr, Vni};
 
@@ -116,14 +118,14 @@ fn plan_vxlan(desired: &DesiredLinks, observed: &Links, plan: &mut Vec<LinkActio
 /// `complete` tells whether the facts of all nodes are known. After a restart, that takes a moment. Until then, no
 /// entry for other nodes is removed, so traffic to them continues.
 pub fn plan_tables(desired: &Tables, observed: &Tables, complete: bool) -> Vec<TableAction> {
-    let mut plan = puts(desired, observed);
-    if complete {
-        plan.extend(deletes(desired, observed));
-    } else {
-        plan.extend(
-            deletes(desired, observed).into_iter().filter(|action| is_local(action, desired, observed)),
-        );
-    }
+    steps(desired, observed, &differences(desired, observed), complete)
+}
+
+/// The steps of [`plan_tables`] for tables that differ at exactly these keys.
+fn steps(desired: &Tables, observed: &Tables, keys: &Keys, complete: bool) -> Vec<TableAction> {
+    let mut plan = puts(desired, observed, keys);
+    let deletes = deletes(desired, observed, keys).into_iter();
+    plan.extend(deletes.filter(|action| complete || is_local(action, desired, observed)));
     plan
 }
 
@@ -153,29 +155,47 @@ pub fn spare_peers(
     });
 }
 
-fn puts(desired: &Tables, observed: &Tables) -> Vec<TableAction> {
-    let node = desired.node.filter(|node| observed.node != Some(*node)).map(TableAction::PutNode);
+/// The keys at which the tables differ.
+fn differences(desired: &Tables, observed: &Tables) -> Keys {
+    fn of<K: Ord + Copy, V: PartialEq>(desired: &BTreeMap<K, V>, observed: &BTreeMap<K, V>) -> BTreeSet<K> {
+        changed(desired, observed).map(|(key, _)| key).chain(removed(desired, observed)).copied().collect()
+    }
+    Keys {
+        fdb: of(&desired.fdb, &observed.fdb),
+        neighbours: of(&desired.neighbours, &observed.neighbours),
+        small_tables: true,
+    }
+}
+
+fn puts(desired: &Tables, observed: &Tables, keys: &Keys) -> Vec<TableAction> {
+    let nothing = Tables::default();
+    let small = if keys.small_tables { desired } else { &nothing };
+    let node = small.node.filter(|node| observed.node != Some(*node)).map(TableAction::PutNode);
     let vteps =
-        changed(&desired.vteps, &observed.vteps).map(|(vtep, entry)| TableAction::PutVtep(*vtep, *entry));
-    let networks = changed(&desired.networks, &observed.networks)
+        changed(&small.vteps, &observed.vteps).map(|(vtep, entry)| TableAction::PutVtep(*vtep, *entry));
+    let networks = changed(&small.networks, &observed.networks)
         .map(|(vni, entry)| TableAction::PutNetwork(*vni, *entry));
-    let fdb = changed(&desired.fdb, &observed.fdb)
-        .map(|((vni, mac), destination)| TableAction::PutFdb(*vni, *mac, *destination));
-    let neighbours = changed(&desired.neighbours, &observed.neighbours)
-        .map(|((vni, address), mac)| TableAction::PutNeighbour(*vni, *address, *mac));
-    let sources = changed(&desired.sources, &observed.sources)
+    let fdb =
+        keys.fdb.iter().filter_map(|key| Some(TableAction::PutFdb(key.0, key.1, *desired.fdb.get(key)?)));
+    let neighbours = keys.neighbours.iter();
+    let neighbours = neighbours
+        .filter_map(|key| Some(TableAction::PutNeighbour(key.0, key.1, *desired.neighbours.get(key)?)));
+    let sources = changed(&small.sources, &observed.sources)
         .map(|(ifindex, source)| TableAction::PutSource(*ifindex, *source));
     node.into_iter().chain(vteps).chain(networks).chain(fdb).chain(neighbours).chain(sources).collect()
 }
 
-fn deletes(desired: &Tables, observed: &Tables) -> Vec<TableAction> {
+fn deletes(desired: &Tables, observed: &Tables, keys: &Keys) -> Vec<TableAction> {
+    let nothing = Tables::default();
+    let small = if keys.small_tables { observed } else { &nothing };
     let sources =
-        removed(&desired.sources, &observed.sources).map(|ifindex| TableAction::DeleteSource(*ifindex));
-    let neighbours = removed(&desired.neighbours, &observed.neighbours)
-        .map(|(vni, address)| TableAction::DeleteNeighbour(*vni, *address));
-    let fdb = removed(&desired.fdb, &observed.fdb).map(|(vni, mac)| TableAction::DeleteFdb(*vni, *mac));
-    let networks = removed(&desired.networks, &observed.networks).map(|vni| TableAction::DeleteNetwork(*vni));
-    let vteps = removed(&desired.vteps, &observed.vteps).map(|vtep| TableAction::DeleteVtep(*vtep));
+        removed(&desired.sources, &small.sources).map(|ifindex| TableAction::DeleteSource(*ifindex));
+    let neighbours = keys.neighbours.iter().filter(|key| !desired.neighbours.contains_key(key));
+    let neighbours = neighbours.map(|(vni, address)| TableAction::DeleteNeighbour(*vni, *address));
+    let fdb = keys.fdb.iter().filter(|key| !desired.fdb.contains_key(key));
+    let fdb = fdb.map(|(vni, mac)| TableAction::DeleteFdb(*vni, *mac));
+    let networks = removed(&desired.networks, &small.networks).map(|vni| TableAction::DeleteNetwork(*vni));
+    let vteps = removed(&desired.vteps, &small.vteps).map(|vtep| TableAction::DeleteVtep(*vtep));
     sources.chain(neighbours).chain(fdb).chain(networks).chain(vteps).collect()
 }
 

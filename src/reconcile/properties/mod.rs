@@ -1,5 +1,6 @@
 //! Applies random plans to a model of the kernel.
 
+mod planner;
 mod services;
 
 use std::collections::BTreeMap;
@@ -193,8 +194,11 @@ enum Change {
     Vip(Option<u8>),
 }
 
+fn claims() -> impl Strategy<Value = Vec<Claim>> {
+    prop::collection::vec((1u8..6, any::<bool>(), 0u8..3, 0u8..4), 0..4)
+}
+
 fn change() -> impl Strategy<Value = Change> {
-    let claims = || prop::collection::vec((1u8..6, any::<bool>(), 0u8..3, 0u8..4), 0..4);
     prop_oneof![
         claims().prop_map(Change::Local),
         (2u8..5, 2u8..5, claims()).prop_map(|(node, vtep, claims)| Change::Remote(node, vtep, claims)),
@@ -239,23 +243,31 @@ impl Change {
     }
 }
 
+/// A node with the networks `mynet` and `blue`, and its underlay.
+fn two_networks() -> (World, Underlay) {
+    let mut world = World::new();
+    network(&mut world.intent, create(2, "blue", &["10.2.0.0/24"])).unwrap();
+    let underlay = Underlay {
+        device: "eth0".to_owned(),
+        ifindex: 2,
+        others: vec![],
+        vpns: vec![],
+        kind: None,
+        driver: None,
+        has_vlans: false,
+        vtep: IpAddr::from([192, 0, 2, 1]),
+        advertised: IpAddr::from([192, 0, 2, 1]),
+        mtu: 1500,
+        ipsec: false,
+        tunnel: crate::model::TunnelStage::Off,
+    };
+    (world, underlay)
+}
+
 proptest! {
     #[test]
     fn updated_tables_equal_tables_computed_from_scratch(changes in prop::collection::vec(change(), 1..12)) {
-        let (mut world, config) = (World::new(), Config::default());
-        network(&mut world.intent, create(2, "blue", &["10.2.0.0/24"])).unwrap();
-        let mut underlay = Underlay {
-            device: "eth0".to_owned(),
-            ifindex: 2,
-            others: vec![],
-            vpns: vec![],
-            kind: None,
-            driver: None,
-            has_vlans: false,
-            vtep: IpAddr::from([192, 0, 2, 1]),
-            advertised: IpAddr::from([192, 0, 2, 1]),
-            mtu: 1500,
-            ipsec: false,tunnel: crate::model::TunnelStage::Off};
+        let ((mut world, mut underlay), config) = (two_networks(), Config::default());
         let mut updated = DesiredTables::default();
         for change in changes {
             change.apply(&mut world, &mut underlay);

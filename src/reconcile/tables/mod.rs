@@ -7,7 +7,7 @@ pub use services::{
     ServiceTables, TablesByFamily, VipEntry,
 };
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU32;
 
@@ -48,6 +48,15 @@ impl Tables {
             TableAction::DeleteSource(ifindex) => drop(self.sources.remove(&ifindex)),
         }
     }
+}
+
+/// A part of the [`Tables`].
+#[derive(Debug, Clone, Default)]
+pub(super) struct Keys {
+    pub(super) fdb: BTreeSet<(Vni, MacAddr)>,
+    pub(super) neighbours: BTreeSet<(Vni, IpAddr)>,
+    /// Whether all other tables belong to it.
+    pub(super) small_tables: bool,
 }
 
 /// This node's parameters for the BPF programs.

@@ -14,12 +14,9 @@ use super::{Node, Timer};
 const PROBATION: Duration = Duration::from_secs(3);
 
 impl Node {
-    /// Handles new facts of a node that may be down. Another node has delivered them then, for example because this one has
+    /// Handles new facts of a node that is not up. Another node has delivered them, for example because this one has
     /// just started.
     pub(super) fn facts_arrived(&mut self, node: NodeId, now: Duration) {
-        if self.up.contains_key(&node) {
-            return;
-        }
         if let Some(hold) = self.store.restart_hold(node) {
             self.hold(node, hold, now);
         } else if self.on_probation.insert(node, now + PROBATION) != Some(now + PROBATION) {

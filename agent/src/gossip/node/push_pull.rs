@@ -11,8 +11,10 @@ use overlay::model::NodeId;
 use super::{Node, PULL_INTERVAL, Timer};
 use crate::gossip::wire::{MAX_DELTA, Payload};
 
-/// How long after a push it is repeated, since datagrams can get lost.
-const REPEAT_AFTER: [Duration; 2] = [Duration::from_millis(60), Duration::from_millis(180)];
+/// How long after a push it is repeated, since datagrams can get lost. With 1 % loss, one of 1,000 nodes misses the first two
+/// copies of every tenth change. The last copy outlasts a short outage.
+const REPEAT_AFTER: [Duration; 3] =
+    [Duration::from_millis(30), Duration::from_millis(70), Duration::from_millis(180)];
 /// How long a push takes, including its repetitions.
 pub(in crate::gossip) const PUSH_DURATION: Duration = Duration::from_millis(200);
 /// A push of more datagrams than this is not repeated. An advert is sent instead.
@@ -39,7 +41,9 @@ impl Node {
         let owner = delta.owner;
         self.membership.hearsay.has_booted(owner, delta.generation);
         let outcome = self.store.merge(delta);
-        if outcome.changed {
+        if outcome.changed && self.up.contains_key(&owner) {
+            self.changed_owners.insert(owner);
+        } else if outcome.changed {
             self.snapshot_outdated = true;
             self.facts_arrived(owner, now);
         }

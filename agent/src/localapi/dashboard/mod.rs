@@ -108,7 +108,7 @@ impl Sources {
     /// Asks the nodes whose turn it is for their reports. Nothing else asks them, so nobody does while no page is open.
     async fn ask_nodes(self: &Arc<Self>) {
         let Ok(member) = self.context.member() else { return };
-        let due = self.survey().begin_round(clock::since_boot(), member.snapshot().alive.clone());
+        let due = self.survey().begin_round(clock::since_boot(), (*member.snapshot().alive).clone());
         let intent = member.intent();
         let ask = |node| {
             let (sources, member) = (Arc::clone(self), member.clone());

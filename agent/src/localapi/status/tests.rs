@@ -31,8 +31,13 @@ fn message(missing: &[u8], alive: &[u8], [synced, settled, reachable]: [bool; 3]
     let ids = |numbers: &[u8]| numbers.iter().map(|number| node(*number).id).collect::<BTreeSet<_>>();
     let nodes = (1..10).map(node).map(|node| (node.id, node)).collect();
     let intent = Intent { nodes, ..Intent::default() };
-    let snapshot =
-        Snapshot { missing: ids(missing), alive: ids(alive), synced, settled, ..Snapshot::default() };
+    let snapshot = Snapshot {
+        missing: ids(missing),
+        alive: std::sync::Arc::new(ids(alive)),
+        synced,
+        settled,
+        ..Snapshot::default()
+    };
     let addr = SocketAddr::new(node(1).addr, node(1).api_port);
     let link = ManagerLink { addr, reachable, majority: Majority::Answers, excluded: None, last_error: None };
     waiting_for_facts(&intent, &snapshot, &link)

@@ -133,7 +133,7 @@ pub(super) fn known_backends<'a>(
     let vteps = vteps(host, view, &peers);
     // Clients know this node by another address than the one that their packets arrive with.
     let is_translated = host.underlay.is_some_and(|own| own.advertised != own.vtep);
-    for (owner, endpoint) in view.endpoints() {
+    for (owner, endpoint) in view.backends() {
         if let Some(peer) = peers.get(&owner)
             && let Some(entry) = vteps.get(&peer.vtep)
         {

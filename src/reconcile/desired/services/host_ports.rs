@@ -22,7 +22,7 @@ pub(super) fn added(
     if attachments.values().all(|attachment| attachment.ports.is_empty()) {
         return None;
     }
-    let members = Members::of(intent, view.endpoints_with(me, attachments));
+    let members = Members::of(intent, view.backends_with(me, attachments));
     let published = intent.services.values().flat_map(|service| members.open_ports(service));
     let published: Vec<Publish> = published.filter(|port| port.mode() == PublishMode::Ingress).collect();
     let (mut all, mut attachments) = (intent.clone(), attachments.clone());

@@ -95,7 +95,7 @@ pub fn services(
         observed.backends.iter().map(|(slot, entry)| (*slot, (entry.endpoint, entry.generation)));
     let mut slots = SlotAllocator::observed(used_slots);
     let mut regions = TableAllocator::observed(observed.maglev());
-    let members = Members::of(intent, view.endpoints_with(host.me, attachments));
+    let members = Members::of(intent, view.backends_with(host.me, attachments));
     for (id, (slot, service)) in reachable {
         let entries = backends.remove(&id).unwrap_or_default();
         let mut by_slot = BTreeMap::new();

@@ -106,7 +106,12 @@ async fn every_live_node_confirms_each_step() {
         me,
         log: Arc::clone(&manager.log) as Arc<dyn IntentLog>,
         peers: Arc::new(Peers::new(credentials_of(&manager.cluster.identity))),
-        facts: watch::channel(Arc::new(Snapshot { alive, settled: true, ..Snapshot::default() })).1,
+        facts: watch::channel(Arc::new(Snapshot {
+            alive: Arc::new(alive),
+            settled: true,
+            ..Snapshot::default()
+        }))
+        .1,
         applied: watch::channel(u64::MAX).1,
     };
     let first = manager.log.watch().borrow().cluster.as_ref().unwrap().gossip.current;
@@ -179,7 +184,7 @@ async fn rotation_time_during_changes(behind: Option<usize>) -> Duration {
     let log = Arc::new(SimulatedLog { state: Mutex::new(state), intent });
     let me = identity.node;
     let applied = watch::Sender::new(0);
-    let snapshot = Snapshot { alive: BTreeSet::from([me]), settled: true, ..Snapshot::default() };
+    let snapshot = Snapshot { alive: BTreeSet::from([me]).into(), settled: true, ..Snapshot::default() };
     let rotation = GossipKeyRotation {
         me,
         log: Arc::clone(&log) as Arc<dyn IntentLog>,

@@ -1,0 +1,53 @@
+//! The decoded facts of one node.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{NodeFact, RecordKey, endpoint, node, report, restart};
+use crate::model::{Endpoint, EndpointId};
+
+/// The facts of one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeView {
+    /// What the node announces about itself.
+    pub fact: Option<NodeFact>,
+    /// The node's endpoints.
+    pub endpoints: BTreeMap<EndpointId, Endpoint>,
+    /// The endpoints that it announces in networks whose constraints it does not meet. They are only shown to users.
+    pub ignored: BTreeMap<EndpointId, Endpoint>,
+    /// Set if the node's agent has stopped and will start again. The other nodes keep its facts for this time, because
+    /// its data path keeps running.
+    pub restart_hold: Option<Duration>,
+}
+
+impl NodeView {
+    /// The endpoints that `other` lacks, or has in another state.
+    pub fn endpoints_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Endpoint> {
+        let differing =
+            self.endpoints.iter().filter(|(id, endpoint)| other.endpoints.get(id) != Some(endpoint));
+        differing.map(|(_, endpoint)| endpoint)
+    }
+
+    /// Decodes the records of one owner. Tombstones, and records with an unknown type or a malformed body, are skipped.
+    pub(super) fn decode(records: &BTreeMap<&RecordKey, Option<&[u8]>>) -> Self {
+        let mut view = Self::default();
+        for (key, body) in records.iter().filter_map(|(key, body)| Some((*key, (*body)?))) {
+            match key.kind {
+                node::KIND => view.fact = node::decode(body).or(view.fact.take()),
+                endpoint::KIND => {
+                    let endpoint = endpoint::decode(key, body, |other| *records.get(other)?);
+                    view.endpoints.extend(endpoint.map(|endpoint| (endpoint.id, endpoint)));
+                }
+                restart::KIND => view.restart_hold = restart::decode(body),
+                // The node's own record has a lower type, so it has been read.
+                kind @ (report::SYMPTOM | report::PATH) => {
+                    if let Some(fact) = &mut view.fact {
+                        report::decode_into(&mut fact.report, kind, body);
+                    }
+                }
+                _ => {}
+            }
+        }
+        view
+    }
+}

@@ -1,0 +1,61 @@
+//! Plans the tables of endpoints, networks and peers from one pass to the next, at a cost that follows the change.
+
+use std::collections::BTreeMap;
+
+use super::{differences, steps};
+use crate::facts::View;
+use crate::intent::Intent;
+use crate::model::{Attachment, EndpointId, NodeId};
+use crate::reconcile::desired::{DesiredTables, Host};
+use crate::reconcile::tables::{Keys, TableAction, Tables};
+
+/// The desired tables, and the keys at which the kernel may differ from them. Its plans equal those of [`super::plan_tables`],
+/// but only these keys are compared.
+#[derive(Debug, Default)]
+pub struct Planner {
+    desired: DesiredTables,
+    /// A key stays until both sides agree, so a step that has failed or was left out is planned again.
+    unsettled: Keys,
+}
+
+impl Planner {
+    /// Compares all entries. Call this whenever the observed tables have changed by anything but the steps of a plan.
+    pub fn compare_all(&mut self, observed: &Tables) {
+        self.unsettled = differences(self.desired.tables(), observed);
+    }
+
+    /// See [`DesiredTables::update`].
+    pub fn update(
+        &mut self,
+        host: &Host<'_>,
+        intent: &Intent,
+        view: &View,
+        attachments: &BTreeMap<EndpointId, Attachment>,
+        ifindexes: &BTreeMap<String, u32>,
+    ) {
+        self.desired.update(host, intent, view, attachments, ifindexes);
+    }
+
+    /// See [`DesiredTables::update_endpoints`].
+    pub fn update_endpoints(&mut self, view: &View, nodes: &[NodeId]) {
+        self.desired.update_endpoints(view, nodes);
+    }
+
+    /// Returns the steps from the observed tables to the desired ones. See [`super::plan_tables`].
+    pub fn plan(&mut self, observed: &Tables, complete: bool) -> Vec<TableAction> {
+        let Keys { fdb, neighbours, small_tables } = self.desired.take_changes();
+        let (desired, keys) = (self.desired.tables(), &mut self.unsettled);
+        keys.fdb.extend(fdb);
+        keys.fdb.retain(|key| desired.fdb.get(key) != observed.fdb.get(key));
+        keys.neighbours.extend(neighbours);
+        keys.neighbours.retain(|key| desired.neighbours.get(key) != observed.neighbours.get(key));
+        keys.small_tables = (keys.small_tables || small_tables) && !agree_in_small_tables(desired, observed);
+        steps(desired, observed, keys, complete)
+    }
+}
+
+fn agree_in_small_tables(desired: &Tables, observed: &Tables) -> bool {
+    let Tables { node, networks, vteps, sources, fdb: _, neighbours: _ } = desired;
+    (node, networks, vteps, sources)
+        == (&observed.node, &observed.networks, &observed.vteps, &observed.sources)
+}
