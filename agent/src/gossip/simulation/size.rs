@@ -27,7 +27,7 @@ const FAILURES: usize = 5;
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
 /// The time limits for all nodes to show an added endpoint, the failure of a node, and its return.
-const ADDED_WITHIN: Duration = Duration::from_secs(2);
+const ADDED_WITHIN: Duration = Duration::from_millis(100);
 const WITHDRAWN_WITHIN: Duration = Duration::from_secs(10);
 const RETURNED_WITHIN: Duration = Duration::from_secs(5);
 
