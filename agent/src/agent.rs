@@ -26,6 +26,7 @@ use crate::flow_growth;
 use crate::gateway::Gateway;
 use crate::health_check;
 use crate::kernel::bpf::{self, DataPath};
+use crate::kernel::heap;
 use crate::kernel::netlink::Netlink;
 use crate::kernel::preflight;
 use crate::listen;
@@ -99,7 +100,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         veths.contains_key(&attachment.host_ifname(&config.veth_prefix))
     })?;
     let mark = guard_mark(&store)?;
-    let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port);
+    let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port)?;
     let (probes, probes_in_clear) = (data_path.echo_client()?, data_path.echo_client()?);
     let mut next_hops = data_path.next_hops()?;
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
@@ -130,6 +131,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     if let Some(listener) = health_checks {
         tokio::spawn(health_check::serve(listener, state.clone()));
     }
+    tokio::spawn(heap::keep_trimmed());
     info!(version = version::current(), socket = %config.socket.display(), "started");
 
     // Without systemd, nobody waits for it.

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use crate::clock;
+use crate::kernel::alarm::Alarm;
 use crate::kernel::bpf::EchoClient;
 use crate::kernel::path_mtus::PathMtus;
 use crate::kernel::too_big::{TooBig, TooBigSocket};
@@ -56,13 +57,16 @@ struct State {
 
 impl Monitor {
     /// Starts the monitor. It has no peers until [`Monitor::set_peers`] is called.
-    pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> Self {
+    ///
+    /// # Errors
+    /// The kernel refuses a timer.
+    pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> io::Result<Self> {
         let (underlay, peers, kernel_mtus, boot_time) = Default::default();
         let state = State { echo, mark, data_port, underlay, peers, kernel_mtus, boot_time };
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
         let mut tasks = JoinSet::new();
-        tasks.spawn(run(Arc::clone(&shared), results));
+        tasks.spawn(run(Arc::clone(&shared), results, Alarm::new()?));
         for ipv6 in [false, true] {
             let shared = Arc::clone(&shared);
             tasks.spawn(async move {
@@ -70,7 +74,7 @@ impl Monitor {
                 info!(ipv6, %error, "cannot read ICMP errors; the MTUs of paths are found without them");
             });
         }
-        Self { shared, changed, _tasks: tasks }
+        Ok(Self { shared, changed, _tasks: tasks })
     }
 
     /// Replaces the peers to ask.
@@ -131,7 +135,7 @@ impl Shared {
     }
 }
 
-async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>) {
+async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>, mut alarm: Alarm) {
     loop {
         let (reached, next) = shared.state().poll();
         results.send_if_modified(|results| {
@@ -144,7 +148,7 @@ async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>) {
         });
         tokio::select! {
             () = shared.wake.notified() => {}
-            () = sleep_or_wait_forever(next) => {}
+            () = alarm.sleep(next.unwrap_or_default()), if next.is_some() => {}
         }
     }
 }
@@ -160,13 +164,6 @@ async fn follow_routers(shared: &Shared, ipv6: bool) -> io::Result<Infallible> {
             }
         }
         tokio::time::sleep(ICMP_ERROR_INTERVAL).await;
-    }
-}
-
-async fn sleep_or_wait_forever(delay: Option<Duration>) {
-    match delay {
-        Some(delay) => tokio::time::sleep(delay).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -2,6 +2,7 @@
 #![cfg(test)]
 
 mod addresses;
+mod at_rest;
 mod automation;
 mod boot;
 mod bug_reports;

@@ -35,6 +35,8 @@ pub(super) struct Membership {
     pub(super) hearsay: Hearsay,
     /// The packets, timers and notifications that the node must handle after every call.
     pub(super) pending: AccumulatingRuntime<MemberIdentity>,
+    /// The timer for spreading updates and its interval, while there is no update to spread.
+    parked: Option<(Duration, foca::Timer<MemberIdentity>)>,
 }
 
 impl Membership {
@@ -44,6 +46,7 @@ impl Membership {
             foca: Foca::new(me, config(1), rng, PostcardCodec),
             hearsay,
             pending: AccumulatingRuntime::new(),
+            parked: None,
         }
     }
 
@@ -113,6 +116,20 @@ impl Membership {
             self.apply(vec![foca::Member::new(known.clone(), 0, foca::State::Down)]);
             self.timer(foca::Timer::RemoveDown(known));
         }
+    }
+
+    /// The next timer to set, and its delay. The library would wake the node five times a second to look for updates, so that timer
+    /// waits here until there is one.
+    pub(super) fn next_timer(&mut self) -> Option<(Duration, foca::Timer<MemberIdentity>)> {
+        let is_idle = self.foca.updates_backlog() == 0;
+        while let Some(next) = self.pending.to_schedule() {
+            match next {
+                (_, foca::Timer::PeriodicGossip(_)) if is_idle => self.parked = Some(next),
+                _ => return Some(next),
+            }
+        }
+        // A timer that had run all the time would be due after half of its interval, on average.
+        self.parked.take_if(|_| !is_idle).map(|(interval, timer)| (interval / 2, timer))
     }
 
     pub(super) fn timer(&mut self, timer: foca::Timer<MemberIdentity>) {

@@ -46,6 +46,16 @@ fn settled(size: usize) -> World {
 }
 
 #[test]
+fn an_idle_node_wakes_for_little_more_than_its_probes() {
+    let mut world = settled(3);
+    world.run_for(Duration::from_secs(60));
+    let before = world.wakes;
+    world.run_for(Duration::from_secs(100));
+    // Two probes a second, with two timers each.
+    assert!(world.wakes - before < 3 * 100 * 6, "{} in 100 s", world.wakes - before);
+}
+
+#[test]
 fn a_change_reaches_all_nodes_at_once() {
     let mut world = settled(20);
     world.announce(1, &[10, 12]);

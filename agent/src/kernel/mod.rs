@@ -1,11 +1,13 @@
 //! The agent's kernel adapters. No other module of the agent talks to the kernel's networking or BPF interfaces.
 
+pub(crate) mod alarm;
 pub mod bpf;
 pub mod capture;
 pub mod docker_dns;
 mod driver;
 pub(crate) mod fd_store;
 pub mod firewall;
+pub(crate) mod heap;
 pub mod host_access;
 mod host_program;
 pub mod ipsec;

@@ -74,7 +74,7 @@ impl Node {
         while let Some((to, packet)) = self.membership.pending.to_send() {
             self.send(to.addr, &Payload::Swim(&packet).encode());
         }
-        while let Some((after, timer)) = self.membership.pending.to_schedule() {
+        while let Some((after, timer)) = self.membership.next_timer() {
             self.timers.set(now + after, Timer::Swim(timer));
         }
     }

@@ -66,6 +66,8 @@ pub(super) struct World {
     pub(super) partition: BTreeSet<usize>,
     /// The bytes sent so far, in datagrams and in exchanges. The latter do not include TLS.
     pub(super) bytes_sent: (usize, usize),
+    /// How often a timer has woken a node.
+    pub(super) wakes: usize,
     /// Checks every snapshot that a node publishes.
     pub(super) check: Check,
 }
@@ -84,6 +86,7 @@ impl World {
             keys: keys(),
             partition: BTreeSet::new(),
             bytes_sent: (0, 0),
+            wakes: 0,
             check: Box::new(|_, _| ()),
         };
         (0..size).for_each(|index| world.boot(index, 1));
@@ -166,7 +169,10 @@ impl World {
         };
         self.now = entry.key().0;
         match entry.remove() {
-            Event::Wake(index, boot) if self.take_wake(index, boot) => self.input(index, Input::Wake),
+            Event::Wake(index, boot) if self.take_wake(index, boot) => {
+                self.wakes += 1;
+                self.input(index, Input::Wake);
+            }
             Event::Arrive { from, to, datagram } if self.nodes[to].is_some() && self.reaches(from, to) => {
                 self.input(to, Input::Datagram(datagram.to_vec(), addr(from)));
             }

@@ -1,0 +1,25 @@
+//! What an agent keeps while nothing happens.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use overlay_harness::{Lab, Topology, eventually};
+
+/// Loading the programs takes more than 30 MB of heap, and less than 10 stay in use.
+const MAX_ANONYMOUS_KB: u64 = 20_000;
+
+#[test]
+fn an_agent_returns_the_memory_that_its_start_has_needed() {
+    Lab::run(Topology::of(1).without_capture(), |lab| {
+        let [node] = lab.nodes();
+        node.start()?;
+        eventually("the heap is small", Duration::from_secs(10), || {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()?))?;
+            let anonymous =
+                status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
+            let kilobytes: u64 = anonymous.trim().trim_end_matches(" kB").parse()?;
+            ensure!(kilobytes < MAX_ANONYMOUS_KB, "it has {kilobytes} kB");
+            Ok(())
+        })
+    });
+}
