@@ -4,17 +4,21 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 use overlay_harness::socket::bind_udp;
 use overlay_harness::{Lab, LabEndpoint, Node, Topology};
 
 use crate::Effort;
-use crate::report::{percentile, progress};
+use crate::report::{median, percentile, progress};
 
-const PORT: u16 = 7;
+pub(crate) const PORT: u16 = 7;
 /// The request is sent again if there is no response after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+/// Rest is measured for so many times the effort's idle time. It must cover the agent's rare tasks, too.
+const REST_FACTOR: u32 = 3;
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
     let lab = Lab::new(Topology::of(3).default_flow_table())?;
@@ -41,7 +45,7 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     );
     let title = "from its return until every other node has responded";
     println!("{title:<56}{:>8.1}{:>8.1}", percentile(&responses, 50), percentile(&responses, 100));
-    print_idle(one, effort)
+    print_at_rest(&lab, effort)
 }
 
 /// Returns how long each attach took, and how long after it all peers had responded, in milliseconds.
@@ -87,7 +91,7 @@ fn wait_for_response(target: SocketAddr) -> Result<()> {
 }
 
 /// Runs `body` while each endpoint echoes UDP packets.
-fn with_echo_servers<T>(endpoints: &[LabEndpoint], body: impl FnOnce() -> Result<T>) -> Result<T> {
+pub(crate) fn with_echo_servers<T>(endpoints: &[LabEndpoint], body: impl FnOnce() -> Result<T>) -> Result<T> {
     let stop = AtomicBool::new(false);
     let sockets = endpoints.iter().map(|endpoint| {
         let socket = endpoint.netns.run(|| bind_udp((endpoint.ip4(), PORT)))?;
@@ -112,34 +116,73 @@ fn with_echo_servers<T>(endpoints: &[LabEndpoint], body: impl FnOnce() -> Result
     })
 }
 
-fn print_idle(node: &Node, effort: &Effort) -> Result<()> {
-    progress("watching an idle agent");
-    let pid = node.pid()?;
-    let before = cpu_time(pid)?;
-    std::thread::sleep(effort.idle);
-    let used = cpu_time(pid)?.saturating_sub(before);
-    let resident = resident_megabytes(pid)?;
-    progress("");
-    println!("\n{:<56}{:>8}", "overlayd on the manager, idle", "");
-    println!("{:<56}{resident:>8.1}", "resident memory, MB");
-    println!("{:<56}{:>8.2}", "CPU, % of one core", used.as_secs_f64() / effort.idle.as_secs_f64() * 100.0);
+fn print_at_rest(lab: &Lab, effort: &Effort) -> Result<()> {
+    let all = AtRest::measure(lab.all_nodes(), effort)?;
+    let (manager, worker) = (all[0], AtRest::median(&all[1..]));
+    println!(
+        "\n{:<56}{:>8}{:>8}{:>8}",
+        "overlayd at rest, in a cluster of three", "manager", "worker", "goal"
+    );
+    println!("{:<56}{:>8.1}{:>8.1}{:>8}", "resident memory, MiB", manager.resident, worker.resident, 30);
+    println!("{:<56}{:>8.1}{:>8.1}", "of that, not pages of files, MiB", manager.anonymous, worker.anonymous);
+    println!("{:<56}{:>8.2}{:>8.2}{:>8}", "CPU, % of one core", manager.cpu_percent, worker.cpu_percent, 0.2);
     Ok(())
 }
 
+/// What an agent uses while nothing changes.
+#[derive(Clone, Copy)]
+pub(crate) struct AtRest {
+    pub(crate) cpu_percent: f64,
+    /// In MiB, as is the next field.
+    pub(crate) resident: f64,
+    /// The part that the kernel cannot read again from a file. The rest is mostly the program.
+    anonymous: f64,
+}
+
+impl AtRest {
+    /// Measures the agents of these nodes, all at the same time.
+    pub(crate) fn measure(nodes: &[Node], effort: &Effort) -> Result<Vec<Self>> {
+        progress("watching idle agents");
+        std::thread::sleep(effort.idle);
+        let before = nodes.iter().map(|node| cpu_time(node.pid()?)).collect::<Result<Vec<_>>>()?;
+        let started = Instant::now();
+        std::thread::sleep(effort.idle * REST_FACTOR);
+        let elapsed = started.elapsed();
+        progress("");
+        let of = |(node, before): (&Node, Duration)| {
+            let used = cpu_time(node.pid()?)?.saturating_sub(before);
+            Ok(Self {
+                cpu_percent: used.div_duration_f64(elapsed) * 100.0,
+                resident: resident_megabytes(node.pid()?)?,
+                anonymous: megabytes(node.pid()?, "RssAnon:")?,
+            })
+        };
+        nodes.iter().zip(before).map(of).collect()
+    }
+
+    pub(crate) fn median(all: &[Self]) -> Self {
+        let of = |figure: fn(&Self) -> f64| median(&all.iter().map(figure).collect::<Vec<_>>());
+        Self {
+            cpu_percent: of(|it| it.cpu_percent),
+            resident: of(|it| it.resident),
+            anonymous: of(|it| it.anonymous),
+        }
+    }
+}
+
 pub(crate) fn resident_megabytes(pid: u32) -> Result<f64> {
+    megabytes(pid, "VmRSS:")
+}
+
+fn megabytes(pid: u32, field: &str) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let kilobytes: f64 = resident.trim().trim_end_matches(" kB").parse()?;
+    let size =
+        status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| format!("no {field}"))?;
+    let kilobytes: f64 = size.trim().trim_end_matches(" kB").parse()?;
     Ok(kilobytes / 1024.0)
 }
 
-/// The CPU time of all threads of a process, from the scheduler's statistics, which count nanoseconds.
-fn cpu_time(pid: u32) -> Result<Duration> {
-    let mut nanoseconds = 0;
-    for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
-        let text = std::fs::read_to_string(task?.path().join("schedstat"))?;
-        nanoseconds += text.split_whitespace().next().context("an empty schedstat")?.parse::<u64>()?;
-    }
-    ensure!(nanoseconds > 0, "the kernel counts no CPU time");
-    Ok(Duration::from_nanos(nanoseconds))
+/// The CPU time of a process, with that of its threads that have ended.
+pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
+    Ok(clock_getcpuclockid(Pid::from_raw(pid.try_into()?))?.now()?.into())
 }

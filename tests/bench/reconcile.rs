@@ -1,130 +1,146 @@
-//! The cost for one node of a single change among 100,000 endpoints: checking facts against the grants, computing the
-//! desired tables, and planning the actions. The benchmark writes nothing to the kernel, because the cost of writing
-//! one entry does not depend on the number of others.
+//! What one more endpoint on another node costs a node that knows 1,000 of them, and one that knows 100,000. The benchmark takes
+//! each step that the agent takes, from the merge of the facts to the names. It writes nothing to the kernel, because the cost of
+//! writing one entry does not depend on the number of others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay::config::Config;
-use overlay::facts::{GrantedView, NodeFact, View};
+use overlay::events::ClusterState;
+use overlay::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
 use overlay::intent::{Block, Cluster, Command, CreateNetwork, GossipKeys, Intent, State, apply};
 use overlay::model::{
     Attachment, Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetnsId, NetnsRef, NetworkId,
     NetworkOptions, Node, NodeId,
 };
-use overlay::reconcile::desired::{DesiredTables, Host};
+use overlay::names::Directory;
+use overlay::reconcile::desired::{self, Host, ObservedHost};
 use overlay::reconcile::links::Underlay;
-use overlay::reconcile::plan;
+use overlay::reconcile::plan::Planner;
+use overlay::reconcile::scope;
 use overlay::reconcile::tables::Tables;
 
 use crate::agent::{milliseconds, resident_megabytes};
-use crate::report::{percentile, progress};
+use crate::report::{median, progress};
 
-const NODES: u32 = 1_000;
+/// The numbers of nodes in the two clusters.
+const SIZES: [u32; 2] = [10, 1_000];
+/// The number of endpoints on each node.
 const ENDPOINTS: u32 = 100;
 const NETWORKS: u32 = 10;
-const CHANGES: u32 = 50;
+const CHANGES: u32 = 201;
 /// The number of addresses in each subnet that are granted to each node.
-const GRANTED: u32 = ENDPOINTS / NETWORKS + CHANGES / NETWORKS;
+const GRANTED: u32 = ENDPOINTS / NETWORKS + 1;
 
-/// The intent, the facts and the local state of one node.
-struct ReconcileBench {
+const STEPS: [&str; 5] = [
+    "merging and decoding the facts",
+    "checking them against the intent",
+    "desired tables and plan",
+    "names",
+    "events",
+];
+
+/// The time of each of the [`STEPS`], in microseconds.
+type Times = [f64; STEPS.len()];
+
+/// What node 0 keeps from one change to the next. It has endpoints in all networks.
+struct Agent {
     intent: Arc<Intent>,
-    view: View,
+    store: FactStore,
+    view: Arc<View>,
+    vteps: CheckedVteps,
+    granted: GrantedView,
+    planner: Planner,
+    kernel: Tables,
+    directory: Directory,
+    local: Arc<NodeView>,
     attachments: BTreeMap<EndpointId, Attachment>,
     ifindexes: BTreeMap<String, u32>,
     config: Config,
     underlay: Underlay,
 }
 
+/// A cluster, and the times that were measured in it.
+struct ReconcileBench {
+    agent: Agent,
+    /// The store of each node, which numbers its changes.
+    owners: Vec<FactStore>,
+    changes: Vec<Times>,
+    /// The time of the first pass in milliseconds, and the memory that it has taken in MiB.
+    first_pass: (f64, f64),
+}
+
 pub(crate) fn print() -> Result<()> {
     progress("making 100,000 endpoints");
-    let mut bench = ReconcileBench::new()?;
-    let held = resident_megabytes(std::process::id())?;
-    let mut tables = DesiredTables::default();
-    let started = Instant::now();
-    let mut observed = bench.update(&mut tables).clone();
-    let first = milliseconds(started);
-    let mut granted = GrantedView::default();
-    let started = Instant::now();
-    granted.update(&bench.intent, &Arc::new(bench.view.clone()));
-    let first_granted = milliseconds(started);
-    let (mut checking, mut desired, mut plans) = (Vec::new(), Vec::new(), Vec::new());
+    let mut benches = [ReconcileBench::new(SIZES[0])?, ReconcileBench::new(SIZES[1])?];
     for change in 0..CHANGES {
-        let added = endpoint(1 + change * 17, ENDPOINTS + change);
-        bench.view.node_view_mut(node(1 + change * 17)).endpoints.insert(added.id, added);
-        let announced = Arc::new(bench.view.clone());
-
-        let started = Instant::now();
-        let granted_facts = granted.update(&bench.intent, &announced);
-        checking.push(milliseconds(started));
-        ensure!(Arc::ptr_eq(&granted_facts, &announced), "{:?}", granted.ungranted_endpoints().next());
-        let started = Instant::now();
-        let desired_tables = bench.update(&mut tables);
-        desired.push(milliseconds(started));
-        let started = Instant::now();
-        let plan = plan::plan_tables(desired_tables, &observed, true);
-        plans.push(milliseconds(started));
-
-        ensure!(plan.len() == 3, "an endpoint is a MAC and two addresses, not {plan:?}");
-        plan.iter().for_each(|action| observed.apply(action));
+        benches.iter_mut().try_for_each(|bench| bench.add_and_remove(change))?;
     }
-    let all = resident_megabytes(std::process::id())?;
     progress("");
-    let title = format!("one endpoint added to {NODES} x {ENDPOINTS} in {NETWORKS} networks, ms");
-    println!("\n{title:<56}{:>8}{:>8}", "median", "max");
-    for (name, times) in
-        [("checking facts against the grants", checking), ("desired tables", desired), ("plan", plans)]
-    {
-        println!("{name:<56}{:>8.1}{:>8.1}", percentile(&times, 50), percentile(&times, 100));
+    let [small, large] = SIZES.map(|nodes| nodes * ENDPOINTS);
+    let title = format!("one more endpoint, {ENDPOINTS} a node, {NETWORKS} networks, median us");
+    println!("\n{title:<56}{small:>9}{large:>9}{:>8}", "ratio");
+    let row = |name: &str, [small, large]: [f64; 2]| {
+        println!("{name:<56}{small:>9.1}{large:>9.1}{:>8.2}", large / small);
+    };
+    let medians = |time: &dyn Fn(&Times) -> f64| {
+        benches.each_ref().map(|bench| median(&bench.changes.iter().map(time).collect::<Vec<_>>()))
+    };
+    for (step, name) in STEPS.into_iter().enumerate() {
+        row(name, medians(&|times| times[step]));
     }
-    println!("{:<56}{first_granted:>8.1}", "checking all facts, when the agent starts");
-    println!("{:<56}{first:>8.1}", "all desired tables, when the agent starts");
-    println!("{:<56}{held:>8.1}", "resident memory of intent and facts, MB");
-    println!("{:<56}{:>8.1}", "resident memory of the desired and observed tables, MB", all - held);
+    row("all steps (goal: a ratio of 2)", medians(&|times| times.iter().sum()));
+    let whole_passes = benches.each_mut().map(|bench| {
+        let time = |_| {
+            let started = Instant::now();
+            bench.agent.whole_pass();
+            milliseconds(started) * 1e3
+        };
+        median(&(0..CHANGES).map(time).collect::<Vec<_>>())
+    });
+    row("a whole pass, as after a change of a node or the intent", whole_passes);
+    row("the first pass, ms", benches.each_ref().map(|bench| bench.first_pass.0));
+    row("the desired and observed tables, MiB", benches.each_ref().map(|bench| bench.first_pass.1));
     Ok(())
 }
 
 impl ReconcileBench {
-    /// Creates the state of node 0, which has endpoints in all networks.
-    fn new() -> Result<Self> {
-        let mut state = State::default();
-        let text = String::new;
-        apply(&mut state, &init_cluster())?;
-        for number in 1..NODES {
-            apply(&mut state, &Command::PutNode(description(number)))?;
+    fn new(nodes: u32) -> Result<Self> {
+        let (mut store, mut owners) = (FactStore::new(node(0), 1), Vec::new());
+        for number in 0..nodes {
+            let mut owner = FactStore::new(node(number), 1);
+            store.merge(owner.announce(&fact(number), &endpoints(number)).context("the first facts")?);
+            owners.push(owner);
         }
-        for number in 0..NETWORKS {
-            apply(&mut state, &Command::CreateNetwork(network(number)?))?;
-            let grants = state.intent.grants.entry(network_id(number)).or_default();
-            for ipv6 in [false, true] {
-                let block = |owner| {
-                    let (ip4, ip6) = addresses(number, owner * GRANTED + 2);
-                    let first = if ipv6 { IpAddr::V6(ip6) } else { IpAddr::V4(ip4) };
-                    Block { node: node(owner), first, count: GRANTED, granted: 1 }
-                };
-                grants.blocks.extend((0..NODES).map(block));
-            }
-        }
+        store.announce(&fact(0), &endpoints(0));
+        let mut agent = Agent::new(intent(nodes)?, store);
+        let (held, started) = (resident_megabytes(std::process::id())?, Instant::now());
+        agent.whole_pass();
+        let first_pass = (milliseconds(started), resident_megabytes(std::process::id())? - held);
+        // The second one finds that the first has settled all keys.
+        agent.whole_pass();
+        agent.granted.update(&agent.intent, &agent.vteps.update(&agent.intent, &agent.view));
+        agent.directory.update(&agent.intent, &agent.view, node(0), &agent.local);
+        Ok(Self { agent, owners, changes: Vec::new(), first_pass })
+    }
 
-        let mut view = View::default();
-        for number in 0..NODES {
-            let node_view = view.node_view_mut(node(number));
-            node_view.fact = Some(NodeFact {
-                vtep: vtep(number),
-                underlay_mtu: 1500,
-                version: text(),
-                unreached: BTreeMap::new(),
-                shuts_down: false,
-                report: Default::default(),
-            });
-            node_view.endpoints =
-                (0..ENDPOINTS).map(|it| endpoint(number, it)).map(|it| (it.id, it)).collect();
-        }
-        let config = Config::default();
+    /// Measures the addition of an endpoint, and removes it again.
+    fn add_and_remove(&mut self, change: u32) -> Result<()> {
+        let number = 1 + change * 17 % (self.owners.len() as u32 - 1);
+        let owner = &mut self.owners[number as usize];
+        let more = [endpoints(number), vec![endpoint(number, ENDPOINTS + change % NETWORKS)]].concat();
+        self.changes.push(self.agent.follow(owner.announce(&fact(number), &more).context("a change")?)?);
+        self.agent.follow(owner.announce(&fact(number), &endpoints(number)).context("a change")?).map(drop)
+    }
+}
+
+impl Agent {
+    fn new(intent: Intent, store: FactStore) -> Self {
+        let (config, view) = (Config::default(), store.view(&intent.nodes.keys().copied().collect()));
         let attachments: BTreeMap<_, _> =
             view.endpoints_of(node(0)).map(|it| (it.id, attachment(it.clone()))).collect();
         let names = attachments.values().map(|it| it.host_ifname(&config.veth_prefix));
@@ -143,19 +159,118 @@ impl ReconcileBench {
             ipsec: false,
             tunnel: overlay::model::TunnelStage::Off,
         };
-        Ok(Self { intent: state.intent.into(), view, attachments, ifindexes, config, underlay })
+        let local = view.node_view(node(0)).cloned().unwrap_or_default();
+        let (intent, view) = (Arc::new(intent), Arc::new(view));
+        let (vteps, granted, planner, kernel, directory) = Default::default();
+        Self {
+            intent,
+            store,
+            view,
+            vteps,
+            granted,
+            planner,
+            kernel,
+            directory,
+            local,
+            attachments,
+            ifindexes,
+            config,
+            underlay,
+        }
     }
 
-    fn update<'a>(&self, tables: &'a mut DesiredTables) -> &'a Tables {
-        let host = Host {
-            me: node(0),
-            config: &self.config,
-            underlay: Some(&self.underlay),
-            path_mtus: &BTreeMap::new(),
-            mark: 1,
-        };
-        tables.update(&host, &self.intent, &self.view, &self.attachments, &self.ifindexes)
+    /// Follows the change of one endpoint.
+    fn follow(&mut self, delta: Delta) -> Result<Times> {
+        let mut started = Instant::now();
+        let mut lap = || milliseconds(std::mem::replace(&mut started, Instant::now())) * 1e3;
+        let owners = BTreeSet::from([delta.owner]);
+        self.store.merge(delta);
+        let announced = Arc::new(self.store.refreshed(&self.view, &owners));
+        ensure!(announced != self.view);
+        let merging = lap();
+
+        let view = self.granted.update(&self.intent, &self.vteps.update(&self.intent, &announced));
+        ensure!(Arc::ptr_eq(&view, &announced), "{:?}", self.granted.ungranted_endpoints().next());
+        let checking = lap();
+
+        let nodes = scope::only_endpoints(node(0), &self.view, &view).context("a short pass")?;
+        self.planner.update_endpoints(&view, &nodes);
+        let steps = self.write_tables();
+        ensure!(steps == 3, "an endpoint is a MAC and two addresses, not {steps} entries");
+        let planning = lap();
+
+        self.directory.update(&self.intent, &view, node(0), &self.local);
+        let names = lap();
+
+        let state = |view| ClusterState { intent: Arc::clone(&self.intent), view };
+        let before = state(std::mem::replace(&mut self.view, Arc::clone(&view)));
+        ensure!(before.changes_to(&state(view), 0).len() == 1);
+        drop(before);
+        Ok([merging, checking, planning, names, lap()])
     }
+
+    /// Computes what a pass computes if more than endpoints has changed.
+    fn whole_pass(&mut self) {
+        let Self { intent, view, attachments, ifindexes, config, underlay, planner, .. } = self;
+        let (path_mtus, addresses, tables, direct, round_trips) = Default::default();
+        let host = Host { me: node(0), config, underlay: Some(underlay), path_mtus: &path_mtus, mark: 1 };
+        let found = ObservedHost {
+            ifindexes,
+            addresses: &addresses,
+            tables: &tables,
+            direct: &direct,
+            round_trips: &round_trips,
+            now: Duration::ZERO,
+        };
+        black_box(view.peers_to_check(host.me, underlay.vtep, underlay.mtu));
+        black_box(desired::links(&host, intent, view, attachments));
+        black_box(desired::services(&host, intent, view, attachments, found, true));
+        planner.update(&host, intent, view, attachments, ifindexes);
+        self.write_tables();
+    }
+
+    /// Returns the number of steps.
+    fn write_tables(&mut self) -> usize {
+        let plan = self.planner.plan(&self.kernel, true);
+        plan.iter().for_each(|action| self.kernel.apply(action));
+        plan.len()
+    }
+}
+
+fn intent(nodes: u32) -> Result<Intent> {
+    let mut state = State::default();
+    apply(&mut state, &init_cluster())?;
+    for number in 1..nodes {
+        apply(&mut state, &Command::PutNode(description(number)))?;
+    }
+    for number in 0..NETWORKS {
+        apply(&mut state, &Command::CreateNetwork(network(number)?))?;
+        let grants = state.intent.grants.entry(network_id(number)).or_default();
+        for ipv6 in [false, true] {
+            let block = |owner| {
+                let (ip4, ip6) = addresses(number, owner * GRANTED + 2);
+                let first = if ipv6 { IpAddr::V6(ip6) } else { IpAddr::V4(ip4) };
+                Block { node: node(owner), first, count: GRANTED, granted: 1 }
+            };
+            grants.blocks.extend((0..nodes).map(block));
+        }
+    }
+    Ok(state.intent)
+}
+
+fn fact(number: u32) -> NodeFact {
+    NodeFact {
+        vtep: vtep(number),
+        underlay_mtu: 1500,
+        version: String::new(),
+        unreached: BTreeMap::new(),
+        shuts_down: false,
+        report: Default::default(),
+    }
+}
+
+fn endpoints(owner: u32) -> Vec<Endpoint> {
+    (0..ENDPOINTS).map(|number| endpoint(owner, number)).collect()
 }
 
 /// The command that creates the cluster with node 0.
