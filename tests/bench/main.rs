@@ -12,6 +12,7 @@
 
 mod agent;
 mod attaching;
+mod crowd;
 mod floor_programs;
 mod intent;
 mod managers;
@@ -161,6 +162,7 @@ fn main() -> Result<()> {
         "published" => return published::print(&effort, &second_filter),
         "agent" => return agent::print(&effort),
         "attaching" => return attaching::print(&effort),
+        "crowd" => return crowd::print(&effort),
         "managers" => return managers::print(),
         "names" => return names::print(&effort),
         "outside" => return outside::print(&effort),
@@ -192,6 +194,7 @@ fn main() -> Result<()> {
         attaching::print(&effort)?;
         names::print(&effort)?;
         managers::print()?;
+        crowd::print(&effort)?;
     }
     Ok(())
 }
