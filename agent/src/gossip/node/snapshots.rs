@@ -12,6 +12,8 @@ use crate::gossip::snapshot::Snapshot;
 /// The time between two snapshots is at least this long for each node and each backend in the cluster. A change of one of them
 /// makes the agent visit all (see `make bench`), and under steady change this may take only a part of one CPU core.
 const PUBLISH_INTERVAL_PER_ITEM: Duration = Duration::from_micros(10);
+/// The news of a failure must not wait longer.
+const MAX_PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two snapshots if only the counters change.
 const COUNTER_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -49,7 +51,8 @@ impl Node {
             replace_if_different(&mut snapshot.view, self.view());
             let items =
                 u32::try_from(self.intent.len() + snapshot.view.backends().count()).unwrap_or(u32::MAX);
-            self.publish_interval = MIN_PUBLISH_INTERVAL.max(PUBLISH_INTERVAL_PER_ITEM * items);
+            self.publish_interval =
+                (PUBLISH_INTERVAL_PER_ITEM * items).clamp(MIN_PUBLISH_INTERVAL, MAX_PUBLISH_INTERVAL);
         } else if !owners.is_empty() {
             let view = self.store.refreshed(&snapshot.view, &owners);
             debug_assert!(!cfg!(test) || view == self.view(), "more than these owners' facts has changed");
