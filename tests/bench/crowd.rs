@@ -33,10 +33,12 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
         println!("\n{} real agents were not measured; hint: write {needed} to {NEIGHBOURS_LIMIT}", SIZES[1]);
         return Ok(());
     }
-    let [small, large] = [measure(SIZES[0], effort)?, measure(SIZES[1], effort)?];
-    println!("\n{:<64}{:>8}{:>8}", format!("real agents, {MANAGERS} of them managers"), SIZES[0], SIZES[1]);
-    for ((name, small), (_, large)) in small.into_iter().zip(large) {
-        println!("{name:<64}{small:>8.2}{large:>8.2}");
+    for size in SIZES {
+        let rows = measure(size, effort)?;
+        println!("\n{size} real agents, {MANAGERS} of them managers");
+        for (name, value) in rows {
+            println!("{name:<64}{value:>8.2}");
+        }
     }
     Ok(())
 }

@@ -194,7 +194,6 @@ fn main() -> Result<()> {
         attaching::print(&effort)?;
         names::print(&effort)?;
         managers::print()?;
-        crowd::print(&effort)?;
     }
     Ok(())
 }
