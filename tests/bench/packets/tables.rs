@@ -1,7 +1,7 @@
 //! Loads the data path's programs together with those that time them, and fills their tables as an agent does.
 
 use std::net::Ipv4Addr;
-use std::time::Instant;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap};
@@ -9,6 +9,7 @@ use aya::programs::{ProgramError, SchedClassifier, TestRunOptions, TestRunResult
 use aya::{Ebpf, EbpfLoader, Pod, TestRun as _};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use nix::time::ClockId;
 use overlay_abi::services::{
     Backend, FlowTable, MaglevElement, Port, SLOTS_PER_ELEMENT, Service, Table, node_flag, port_index,
     service_flag,
@@ -95,9 +96,9 @@ impl LoadedPrograms {
             self.ebpf.program_mut(name).with_context(|| format!("the object has no program {name}"))?;
         let xdp: &mut Xdp = program.try_into()?;
         // The kernel's own figure has only whole nanoseconds.
-        let start = Instant::now();
+        let start = cpu_time()?;
         let result = test_run(&packet, times, |options| xdp.test_run(options))?;
-        Ok((result.return_value, start.elapsed().as_secs_f64() * 1e9 / f64::from(times)))
+        Ok((result.return_value, (cpu_time()? - start).as_secs_f64() * 1e9 / f64::from(times)))
     }
 
     /// Makes the data path learn the next hops. First, XDP asks for them; then the guard learns them from outgoing
@@ -186,6 +187,10 @@ impl LoadedPrograms {
         let map = self.ebpf.map_mut(name).with_context(|| format!("the object has no map {name}"))?;
         Array::try_from(map)?.set(index, value, 0).with_context(|| format!("writing to {name}"))
     }
+}
+
+fn cpu_time() -> Result<Duration> {
+    Ok(ClockId::CLOCK_THREAD_CPUTIME_ID.now()?.into())
 }
 
 fn test_run(
