@@ -24,6 +24,7 @@ mod former_api;
 mod forwarding_endpoints;
 mod handover;
 mod health;
+mod host_traffic;
 mod hostile;
 mod invalid_input;
 mod lab;

@@ -102,6 +102,9 @@ impl OwnTable {
 
     /// The count of connections leaves out those that are closed, which also take a place in the host's table for a while. So
     /// an endpoint may open only as many at once, and then as many as the kernel forgets.
+    ///
+    /// The host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the first packet of a connection.
+    /// `leaving` drops the packets that it would not translate.
     fn rules(&self, access: &HostAccess) -> String {
         let HostAccess { device, tcp_ports, udp_ports, .. } = access;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
@@ -134,10 +137,8 @@ impl OwnTable {
                 set opened6 {{ type ipv6_addr; size 65535; flags dynamic,timeout; timeout 10m; }}
                 counter {REFUSED} {{ comment \"connections of endpoints that had too many\"; }}
                 chain from_endpoints {{
-                    type filter hook prerouting priority mangle
+                    type nat hook prerouting priority -199
                     iifname != \"{device}\" accept
-                    ct state invalid drop
-                    ct state != new accept
                     add @connections4 {{ ip saddr ct count over {limit} }} counter name {REFUSED} drop
                     add @connections6 {{ ip6 saddr ct count over {limit} }} counter name {REFUSED} drop
                     meta l4proto != tcp accept
@@ -146,8 +147,17 @@ impl OwnTable {
                     update @opened6 {{ ip6 saddr limit rate over {rate}/second burst {burst} packets }} \
                         counter name {REFUSED} drop
                 }}
+                chain leaving {{
+                    ct state invalid,untracked drop
+                    ct direction original ct status snat return
+                    ct direction reply ct status dnat return
+                    ct status confirmed drop
+                }}
                 chain forward {{
                     type filter hook forward priority filter - 5
+                    iifname \"{device}\" ct state invalid drop
+                    ip saddr {inside4} oifname != \"{device}\" jump leaving
+                    ip6 saddr {inside6} oifname != \"{device}\" jump leaving
                     ct status dnat accept
                     oifname \"{device}\" ct direction original drop
                     iifname \"{device}\" accept
@@ -159,12 +169,6 @@ impl OwnTable {
                     type nat hook postrouting priority srcnat
                     {masquerade4}
                     {masquerade6}
-                }}
-                chain after_nat {{
-                    type filter hook postrouting priority srcnat + 1
-                    oifname \"{device}\" accept
-                    ip saddr {inside4} drop
-                    ip6 saddr {inside6} drop
                 }}
             }}",
             masquerade4 = masquerade("ip", &inside4),
