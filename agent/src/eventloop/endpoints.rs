@@ -260,8 +260,11 @@ impl EventLoop {
         let mut routes = docker_dns::Routes::new();
         for Attachment { endpoint, netns, ifname, .. } in present.filter(|it| !it.awaits_handover) {
             // Any gateway of a container answers for all of its networks.
-            if let Some(IpAddr::V4(gateway)) = gateways(endpoint).find(IpAddr::is_ipv4) {
-                let route = || docker_dns::Route { netns: netns.clone(), ifname: ifname.clone(), gateway };
+            if let (Some(address), Some(IpAddr::V4(gateway))) =
+                (endpoint.ip4, gateways(endpoint).find(IpAddr::is_ipv4))
+            {
+                let route =
+                    || docker_dns::Route { netns: netns.clone(), ifname: ifname.clone(), address, gateway };
                 routes.entry(netns.id).or_insert_with(route);
             }
         }

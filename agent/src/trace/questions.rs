@@ -75,9 +75,13 @@ impl Question for LookUp {
         let Attachment { endpoint, netns: namespace, .. } = attachment(&state, self.endpoint)?;
         let intent = state.member.as_ref().context("its agent is starting")?.intent();
         let subnet = intent.networks.get(&endpoint.network).and_then(|network| network.subnets.first());
-        let port = if namespace.is_of_docker() { gateway_port::DOCKER_DNS } else { gateway_port::DNS };
-        let gateway = SocketAddr::new(subnet.context("the endpoint's network is gone")?.gateway, port);
-        netns::run_in(namespace, move || Ok(probe::look_up(gateway, &self.name))).await
+        let gateway = subnet.context("the endpoint's network is gone")?.gateway;
+        let resolver = match (namespace.is_of_docker(), endpoint.ip4) {
+            (true, Some(_)) => SocketAddr::new(docker_dns::ADDRESS.into(), gateway_port::DNS),
+            (true, None) => SocketAddr::new(gateway, gateway_port::DOCKER_DNS),
+            (false, _) => SocketAddr::new(gateway, gateway_port::DNS),
+        };
+        netns::run_in(namespace, move || Ok(probe::look_up(resolver, &self.name))).await
     }
 }
 

@@ -34,6 +34,8 @@ mod stacks;
 #[cfg(feature = "runtimes")]
 mod tracing;
 #[cfg(feature = "runtimes")]
+mod tracking;
+#[cfg(feature = "runtimes")]
 mod udp_start;
 #[cfg(feature = "runtimes")]
 mod voting;

@@ -3,6 +3,10 @@
 //! Such a container asks 127.0.0.11. There, dockerd answers inside the container's own network namespace, and it knows
 //! only the containers of its own host. Rules in the namespace send these queries to the gateway, which asks Docker's
 //! resolver, and then those of the host, for all names that the cluster does not have.
+//!
+//! The rules are [`stateless`] where that is possible, and use NAT elsewhere.
+
+mod stateless;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +15,7 @@ use std::net::Ipv4Addr;
 use overlay::model::{NetnsId, NetnsRef};
 use overlay_abi::gateway_port;
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::firewall::nft;
 use super::netns;
@@ -29,6 +33,8 @@ pub struct Route {
     pub netns: NetnsRef,
     /// The interface inside the namespace that leads to the gateway.
     pub ifname: String,
+    /// The container's address on that interface.
+    pub address: Ipv4Addr,
     /// The gateway.
     pub gateway: Ipv4Addr,
 }
@@ -99,36 +105,45 @@ fn log_failure(netns: &NetnsRef, result: anyhow::Result<()>) {
 
 /// Sends the queries for Docker's resolver to the gateway, if the namespace has such a resolver.
 async fn redirect(route: Route) -> anyhow::Result<()> {
-    let Route { netns, ifname, gateway } = route;
-    let path = netns.path.clone();
-    // Docker starts its resolver after its driver has attached the container.
-    let will_have_docker_dns = netns.is_of_docker();
+    let netns = route.netns.clone();
     netns::run_in(&netns, move || {
-        if !will_have_docker_dns && !has_docker_dns()? {
+        let Route { netns, gateway, .. } = &route;
+        // Docker starts its resolver after its driver has attached the container.
+        if !netns.is_of_docker() && !has_docker_dns()? {
             return Ok(());
         }
-        // The container's packets to 127.0.0.11 have a source address that only loopback devices may send otherwise.
-        fs::write(format!("/proc/sys/net/ipv4/conf/{ifname}/route_localnet"), "1")?;
-        // Docker's own rules have priority -100. The gateway's queries come from 127.0.0.11 and so reach Docker.
-        nft::apply(&format!(
-            "table ip {TABLE}
-            delete table ip {TABLE}
-            table ip {TABLE} {{
-                chain output {{
-                    type nat hook output priority -110
-                    ip saddr != {ADDRESS} ip daddr {ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}:{port}
-                }}
-                chain postrouting {{
-                    type nat hook postrouting priority 90
-                    ip saddr 127.0.0.0/8 ip daddr {gateway} masquerade
-                }}
-            }}",
-            port = gateway_port::DOCKER_DNS,
-        ))?;
-        info!(netns = %path.display(), %gateway, "the container's DNS queries go to the gateway first");
+        let path = netns.path.display();
+        let is_stateless = netns.is_of_docker()
+            && stateless::suits(netns.id)
+            && stateless::apply(&route).inspect_err(|error| debug!(netns = %path, "{error:#}")).is_ok();
+        if !is_stateless {
+            redirect_by_nat(&route)?;
+        }
+        info!(netns = %path, %gateway, is_stateless, "the container's DNS queries go to the gateway first");
         Ok(())
     })
     .await
+}
+
+fn redirect_by_nat(Route { ifname, gateway, .. }: &Route) -> anyhow::Result<()> {
+    // The container's packets to 127.0.0.11 have a source address that only loopback devices may send otherwise.
+    fs::write(format!("/proc/sys/net/ipv4/conf/{ifname}/route_localnet"), "1")?;
+    // Docker's own rules have priority -100. The gateway's queries come from 127.0.0.11 and so reach Docker.
+    nft::apply(&format!(
+        "table ip {TABLE}
+        delete table ip {TABLE}
+        table ip {TABLE} {{
+            chain output {{
+                type nat hook output priority -110
+                ip saddr != {ADDRESS} ip daddr {ADDRESS} meta l4proto {{ tcp, udp }} th dport 53 dnat to {gateway}:{port}
+            }}
+            chain postrouting {{
+                type nat hook postrouting priority 90
+                ip saddr 127.0.0.0/8 ip daddr {gateway} masquerade
+            }}
+        }}",
+        port = gateway_port::DOCKER_DNS,
+    ))
 }
 
 /// Leaves the container's queries to Docker again.
