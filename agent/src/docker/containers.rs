@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
@@ -79,12 +79,15 @@ pub(super) fn joined(row: &EndpointRow) -> Option<&String> {
     labels.get(CONTAINER_LABEL).filter(|_| labels.contains_key(CONNECTION_LABEL))
 }
 
-/// The id of the container that has this network namespace.
-pub(super) fn id_in_netns(namespace: NetnsId) -> Result<String> {
+/// The id of the container that has this network namespace, and the folder of one of its processes in `/proc`.
+pub(super) fn in_netns(namespace: NetnsId) -> Result<(String, PathBuf)> {
     // The agent may be running `nft` there, for another network of the container.
     let mut inside = netns::processes().filter(|(id, _)| *id == namespace);
-    let id = inside.find_map(|(_, path)| container_of(path.parent()?.parent()?));
-    id.context("no container has this network namespace")
+    let found = inside.find_map(|(_, path)| {
+        let process = path.parent()?.parent()?;
+        Some((container_of(process)?, process.to_owned()))
+    });
+    found.context("no container has this network namespace")
 }
 
 /// What Docker knows about the container.
@@ -95,6 +98,9 @@ pub(super) async fn find(dockerd: &Dockerd, id: &str) -> Result<Container> {
 
 /// Those of the reservations whose containers Docker is starting, in the order in which it probably asks for their addresses.
 pub(super) fn starting<'a>(reserved: &[&'a EndpointRow]) -> Result<Vec<&'a EndpointRow>> {
+    if reserved.is_empty() {
+        return Ok(Vec::new());
+    }
     let processes = fs::read_dir("/proc")?.flatten().map(|process| process.path());
     let processes: BTreeMap<_, _> = processes.filter_map(|path| Some((container_of(&path)?, path))).collect();
     let with_process = |row: &&'a EndpointRow| Some((processes.get(joined(row)?)?, *row));

@@ -34,7 +34,7 @@ pub(super) enum ChosenBy {
     Driver,
 }
 
-/// How long a container that stops waits for the agent, and one that is known waits for Docker's API when it starts again.
+/// How long a container that is known waits for Docker's API when it starts again.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Driver {
@@ -211,12 +211,13 @@ impl Driver {
         let interface = lock(&self.connections).remove(&request.connection).unwrap_or_default();
         let namespace = netns::resolve(&request.sandbox)
             .map_err(|error| anyhow!("{}; hint: this driver needs Docker 28 or newer", error.error))?;
-        let id = containers::id_in_netns(namespace.id)?;
+        let (id, process) = containers::in_netns(namespace.id)?;
         let addresses = [&interface.address, &interface.address6].into_iter();
         let addresses: Vec<_> =
             addresses.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr())).collect();
         let network = lock(&self.networks).get(&request.network).copied();
         let network = network.or_else(|| self.network_of(&addresses)).context("an unknown network")?;
+        self.keep_ended().await?;
         let mut rows = self.agent.endpoints().await?;
         rows.retain(|row| row.endpoint.labels.get(CONTAINER_LABEL) == Some(&id));
         let former =
@@ -253,7 +254,7 @@ impl Driver {
         };
         let row = self.agent.attach(&attach).await?;
         self.keep_promise(&row);
-        self.hosts.join(&request.connection, &id, namespace.id, &addresses);
+        self.hosts.join(&request.connection, &id, &process, &addresses);
         lock(&self.handovers).insert(request.connection, row.endpoint.id);
         self.follower.joined(&id);
         Ok(way_out::join_answer(row.local.as_ref(), &attach.default_route))
@@ -328,18 +329,21 @@ impl Driver {
     }
 
     /// Detaches the container, but keeps its name and addresses for its next start. Docker needs the interface until this call, to
-    /// move it out again. It does not wait for an agent that is away: it has locked the container.
-    pub(super) async fn delete_endpoint(self: &Arc<Self>, request: OfConnection) -> Result<Value> {
+    /// move it out again. It does not wait for the agent: the kernel takes long to remove an interface, and Docker has locked the
+    /// container. Whatever needs the name or the addresses next waits instead.
+    pub(super) fn delete_endpoint(self: &Arc<Self>, request: OfConnection) -> Value {
         lock(&self.connections).remove(&request.connection);
         lock(&self.handovers).remove(&request.connection);
         lock(&self.ended).insert(request.connection);
         let driver = Arc::clone(self);
-        let kept = tokio::spawn(async move { driver.keep_ended().await });
-        drop(timeout(SHORT_TIMEOUT, kept).await);
-        Ok(json!({}))
+        tokio::spawn(async move { driver.keep_ended().await });
+        json!({})
     }
 
     async fn keep_ended(&self) -> Result<()> {
+        if lock(&self.ended).is_empty() {
+            return Ok(());
+        }
         let _one_at_a_time = self.reserving.lock().await;
         self.reserve_ended().await
     }

@@ -11,11 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::Result;
-use overlay::model::{NetnsId, by_family};
+use overlay::model::by_family;
 use tracing::warn;
 
 use super::lock;
-use crate::kernel::netns;
 
 /// A container can write to its file. One that is longer than this stays as it is.
 const MAX_LENGTH: u64 = 1 << 20;
@@ -25,9 +24,9 @@ const MAX_LENGTH: u64 = 1 << 20;
 pub(super) struct HostsFiles(Mutex<BTreeMap<String, (PathBuf, Ipv4Addr)>>);
 
 impl HostsFiles {
-    /// Remembers a new connection of the container with this id.
-    pub(super) fn join(&self, connection: &str, id: &str, namespace: NetnsId, addresses: &[IpAddr]) {
-        if let ((Some(address), _), Some(file)) = (by_family(addresses), find(id, namespace)) {
+    /// Remembers a new connection of the container with this id and this process.
+    pub(super) fn join(&self, connection: &str, id: &str, process: &Path, addresses: &[IpAddr]) {
+        if let ((Some(address), _), Some(file)) = (by_family(addresses), find(id, process)) {
             lock(&self.0).insert(connection.to_owned(), (file, address));
         }
     }
@@ -69,14 +68,12 @@ fn replace(file: &Path, old: IpAddr, new: IpAddr) {
 
 /// The file that Docker has made for the container. Inside the container, it may be read-only. Docker's API would tell its
 /// place, but does not answer while Docker starts.
-fn find(id: &str, namespace: NetnsId) -> Option<PathBuf> {
+fn find(id: &str, process: &Path) -> Option<PathBuf> {
     let mounts = |process: &Path| {
         Some(String::from_utf8_lossy(&fs::read(process.join("mountinfo")).ok()?).into_owned())
     };
     let (host, end) = (Path::new("/proc/1"), format!("{id}/hosts"));
-    let of_host = mounts(host)?;
-    let mut inside = netns::processes().filter(|(found, _)| *found == namespace);
-    let file = inside.find_map(|(_, path)| source(&end, &mounts(path.parent()?.parent()?)?, &of_host))?;
+    let file = source(&end, &mounts(process)?, &mounts(host)?)?;
     Some(host.join("root").join(file.strip_prefix("/").ok()?))
 }
 
