@@ -115,7 +115,7 @@ fuzz: ## Runs each fuzz target for a while
 	    tests/fuzz/targets/corpus/$$target tests/fuzz/corpus/$$target -- -max_total_time=$(FUZZ_SECONDS); \
 	done
 
-bench: ## Measures the overlay beside the bare underlay, as ratios in one run (needs root)
+bench: ## Measures the overlay beside the bare underlay, as ratios in one run (BESIDE=COMMIT: also that version; needs root)
 	@scripts/setup bench
 	cargo build --release -p overlay -p overlayd -p overlay-bench --bins
 	OVERLAY_BIN_DIR=$(RELEASE) cargo run --quiet --release -p overlay-bench

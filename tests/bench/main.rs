@@ -3,17 +3,22 @@
 //! and no checks. All four are measured alternately in one run.
 //!
 //! The absolute numbers depend on the machine; only the ratios can be compared. Each number is the median of its
-//! rounds. `BENCH_QUICK=1` uses fewer and shorter rounds, which is enough to see that everything works.
+//! rounds. `BENCH_QUICK=1` uses fewer and shorter rounds, which is enough to see that everything works. `BESIDE` adds
+//! [another version](beside) as a column.
 //!
-//! The first argument selects the measurements whose name contains it. It can also be `packets`, `published`, `agent`,
-//! `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and `published` take a
+//! The first argument selects the measurements whose name contains it. It can also be `docker`, `host`, `packets`, `published`,
+//! `agent`, `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and `published` take a
 //! second argument, which selects among their own measurements. `reconcile`, `services` and `intent` time only the core: they need an
 //! optimized build, but neither root nor a lab.
 
 mod agent;
 mod attaching;
 mod crowd;
+mod beside;
+mod compare;
+mod docker;
 mod floor_programs;
+mod host;
 mod intent;
 mod managers;
 mod measure;
@@ -30,12 +35,12 @@ mod tunnel;
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use overlay_harness::{Lab, Topology};
 
+use crate::compare::measure_all;
 use crate::measure::ClientServer;
 use crate::paths::NetworkPaths;
-use crate::report::Row;
 
 /// How many rounds each measurement takes, and how long they last.
 #[derive(Clone, Copy)]
@@ -50,6 +55,8 @@ struct Effort {
     round_trips: usize,
     attaches: usize,
     idle: Duration,
+    /// Whether the figures are too rough to be kept.
+    is_rough: bool,
 }
 
 impl Effort {
@@ -63,6 +70,7 @@ impl Effort {
                 round_trips: 1_000,
                 attaches: 5,
                 idle: Duration::from_secs(2),
+                is_rough: true,
             }
         } else {
             let duration = Duration::from_millis(500);
@@ -73,8 +81,14 @@ impl Effort {
                 round_trips: 5_000,
                 attaches: 100,
                 idle: Duration::from_secs(10),
+                is_rough: false,
             }
         }
+    }
+
+    /// Fewer rounds, for tables with many columns.
+    fn with_fewer_rounds(self) -> Self {
+        Self { rounds: self.rounds.min(7), ..self }
     }
 
     /// Splits the same total time into shorter rounds. Other load on the machine then affects all paths alike.
@@ -90,6 +104,7 @@ impl Effort {
 }
 
 /// A measurement that runs on each path.
+#[derive(Clone, Copy)]
 struct Measurement {
     name: &'static str,
     unit: &'static str,
@@ -98,26 +113,37 @@ struct Measurement {
     run: fn(&ClientServer, &Effort) -> Result<Vec<f64>>,
 }
 
+const ROUND_TRIP: Measurement = Measurement {
+    name: "TCP request/response",
+    unit: "us",
+    figures: &[("p50", Some(1.15)), ("p99", None)],
+    run: |ends, effort| measure::tcp_round_trips(ends, effort.round_trips),
+};
+
+const CONNECTIONS: Measurement = Measurement {
+    name: "new connections",
+    unit: "1/s",
+    figures: &[("", None)],
+    run: |ends, effort| measure::connections(ends, effort.duration),
+};
+
+const PACKETS: Measurement = Measurement {
+    name: "64 B UDP packets",
+    unit: "M/s",
+    figures: &[("", Some(0.80))],
+    run: |ends, effort| measure::flood(ends, effort.duration),
+};
+
 /// Measurements with small packets, for which the maximum frame size does not matter.
 const SMALL: [Measurement; 3] = [
-    Measurement {
-        name: "TCP request/response",
-        unit: "us",
-        figures: &[("p50", Some(1.15)), ("p99", None)],
-        run: |ends, effort| measure::tcp_round_trips(ends, effort.round_trips),
-    },
+    ROUND_TRIP,
     Measurement {
         name: "UDP request/response",
         unit: "us",
         figures: &[("p50", Some(1.15)), ("p99", None)],
         run: |ends, effort| measure::udp_round_trips(ends, effort.round_trips),
     },
-    Measurement {
-        name: "64 B UDP packets",
-        unit: "M/s",
-        figures: &[("", Some(0.80))],
-        run: |ends, effort| measure::flood(ends, effort.duration),
-    },
+    PACKETS,
 ];
 
 /// Measurements with 64 KB frames on the underlay, as between the ends of a veth pair, or with a network card that
@@ -158,6 +184,8 @@ fn main() -> Result<()> {
     let filter = std::env::args().nth(1).unwrap_or_default();
     let second_filter = std::env::args().nth(2).unwrap_or_default();
     match filter.as_str() {
+        "docker" => return docker::print(&effort.with_fewer_rounds()),
+        "host" => return host::print(&effort.with_fewer_rounds()),
         "packets" => return packets::print(effort.packet_rounds, &second_filter),
         "published" => return published::print(&effort, &second_filter),
         "agent" => return agent::print(&effort),
@@ -175,17 +203,19 @@ fn main() -> Result<()> {
     {
         let lab = Lab::new(Topology::back_to_back())?;
         let paths = NetworkPaths::build(&lab)?;
-        report::heading(effort.rounds);
-        let small = measure_all(&SMALL, &filter, &paths, &effort)?;
-        measure_all(&LARGE, &filter, &paths, &effort)?;
-        paths.limit_frames_to_wire_size()?;
-        measure_all(&WIRE, &filter, &paths, &effort)?;
-        paths.reset_offloads()?;
+        compare::heading("between endpoints", paths.all(), &effort);
+        let small = measure_all(&SMALL, &filter, paths.all(), &effort)?;
+        measure_all(&LARGE, &filter, paths.all(), &effort)?;
+        paths::limit_frames_to_wire_size(paths.all())?;
+        measure_all(&WIRE, &filter, paths.all(), &effort)?;
+        paths::reset_offloads(paths.all())?;
         if let Some(round_trip) = small.iter().find(|row| row.is("UDP request/response", "p50")) {
             programs::print(&paths, &effort, round_trip)?;
         }
     }
     if filter.is_empty() {
+        docker::print(&effort.with_fewer_rounds())?;
+        host::print(&effort.with_fewer_rounds())?;
         packets::print(effort.packet_rounds, "")?;
         published::print(&effort, "")?;
         outside::print(&effort)?;
@@ -196,41 +226,4 @@ fn main() -> Result<()> {
         managers::print()?;
     }
     Ok(())
-}
-
-/// Runs the selected measurements, prints their results and returns them.
-fn measure_all(
-    measurements: &[Measurement],
-    filter: &str,
-    paths: &NetworkPaths,
-    effort: &Effort,
-) -> Result<Vec<Row>> {
-    let mut rows = Vec::new();
-    for measurement in measurements.iter().filter(|measurement| measurement.name.contains(filter)) {
-        let name = measurement.name;
-        for row in run_rounds(measurement, paths, effort).with_context(|| format!("measuring {name}"))? {
-            row.print();
-            rows.push(row);
-        }
-    }
-    Ok(rows)
-}
-
-/// Runs one measurement. The paths take turns in each round, so that other load on the machine affects all of them.
-fn run_rounds(measurement: &Measurement, paths: &NetworkPaths, effort: &Effort) -> Result<Vec<Row>> {
-    let mut rows: Vec<_> =
-        measurement.figures.iter().map(|(figure, goal)| Row::new(measurement, figure, *goal)).collect();
-    for round in 0..effort.rounds {
-        report::progress(&format!("{}: round {} of {}", measurement.name, round + 1, effort.rounds));
-        let results = paths.all().map(|path| {
-            (measurement.run)(&path.ends, effort).with_context(|| format!("over the {} path", path.name))
-        });
-        for (path, values) in results.into_iter().enumerate() {
-            for (row, value) in rows.iter_mut().zip(values?) {
-                row.rounds[path].push(value);
-            }
-        }
-    }
-    report::progress("");
-    Ok(rows)
 }

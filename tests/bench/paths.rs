@@ -11,8 +11,11 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node};
 
-use crate::floor_programs;
 use crate::measure::ClientServer;
+use crate::{beside, floor_programs};
+
+/// The index of the overlay in [`NetworkPaths::all`].
+pub(crate) const OVERLAY: usize = 2;
 
 /// The underlay's device, on every node.
 pub(crate) const UNDERLAY: &str = "eth0";
@@ -30,7 +33,12 @@ pub(crate) struct NetworkPath {
 
 impl NetworkPath {
     /// A path from a client to the server with this address.
-    fn new(name: &'static str, nodes: [Netns; 2], [client, server]: [Netns; 2], address: IpAddr) -> Self {
+    pub(crate) fn new(
+        name: &'static str,
+        nodes: [Netns; 2],
+        [client, server]: [Netns; 2],
+        address: IpAddr,
+    ) -> Self {
         let ends = ClientServer {
             client,
             server,
@@ -39,6 +47,37 @@ impl NetworkPath {
         };
         Self { name, nodes, ends }
     }
+
+    /// The path between the two nodes of a lab themselves.
+    pub(crate) fn between_hosts(name: &'static str, lab: &Lab) -> Self {
+        let nodes = lab.nodes::<2>();
+        let hosts = nodes.map(|node| node.netns().clone());
+        Self::new(name, hosts.clone(), hosts, nodes[1].addr())
+    }
+}
+
+/// Limits the underlay to frames of 1500 bytes. The sender segments packets before the underlay, and the receiver
+/// merges them again.
+pub(crate) fn limit_frames_to_wire_size(paths: &[NetworkPath]) -> Result<()> {
+    set_offloads(paths, "tso off gro on")?;
+    for path in paths {
+        ensure_wire_sized_frames(&path.ends, &path.nodes[1])
+            .with_context(|| format!("over the {} path", path.name))?;
+    }
+    Ok(())
+}
+
+/// Restores the default offloads of veth pairs, with which large frames cross the underlay.
+pub(crate) fn reset_offloads(paths: &[NetworkPath]) -> Result<()> {
+    set_offloads(paths, "tso on gro off")
+}
+
+fn set_offloads(paths: &[NetworkPath], features: &str) -> Result<()> {
+    for node in paths.iter().flat_map(|path| &path.nodes) {
+        let mut ethtool = Command::new("ethtool");
+        node.output(ethtool.args(["-K", UNDERLAY]).args(features.split_whitespace()))?;
+    }
+    Ok(())
 }
 
 /// Checks that the frames which a node receives on this path are not larger than on a wire.
@@ -63,63 +102,46 @@ fn received_counters(node: &Netns) -> Result<(u64, u64)> {
 }
 
 pub(crate) struct NetworkPaths {
-    paths: [NetworkPath; 4],
+    paths: Vec<NetworkPath>,
     /// The host's end of the endpoint's veth pair, by node.
     pub(crate) host_ends: [String; 2],
     /// The floor's programs. They stay attached until this value is dropped.
     _floor: [Ebpf; 2],
+    _beside: Option<Lab>,
 }
 
 impl NetworkPaths {
     /// Forms a cluster of the lab's two nodes, and builds the other paths.
     pub(crate) fn build(lab: &Lab) -> Result<Self> {
         crate::report::progress("making the lab");
-        lab.form_cluster()?;
         let (overlay, host_ends) = overlay(lab)?;
         let (floor, programs) = floor(lab)?;
-        Ok(Self { paths: [bare(lab)?, floor, overlay, classic(lab)?], host_ends, _floor: programs })
+        let mut paths = vec![without_agents(lab, "bare")?, floor, overlay, classic(lab)?];
+        let other = beside::lab()?;
+        if let Some(lab) = &other {
+            paths.push(NetworkPath { name: beside::NAME, ..self::overlay(lab)?.0 });
+        }
+        Ok(Self { paths, host_ends, _floor: programs, _beside: other })
     }
 
     /// All paths, in the same order as in [`crate::report::Row::rounds`].
-    pub(crate) fn all(&self) -> [&NetworkPath; 4] {
-        self.paths.each_ref()
+    pub(crate) fn all(&self) -> &[NetworkPath] {
+        &self.paths
     }
 
     pub(crate) fn overlay(&self) -> &NetworkPath {
-        &self.paths[crate::report::OVERLAY]
+        &self.paths[OVERLAY]
     }
 
     /// The underlay device, on which the overlay's programs run.
     pub(crate) const fn device(&self) -> &'static str {
         UNDERLAY
     }
-
-    /// Limits the underlay to frames of 1500 bytes. The sender segments packets before the underlay, and the receiver
-    /// merges them again.
-    pub(crate) fn limit_frames_to_wire_size(&self) -> Result<()> {
-        self.offloads("tso off gro on")?;
-        for path in self.all() {
-            ensure_wire_sized_frames(&path.ends, &path.nodes[1])
-                .with_context(|| format!("over the {} path", path.name))?;
-        }
-        Ok(())
-    }
-
-    /// Restores the default offloads of veth pairs, with which large frames cross the underlay.
-    pub(crate) fn reset_offloads(&self) -> Result<()> {
-        self.offloads("tso on gro off")
-    }
-
-    fn offloads(&self, features: &str) -> Result<()> {
-        for node in self.paths.iter().flat_map(|path| &path.nodes) {
-            let mut ethtool = Command::new("ethtool");
-            node.output(ethtool.args(["-K", UNDERLAY]).args(features.split_whitespace()))?;
-        }
-        Ok(())
-    }
 }
 
-fn overlay(lab: &Lab) -> Result<(NetworkPath, [String; 2])> {
+/// Forms a cluster of the lab's two nodes, and attaches an endpoint on each.
+pub(crate) fn overlay(lab: &Lab) -> Result<(NetworkPath, [String; 2])> {
+    lab.form_cluster()?;
     let nodes = lab.nodes::<2>();
     nodes[0].ctl(&["network", "create", "bench"])?;
     let ends = [lab.attach(nodes[0], "bench", "near", &[])?, lab.attach(nodes[1], "bench", "far", &[])?];
@@ -152,9 +174,10 @@ fn connected_nodes(lab: &Lab, name: &str) -> Result<[Netns; 2]> {
     Ok(nodes)
 }
 
-fn bare(lab: &Lab) -> Result<NetworkPath> {
-    let nodes = connected_nodes(lab, "bare")?;
-    Ok(NetworkPath::new("bare", nodes.clone(), nodes, underlay_address(1).into()))
+/// The path between two new nodes that have nothing installed.
+pub(crate) fn without_agents(lab: &Lab, name: &'static str) -> Result<NetworkPath> {
+    let nodes = connected_nodes(lab, name)?;
+    Ok(NetworkPath::new(name, nodes.clone(), nodes, underlay_address(1).into()))
 }
 
 /// The path of the floor's programs, see `floor/main.rs`.

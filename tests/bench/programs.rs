@@ -8,8 +8,8 @@ use overlay_harness::Netns;
 
 use crate::Effort;
 use crate::measure;
-use crate::paths::NetworkPaths;
-use crate::report::{BARE, OVERLAY, Row, progress};
+use crate::paths::{NetworkPaths, OVERLAY};
+use crate::report::{BARE, Row, progress};
 
 /// A program that a packet passes through.
 struct TimedProgram<'a> {

@@ -2,14 +2,8 @@
 
 use std::io::IsTerminal as _;
 
-use crate::Measurement;
-
-/// The indexes of the paths in a row.
+/// The index of the path to which the others are compared.
 pub(crate) const BARE: usize = 0;
-/// The least work that tc programs can do on this kernel: no lookups and no checks.
-pub(crate) const FLOOR: usize = 1;
-pub(crate) const OVERLAY: usize = 2;
-pub(crate) const CLASSIC: usize = 3;
 
 /// The results of all rounds of one measured value, by path.
 pub(crate) struct Row {
@@ -17,51 +11,56 @@ pub(crate) struct Row {
     figure: &'static str,
     unit: &'static str,
     goal: Option<f64>,
-    pub(crate) rounds: [Vec<f64>; 4],
+    pub(crate) rounds: Vec<Vec<f64>>,
 }
 
 impl Row {
-    pub(crate) fn new(measurement: &Measurement, figure: &'static str, goal: Option<f64>) -> Self {
-        let Measurement { name, unit, .. } = measurement;
-        Self { measurement: name, figure, unit, goal, rounds: Default::default() }
+    pub(crate) fn new(
+        measurement: &'static str,
+        figure: &'static str,
+        unit: &'static str,
+        goal: Option<f64>,
+        paths: usize,
+    ) -> Self {
+        Self { measurement, figure, unit, goal, rounds: vec![Vec::new(); paths] }
     }
 
     pub(crate) fn is(&self, measurement: &str, figure: &str) -> bool {
         (self.measurement, self.figure) == (measurement, figure)
     }
 
+    /// Whether lower is better.
+    pub(crate) fn is_time(&self) -> bool {
+        ["us", "ms"].contains(&self.unit)
+    }
+
     pub(crate) fn median(&self, path: usize) -> f64 {
         median(&self.rounds[path])
     }
 
+    /// The median of the ratios to [`BARE`] in the same round.
+    pub(crate) fn ratio(&self, path: usize) -> f64 {
+        let rounds = self.rounds[path].iter().zip(&self.rounds[BARE]);
+        median(&rounds.map(|(value, bare)| value / bare).collect::<Vec<_>>())
+    }
+
     pub(crate) fn print(&self) {
-        let [bare, floor, overlay, classic] = [BARE, FLOOR, OVERLAY, CLASSIC].map(|path| self.median(path));
         let space = if self.figure.is_empty() { "" } else { " " };
         let title = format!("{}{space}{}, {}", self.measurement, self.figure, self.unit);
-        let goal = self.goal.map_or(String::new(), |goal| format!("{goal:.2}"));
-        println!(
-            "{title:<36}{bare:>9.2}{floor:>9.2}{overlay:>9.2}{classic:>9.2}{:>11.2}{:>9.2}{:>9.2}{goal:>7}",
-            floor / bare,
-            overlay / bare,
-            classic / bare
-        );
+        print!("{title:<38}{:>10.2}", self.median(BARE));
+        (1..self.rounds.len()).for_each(|path| print!("{:>10.2}", self.ratio(path)));
+        println!("{:>7}", self.goal.map_or(String::new(), |goal| format!("{goal:.2}")));
     }
 }
 
-pub(crate) fn heading(rounds: usize) {
-    println!("{:>74}{:>24}", "", "ratio to bare");
-    println!(
-        "{:<36}{:>9}{:>9}{:>9}{:>9}{:>11}{:>9}{:>9}{:>7}",
-        format!("medians of {rounds} rounds"),
-        "bare",
-        "floor",
-        "overlay",
-        "classic",
-        "floor",
-        "overlay",
-        "classic",
-        "goal"
-    );
+/// Prints the head of a table with these paths.
+pub(crate) fn heading(title: &str, rounds: usize, paths: &[&str]) {
+    println!("\n{title:<52}ratios to {}", paths[BARE]);
+    print!("{:<38}", format!("medians of {rounds} rounds"));
+    for path in paths {
+        print!("{path:>10}");
+    }
+    println!("{:>7}", "goal");
 }
 
 /// Shows the current step on a line that the next call overwrites.

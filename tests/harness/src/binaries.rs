@@ -67,13 +67,19 @@ pub fn workspace() -> &'static Path {
     &ROOT
 }
 
-/// Cargo's target folder, derived from the path of the running test: `TARGET/PROFILE/deps/TEST`.
+/// Cargo's target folder, derived from the path of the running program: `TARGET/PROFILE/deps/TEST`, or
+/// `TARGET/PROFILE/PROGRAM`.
 ///
 /// # Errors
 /// The test is somewhere else.
 pub fn target() -> Result<PathBuf> {
     let test = std::env::current_exe().context("cannot find the path of the test binary")?;
-    Ok(test.ancestors().nth(3).context("the test is not in a target folder")?.to_owned())
+    let is_test = test.parent().is_some_and(|folder| folder.ends_with("deps"));
+    Ok(test
+        .ancestors()
+        .nth(if is_test { 3 } else { 2 })
+        .context("the test is not in a target folder")?
+        .to_owned())
 }
 
 /// The folder that contains the binaries. If `OVERLAY_BIN_DIR` is set, the tests use the binaries in that folder and

@@ -220,6 +220,28 @@ impl Machine {
         eventually("the agent answers", BOOT_TIMEOUT, || self.run("overlayctl status")).map(drop)
     }
 
+    /// Installs `overlayd` and `overlayctl` from a folder, with the package's services and these settings, and starts the agent.
+    ///
+    /// # Errors
+    /// A program is missing, or the agent does not start.
+    pub fn install_programs(&self, folder: &Path, settings: &str) -> Result<()> {
+        for program in ["overlayd", "overlayctl"] {
+            self.copy(&folder.join(program), &format!("/usr/bin/{program}"))?;
+        }
+        for file in
+            ["overlayd.service", "overlayd.overlayd-docker.service", "overlayd.overlayd-docker.socket"]
+        {
+            let unit = file.strip_prefix("overlayd.").filter(|unit| unit.contains('.')).unwrap_or(file);
+            self.copy(
+                &binaries::workspace().join("packaging").join(file),
+                &format!("/etc/systemd/system/{unit}"),
+            )?;
+        }
+        self.run("mkdir -p /etc/overlay")?;
+        std::fs::write(self.path("/etc/overlay/overlayd.toml")?, settings)?;
+        self.run("systemctl enable --now overlayd overlayd-docker.socket overlayd-docker").map(drop)
+    }
+
     /// Gives the machine `wireguard-go` as the manual says, unless the kernel has WireGuard. The agent must be installed.
     ///
     /// # Errors
