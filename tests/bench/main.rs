@@ -6,10 +6,10 @@
 //! rounds. `BENCH_QUICK=1` uses fewer and shorter rounds, which is enough to see that everything works. `BESIDE` adds
 //! [another version](beside) as a column.
 //!
-//! The first argument selects the measurements whose name contains it. It can also be `docker`, `host`, `packets`, `published`,
-//! `agent`, `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and `published` take a
-//! second argument, which selects among their own measurements. `reconcile`, `services` and `intent` time only the core: they need an
-//! optimized build, but neither root nor a lab.
+//! The first argument selects the measurements whose name contains it. It can also be `docker`, `host`, `packets`,
+//! `published`, `agent`, `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and
+//! `published` take a second argument, which selects among their own measurements. `reconcile`, `services` and `intent` time only the
+//! core: they need an optimized build, but neither root nor a lab.
 
 mod agent;
 mod attaching;
