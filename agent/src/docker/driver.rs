@@ -34,7 +34,7 @@ pub(super) enum ChosenBy {
     Driver,
 }
 
-/// How long a container that is known waits for Docker's API when it starts again.
+/// How long a container that stops waits for the agent, and one that is known waits for Docker's API when it starts again.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Driver {
@@ -217,7 +217,6 @@ impl Driver {
             addresses.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr())).collect();
         let network = lock(&self.networks).get(&request.network).copied();
         let network = network.or_else(|| self.network_of(&addresses)).context("an unknown network")?;
-        self.keep_ended().await?;
         let mut rows = self.agent.endpoints().await?;
         rows.retain(|row| row.endpoint.labels.get(CONTAINER_LABEL) == Some(&id));
         let former =
@@ -329,21 +328,18 @@ impl Driver {
     }
 
     /// Detaches the container, but keeps its name and addresses for its next start. Docker needs the interface until this call, to
-    /// move it out again. It does not wait for the agent: the kernel takes long to remove an interface, and Docker has locked the
-    /// container. Whatever needs the name or the addresses next waits instead.
-    pub(super) fn delete_endpoint(self: &Arc<Self>, request: OfConnection) -> Value {
+    /// move it out again. It does not wait for an agent that is away: it has locked the container.
+    pub(super) async fn delete_endpoint(self: &Arc<Self>, request: OfConnection) -> Result<Value> {
         lock(&self.connections).remove(&request.connection);
         lock(&self.handovers).remove(&request.connection);
         lock(&self.ended).insert(request.connection);
         let driver = Arc::clone(self);
-        tokio::spawn(async move { driver.keep_ended().await });
-        json!({})
+        let kept = tokio::spawn(async move { driver.keep_ended().await });
+        drop(timeout(SHORT_TIMEOUT, kept).await);
+        Ok(json!({}))
     }
 
     async fn keep_ended(&self) -> Result<()> {
-        if lock(&self.ended).is_empty() {
-            return Ok(());
-        }
         let _one_at_a_time = self.reserving.lock().await;
         self.reserve_ended().await
     }

@@ -129,9 +129,7 @@ async fn dispatch(State(driver): State<Arc<Driver>>, uri: axum::http::Uri, body:
         "NetworkDriver.Join" => run_call(&body, |request| driver.join(request)).await,
         "NetworkDriver.EndpointOperInfo" => run_call(&body, |request| driver.complete(request)).await,
         "NetworkDriver.Leave" => run_call(&body, async |request| Ok(driver.leave(&request))).await,
-        "NetworkDriver.DeleteEndpoint" => {
-            run_call(&body, async |request| Ok(driver.delete_endpoint(request))).await
-        }
+        "NetworkDriver.DeleteEndpoint" => run_call(&body, |request| driver.delete_endpoint(request)).await,
         "NetworkDriver.DeleteNetwork" => {
             run_call(&body, |request| driver.removals.delete_network(&driver.dockerd, request)).await
         }
