@@ -7,15 +7,15 @@
 //! [another version](beside) as a column.
 //!
 //! The first argument selects the measurements whose name contains it. It can also be `docker`, `host`, `packets`,
-//! `published`, `agent`, `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and
+//! `published`, `agent`, `restart`, `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and
 //! `published` take a second argument, which selects among their own measurements. `reconcile`, `services` and `intent` time only the
 //! core: they need an optimized build, but neither root nor a lab.
 
 mod agent;
 mod attaching;
-mod crowd;
 mod beside;
 mod compare;
+mod crowd;
 mod docker;
 mod floor_programs;
 mod host;
@@ -30,6 +30,7 @@ mod programs;
 mod published;
 mod reconcile;
 mod report;
+mod restart;
 mod services;
 mod tunnel;
 
@@ -191,6 +192,7 @@ fn main() -> Result<()> {
         "agent" => return agent::print(&effort),
         "attaching" => return attaching::print(&effort),
         "crowd" => return crowd::print(&effort),
+        "restart" => return restart::print(),
         "managers" => return managers::print(),
         "names" => return names::print(&effort),
         "outside" => return outside::print(&effort),
@@ -221,6 +223,7 @@ fn main() -> Result<()> {
         outside::print(&effort)?;
         tunnel::print(&effort)?;
         agent::print(&effort)?;
+        restart::print()?;
         attaching::print(&effort)?;
         names::print(&effort)?;
         managers::print()?;
