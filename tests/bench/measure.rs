@@ -19,6 +19,7 @@ use nix::sys::time::{TimeVal, TimeValLike as _};
 use nix::unistd::Pid;
 use overlay_harness::Netns;
 use overlay_harness::socket::{self, retry_on_eintr};
+use socket2::{Domain, Socket, Type};
 
 use crate::report::percentile;
 
@@ -231,13 +232,14 @@ fn listen_on_server(ends: &ClientServer) -> Result<TcpListener> {
 }
 
 fn connect(target: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&target, TIMEOUT).context("no connection")?;
-    disable_pacing(&stream)?;
-    Ok(stream)
+    let socket = Socket::new(Domain::for_address(target), Type::STREAM, None)?;
+    disable_pacing(&socket)?;
+    socket.connect_timeout(&target.into(), TIMEOUT).context("no connection")?;
+    Ok(socket.into())
 }
 
 /// Lets the socket send as fast as the path allows, whatever the system's default is. Otherwise, the result would
-/// depend on BBR's pacing timers.
+/// depend on BBR's pacing timers. A socket that has connected with BBR keeps them.
 fn disable_pacing(socket: &impl AsFd) -> Result<()> {
     Ok(setsockopt(socket, sockopt::TcpCongestion, &OsString::from("reno"))?)
 }

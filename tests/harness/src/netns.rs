@@ -13,6 +13,8 @@ use std::thread::JoinHandle;
 use anyhow::{Context as _, Result, anyhow};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
+use rtnetlink::packet_route::link::LinkAttribute;
+use rtnetlink::{Handle, LinkUnspec};
 
 use crate::command::{self, ip};
 
@@ -101,6 +103,33 @@ impl Netns {
     /// `ip` fails; the error contains its output.
     pub fn ip(&self, arguments: &str) -> Result<String> {
         ip(&format!("-n {self} {arguments}"))
+    }
+
+    /// Makes a request to the kernel for which the `ip` of Debian 12 has no words.
+    ///
+    /// # Errors
+    /// The kernel refuses it.
+    pub fn netlink(
+        &self,
+        request: impl AsyncFnOnce(Handle) -> Result<(), rtnetlink::Error> + Send,
+    ) -> Result<()> {
+        self.run(|| {
+            tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(async {
+                let (connection, handle, _) = rtnetlink::new_connection()?;
+                tokio::spawn(connection);
+                Ok(request(handle).await?)
+            })
+        })
+    }
+
+    /// Lets a device take frames of up to so many bytes, of both address families.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn set_gso_max_size(&self, device: &str, bytes: u32) -> Result<()> {
+        let mut link = LinkUnspec::new_with_name(device).build();
+        link.attributes.extend([LinkAttribute::GsoMaxSize(bytes), LinkAttribute::GsoIpv4MaxSize(bytes)]);
+        self.netlink(async |netlink| netlink.link().set(link).execute().await)
     }
 
     /// Sets a kernel parameter in the namespace. The name is written as for `sysctl`.
