@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::nfnetlink::Generation;
 use super::own_table::{self, OwnTable};
-use super::{Wanted, legacy, nfnetlink, ruleset};
+use super::{Wanted, legacy, ruleset};
 use crate::kernel::Problem;
 
 /// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
@@ -50,6 +51,7 @@ struct Version {
 
 struct Keeper {
     own_table: OwnTable,
+    generation: Generation,
     reports: watch::Sender<Report>,
     /// What the latest attempt was about, unless it has to be repeated.
     done: Option<(Wanted, Version)>,
@@ -65,6 +67,7 @@ pub(super) fn start() -> io::Result<(mpsc::Sender<Option<Request>>, watch::Recei
     let ((requests, inbox), (reports, outbox)) = (mpsc::channel(), watch::channel(Report::default()));
     let keeper = Keeper {
         own_table: OwnTable::default(),
+        generation: Generation::default(),
         reports,
         done: None,
         seen: Version { nftables: None, legacy: 0 },
@@ -75,13 +78,11 @@ pub(super) fn start() -> io::Result<(mpsc::Sender<Option<Request>>, watch::Recei
     Ok((requests, outbox))
 }
 
-impl Version {
-    fn read() -> Self {
-        Self { nftables: nfnetlink::generation(), legacy: legacy::fingerprint() }
-    }
-}
-
 impl Keeper {
+    fn version(&mut self) -> Version {
+        Version { nftables: self.generation.read(), legacy: legacy::fingerprint() }
+    }
+
     fn run(mut self, inbox: &mpsc::Receiver<Option<Request>>) {
         let mut request = None;
         loop {
@@ -106,9 +107,9 @@ impl Keeper {
         self.credit = ((self.credit.0 + (now - self.credit.1) / SHARE_OF_TIME).min(BURST), now);
         let is_resync = now >= self.next_resync;
         if is_resync {
-            (self.seen, self.next_resync) = (Version::read(), now + RESYNC_INTERVAL);
+            (self.seen, self.next_resync) = (self.version(), now + RESYNC_INTERVAL);
         } else {
-            self.seen.nftables = nfnetlink::generation();
+            self.seen.nftables = self.generation.read();
         }
         let Some((wanted, version)) = &self.done else { return is_resync };
         let has_changed = *wanted != request.wanted || *version != self.seen;
@@ -120,14 +121,14 @@ impl Keeper {
     }
 
     fn repair(&mut self, Request { number, wanted, devices }: &Request) -> Report {
-        let (start, version) = (Instant::now(), Version::read());
+        let (start, version) = (Instant::now(), self.version());
         let mut problems = Vec::new();
         let result = self
             .own_table
             .apply(&wanted.access, devices)
             .and_then(|()| ruleset::accept(wanted, &mut problems));
         // If anything has changed meanwhile, also by the attempt itself, another one follows.
-        self.seen = Version::read();
+        self.seen = self.version();
         self.done = result.is_ok().then(|| (wanted.clone(), version));
         self.credit.0 = self.credit.0.saturating_sub(start.elapsed());
         for problem in problems.iter().filter(|problem| !self.reports.borrow().problems.contains(problem)) {

@@ -18,13 +18,24 @@ const COUNTER: u32 = 1;
 /// The length of `struct nfgenmsg`, which precedes the attributes.
 const PREFIX: usize = 4;
 
-/// Returns the number that rises with each change of nftables. `None` if the kernel does not tell.
+/// The number that rises with each change of nftables.
 ///
 /// This is polled, although the kernel can send notifications. While anybody listens to those, it allocates one for each element
 /// that is added to or removed from a set, and keeps all until the transaction ends: 3 GB to reload a list of 100,000 addresses.
-pub(super) fn generation() -> Option<u32> {
-    let answer = get(libc::NFT_MSG_GETGEN, libc::NFPROTO_UNSPEC, &[])?;
-    Some(u32::from_be_bytes(find(answer.body().get(PREFIX..)?, GEN_ID)?.try_into().ok()?))
+#[derive(Default)]
+pub(super) struct Generation {
+    /// Opening and closing it costs more than the question.
+    socket: Option<Exchange>,
+}
+
+impl Generation {
+    /// `None` if the kernel does not tell.
+    pub(super) fn read(&mut self) -> Option<u32> {
+        let socket = self.socket.take().or_else(open)?;
+        let answer = get(&socket, libc::NFT_MSG_GETGEN, libc::NFPROTO_UNSPEC, &[])?;
+        self.socket = Some(socket);
+        Some(u32::from_be_bytes(find(answer.body().get(PREFIX..)?, GEN_ID)?.try_into().ok()?))
+    }
 }
 
 /// Returns the packets of a counter in a table of the family `inet`, if it exists. `nft list counter` would read all sets first.
@@ -32,12 +43,16 @@ pub(super) fn counted_packets(table: &str, name: &str) -> Option<u64> {
     let [table, name] = [table, name].map(|text| format!("{text}\0"));
     let request =
         [(OBJ_TABLE, table.as_bytes()), (OBJ_NAME, name.as_bytes()), (OBJ_TYPE, &COUNTER.to_be_bytes())];
-    let answer = get(libc::NFT_MSG_GETOBJ, libc::NFPROTO_INET, &request)?;
+    let answer = get(&open()?, libc::NFT_MSG_GETOBJ, libc::NFPROTO_INET, &request)?;
     let data = find(answer.body().get(PREFIX..)?, OBJ_DATA)?;
     Some(u64::from_be_bytes(find(data, COUNTER_PACKETS)?.try_into().ok()?))
 }
 
-fn get(kind: i32, family: i32, attributes: &[(u16, &[u8])]) -> Option<Message> {
+fn open() -> Option<Exchange> {
+    Exchange::open(NETLINK_NETFILTER).ok()
+}
+
+fn get(socket: &Exchange, kind: i32, family: i32, attributes: &[(u16, &[u8])]) -> Option<Message> {
     let mut body = vec![family.try_into().ok()?, 0, 0, 0];
     for (kind, value) in attributes {
         let length = u16::try_from(4 + value.len()).ok()?;
@@ -45,7 +60,7 @@ fn get(kind: i32, family: i32, attributes: &[(u16, &[u8])]) -> Option<Message> {
         body.resize(body.len().next_multiple_of(4), 0);
     }
     let kind = (libc::NFNL_SUBSYS_NFTABLES << 8 | kind).try_into().ok()?;
-    Exchange::open(NETLINK_NETFILTER).ok()?.get(kind, &body).ok()
+    socket.get(kind, &body).ok()
 }
 
 fn find(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
