@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use overlay_harness::{Lab, Topology, eventually};
+
+use crate::steps::memory;
 
 /// Loading the programs takes more than 30 MB of heap, and less than 10 stay in use.
 const MAX_ANONYMOUS_KB: u64 = 20_000;
@@ -14,10 +16,7 @@ fn an_agent_returns_the_memory_that_its_start_has_needed() {
         let [node] = lab.nodes();
         node.start()?;
         eventually("the heap is small", Duration::from_secs(10), || {
-            let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()?))?;
-            let anonymous =
-                status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
-            let kilobytes: u64 = anonymous.trim().trim_end_matches(" kB").parse()?;
+            let kilobytes = memory(node)?;
             ensure!(kilobytes < MAX_ANONYMOUS_KB, "it has {kilobytes} kB");
             Ok(())
         })

@@ -125,7 +125,11 @@ pub(crate) fn expect_error(node: &Node, arguments: &[&str], words: &[&str]) -> R
 /// The agent's anonymous memory in kB (`RssAnon` in proc_pid_status(5)). This leaves out BPF arrays that the agent
 /// maps: they are kernel memory, and the agent sometimes reads a whole array.
 pub(crate) fn memory(node: &Node) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid()?))?;
+    memory_of_process(node.pid()?)
+}
+
+pub(crate) fn memory_of_process(pid: u32) -> Result<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
     line.trim().trim_end_matches(" kB").parse().with_context(|| line.to_owned())
 }

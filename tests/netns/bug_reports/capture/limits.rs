@@ -8,7 +8,7 @@ use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{Lab, LabEndpoint, Node, command, eventually};
 
 use super::{Capture, TIMEOUT, counts, exchange, tshark};
-use crate::steps::{expect_error, memory, name};
+use crate::steps::{expect_error, memory, memory_of_process, name};
 
 /// As many captures as a node allows, none of which is read. Half of the programs are suspended.
 pub(crate) fn floods_cost_no_memory(node: &Node, here: &LabEndpoint, there: &LabEndpoint) -> Result<()> {
@@ -25,9 +25,8 @@ pub(crate) fn floods_cost_no_memory(node: &Node, here: &LabEndpoint, there: &Lab
     ensure!(grown < 32 << 10, "the agent has grown by {grown} kB");
 
     for capture in captures.split_off(4) {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", capture.child.id()))?;
-        let own = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap_or_default();
-        ensure!(own.trim().trim_end_matches(" kB").parse::<u32>()? < 32 << 10, "overlayctl has {own}");
+        let own = memory_of_process(capture.child.id())?;
+        ensure!(own < 32 << 10, "overlayctl has {own} kB");
         capture.signal(Signal::SIGINT)?;
         let said = capture.end(1)?;
         ensure!(said.contains("nobody reads") && counts(&said)?.1 > 50_000, "{said}");
