@@ -35,8 +35,8 @@ use crate::store::Store;
 use endpoints::EndpointChanges;
 
 /// The interval at which the loop reads everything from the kernel and compares it, without an event. Changes that
-/// others make to the tables raise no event, and are repaired after this time at the latest. The same holds for steps
-/// that failed.
+/// others make to the tables raise no event, and are repaired after this time, or [later](Reconciler::resync) if these are
+/// large. Steps that failed are tried again, too.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delay between detaching a drained backend and removing its drain from the intent. By then, every node knows that
@@ -229,7 +229,7 @@ impl EventLoop {
                 () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.next_pass) => {}
                 _ = tick.tick() => {
-                    self.reconciler.forget();
+                    self.reconciler.resync();
                     self.find_unused_grants();
                 }
             }

@@ -28,6 +28,7 @@ use overlay::reconcile::desired;
 use overlay::reconcile::links::{FarEnd, Underlay};
 use overlay::reconcile::mesh::Mesh;
 use overlay::reconcile::plan::Planner;
+use overlay::reconcile::scope::Resyncs;
 use overlay::reconcile::tables::{Program, ServiceTables, Tables};
 use overlay::tunnel::SecretKey;
 use tracing::warn;
@@ -91,6 +92,7 @@ pub struct Reconciler {
     services: Option<ServiceTables>,
     /// The attached programs, with the name and index of the device.
     hooks: Option<BTreeMap<(Program, String), u32>>,
+    resyncs: Resyncs,
     failures: BTreeMap<String, FailedAction>,
     mesh: Mesh,
     /// The index of an underlay device on which XDP does not work, and the reason.
@@ -126,6 +128,7 @@ impl Reconciler {
             tables,
             services,
             hooks,
+            resyncs: Resyncs::default(),
             failures,
             mesh,
             xdp_failure,
@@ -145,6 +148,13 @@ impl Reconciler {
         (self.to_nodes, self.local_addresses) = Default::default();
         (self.tables, self.services, self.hooks) = Default::default();
         self.tunnel.forget();
+    }
+
+    /// Does the same periodically, but keeps large tables of endpoints until it is their turn.
+    pub fn resync(&mut self) {
+        let kept = self.tables.take().filter(|tables| !self.resyncs.next_reads(tables));
+        self.forget();
+        self.tables = kept;
     }
 
     /// The failed steps, which the next pass tries again.

@@ -1,7 +1,11 @@
-//! Decides how much of a pass new facts need.
+//! Decides how much of a pass new facts and the passing of time need.
 
+use super::tables::Tables;
 use crate::facts::View;
 use crate::model::NodeId;
+
+/// So many entries are read from the kernel and compared for each resync, on average. That takes some milliseconds.
+const ENTRIES_PER_RESYNC: usize = 5_000;
 
 /// Returns the other nodes whose endpoints have changed since the view `before`, if that concerns nothing but the FDB and the
 /// neighbour table of the node `me`. Returns `None` if a node itself or a backend has changed.
@@ -11,4 +15,44 @@ pub fn only_endpoints(me: NodeId, before: &View, view: &View) -> Option<Vec<Node
     nodes.retain(|node| *node != me);
     let backends = |view, node| View::endpoints_of(view, node).filter(|endpoint| endpoint.service.is_some());
     nodes.iter().all(|node| backends(before, *node).eq(backends(view, *node))).then_some(nodes)
+}
+
+/// Counts the periodic resyncs, so that a node with large tables reads them less often, and costs as little at rest as others.
+#[derive(Debug, Default)]
+pub struct Resyncs {
+    without_reading: usize,
+}
+
+impl Resyncs {
+    /// Counts one, and returns whether it reads these tables again.
+    pub fn next_reads(&mut self, tables: &Tables) -> bool {
+        self.without_reading += 1;
+        let is_due = self.without_reading * ENTRIES_PER_RESYNC >= tables.fdb.len() + tables.neighbours.len();
+        if is_due {
+            self.without_reading = 0;
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::model::{MacAddr, Vni};
+
+    #[test]
+    fn larger_tables_are_read_less_often() {
+        let (vni, mac) = (Vni::new(4096).unwrap(), MacAddr::locally_administered([2; 6]));
+        for (entries, expected) in [(0, 12), (5_000, 12), (5_001, 6), (20_000, 3)] {
+            let neighbours = (0..entries).map(|n| ((vni, Ipv4Addr::from_bits(n).into()), mac)).collect();
+            let (tables, mut resyncs) = (Tables { neighbours, ..Tables::default() }, Resyncs::default());
+            assert_eq!(
+                (0..12).filter(|_| resyncs.next_reads(&tables)).count(),
+                expected,
+                "{entries} entries"
+            );
+        }
+    }
 }
