@@ -7,6 +7,7 @@
 MODULES=$FILES/system/usr/lib/modules
 # The architecture of the packages that apt fetches.
 ARCH=$GUEST
+PROCESSORS=(-accel "tcg,thread=multi" -smp 2)
 
 say() { printf '\033[1m%s:\033[0m %s\n' "${0##*/}" "$*" >&2; }
 
@@ -104,7 +105,7 @@ qemu() {
     share() { echo "-virtfs local,mount_tag=$1,path=$2,security_model=none,multidevs=remap,readonly=on"; }
     # shellcheck disable=SC2046  # several words
     timeout --foreground "$TIMEOUT" "$tools/lib64/ld-linux-x86-64.so.2" --library-path "$tools/lib/x86_64-linux-gnu" \
-        "$tools/bin/$1" -L "$tools/share/qemu" -L "$tools/share/seabios" -accel tcg,thread=multi -smp 2 -nodefaults \
+        "$tools/bin/$1" -L "$tools/share/qemu" -L "$tools/share/seabios" "${PROCESSORS[@]}" -nodefaults \
         -display none -no-reboot -kernel "$folder/vmlinuz" -initrd "$folder/initramfs" \
         -device virtio-serial -chardev stdio,id=terminal,signal=off -device virtconsole,chardev=terminal \
         $(share files "$3") $(share system "$FILES/system") "${@:4}" </dev/null | sed -u 's,\r$,,'

@@ -32,6 +32,9 @@ impl fmt::Display for LinkAction {
                 veth.netns.path.display(),
                 veth.mtu
             ),
+            Self::SetGsoMaxSize(veth) => {
+                write!(f, "set gso_max_size of both ends of {} to {}", veth.host_ifname, veth.gso_max_size)
+            }
             Self::CompleteVeth(veth) => {
                 write!(f, "complete {} of {} in {}", veth.ifname, veth.host_ifname, veth.netns.path.display())
             }

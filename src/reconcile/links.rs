@@ -8,6 +8,9 @@ use ipnet::IpNet;
 use crate::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
 use crate::tunnel;
 
+/// The size in bytes up to which the kernel keeps TCP's segments in one frame, unless a device allows more (BIG TCP).
+pub const USUAL_GSO_MAX_SIZE: u32 = 1 << 16;
+
 /// The network devices of the agent on a node, either desired or observed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Links {
@@ -59,6 +62,8 @@ pub struct TunnelDevice {
 pub struct Veth {
     /// The MTU of both ends in bytes.
     pub mtu: u16,
+    /// The largest frame that the kernel has yet to cut into segments, in bytes.
+    pub gso_max_size: u32,
     /// Whether the host end is up.
     pub up: bool,
     /// How often the link has gone down and come up again. Each time, the kernel has removed the routes and the IPv6 addresses
@@ -94,6 +99,8 @@ pub struct VethSpec {
     pub default_route: DefaultRoute,
     /// The MTU of both ends in bytes.
     pub mtu: u16,
+    /// See [`Veth::gso_max_size`].
+    pub gso_max_size: u32,
     /// What changes about the endpoint's interface while the pair exists.
     pub far_end: FarEnd,
 }
@@ -119,6 +126,8 @@ pub enum LinkAction {
     CreateVeth(VethSpec),
     /// Sets the MTU of both ends of a veth pair.
     SetMtu(VethSpec),
+    /// Sets [`Veth::gso_max_size`] of both ends.
+    SetGsoMaxSize(VethSpec),
     /// Configures what a container runtime has left out, after it has moved the endpoint's interface into the namespace.
     CompleteVeth(VethSpec),
     /// Routes packets from [`FarEnd::udp_ports`] through the endpoint's interface.
@@ -148,6 +157,7 @@ impl LinkAction {
             Self::CreateVxlan(vxlan) => &vxlan.name,
             Self::CreateVeth(veth)
             | Self::SetMtu(veth)
+            | Self::SetGsoMaxSize(veth)
             | Self::CompleteVeth(veth)
             | Self::RepairVeth(veth)
             | Self::RouteUdpReplies(veth) => &veth.host_ifname,
@@ -200,6 +210,8 @@ pub struct Underlay {
     pub advertised: IpAddr,
     /// The smallest MTU of all these devices in bytes, without the room for the headers of IPsec and of the tunnel.
     pub mtu: u16,
+    /// The largest frame that all these devices and the kernel's VXLAN take, in bytes. It is at least [`USUAL_GSO_MAX_SIZE`].
+    pub gso_max_size: u32,
     /// Whether the host has an IPsec policy for packets to other nodes.
     pub ipsec: bool,
     /// How far this node uses the cluster's tunnel.
@@ -218,6 +230,12 @@ impl Underlay {
     /// The VPN that leads to a VTEP, if one does.
     pub fn vpn_to(&self, vtep: IpAddr) -> Option<&Vpn> {
         self.vpns.iter().find(|vpn| vpn.vteps.contains(&vtep))
+    }
+
+    /// The largest frame that endpoints should send. Encryption takes none above the usual size, and the kernel would cut a larger
+    /// one into single packets.
+    pub fn gso_max_size_of_endpoints(&self) -> u32 {
+        if self.ipsec || self.tunnel != TunnelStage::Off { USUAL_GSO_MAX_SIZE } else { self.gso_max_size }
     }
 
     /// The same underlay at this stage of the tunnel.

@@ -106,7 +106,7 @@ pub fn is_turn(earlier: usize, nodes: usize, now: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reconcile::links::Vpn;
+    use crate::reconcile::links::{USUAL_GSO_MAX_SIZE, Vpn};
 
     fn underlay(kind: Option<&str>, driver: &str) -> Underlay {
         Underlay {
@@ -120,6 +120,7 @@ mod tests {
             vtep: [192, 0, 2, 1].into(),
             advertised: [192, 0, 2, 1].into(),
             mtu: 1500,
+            gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
             tunnel: crate::model::TunnelStage::Off,
         }

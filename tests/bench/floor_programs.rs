@@ -17,6 +17,8 @@ pub(crate) static PROGRAMS: &[u8] = aya::include_bytes_aligned!(concat!(env!("OU
 
 /// The host's end of the endpoint's veth pair.
 pub(crate) const HOST_END: &str = "fveth0";
+pub(crate) const MTU: u32 = 1450;
+pub(crate) const VXLAN_DEVICE: &str = "fvx0";
 
 /// The constants that the programs are loaded with.
 pub(crate) struct FloorConfig {
@@ -63,18 +65,35 @@ impl FloorConfig {
     }
 }
 
-/// Connects an endpoint to a node with a veth pair.
-pub(crate) fn connect_endpoint(node: &Netns, endpoint: &Netns, index: usize) -> Result<()> {
-    node.ip(&format!("link add {HOST_END} mtu 1450 type veth peer name eth0 mtu 1450 netns {endpoint}"))?;
-    node.ip(&format!("link set {HOST_END} up"))?;
-    configure(endpoint, "eth0", index)
+/// A kind of device pair between an endpoint and its node.
+pub(crate) struct EndpointDevice {
+    /// Makes the pair: [`HOST_END`] on the node, and `eth0` in the endpoint.
+    pub(crate) add: fn(&Netns, &Netns) -> Result<()>,
+    /// Attaches `floor_send`, in the node's namespace.
+    pub(crate) attach: fn(&mut Ebpf) -> Result<()>,
+}
+
+pub(crate) const VETH: EndpointDevice = EndpointDevice {
+    add: |node, endpoint| {
+        node.ip(&format!("link add {HOST_END} mtu {MTU} type veth peer name eth0 mtu {MTU} netns {endpoint}"))
+            .map(drop)
+    },
+    attach: |programs| attach(programs, &[("floor_send", HOST_END)]),
+};
+
+impl EndpointDevice {
+    pub(crate) fn connect(&self, node: &Netns, endpoint: &Netns, index: usize) -> Result<()> {
+        (self.add)(node, endpoint)?;
+        node.ip(&format!("link set {HOST_END} up"))?;
+        configure(endpoint, "eth0", index)
+    }
 }
 
 /// Creates a VXLAN device that carries no traffic. It tells the kernel's GRO which port is VXLAN's, as on the overlay's
 /// nodes.
 pub(crate) fn create_vxlan_device(node: &Netns) -> Result<()> {
-    node.ip("link add fvx0 type vxlan external dstport 4789 nolearning")?;
-    node.ip("link set fvx0 up").map(drop)
+    node.ip(&format!("link add {VXLAN_DEVICE} type vxlan external dstport 4789 nolearning"))?;
+    node.ip(&format!("link set {VXLAN_DEVICE} up")).map(drop)
 }
 
 /// Attaches programs to the ingress of devices in this thread's network namespace. They stay until `ebpf` is dropped.

@@ -6,14 +6,14 @@
 //! rounds. `BENCH_QUICK=1` uses fewer and shorter rounds, which is enough to see that everything works. `BESIDE` adds
 //! [another version](beside) as a column.
 //!
-//! The first argument selects the measurements whose name contains it. It can also be `docker`, `host`, `packets`,
-//! `published`, `agent`, `restart`, `attaching`, `names`, `outside`, `tunnel`, `managers`, `reconcile`, `services` or `intent`. `packets` and
-//! `published` take a second argument, which selects among their own measurements. `reconcile`, `services` and `intent` time only the
-//! core: they need an optimized build, but neither root nor a lab.
+//! The first argument selects the measurements whose name contains it, or names one of the other parts: see [`main`]. `packets` and
+//! `published` take a second argument, which selects among their own measurements. `services` and `intent` time only the core: they
+//! need an optimized build, but neither root nor a lab.
 
 mod agent;
 mod attaching;
 mod beside;
+mod big_tcp;
 mod compare;
 mod crowd;
 mod docker;
@@ -23,6 +23,7 @@ mod intent;
 mod managers;
 mod measure;
 mod names;
+mod netkit;
 mod outside;
 mod packets;
 mod paths;
@@ -192,6 +193,8 @@ fn main() -> Result<()> {
         "agent" => return agent::print(&effort),
         "attaching" => return attaching::print(&effort),
         "crowd" => return crowd::print(&effort),
+        "netkit" => return netkit::print(&effort.with_short_rounds()),
+        "big" => return big_tcp::print(&effort),
         "restart" => return restart::print(),
         "managers" => return managers::print(),
         "names" => return names::print(&effort),
@@ -218,6 +221,7 @@ fn main() -> Result<()> {
     if filter.is_empty() {
         docker::print(&effort.with_fewer_rounds())?;
         host::print(&effort.with_fewer_rounds())?;
+        big_tcp::print(&effort)?;
         packets::print(effort.packet_rounds, "")?;
         published::print(&effort, "")?;
         outside::print(&effort)?;

@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node};
 
+use crate::floor_programs::EndpointDevice;
 use crate::measure::ClientServer;
 use crate::{beside, floor_programs};
 
@@ -115,7 +116,7 @@ impl NetworkPaths {
     pub(crate) fn build(lab: &Lab) -> Result<Self> {
         crate::report::progress("making the lab");
         let (overlay, host_ends) = overlay(lab)?;
-        let (floor, programs) = floor(lab)?;
+        let (floor, programs) = floor(lab, "floor", &floor_programs::VETH)?;
         let mut paths = vec![without_agents(lab, "bare")?, floor, overlay, classic(lab)?];
         let other = beside::lab()?;
         if let Some(lab) = &other {
@@ -181,25 +182,27 @@ pub(crate) fn without_agents(lab: &Lab, name: &'static str) -> Result<NetworkPat
 }
 
 /// The path of the floor's programs, see `floor/main.rs`.
-fn floor(lab: &Lab) -> Result<(NetworkPath, [Ebpf; 2])> {
-    let nodes = connected_nodes(lab, "floor")?;
-    let endpoints = [lab.namespace("floor-near")?, lab.namespace("floor-far")?];
+pub(crate) fn floor(
+    lab: &Lab,
+    name: &'static str,
+    device: &EndpointDevice,
+) -> Result<(NetworkPath, [Ebpf; 2])> {
+    let nodes = connected_nodes(lab, name)?;
+    let endpoints = [lab.namespace(&format!("{name}-near"))?, lab.namespace(&format!("{name}-far"))?];
     let attached = |index: usize| {
         floor_programs::create_vxlan_device(&nodes[index])?;
-        floor_programs::connect_endpoint(&nodes[index], &endpoints[index], index)?;
+        device.connect(&nodes[index], &endpoints[index], index)?;
         nodes[index].run(|| {
             let config =
                 floor_programs::FloorConfig::for_node(index, [index, 1 - index].map(underlay_address))?;
             let mut programs = config.loader().load(floor_programs::PROGRAMS)?;
-            floor_programs::attach(
-                &mut programs,
-                &[("floor_send", floor_programs::HOST_END), ("floor_receive", UNDERLAY)],
-            )?;
+            (device.attach)(&mut programs)?;
+            floor_programs::attach(&mut programs, &[("floor_receive", UNDERLAY)])?;
             Ok(programs)
         })
     };
     let programs = [attached(0)?, attached(1)?];
-    Ok((NetworkPath::new("floor", nodes, endpoints, endpoint_address(1).into()), programs))
+    Ok((NetworkPath::new(name, nodes, endpoints, endpoint_address(1).into()), programs))
 }
 
 /// The layout that Docker's overlay and Flannel create: a veth pair, a bridge and a VXLAN device. The FDB and the

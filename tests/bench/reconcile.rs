@@ -1,10 +1,10 @@
 //! What one more endpoint on another node costs a node that knows 1,000 of them, and one that knows 100,000. The benchmark takes
-//! each step that the agent takes, from the merge of the facts to the names. It writes nothing to the kernel, because the cost of
-//! writing one entry does not depend on the number of others.
+//! each step that the agent takes, from the merge of the facts to the names. The entries go into real BPF maps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,10 +19,12 @@ use overlay::model::{
 };
 use overlay::names::Directory;
 use overlay::reconcile::desired::{self, Host, ObservedHost};
-use overlay::reconcile::links::Underlay;
+use overlay::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
 use overlay::reconcile::plan::Planner;
 use overlay::reconcile::scope;
 use overlay::reconcile::tables::Tables;
+use overlay_harness::{Lab, Topology};
+use overlayd::kernel::bpf::{self, DataPath};
 
 use crate::agent::{milliseconds, resident_megabytes};
 use crate::report::{median, progress};
@@ -33,13 +35,15 @@ const SIZES: [u32; 2] = [10, 1_000];
 const ENDPOINTS: u32 = 100;
 const NETWORKS: u32 = 10;
 const CHANGES: u32 = 201;
+const READINGS: u32 = 9;
+const FLOWS: u32 = 1024;
 /// The number of addresses in each subnet that are granted to each node.
 const GRANTED: u32 = ENDPOINTS / NETWORKS + 1;
 
 const STEPS: [&str; 5] = [
     "merging and decoding the facts",
     "checking them against the intent",
-    "desired tables and plan",
+    "desired tables, plan and writes",
     "names",
     "events",
 ];
@@ -56,6 +60,7 @@ struct Agent {
     granted: GrantedView,
     planner: Planner,
     kernel: Tables,
+    data_path: DataPath,
     directory: Directory,
     local: Arc<NodeView>,
     attachments: BTreeMap<EndpointId, Attachment>,
@@ -76,7 +81,11 @@ struct ReconcileBench {
 
 pub(crate) fn print() -> Result<()> {
     progress("making 100,000 endpoints");
-    let mut benches = [ReconcileBench::new(SIZES[0])?, ReconcileBench::new(SIZES[1])?];
+    // Its nodes lend their folders for pins, and run no agents.
+    let lab = Lab::new(Topology::back_to_back())?;
+    let folders = lab.nodes::<2>().map(|node| node.bpf_dir());
+    let mut benches =
+        [ReconcileBench::new(SIZES[0], &folders[0])?, ReconcileBench::new(SIZES[1], &folders[1])?];
     for change in 0..CHANGES {
         benches.iter_mut().try_for_each(|bench| bench.add_and_remove(change))?;
     }
@@ -94,22 +103,26 @@ pub(crate) fn print() -> Result<()> {
         row(name, medians(&|times| times[step]));
     }
     row("all steps (goal: a ratio of 2)", medians(&|times| times.iter().sum()));
-    let whole_passes = benches.each_mut().map(|bench| {
-        let time = |_| {
-            let started = Instant::now();
-            bench.agent.whole_pass();
-            milliseconds(started) * 1e3
-        };
-        median(&(0..CHANGES).map(time).collect::<Vec<_>>())
-    });
-    row("a whole pass, as after a change of a node or the intent", whole_passes);
+    let mut median_of = |count, step: fn(&mut Agent) -> Result<()>| {
+        let [small, large] = benches.each_mut().map(|bench| {
+            let time = |_| {
+                let started = Instant::now();
+                step(&mut bench.agent).map(|()| milliseconds(started))
+            };
+            anyhow::Ok(median(&(0..count).map(time).collect::<Result<Vec<_>>>()?))
+        });
+        anyhow::Ok([small?, large?])
+    };
+    let whole_passes = median_of(CHANGES, Agent::whole_pass)?;
+    row("a whole pass, as after a change of a node or the intent", whole_passes.map(|ms| ms * 1e3));
+    row("reading the maps and comparing all entries, ms", median_of(READINGS, Agent::read_again)?);
     row("the first pass, ms", benches.each_ref().map(|bench| bench.first_pass.0));
     row("the desired and observed tables, MiB", benches.each_ref().map(|bench| bench.first_pass.1));
     Ok(())
 }
 
 impl ReconcileBench {
-    fn new(nodes: u32) -> Result<Self> {
+    fn new(nodes: u32, pins: &Path) -> Result<Self> {
         let (mut store, mut owners) = (FactStore::new(node(0), 1), Vec::new());
         for number in 0..nodes {
             let mut owner = FactStore::new(node(number), 1);
@@ -117,12 +130,13 @@ impl ReconcileBench {
             owners.push(owner);
         }
         store.announce(&fact(0), &endpoints(0));
-        let mut agent = Agent::new(intent(nodes)?, store);
+        bpf::ensure_bpffs(pins)?;
+        let mut agent = Agent::new(intent(nodes)?, store, DataPath::open(pins, FLOWS)?);
         let (held, started) = (resident_megabytes(std::process::id())?, Instant::now());
-        agent.whole_pass();
+        agent.whole_pass()?;
         let first_pass = (milliseconds(started), resident_megabytes(std::process::id())? - held);
         // The second one finds that the first has settled all keys.
-        agent.whole_pass();
+        agent.whole_pass()?;
         agent.granted.update(&agent.intent, &agent.vteps.update(&agent.intent, &agent.view));
         agent.directory.update(&agent.intent, &agent.view, node(0), &agent.local);
         Ok(Self { agent, owners, changes: Vec::new(), first_pass })
@@ -139,7 +153,7 @@ impl ReconcileBench {
 }
 
 impl Agent {
-    fn new(intent: Intent, store: FactStore) -> Self {
+    fn new(intent: Intent, store: FactStore, data_path: DataPath) -> Self {
         let (config, view) = (Config::default(), store.view(&intent.nodes.keys().copied().collect()));
         let attachments: BTreeMap<_, _> =
             view.endpoints_of(node(0)).map(|it| (it.id, attachment(it.clone()))).collect();
@@ -156,6 +170,7 @@ impl Agent {
             advertised: vtep(0),
             mtu: 1500,
             has_vlans: false,
+            gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
             tunnel: overlay::model::TunnelStage::Off,
         };
@@ -170,6 +185,7 @@ impl Agent {
             granted,
             planner,
             kernel,
+            data_path,
             directory,
             local,
             attachments,
@@ -195,7 +211,7 @@ impl Agent {
 
         let nodes = scope::only_endpoints(node(0), &self.view, &view).context("a short pass")?;
         self.planner.update_endpoints(&view, &nodes);
-        let steps = self.write_tables();
+        let steps = self.write_tables()?;
         ensure!(steps == 3, "an endpoint is a MAC and two addresses, not {steps} entries");
         let planning = lap();
 
@@ -210,7 +226,7 @@ impl Agent {
     }
 
     /// Computes what a pass computes if more than endpoints has changed.
-    fn whole_pass(&mut self) {
+    fn whole_pass(&mut self) -> Result<()> {
         let Self { intent, view, attachments, ifindexes, config, underlay, planner, .. } = self;
         let (path_mtus, addresses, tables, direct, round_trips) = Default::default();
         let host = Host { me: node(0), config, underlay: Some(underlay), path_mtus: &path_mtus, mark: 1 };
@@ -226,14 +242,25 @@ impl Agent {
         black_box(desired::links(&host, intent, view, attachments));
         black_box(desired::services(&host, intent, view, attachments, found, true));
         planner.update(&host, intent, view, attachments, ifindexes);
-        self.write_tables();
+        self.write_tables().map(drop)
+    }
+
+    /// Does what the agent does to find changes that others have made.
+    fn read_again(&mut self) -> Result<()> {
+        self.kernel = self.data_path.observe()?;
+        self.planner.compare_all(&self.kernel);
+        ensure!(self.write_tables()? == 0, "the maps differ from what was written");
+        Ok(())
     }
 
     /// Returns the number of steps.
-    fn write_tables(&mut self) -> usize {
+    fn write_tables(&mut self) -> Result<usize> {
         let plan = self.planner.plan(&self.kernel, true);
-        plan.iter().for_each(|action| self.kernel.apply(action));
-        plan.len()
+        for action in &plan {
+            self.data_path.apply(action)?;
+            self.kernel.apply(action);
+        }
+        Ok(plan.len())
     }
 }
 

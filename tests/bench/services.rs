@@ -16,7 +16,7 @@ use overlay::model::{
     Weight,
 };
 use overlay::reconcile::desired::{self, Host, ObservedHost};
-use overlay::reconcile::links::Underlay;
+use overlay::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
 use overlay::reconcile::plan::plan_services;
 use overlay::reconcile::tables::{ServiceAction, ServiceTables};
 
@@ -132,6 +132,7 @@ impl ServiceCluster {
             advertised: IpAddr::from([192, 0, 2, 1]),
             mtu: 1500,
             has_vlans: false,
+            gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
             tunnel: overlay::model::TunnelStage::Off,
         };

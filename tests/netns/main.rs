@@ -4,6 +4,7 @@
 mod addresses;
 mod at_rest;
 mod automation;
+mod big_tcp;
 mod boot;
 mod bug_reports;
 mod cleanup;

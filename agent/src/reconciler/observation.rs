@@ -54,16 +54,17 @@ impl Reconciler {
     ) -> anyhow::Result<Underlay> {
         let known = self.to_nodes.take();
         self.interfaces().await?;
-        let Some(interfaces) = &self.interfaces else { anyhow::bail!("the interfaces are unknown") };
+        let Some(interfaces) = &mut self.interfaces else { anyhow::bail!("the interfaces are unknown") };
         let to_nodes = match known {
             Some((known, to_nodes)) if known == vteps => to_nodes,
-            _ => ToNodes {
-                devices: self
-                    .netlink
-                    .devices_towards(address, &vteps, Some(self.config.data_port), interfaces)
-                    .await?,
-                ipsec: ipsec::applies(address, &vteps, self.config.data_port)?,
-            },
+            _ => {
+                let port = self.config.data_port;
+                let devices = self.netlink.devices_towards(address, &vteps, Some(port), interfaces).await?;
+                // The kernel does not report a new `gso_max_size`.
+                let stale = devices.keys().copied().map(NetlinkEvent::Device).collect();
+                self.netlink.update(interfaces, &stale).await?;
+                ToNodes { devices, ipsec: ipsec::applies(address, &vteps, port)? }
+            }
         };
         let underlay = interfaces.underlay(address, advertised, &to_nodes.devices);
         let ipsec = to_nodes.ipsec;

@@ -6,7 +6,7 @@ use super::{Host, effective_mtu};
 use crate::facts::View;
 use crate::intent::Intent;
 use crate::model::{Attachment, EndpointId, Network, PortRange, Protocol, Publish};
-use crate::reconcile::links::{FarEnd, GatewayDevice, VethSpec, Vxlan};
+use crate::reconcile::links::{FarEnd, GatewayDevice, USUAL_GSO_MAX_SIZE, Underlay, VethSpec, Vxlan};
 
 /// The network devices that a node should have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,6 +57,7 @@ fn veth(host: &Host<'_>, intent: &Intent, network: &Network, mtu: u16, attachmen
         gateways: network.default_gateways(endpoint),
         default_route: attachment.default_route.clone(),
         mtu,
+        gso_max_size: host.underlay.map_or(USUAL_GSO_MAX_SIZE, Underlay::gso_max_size_of_endpoints),
         far_end: FarEnd {
             handover_ifname: attachment.handover_ifname(&host.config.veth_prefix),
             udp_ports: udp_ports(intent, attachment),

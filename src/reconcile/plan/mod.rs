@@ -43,8 +43,12 @@ pub fn plan_links(desired: &DesiredLinks, observed: &Links, complete: bool) -> V
     for (name, spec) in &desired.veths {
         match observed.veths.get(name) {
             Some(veth) if veth.up => {
-                if veth.mtu != spec.mtu && complete && spec.far_end.handover_ifname.is_none() {
+                let may_change = complete && spec.far_end.handover_ifname.is_none();
+                if may_change && veth.mtu != spec.mtu {
                     plan.push(LinkAction::SetMtu(spec.clone()));
+                }
+                if may_change && veth.gso_max_size != spec.gso_max_size {
+                    plan.push(LinkAction::SetGsoMaxSize(spec.clone()));
                 }
             }
             _ => plan.push(LinkAction::CreateVeth(spec.clone())),

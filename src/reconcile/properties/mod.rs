@@ -13,7 +13,9 @@ use crate::facts::NodeView;
 use crate::fixtures::{World, attachment, bare_service, create, fact, netns, network, node_id};
 use crate::model::{Attachment, MacAddr, Vip, Vni};
 use crate::reconcile::desired::{DesiredLinks, DesiredTables, Host};
-use crate::reconcile::links::{GatewayDevice, LinkAction, Links, Underlay, Veth, VethSpec, Vxlan};
+use crate::reconcile::links::{
+    GatewayDevice, LinkAction, Links, USUAL_GSO_MAX_SIZE, Underlay, Veth, VethSpec, Vxlan,
+};
 use crate::reconcile::plan::{plan_links, plan_tables};
 use crate::reconcile::tables::{
     Destination, NetworkEntry, NodeEntry, Source, TableAction, Tables, VtepEntry,
@@ -29,11 +31,14 @@ fn apply_links(links: &mut Links, action: LinkAction) {
         }
         LinkAction::CreateGateway(name) => links.gateway = Some(GatewayDevice { name, up: true }),
         LinkAction::CreateVeth(spec) => {
-            let veth = Veth { mtu: spec.mtu, up: true, flaps: 0 };
+            let veth = Veth { mtu: spec.mtu, gso_max_size: spec.gso_max_size, up: true, flaps: 0 };
             let before = links.veths.insert(spec.host_ifname, veth);
             assert!(before.is_none_or(|before| !before.up), "it already exists");
         }
         LinkAction::SetMtu(spec) => links.veths.get_mut(&spec.host_ifname).unwrap().mtu = spec.mtu,
+        LinkAction::SetGsoMaxSize(spec) => {
+            links.veths.get_mut(&spec.host_ifname).unwrap().gso_max_size = spec.gso_max_size;
+        }
         LinkAction::CompleteVeth(_) | LinkAction::RepairVeth(_) | LinkAction::RouteUdpReplies(_) => {}
         LinkAction::SetUp(name) => match &mut links.vxlan {
             Some(vxlan) if vxlan.name == name => vxlan.up = true,
@@ -70,8 +75,17 @@ fn vxlan() -> impl Strategy<Value = Vxlan> {
     })
 }
 
+fn gso_max_size() -> impl Strategy<Value = u32> {
+    (1u32..3).prop_map(|times| times * USUAL_GSO_MAX_SIZE)
+}
+
 fn observed_links() -> impl Strategy<Value = Links> {
-    let veth = (1400u16..1402, any::<bool>()).prop_map(|(mtu, up)| Veth { mtu, up, flaps: 0 });
+    let veth = (1400u16..1402, gso_max_size(), any::<bool>()).prop_map(|(mtu, gso_max_size, up)| Veth {
+        mtu,
+        gso_max_size,
+        up,
+        flaps: 0,
+    });
     let veths = prop::collection::btree_map((0u8..6).prop_map(|n| format!("ovl{n}")), veth, 0..6);
     let gateway = any::<bool>().prop_map(|up| GatewayDevice { name: "overlay-gw".to_owned(), up });
     (prop::option::of(vxlan()), prop::option::of(gateway), veths).prop_map(|(vxlan, gateway, veths)| Links {
@@ -83,7 +97,8 @@ fn observed_links() -> impl Strategy<Value = Links> {
 }
 
 fn desired_links() -> impl Strategy<Value = DesiredLinks> {
-    let spec = (0u8..6, 1400u16..1402).prop_map(|(n, mtu)| VethSpec {
+    let spec = (0u8..6, 1400u16..1402, gso_max_size()).prop_map(|(n, mtu, gso_max_size)| VethSpec {
+        gso_max_size,
         host_ifname: format!("ovl{n}"),
         netns: netns(n.into()),
         ifname: "eth0".to_owned(),
@@ -258,6 +273,7 @@ fn two_networks() -> (World, Underlay) {
         vtep: IpAddr::from([192, 0, 2, 1]),
         advertised: IpAddr::from([192, 0, 2, 1]),
         mtu: 1500,
+        gso_max_size: USUAL_GSO_MAX_SIZE,
         ipsec: false,
         tunnel: crate::model::TunnelStage::Off,
     };
@@ -293,7 +309,7 @@ proptest! {
         let wanted: BTreeMap<String, Veth> = desired
             .veths
             .iter()
-            .map(|(name, spec)| (name.clone(), Veth { mtu: spec.mtu, up: true, flaps: 0 }))
+            .map(|(name, spec)| (name.clone(), Veth { mtu: spec.mtu, gso_max_size: spec.gso_max_size, up: true, flaps: 0 }))
             .collect();
         prop_assert_eq!(&links.veths, &wanted);
         prop_assert_eq!(plan_links(&desired, &links, true), []);

@@ -9,7 +9,7 @@ use crate::fixtures::{World, attachment, create, fact, network, node_id};
 use crate::model::{Attachment, MacAddr, Vni};
 use crate::reconcile::desired::{DesiredTables, Host, effective_mtu, hooks, links};
 use crate::reconcile::links::{
-    GatewayDevice, HostDevice, LinkAction, Links, Underlay, Uplink, Veth, VethSpec, Vxlan,
+    GatewayDevice, HostDevice, LinkAction, Links, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth, VethSpec, Vxlan,
 };
 use crate::reconcile::mesh::Mesh;
 use crate::reconcile::plan::{plan_links, plan_tables};
@@ -30,6 +30,7 @@ fn underlay(mtu: u16) -> Underlay {
         vtep,
         advertised: vtep,
         mtu,
+        gso_max_size: USUAL_GSO_MAX_SIZE,
         ipsec: false,
         tunnel: crate::model::TunnelStage::Off,
     }
@@ -265,7 +266,10 @@ fn programs_are_attached_to_existing_devices() {
     let observed = Links {
         vxlan: Some(Vxlan { name: "overlay0".to_owned(), port: 4789, up: true }),
         gateway: Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true }),
-        veths: BTreeMap::from([("ovl1".to_owned(), Veth { mtu: 1450, up: true, flaps: 0 })]),
+        veths: BTreeMap::from([(
+            "ovl1".to_owned(),
+            Veth { mtu: 1450, gso_max_size: USUAL_GSO_MAX_SIZE, up: true, flaps: 0 },
+        )]),
         tunnel: None,
     };
     let on = |underlay, observed: &Links| -> Vec<String> {
@@ -326,7 +330,10 @@ fn the_steps_for_devices_are_readable() {
     let observed = Links {
         vxlan: Some(Vxlan { port: 4789, ..wanted.clone() }),
         gateway: None,
-        veths: BTreeMap::from([("ovl00000000000".to_owned(), Veth { mtu: 1450, up: true, flaps: 0 })]),
+        veths: BTreeMap::from([(
+            "ovl00000000000".to_owned(),
+            Veth { mtu: 1450, gso_max_size: USUAL_GSO_MAX_SIZE, up: true, flaps: 0 },
+        )]),
         tunnel: None,
     };
     let gateway = Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true });
@@ -396,4 +403,13 @@ fn the_entry_of_an_endpoint_that_moves_is_replaced() {
             TableAction::PutFdb(vni, endpoint.mac, Destination::Remote { vtep, forward: false }),
         ]
     );
+}
+
+#[test]
+fn endpoints_send_big_frames_only_without_encryption() {
+    let big = Underlay { gso_max_size: 3 * USUAL_GSO_MAX_SIZE, ..underlay(1500) };
+    assert_eq!(big.gso_max_size_of_endpoints(), big.gso_max_size);
+    for encrypted in [big.clone().with_ipsec(), big.with_tunnel(crate::model::TunnelStage::Sending)] {
+        assert_eq!(encrypted.gso_max_size_of_endpoints(), USUAL_GSO_MAX_SIZE);
+    }
 }

@@ -17,7 +17,7 @@ pub(super) fn attach(lab: &Lab, client: &Netns, container: &Netns) -> Result<[Eb
     for node in nodes {
         floor_programs::create_vxlan_device(node.netns())?;
     }
-    floor_programs::connect_endpoint(nodes[1].netns(), container, 1)?;
+    floor_programs::VETH.connect(nodes[1].netns(), container, 1)?;
     container.ip(&format!("route add default via {}", paths::endpoint_address(0)))?;
     let client = client.run(|| {
         let socket = UdpSocket::bind("0.0.0.0:0")?;

@@ -3,7 +3,7 @@
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
-use overlay::reconcile::links::TunnelDevice;
+use overlay::reconcile::links::{TunnelDevice, USUAL_GSO_MAX_SIZE};
 
 use crate::kernel::Problem;
 
@@ -20,6 +20,10 @@ pub(in crate::kernel) struct Device {
     pub(in crate::kernel) loopback: bool,
     /// The MTU in bytes.
     pub(in crate::kernel) mtu: u32,
+    /// The largest frames with IPv4 and with IPv6, in bytes, as far as the kernel tells.
+    gso_max_sizes: [Option<u32>; 2],
+    /// The most that its driver would allow for these.
+    pub(in crate::kernel) tso_max_size: u32,
     pub(in crate::kernel) mac: Vec<u8>,
     /// The index of a veth's other end, in the namespace of that end, or of the device that a VLAN is on.
     pub(in crate::kernel) peer: Option<u32>,
@@ -72,6 +76,11 @@ impl Device {
         u16::try_from(self.mtu).unwrap_or(u16::MAX)
     }
 
+    /// The largest frame of this address family that the device takes, in bytes.
+    pub(in crate::kernel) fn gso_max_size(&self, ipv6: bool) -> u32 {
+        self.gso_max_sizes[usize::from(ipv6)].unwrap_or(USUAL_GSO_MAX_SIZE)
+    }
+
     /// Returns the port of a VXLAN device that can be Overlay's.
     ///
     /// # Errors
@@ -116,6 +125,9 @@ impl From<LinkMessage> for Device {
             match attribute {
                 LinkAttribute::IfName(name) => device.name = name,
                 LinkAttribute::Mtu(mtu) => device.mtu = mtu,
+                LinkAttribute::GsoIpv4MaxSize(bytes) => device.gso_max_sizes[0] = Some(bytes),
+                LinkAttribute::GsoMaxSize(bytes) => device.gso_max_sizes[1] = Some(bytes),
+                LinkAttribute::TsoMaxSize(bytes) => device.tso_max_size = bytes,
                 LinkAttribute::Address(mac) => device.mac = mac,
                 LinkAttribute::OperState(state) => device.operational = state == State::Up,
                 LinkAttribute::CarrierUpCount(count) => device.carrier_ups = count,

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use overlay::config::Config;
 use overlay::model::{Attachment, TunnelStage};
 use overlay::reconcile::links::{
-    GatewayDevice, HostDevice, Links, TunnelDevice, Underlay, Uplink, Veth, Vpn, Vxlan,
+    GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth, Vpn, Vxlan,
 };
 
 use super::routes::{Address, RoutedDevices};
@@ -107,8 +107,12 @@ impl Interfaces {
             {
                 observed.links.tunnel = Some(tunnel);
             } else if device.is_veth() && Attachment::is_host_ifname(&device.name, &config.veth_prefix) {
-                let veth =
-                    Veth { mtu: device.mtu16(), up: device.up, flaps: device.carrier_ups.saturating_sub(1) };
+                let veth = Veth {
+                    mtu: device.mtu16(),
+                    gso_max_size: device.gso_max_size(true),
+                    up: device.up,
+                    flaps: device.carrier_ups.saturating_sub(1),
+                };
                 observed.links.veths.insert(device.name.clone(), veth);
             } else {
                 continue;
@@ -168,7 +172,12 @@ impl Interfaces {
         let all = cards.iter().copied().chain(vpns.iter().map(|(vpn, _)| *vpn));
         let kind = device.kind();
         Ok(Underlay {
-            mtu: all.map(Device::mtu16).fold(device.mtu16(), u16::min),
+            mtu: all.clone().map(Device::mtu16).fold(device.mtu16(), u16::min),
+            gso_max_size: all
+                .chain([device])
+                .map(|device| device.gso_max_size(address.is_ipv6()))
+                .fold(self.largest_vxlan_frame(), u32::min)
+                .max(USUAL_GSO_MAX_SIZE),
             vpns: vpns
                 .into_iter()
                 .map(|(vpn, vteps)| Vpn {
@@ -188,6 +197,12 @@ impl Interfaces {
             ipsec: false,
             tunnel: TunnelStage::Off,
         })
+    }
+
+    /// The largest frame that the kernel can carry in VXLAN. Its VXLAN devices tell.
+    fn largest_vxlan_frame(&self) -> u32 {
+        let vxlans = self.devices.values().filter(|device| device.vxlan.is_some_and(|vxlan| vxlan.external));
+        vxlans.map(|device| device.tso_max_size).min().unwrap_or(USUAL_GSO_MAX_SIZE)
     }
 
     /// The WireGuard device with this name, and its index.

@@ -134,6 +134,9 @@ impl Netlink {
             LinkAction::SetMtu(spec) => {
                 self.set_veth_mtu(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
             }
+            LinkAction::SetGsoMaxSize(spec) => {
+                self.set_gso_max_size(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
+            }
             LinkAction::CompleteVeth(spec) => {
                 self.complete_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
             }

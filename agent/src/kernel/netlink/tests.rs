@@ -6,7 +6,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use netlink_packet_route::link::InfoKind;
 use overlay::model::DefaultRoute;
 use overlay::model::MacAddr;
-use overlay::reconcile::links::{FarEnd, Links, Veth, VethSpec, Vxlan};
+use overlay::reconcile::links::{FarEnd, Links, USUAL_GSO_MAX_SIZE, Veth, VethSpec, Vxlan};
 
 use super::*;
 use crate::kernel::netns;
@@ -20,6 +20,7 @@ fn vxlan_spec() -> Vxlan {
 
 fn veth_spec(netns: &Netns, number: u8) -> VethSpec {
     VethSpec {
+        gso_max_size: USUAL_GSO_MAX_SIZE,
         host_ifname: format!("ovl{number:011}"),
         netns: netns.reference(),
         ifname: "eth1".into(),
@@ -131,7 +132,10 @@ fn a_veth_pair_is_created_found_and_removed() {
             let links = overlay_links(&netlink).await;
             assert_eq!(
                 links.veths,
-                BTreeMap::from([("ovl00000000001".into(), Veth { mtu: 1450, up: true, flaps: 0 })])
+                BTreeMap::from([(
+                    "ovl00000000001".into(),
+                    Veth { mtu: 1450, gso_max_size: USUAL_GSO_MAX_SIZE, up: true, flaps: 0 }
+                )])
             );
         }
         assert!(ip("-details link show ovl00000000001").contains("addrgenmode none"));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags};
-use netlink_packet_route::link::{InfoData, InfoVeth, LinkMessage};
+use netlink_packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
 use overlay::model::DefaultRoute;
 use overlay::reconcile::links::VethSpec;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
@@ -118,6 +118,15 @@ impl Netlink {
         self.set(LinkUnspec::new_with_index(host.index).mtu(mtu).build()).await.with_context(step)
     }
 
+    /// The host's end comes last, because it stands for both when the pair is read.
+    pub(super) async fn set_gso_max_size(&self, spec: &VethSpec) -> Result<()> {
+        let (inside, host, far) = self.both_ends(spec).await?;
+        let request =
+            |device: Device| with_gso_max_size(LinkUnspec::new_with_index(device.index).build(), spec);
+        inside.set(request(far)).await?;
+        Ok(self.set(request(host)).await?)
+    }
+
     pub(super) async fn add_veth(&self, spec: &VethSpec) -> Result<()> {
         let target = netns::open(&spec.netns)?;
         match self.add(pair(spec, &spec.ifname, Some(target.as_raw_fd()))).await {
@@ -210,10 +219,17 @@ fn pair(spec: &VethSpec, far_name: &str, netns: Option<RawFd>) -> LinkMessage {
     if let Some(netns) = netns {
         peer = peer.setns_by_fd(netns);
     }
-    LinkMessageBuilder::<LinkVeth>::new(&spec.host_ifname, far_name)
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(peer.build())))
-        .mtu(mtu)
-        .build()
+    let host = LinkMessageBuilder::<LinkVeth>::new(&spec.host_ifname, far_name)
+        .set_info_data(InfoData::Veth(InfoVeth::Peer(with_gso_max_size(peer.build(), spec))))
+        .mtu(mtu);
+    with_gso_max_size(host.build(), spec)
+}
+
+/// Kernels before 6.3 ignore the size for IPv4.
+fn with_gso_max_size(mut link: LinkMessage, spec: &VethSpec) -> LinkMessage {
+    let sizes = [LinkAttribute::GsoMaxSize, LinkAttribute::GsoIpv4MaxSize];
+    link.attributes.extend(sizes.map(|size| size(spec.gso_max_size)));
+    link
 }
 
 /// Enables IPv6 on the far end if it has an IPv6 address, and disables it otherwise, because the defaults of container
