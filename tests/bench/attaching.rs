@@ -4,13 +4,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
-use nix::time::clock_getcpuclockid;
-use nix::unistd::Pid;
+use anyhow::Result;
 use overlay_harness::{Lab, Node, Topology};
 
-use crate::Effort;
 use crate::report::{median, progress};
+use crate::{Effort, agent};
 
 /// The number of endpoints on the larger node.
 const MANY: usize = 300;
@@ -83,11 +81,8 @@ fn attach_many(lab: &Lab, node: &Node) -> Result<(f64, f64)> {
     Ok((began.elapsed().as_secs_f64(), (cpu_time(node)? - before).as_secs_f64()))
 }
 
-/// The agent's CPU time, including that of threads that have ended.
 fn cpu_time(node: &Node) -> Result<Duration> {
-    let clock =
-        clock_getcpuclockid(Pid::from_raw(node.pid()?.cast_signed())).context("the agent's CPU clock")?;
-    Ok(clock.now()?.into())
+    agent::cpu_time(node.pid()?)
 }
 
 fn milliseconds(time: Duration) -> f64 {
