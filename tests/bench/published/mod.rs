@@ -23,13 +23,13 @@ const MEASUREMENTS: [Measurement; 5] = [
     Measurement {
         name: "connections",
         unit: "1/s",
-        figures: &[("", Some(1.4))],
+        figures: &[("", Some(2.0))],
         run: |ends, effort| measure::connections(ends, effort.duration),
     },
     Measurement {
         name: "64 B UDP packets",
         unit: "M/s",
-        figures: &[("", Some(1.4))],
+        figures: &[("", Some(2.0))],
         run: |ends, effort| measure::flood(ends, effort.duration),
     },
     Measurement {
