@@ -200,6 +200,7 @@ impl Reconciler {
         self.tunnel_device(input, pass).await?;
         self.tunnel_routes(input, pass).await?;
         let observed = self.links(input, pass).await?;
+        self.pins()?;
         let mut complete = self.tables(input, &observed.ifindexes, pass)?;
         self.attach_new_endpoints(input, &observed.links, pass);
         self.veths = observed.links.veths.keys().cloned().collect();

@@ -15,6 +15,16 @@ use tracing::{debug, warn};
 use super::{Pass, ReconcileInput, Reconciler};
 
 impl Reconciler {
+    /// Checks the maps' pins whenever the hooks are read again, which does not wait for the turn of large tables.
+    pub(super) fn pins(&mut self) -> anyhow::Result<()> {
+        if self.hooks.is_none() {
+            for pin in self.data_path.repair_pins()? {
+                warn!(pin, "a pinned map was removed; pinned again");
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn tables(
         &mut self,
         input: &ReconcileInput<'_>,
@@ -24,9 +34,6 @@ impl Reconciler {
         let mut observed = match self.tables.take() {
             Some(tables) => tables,
             None => {
-                for pin in self.data_path.repair_pins()? {
-                    warn!(pin, "a pinned map was removed; pinned again");
-                }
                 let tables = self.data_path.observe().context("cannot read the data path's maps")?;
                 self.planner.compare_all(&tables);
                 tables
