@@ -21,7 +21,8 @@ pub(in crate::kernel) struct Device {
     /// The MTU in bytes.
     pub(in crate::kernel) mtu: u32,
     /// The largest frames with IPv4 and with IPv6, in bytes, as far as the kernel tells.
-    gso_max_sizes: [Option<u32>; 2],
+    gso_ipv4_max_size: Option<u32>,
+    gso_ipv6_max_size: Option<u32>,
     /// The most that its driver would allow for these.
     pub(in crate::kernel) tso_max_size: u32,
     pub(in crate::kernel) mac: Vec<u8>,
@@ -78,7 +79,8 @@ impl Device {
 
     /// The largest frame of this address family that the device takes, in bytes.
     pub(in crate::kernel) fn gso_max_size(&self, ipv6: bool) -> u32 {
-        self.gso_max_sizes[usize::from(ipv6)].unwrap_or(USUAL_GSO_MAX_SIZE)
+        let size = if ipv6 { self.gso_ipv6_max_size } else { self.gso_ipv4_max_size };
+        size.unwrap_or(USUAL_GSO_MAX_SIZE)
     }
 
     /// Returns the port of a VXLAN device that can be Overlay's.
@@ -125,8 +127,8 @@ impl From<LinkMessage> for Device {
             match attribute {
                 LinkAttribute::IfName(name) => device.name = name,
                 LinkAttribute::Mtu(mtu) => device.mtu = mtu,
-                LinkAttribute::GsoIpv4MaxSize(bytes) => device.gso_max_sizes[0] = Some(bytes),
-                LinkAttribute::GsoMaxSize(bytes) => device.gso_max_sizes[1] = Some(bytes),
+                LinkAttribute::GsoIpv4MaxSize(bytes) => device.gso_ipv4_max_size = Some(bytes),
+                LinkAttribute::GsoMaxSize(bytes) => device.gso_ipv6_max_size = Some(bytes),
                 LinkAttribute::TsoMaxSize(bytes) => device.tso_max_size = bytes,
                 LinkAttribute::Address(mac) => device.mac = mac,
                 LinkAttribute::OperState(state) => device.operational = state == State::Up,
