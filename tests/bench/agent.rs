@@ -144,13 +144,13 @@ impl AtRest {
     pub(crate) fn measure(nodes: &[Node], effort: &Effort) -> Result<Vec<Self>> {
         progress("watching idle agents");
         std::thread::sleep(effort.idle);
-        let before = nodes.iter().map(|node| cpu_time(node.pid()?)).collect::<Result<Vec<_>>>()?;
+        let before = nodes.iter().map(cpu_time).collect::<Result<Vec<_>>>()?;
         let started = Instant::now();
         std::thread::sleep(effort.idle * REST_FACTOR);
         let elapsed = started.elapsed();
         progress("");
         let of = |(node, before): (&Node, Duration)| {
-            let used = cpu_time(node.pid()?)?.saturating_sub(before);
+            let used = cpu_time(node)?.saturating_sub(before);
             Ok(Self {
                 cpu_percent: used.div_duration_f64(elapsed) * 100.0,
                 resident: resident_megabytes(node.pid()?)?,
@@ -182,7 +182,7 @@ fn megabytes(pid: u32, field: &str) -> Result<f64> {
     Ok(kilobytes / 1024.0)
 }
 
-/// The CPU time of a process, with that of its threads that have ended.
-pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
-    Ok(clock_getcpuclockid(Pid::from_raw(pid.try_into()?))?.now()?.into())
+/// The CPU time of a node's agent, with that of its threads that have ended.
+pub(crate) fn cpu_time(node: &Node) -> Result<Duration> {
+    Ok(clock_getcpuclockid(Pid::from_raw(node.pid()?.try_into()?))?.now()?.into())
 }

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use overlay_harness::{Lab, Node, Topology};
 
+use crate::Effort;
+use crate::agent::cpu_time;
 use crate::report::{median, progress};
-use crate::{Effort, agent};
 
 /// The number of endpoints on the larger node.
 const MANY: usize = 300;
@@ -79,10 +80,6 @@ fn attach_many(lab: &Lab, node: &Node) -> Result<(f64, f64)> {
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })?;
     Ok((began.elapsed().as_secs_f64(), (cpu_time(node)? - before).as_secs_f64()))
-}
-
-fn cpu_time(node: &Node) -> Result<Duration> {
-    agent::cpu_time(node.pid()?)
 }
 
 fn milliseconds(time: Duration) -> f64 {

@@ -102,7 +102,7 @@ fn time_attaches(
     idle_percent: f64,
 ) -> Result<(Vec<f64>, f64)> {
     let (node, others) = (&workers[0], &workers[1..]);
-    let used = || others.iter().map(|node| cpu_time(node.pid()?)).sum::<Result<Duration>>();
+    let used = || others.iter().map(cpu_time).sum::<Result<Duration>>();
     let (mut reached, mut cpu) = (Vec::new(), Vec::new());
     for number in 1..=ATTACHES {
         progress(&format!("attach {number} of {ATTACHES}"));

@@ -99,10 +99,14 @@ pub(crate) fn create_vxlan_device(node: &Netns) -> Result<()> {
 /// Attaches programs to the ingress of devices in this thread's network namespace. They stay until `ebpf` is dropped.
 pub(crate) fn attach(ebpf: &mut Ebpf, programs: &[(&str, &str)]) -> Result<()> {
     for (name, device) in programs {
-        let program: &mut SchedClassifier =
-            ebpf.program_mut(name).context("a program is missing")?.try_into()?;
-        program.load().with_context(|| format!("loading {name}"))?;
+        let program = load_program(ebpf, name)?;
         program.attach(device, TcAttachType::Ingress).with_context(|| format!("attaching {name}"))?;
     }
     Ok(())
+}
+
+pub(crate) fn load_program<'a>(ebpf: &'a mut Ebpf, name: &str) -> Result<&'a mut SchedClassifier> {
+    let program: &mut SchedClassifier = ebpf.program_mut(name).context("a program is missing")?.try_into()?;
+    program.load().with_context(|| format!("loading {name}"))?;
+    Ok(program)
 }

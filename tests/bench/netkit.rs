@@ -8,16 +8,15 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use aya::Ebpf;
-use aya::programs::SchedClassifier;
 use nix::libc;
 use nix::net::if_::if_nametoindex;
 use overlay_harness::{Lab, Netns, Topology};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoNetkit, NetkitMode};
 use rtnetlink::{LinkMessageBuilder, LinkNetkit, LinkUnspec};
 
-use crate::floor_programs::{EndpointDevice, HOST_END, MTU, VETH, VXLAN_DEVICE};
+use crate::floor_programs::{EndpointDevice, HOST_END, MTU, VETH, VXLAN_DEVICE, load_program};
 use crate::report::progress;
 use crate::{CONNECTIONS, Effort, PACKETS, ROUND_TRIP, compare, paths};
 
@@ -73,9 +72,7 @@ fn add(node: &Netns, endpoint: &Netns, headroom: u16) -> Result<()> {
 
 /// The link lasts as long as the process.
 fn attach(programs: &mut Ebpf) -> Result<()> {
-    let program: &mut SchedClassifier =
-        programs.program_mut("floor_send").context("no program")?.try_into()?;
-    program.load()?;
+    let program = load_program(programs, "floor_send")?;
     let attributes =
         [program.fd()?.as_fd().as_raw_fd().cast_unsigned(), if_nametoindex(HOST_END)?, NETKIT_PEER, 0];
     // SAFETY: these are the command's first four attributes in `union bpf_attr`, and the kernel only reads them.

@@ -44,7 +44,7 @@ fn restart(node: &Node, while_stopped: impl FnOnce() -> Result<()>) -> Result<f6
     while_stopped()?;
     node.start()?;
     node.wait_ready(READY_TIMEOUT)?;
-    Ok(cpu_time(node.pid()?)?.as_secs_f64() * 1e3)
+    Ok(cpu_time(node)?.as_secs_f64() * 1e3)
 }
 
 /// The kernel's account of all maps that the agent has open, in MiB.
