@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay::config::FlowTimeouts;
+use overlay::flows::FlowState;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
@@ -16,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Counting takes a while. So it waits until new flows have taken one part in so many of the places.
 const RECOUNT_PART: u64 = 8;
 
-/// Lets the table grow whenever live flows fill half of it, until it has room for `most`.
+/// Lets the table grow whenever needed flows fill half of it, until it has room for `most`.
 pub(crate) async fn watch(
     observer: Arc<Observer>,
     most: u32,
@@ -45,9 +46,9 @@ async fn try_watch(
             continue;
         }
         let observer = Arc::clone(observer);
-        let live = tokio::task::spawn_blocking(move || count_live(&observer, &idle)).await??;
+        let needed = tokio::task::spawn_blocking(move || count_needed(&observer, &idle)).await??;
         counted_at = table.next;
-        if live >= table.size / 2 {
+        if needed >= table.size / 2 {
             let flows = next_flow_table_size(table.size.try_into()?).min(most);
             let (reply, grown) = oneshot::channel();
             if requests.send(Request::GrowFlowTable(flows, reply)).await.is_err() {
@@ -61,8 +62,12 @@ async fn try_watch(
     }
 }
 
-fn count_live(observer: &Observer, idle: &FlowTimeouts) -> Result<u64> {
-    let mut live = 0;
-    observer.for_each_flow(|flow| live += u64::from(flow.is_live(idle)))?;
-    Ok(live)
+/// Connections that are half open or reset don't count. A SYN flood fills a table of any size with them, they give their places to
+/// any new flow, and growing would delay the new connections of all services.
+fn count_needed(observer: &Observer, idle: &FlowTimeouts) -> Result<u64> {
+    let mut needed = 0;
+    observer.for_each_flow(|flow| {
+        needed += u64::from(flow.is_live(idle) && !matches!(flow.state, FlowState::Syn | FlowState::Rst));
+    })?;
+    Ok(needed)
 }

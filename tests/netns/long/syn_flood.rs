@@ -10,6 +10,7 @@ use overlay_harness::conversations::{LongConversations, ShortConversations};
 use overlay_harness::socket::is_readable_by;
 use overlay_harness::{ExternalNetwork, Lab, Node};
 
+use crate::handover::flow_table_size;
 use crate::hostile::frames::{Mac, PacketSocket, UNUSED_MAC, build_frame, device_mac};
 use crate::mesh::{
     Hook, attach_backend, cluster_with_client, create_service_expecting, targets, wait_for_backends_expecting,
@@ -74,9 +75,10 @@ fn a_syn_flood_does_not_disturb_another_service(hook: Hook, expected_source: Exp
             LongConversations::start_expecting(external.client(), expected_source, &other, CONVERSATIONS)?;
         let short_conversations =
             ShortConversations::start_expecting(external.client(), expected_source, &other);
-        let began = short_conversations.elapsed();
+        let (began, size) = (short_conversations.elapsed(), flow_table_size(n2)?);
         flood(&external, n3)?;
         let took = short_conversations.elapsed() - began;
+        ensure!(flow_table_size(n2)? == size, "the flood has made the flow table grow");
         conversations.wait_for_answers(ANSWERS)?;
         let attempts = short_conversations.stop()?;
         let during = attempts.iter().filter(|attempt| attempt.started < began + took);
