@@ -1,6 +1,8 @@
 //! A client that asks two nodes for one service from the same port. Several clients behind one gateway look like that,
 //! too.
 
+use std::collections::BTreeSet;
+
 use overlay::reconcile::tables::Program;
 use overlay_abi::{gateway_mac, ingress_mac};
 
@@ -10,10 +12,17 @@ use super::{
 };
 use crate::frames::{IpPacket, frame, vxlan};
 use crate::lab::{DATA_PORT, address};
-use crate::node::{Case, Expect, MARK, mac, vtep};
+use crate::node::{Case, Expect, MARK, TestNode, mac, vtep};
 
 /// The nodes that the client asks.
 const NODES: [u8; 2] = [2, 3];
+
+fn port_seen_by_backend(node: &mut TestNode, request: Vec<u8>, v6: bool) -> u16 {
+    let case = case("request", request, Expect::Pass);
+    let delivered = node.run(Program::TcUnderlay, &case, &case.packet).packet;
+    let port_at = if v6 { 54 } else { 34 };
+    u16::from_be_bytes([delivered[port_at], delivered[port_at + 1]])
+}
 
 #[test]
 fn the_backend_can_tell_the_connections_apart() {
@@ -23,12 +32,7 @@ fn the_backend_can_tell_the_connections_apart() {
         let asked = NODES.map(|node| (node_ip(node, v6), FIRST_PORT));
         let requests =
             [0, 1].map(|n| from_ingress_node(0, &protocol.packet(client, asked[n]), NODES[n], false));
-        let ports = requests.clone().map(|request| {
-            let case = case("request", request, Expect::Pass);
-            let delivered = services.node.run(Program::TcUnderlay, &case, &case.packet).packet;
-            let port_at = if v6 { 54 } else { 34 };
-            u16::from_be_bytes([delivered[port_at], delivered[port_at + 1]])
-        });
+        let ports = requests.clone().map(|request| port_seen_by_backend(&mut services.node, request, v6));
         assert_eq!(ports[0], client.1);
         assert_ne!(ports[1], client.1);
         for n in [0, 1, 0] {
@@ -49,6 +53,21 @@ fn the_backend_can_tell_the_connections_apart() {
         }
         let delivery = expect_delivery(0, &protocol.packet((client.0, ports[1]), backend));
         services.node.check(Program::TcUnderlay, &[case("request", requests[1].clone(), delivery)]);
+    }
+}
+
+/// Windows and many gateways take one port after the other.
+#[test]
+fn a_client_with_consecutive_ports_gets_a_port_for_each_connection() {
+    let mut services = services(false);
+    let mut seen = BTreeSet::new();
+    for node in NODES {
+        for port in 50_000..51_000 {
+            let packet = L4Protocol::Udp.packet((client(false).0, port), (node_ip(node, false), FIRST_PORT));
+            let request = from_ingress_node(0, &packet, node, false);
+            let got = port_seen_by_backend(&mut services.node, request, false);
+            assert!(got >= 1 << 15 && seen.insert(got), "port {port} through node {node} became {got}");
+        }
     }
 }
 

@@ -19,6 +19,8 @@ use crate::tunnel::route_out;
 
 /// How many ports are tried for a client that needs another one.
 const PORT_TRIES: u32 = 8;
+/// The distance between these ports. Many clients take one port after the other, so the neighbours of a taken port are taken, too.
+const PORT_STEP: u32 = 4099;
 
 /// How long a reply to a SYN may take. Clients repeat a SYN after one second (RFC 6298).
 const REPLY_TIME: u64 = 500 * MILLISECOND;
@@ -269,7 +271,7 @@ fn store_with_port(packet: &mut PacketContext, port: u16) -> bool {
 fn claim_port(packet: &mut PacketContext) -> Result<(), DropReason> {
     let first = flow::quick_hash(&packet.key);
     for n in 0..PORT_TRIES {
-        packet.key.destination_port = (first + n) as u16 | 1 << 15;
+        packet.key.destination_port = (first + n * PORT_STEP) as u16 | 1 << 15;
         if flow::find(&packet.key, packet.transport.now).is_none()
             && flow_table::replace(&packet.key, &packet.flow)
         {
