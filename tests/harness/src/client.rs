@@ -93,9 +93,9 @@ impl Conversation {
         Self { expected_source, ..self }
     }
 
-    /// The client's port.
-    pub(crate) fn local_port(&self) -> u16 {
-        self.local.port()
+    /// The client's address and port.
+    pub(crate) const fn local(&self) -> SocketAddr {
+        self.local
     }
 
     /// Sends a request and returns the name of the server that replied. Checks the echo, and the source address that

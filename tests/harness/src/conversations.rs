@@ -103,7 +103,7 @@ impl LongConversations {
             let conversation = from.run(|| Conversation::open(protocol, target, TIMEOUT));
             let conversation =
                 conversation.with_context(|| format!("{protocol} to {target}"))?.expecting(expected_source);
-            reserve_port(from, conversation.local_port())?;
+            reserve_port(from, conversation.local().port())?;
             let thread =
                 std::thread::spawn(move || run_long_conversation(conversation, number, &done, &count, &log));
             all.conversations.push(LongConversation { answered, report, thread });
@@ -285,7 +285,12 @@ fn run_short_conversations(
         let answer = Conversation::open(protocol, target, CONNECT_TIMEOUT)
             .and_then(|conversation| conversation.waiting(REPLY_TIMEOUT))
             .and_then(|conversation| {
-                conversation.expecting(expected_source).ask(&request(number, MAX_UDP_REQUEST))
+                // Sooner or later a port is used again through another node, and the backend then sees it changed.
+                let source = match expected_source {
+                    ExpectedSource::Client => ExpectedSource::Address(conversation.local().ip()),
+                    other => other,
+                };
+                conversation.expecting(source).ask(&request(number, MAX_UDP_REQUEST))
             })
             .map_err(|error| format!("{error:#}"));
         attempts.push(Attempt { started, ended: start.elapsed(), target, protocol, answer });
