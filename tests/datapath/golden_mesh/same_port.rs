@@ -12,6 +12,7 @@ use super::{
 };
 use crate::frames::{IpPacket, frame, vxlan};
 use crate::lab::{DATA_PORT, address};
+use crate::netns::FLOWS;
 use crate::node::{Case, Expect, MARK, TestNode, mac, vtep};
 
 /// The nodes that the client asks.
@@ -56,13 +57,13 @@ fn the_backend_can_tell_the_connections_apart() {
     }
 }
 
-/// Windows and many gateways take one port after the other.
+/// Windows and many gateways take one port after the other. Two connections from one port have three flows.
 #[test]
 fn a_client_with_consecutive_ports_gets_a_port_for_each_connection() {
     let mut services = services(false);
     let mut seen = BTreeSet::new();
     for node in NODES {
-        for port in 50_000..51_000 {
+        for port in (50_000..).take(FLOWS as usize / 3) {
             let packet = L4Protocol::Udp.packet((client(false).0, port), (node_ip(node, false), FIRST_PORT));
             let request = from_ingress_node(0, &packet, node, false);
             let got = port_seen_by_backend(&mut services.node, request, false);
