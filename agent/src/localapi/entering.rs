@@ -15,9 +15,13 @@ use crate::managers::delete_membership;
 use crate::member::description::describe_node;
 use crate::store::Key;
 
-/// Starts the stored membership, or deletes it if it cannot start.
+/// Starts the stored membership, or deletes it if it cannot start. A manager has opened its log afterwards.
 pub(super) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
-    let Err(error) = context.ask(|reply| Request::Join(seeds, reply)).await else { return Ok(()) };
+    let Err(error) = context.ask(|reply| Request::Join(seeds, reply)).await else {
+        let member = context.member()?;
+        member.role.started(&member.intent()).await;
+        return Ok(());
+    };
     let store = context.store.clone();
     tokio::task::spawn_blocking(move || delete_membership(&store)).await.map_err(internal)??;
     Err(error)

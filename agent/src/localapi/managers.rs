@@ -1,10 +1,11 @@
 //! Handles requests that only managers can answer: for join tokens and backups.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::extract::State;
 use overlay::api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
-use overlay::intent::{Command, Intent};
+use overlay::intent::{Command, Intent, Secrets};
 use overlay::model::Role;
 
 use super::{ApiResult, Body, Context, Json, parse};
@@ -18,7 +19,7 @@ pub(super) async fn join_token(State(context): State<Context>, body: Body) -> Ap
     let JoinTokenQuery { role, rotate } = parse(&body)?;
     let member = context.member()?;
     // A node that cannot read the secrets must not rotate them either.
-    member.role.secrets().map_err(|error| not_a_manager(&member, &error))?;
+    secrets(&member).await?;
     if rotate {
         let secret = Secret::random().to_string().into();
         member.log.propose(Command::RotateToken { manager: role == Role::Manager, secret }).await?;
@@ -34,7 +35,7 @@ pub(super) async fn token(
 ) -> Result<JoinToken, ApiError> {
     // Waits until changes by other managers have arrived here.
     member.log.read().await?;
-    let secrets = member.role.secrets().map_err(|error| not_a_manager(member, &error))?;
+    let secrets = secrets(member).await?;
     let secret = match role {
         Role::Manager => &secrets.manager_secret,
         Role::Worker => &secrets.worker_secret,
@@ -54,12 +55,18 @@ fn own_addr(intent: &Intent, context: &Context, member: &MemberHandle) -> Result
 /// Returns a backup of the managers' state, with its secrets. Only a manager can.
 pub(super) async fn backup(State(context): State<Context>) -> ApiResult<Backup> {
     let member = context.member()?;
-    member.role.secrets().map_err(|error| not_a_manager(&member, &error))?;
+    secrets(&member).await?;
     // A manager that cannot reach a majority backs up its own state, because that may be all that is left.
     if let Err(error) = member.log.read().await {
         tracing::warn!(%error, "the managers' majority does not answer; the backup may lack the latest changes");
     }
     Ok(Json(managers::backup(&member.role).await.map_err(|error| not_a_manager(&member, &error))?))
+}
+
+/// Returns what only managers know. A node that has just started or become a manager opens its log first.
+async fn secrets(member: &MemberHandle) -> Result<Arc<Secrets>, ApiError> {
+    member.role.started(&member.intent()).await;
+    member.role.secrets().map_err(|error| not_a_manager(member, &error))
 }
 
 /// Converts the error, and names the managers in the hint.

@@ -21,6 +21,8 @@ use crate::intent_follower::{Majority, RaftMembership};
 
 /// A manager without a majority keeps its followers for this long, in case the majority returns soon.
 const MAJORITY_GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// How long a request waits for the Raft library to open its log.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The leader's lease, in ms. For this long after its last message, managers vote for no other leader. It is also the
 /// longest time that a manager waits for the leader before it starts an election.
@@ -83,6 +85,15 @@ impl ManagerRole {
     /// The current status, and each later one.
     pub fn status(&self) -> watch::Receiver<RaftNodeStatus> {
         self.status.clone()
+    }
+
+    /// Waits until the Raft library runs or has failed, if `intent` has this node as a manager. It starts in the background.
+    pub async fn started(&self, intent: &Intent) {
+        if intent.is_manager(self.me) {
+            let mut status = self.status();
+            let settled = status.wait_for(|status| status.running || status.last_error.is_some());
+            drop(timeout(START_TIMEOUT, settled).await);
+        }
     }
 
     /// Whether a majority of the managers answers, as far as this manager knows.

@@ -131,6 +131,20 @@ async fn a_worker_writes_its_replica_to_disk() {
 }
 
 #[tokio::test]
+async fn a_manager_knows_its_secrets_as_soon_as_it_has_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path()).unwrap();
+    let cluster = init_cluster(&store, node(), Cluster::CERT_LIFETIME).unwrap();
+    let intent = Arc::new(stored_intent(&store).unwrap());
+    let replica = watch::Sender::new(Arc::clone(&intent));
+    let (role, task) = ManagerRole::start(credentials_of(&cluster.identity), store, replica.subscribe());
+    assert!(role.secrets().is_err(), "the log is open already");
+    role.started(&intent).await;
+    assert_eq!(role.secrets().unwrap().ca.as_ref(), Some(cluster.authority.keys()));
+    task.stop().await;
+}
+
+#[tokio::test]
 async fn a_manager_has_the_same_state_after_a_restart() {
     let manager = Manager::start().await;
     manager.log.propose(network("net")).await.unwrap();
