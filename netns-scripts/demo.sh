@@ -60,11 +60,12 @@ buys() {
     [[ $answer = "shop"[23]" sold $what to $client" ]] || die "that is not to $client" "the agents' logs tell more"
 }
 
-# ping_on_the_wire PORT: shows a packet to this UDP port on n2's card, while web1 pings web2.
+# ping_on_the_wire FILTER: shows the first such packet on n2's card, while web1 pings web2.
 ping_on_the_wire() {
-    local capture log=$DIR/tcpdump$1
-    printf '%sn2$ tcpdump -n -c 1 -i eth0 udp port %s%s\n' "$BOLD" "$1" "$PLAIN"
-    in_netns n2 timeout 10 tcpdump -n -l -c 1 -i eth0 udp port "$1" >"$DIR/packet" 2>"$log" &
+    local capture log
+    log=$(mktemp -p "$DIR")
+    printf "%sn2\$ tcpdump -n -c 1 -i eth0 '%s'%s\n" "$BOLD" "$1" "$PLAIN"
+    in_netns n2 timeout 10 tcpdump -n -l -c 1 -i eth0 "$1" >"$DIR/packet" 2>"$log" &
     capture=$!
     await "tcpdump listens" grep -q 'listening on' "$log"
     in_netns web1 ping -n -q -c 1 "$(address web2 ip4)" >/dev/null
@@ -156,8 +157,8 @@ for node in n2 n3; do
     shop=shop${node#n}
     add_netns "$shop"
     show "$node" overlayctl endpoint attach --netns "$(netns "$shop")" --network mynet --name "$shop" --service shop
-    # What is asked is told who sold it, and to whom.
-    sells="SYSTEM:read what; echo $shop sold \$what to \$SOCAT_PEERADDR"
+    # What is asked is told who sold it, and to whom. A health check asks nothing.
+    sells="SYSTEM:if read what; then echo $shop sold \$what to \$SOCAT_PEERADDR; fi"
     for listens in TCP4-LISTEN TCP6-LISTEN UDP4-RECVFROM UDP6-RECVFROM; do
         option=fork
         if [[ $listens = *6-* ]]; then option+=,ipv6only=1; fi
@@ -202,13 +203,15 @@ printf '%sn1$ ethtool -S eth0 | grep rx.*xdp_redirect%s\n' "$BOLD" "$PLAIN"
 on n1 ethtool -S eth0 | grep 'rx.*xdp_redirect: [1-9]' || die "XDP sent nothing on" "the agents' logs tell more"
 
 say "On the wire between the nodes, a ping is a VXLAN packet to UDP port 4789 with the network's VNI"
-ping_on_the_wire 4789
+# The nodes also probe each other on that port. The filter asks for IPv4 and ICMP inside.
+ping_on_the_wire 'udp port 4789 and udp[28:2] = 0x800 and udp[39] = 1'
+grep -q 'ICMP echo' "$DIR/packet" || die "that is not the ping" "the agents' logs tell more"
 on n1 overlayctl network inspect mynet | grep '"vni"'
 
 say "One command encrypts it, while everything goes on"
 for node in "${NODES[@]}"; do provide_wireguard "$node"; done
 show n1 overlayctl cluster encryption on
-ping_on_the_wire 7945
+ping_on_the_wire 'udp port 7945'
 buys bread 198.51.100.100 nc -nN "$(node_addr n1)" 8080
 
 say "How the node is"
