@@ -163,7 +163,10 @@ lab_down() {
         if mountpoint -q "$file"; then umount -l "$file"; fi
     done
     ip netns list | cut -d' ' -f1 | while read -r namespace; do
-        case $namespace in "$LAB"-*) ip netns delete "$namespace" ;; esac
+        [[ $namespace = "$LAB"-* ]] || continue
+        ip netns delete "$namespace"
+        # An agent has written the endpoint's resolv.conf there.
+        rm -rf "/etc/netns/${namespace:?}"
     done
     for file in "${NODES[@]}"; do rm -f "/run/wireguard/$(tunnel_device "$file").sock"; done
     rm -rf "$DIR"

@@ -101,6 +101,7 @@ fn a_lab_is_removed_after_a_panic() -> Result<()> {
             folder = Some(lab.folder().to_owned());
             namespaces =
                 vec![lab.switch()?.clone(), n1.netns().clone(), n2.netns().clone(), lab.namespace("web")?];
+            std::fs::create_dir_all(Path::new("/etc/netns").join(n1.netns().name()))?;
             panic!("a test fails")
         });
     }));
@@ -111,6 +112,7 @@ fn a_lab_is_removed_after_a_panic() -> Result<()> {
     ensure!(!mounts.contains(&folder.display().to_string()), "mounts still exist:\n{mounts}");
     for netns in namespaces {
         ensure!(!netns.path().exists(), "{netns} still exists");
+        ensure!(!Path::new("/etc/netns").join(netns.name()).exists(), "the files of {netns} still exist");
     }
     Ok(())
 }

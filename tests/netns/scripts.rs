@@ -54,7 +54,9 @@ fn unique(purpose: &str) -> String {
 fn expect_lab_removed(lab: &str) -> Result<()> {
     let namespaces = output(Command::new("ip").args(["netns", "list"]))?;
     let mounts = std::fs::read_to_string("/proc/self/mounts")?;
-    let left: Vec<_> = namespaces.lines().chain(mounts.lines()).filter(|line| line.contains(lab)).collect();
+    let files = output(Command::new("find").args(["/etc", "-maxdepth", "2", "-path", "/etc/netns/*"]))?;
+    let all = [&namespaces, &mounts, &files].into_iter().flat_map(|list| list.lines());
+    let left: Vec<_> = all.filter(|line| line.contains(lab)).collect();
     ensure!(left.is_empty(), "the lab left {left:?} behind");
     Ok(())
 }

@@ -349,8 +349,7 @@ impl Drop for Lab {
         self.recorder = None;
         self.nodes.clear();
         for netns in self.all_netns() {
-            // The test may have removed the namespace itself.
-            let _ = netns.delete();
+            sweep::remove_netns(netns.name());
         }
         sweep::remove_folder(&self.folder);
     }

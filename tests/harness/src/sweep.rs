@@ -12,6 +12,8 @@ use crate::command::ip;
 
 const NETNS_PREFIX: &str = "ovlab-";
 const FOLDER_PREFIX: &str = "overlay-lab-";
+/// Agents write a `resolv.conf` for each named namespace into a folder here.
+const NETNS_FILES: &str = "/etc/netns";
 
 /// The prefix of the namespaces' names in this process's lab with this number.
 pub(crate) fn netns_prefix(number: u32) -> String {
@@ -28,13 +30,22 @@ pub fn sweep() {
     for folder in names_in(&std::env::temp_dir()).filter(|name| is_leftover(name, FOLDER_PREFIX)) {
         remove_folder(&std::env::temp_dir().join(folder));
     }
-    for netns in names_in(Path::new("/run/netns")).filter(|name| is_leftover(name, NETNS_PREFIX)) {
-        let _ = ip(&format!("netns delete {netns}"));
+    let namespaces = names_in(Path::new("/run/netns")).chain(names_in(Path::new(NETNS_FILES)));
+    for netns in namespaces.filter(|name| is_leftover(name, NETNS_PREFIX)) {
+        remove_netns(&netns);
     }
     let Ok(cgroups) = cgroups() else { return };
     for cgroup in names_in(&cgroups).filter(|name| is_leftover(name, NETNS_PREFIX)) {
         remove_cgroup(&cgroups.join(cgroup));
     }
+}
+
+/// Removes what is left of a namespace and its files.
+pub(crate) fn remove_netns(name: &str) {
+    if Path::new("/run/netns").join(name).exists() {
+        let _ = ip(&format!("netns delete {name}"));
+    }
+    let _ = std::fs::remove_dir_all(Path::new(NETNS_FILES).join(name));
 }
 
 /// Where the kernel shows control groups of version 2.
