@@ -53,9 +53,15 @@ fn a_container_is_one_backend_and_gets_clients_only_while_it_serves() {
 
         std::thread::scope(|scope| {
             let stop = scope.spawn(|| compose(worker, "", "-p shop stop"));
+            // The client has one connection at a time, and the server may have it when it is killed.
+            let mut cut_off = 0;
             while !stop.is_finished() {
-                stage.answers(8080)?;
+                match stage.answers(8080) {
+                    Err(error) if was_accepted(&error) => cut_off += 1,
+                    answers => drop(answers?),
+                }
             }
+            ensure!(cut_off <= 1, "{cut_off} accepted connections ended without a page");
             stop.join().expect("no panic")
         })?;
         ensure!(stage.answers(8080)?.iter().eq(["shop@n1"]));
@@ -138,6 +144,12 @@ impl Stage<'_> {
             Ok(())
         })
     }
+}
+
+/// Whether curl had a connection, and lost it: its codes for a partial page, an empty reply, and a reset.
+fn was_accepted(error: &anyhow::Error) -> bool {
+    let text = format!("{error:#}");
+    [18, 52, 55, 56].iter().any(|code| text.contains(&format!("curl: ({code})")))
 }
 
 fn compose(host: &Machine, variables: &str, arguments: &str) -> Result<String> {
