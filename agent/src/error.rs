@@ -36,7 +36,7 @@ fn find_hint(error: &anyhow::Error) -> Option<String> {
     error.chain().find_map(|cause| {
         let hinted = cause.downcast_ref::<HintedError>().map(|error| error.hint.clone());
         let api = cause.downcast_ref::<ApiError>().and_then(|error| error.hint.clone());
-        let config = cause.downcast_ref::<ConfigError>().and_then(|error| error.hint());
+        let config = cause.downcast_ref::<ConfigError>().map(ConfigError::hint);
         let store = cause.downcast_ref::<StoreError>().map(|error| error.hint().to_owned());
         hinted.or(api).or(config).or(store)
     })

@@ -36,9 +36,7 @@ pub enum ConfigError {
     #[error("advertise_addr is {addr}, which other nodes can't reach")]
     AdvertiseAddr { addr: std::net::IpAddr },
     /// The zone is not a domain name, or names in it would be too long.
-    #[error(
-        "dns_zone is {zone:?}: use letters, digits and '-', in parts that dots separate, and at most 119 characters"
-    )]
+    #[error("dns_zone is {zone:?}, which is not a domain name, or is too long")]
     Zone { zone: String },
     /// An entry of `dashboard_hosts` is not a host name.
     #[error("dashboard_hosts has {host:?}, which is not a host name")]
@@ -55,37 +53,43 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// What the user can do about the error, unless the message already says it.
-    pub fn hint(&self) -> Option<String> {
+    /// What the user can do about the error.
+    pub fn hint(&self) -> String {
         match self {
-            Self::UnknownKey { .. } => Some(format!("the keys are {}", Config::KEYS.join(", "))),
-            Self::SamePort { second, .. } => Some(format!("give {second} another port")),
-            Self::VethPrefix { .. } => {
-                Some("choose 1 to 4 letters that no other software uses, like \"ovl\"".to_owned())
-            }
+            Self::Malformed { what } => pasting_hint(what).unwrap_or(SYNTAX_HINT).to_owned(),
+            Self::UnknownKey { .. } => format!("the keys are {}", Config::KEYS.join(", ")),
+            Self::PortZero { key } => format!("give {key} a port, or leave the setting out"),
+            Self::ZeroFlowTimeout { .. } => "give it at least 1 second, or leave the setting out".to_owned(),
             Self::MaxFlows { .. } => {
-                Some("a flow takes about 250 bytes; without max_flows, the host's memory decides".to_owned())
+                "a flow takes about 250 bytes; without max_flows, the host's memory decides".to_owned()
             }
-            Self::Log { .. } => Some(
+            Self::SamePort { second, .. } => format!("give {second} another port"),
+            Self::InterfaceName { key, .. } => format!("correct the name, or leave {key} out"),
+            Self::VethPrefix { .. } => {
+                "choose 1 to 4 letters that no other software uses, like \"ovl\"".to_owned()
+            }
+            Self::AdvertiseAddr { .. } => {
+                "use the address of an interface of this machine that the other nodes can reach".to_owned()
+            }
+            Self::Zone { .. } => {
+                "use letters, digits and '-', in parts that dots separate, and at most 119 characters"
+                    .to_owned()
+            }
+            Self::DashboardHost { .. } => {
+                "write it like \"n1.example.org\", without a port; IP addresses need no entry".to_owned()
+            }
+            Self::Log { .. } => {
                 "use error, warn, info, debug, trace or off, or a filter such as info,overlayd::gossip=debug"
-                    .to_owned(),
-            ),
-            Self::DashboardHost { .. } => Some(
-                "write it like \"n1.example.org\", without a port; IP addresses need no entry".to_owned(),
-            ),
-            Self::SocketPath { .. } => Some("choose a shorter path".to_owned()),
-            Self::AdvertiseAddr { .. } => Some(
-                "use the address of an interface of this machine that the other nodes can reach".to_owned(),
-            ),
-            Self::Malformed { what } => pasting_hint(what).map(str::to_owned),
-            Self::PortZero { .. }
-            | Self::ZeroFlowTimeout { .. }
-            | Self::InterfaceName { .. }
-            | Self::Zone { .. }
-            | Self::Empty { .. } => None,
+                    .to_owned()
+            }
+            Self::Empty { key } => format!("give {key} a value, or leave the setting out"),
+            Self::SocketPath { .. } => "choose a shorter path".to_owned(),
         }
     }
 }
+
+const SYNTAX_HINT: &str = "write each setting once, as in data_port = 4789, log = \"info\" or \
+    unpublished_devices = [\"eth1\"]; a number has neither quotes nor a unit";
 
 /// Names what copying or an editor has put into the line that a syntax error quotes. It is hard to see there.
 fn pasting_hint(error: &str) -> Option<&'static str> {

@@ -106,7 +106,7 @@ mod tests {
             assert_eq!(LogFilter::parse(text), Ok(expected), "{text}");
         }
         for silent in ["inof", "true", "level=debug", "gossip=debug", "loud,quiet"] {
-            assert!(LogFilter::parse(silent).unwrap_err().hint().is_some(), "{silent}");
+            assert!(LogFilter::parse(silent).unwrap_err().hint().contains("info"), "{silent}");
         }
     }
 

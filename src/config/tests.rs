@@ -2,10 +2,7 @@ use super::*;
 
 fn refused(text: &str) -> String {
     let error = Config::from_toml(text).unwrap_err();
-    match error.hint() {
-        Some(hint) => format!("{error}\nhint: {hint}"),
-        None => error.to_string(),
-    }
+    format!("{error}\nhint: {}", error.hint())
 }
 
 #[test]
@@ -32,7 +29,7 @@ fn files_from_other_editors_are_read_or_refused_with_the_cause() {
     ] {
         assert!(refused(text).contains(hint), "{}", refused(text));
     }
-    assert!(!refused("data_port = true\r\nlog = \"info\"\r\n").contains("hint"));
+    assert!(!refused("data_port = true\r\nlog = \"info\"\r\n").contains("CRLF"));
 }
 
 #[test]
@@ -124,6 +121,7 @@ fn syntax_and_type_errors_show_the_line() {
     2 | data_port = "x"
       |             ^^^
     invalid type: string "x", expected u16
+    hint: write each setting once, as in data_port = 4789, log = "info" or unpublished_devices = ["eth1"]; a number has neither quotes nor a unit
     "#);
     insta::assert_snapshot!(refused("data_port = 65536"), @r#"
     TOML parse error at line 1, column 13
@@ -131,20 +129,23 @@ fn syntax_and_type_errors_show_the_line() {
     1 | data_port = 65536
       |             ^^^^^
     invalid value: integer `65536`, expected u16
+    hint: write each setting once, as in data_port = 4789, log = "info" or unpublished_devices = ["eth1"]; a number has neither quotes nor a unit
     "#);
-    insta::assert_snapshot!(refused("idle = 5"), @r"
+    insta::assert_snapshot!(refused("idle = 5"), @r#"
     TOML parse error at line 1, column 8
       |
     1 | idle = 5
       |        ^
     invalid type: integer `5`, expected struct FlowTimeouts
-    ");
+    hint: write each setting once, as in data_port = 4789, log = "info" or unpublished_devices = ["eth1"]; a number has neither quotes nor a unit
+    "#);
     insta::assert_snapshot!(refused("data_port ="), @r#"
     TOML parse error at line 1, column 12
       |
     1 | data_port =
       |            ^
     string values must be quoted, expected literal string
+    hint: write each setting once, as in data_port = 4789, log = "info" or unpublished_devices = ["eth1"]; a number has neither quotes nor a unit
     "#);
 }
 
@@ -171,12 +172,15 @@ fn invalid_values_are_refused() {
     .map(|text| refused(text).replace(&"x".repeat(107), "…"));
     insta::assert_snapshot!(messages.join("\n"), @r#"
     api_port is 0: a port is from 1 to 65535
+    hint: give api_port a port, or leave the setting out
     data_port and gossip_port are both UDP port 7946
     hint: give gossip_port another port
     gossip_port and api_port are both TCP port 7946
     hint: give api_port another port
     vxlan_device: "sixteen-bytes-xx" is not a valid interface name: it must have 1 to 15 bytes
+    hint: correct the name, or leave vxlan_device out
     vxlan_device: "a/b" is not a valid interface name: it must not contain '/', ':', '%' or white space
+    hint: correct the name, or leave vxlan_device out
     veth_prefix is "": it must have 1 to 4 bytes, because 11 of the 15 bytes of a device name are for the endpoint's id
     hint: choose 1 to 4 letters that no other software uses, like "ovl"
     veth_prefix is "fives": it must have 1 to 4 bytes, because 11 of the 15 bytes of a device name are for the endpoint's id
@@ -187,10 +191,14 @@ fn invalid_values_are_refused() {
     hint: choose 1 to 4 letters that no other software uses, like "ovl"
     advertise_addr is 0.0.0.0, which other nodes can't reach
     hint: use the address of an interface of this machine that the other nodes can reach
-    dns_zone is "my_zone..": use letters, digits and '-', in parts that dots separate, and at most 119 characters
+    dns_zone is "my_zone..", which is not a domain name, or is too long
+    hint: use letters, digits and '-', in parts that dots separate, and at most 119 characters
     state_dir is empty
+    hint: give state_dir a value, or leave the setting out
     unpublished_devices: "a b" is not a valid interface name: it must not contain '/', ':', '%' or white space
+    hint: correct the name, or leave unpublished_devices out
     idle.udp_stream is 0: a flow would end before its first reply
+    hint: give it at least 1 second, or leave the setting out
     the socket's path /… has 108 bytes, but the kernel accepts at most 107
     hint: choose a shorter path
     "#);
