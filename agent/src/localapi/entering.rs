@@ -18,8 +18,7 @@ use crate::store::Key;
 /// Starts the stored membership, or deletes it if it cannot start. A manager has opened its log afterwards.
 pub(super) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
     let Err(error) = context.ask(|reply| Request::Join(seeds, reply)).await else {
-        let member = context.member()?;
-        member.role.started(&member.intent()).await;
+        context.member()?.role.started().await;
         return Ok(());
     };
     let store = context.store.clone();

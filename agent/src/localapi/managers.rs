@@ -65,7 +65,7 @@ pub(super) async fn backup(State(context): State<Context>) -> ApiResult<Backup> 
 
 /// Returns what only managers know. A node that has just started or become a manager opens its log first.
 async fn secrets(member: &MemberHandle) -> Result<Arc<Secrets>, ApiError> {
-    member.role.started(&member.intent()).await;
+    member.role.started().await;
     member.role.secrets().map_err(|error| not_a_manager(member, &error))
 }
 

@@ -90,6 +90,7 @@ async fn admit(
     from: IpAddr,
     request: JoinRequest,
 ) -> Result<Result<JoinResponse, JoinRefusal>, HttpError> {
+    context.role.started().await;
     let running = context.role.running()?;
     let secrets = Arc::clone(&running.secrets.borrow());
     let authority = signing_ca(&secrets)?;

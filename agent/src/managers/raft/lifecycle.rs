@@ -75,7 +75,13 @@ impl ManagerRole {
         let me = credentials.current().identity.node;
         let (running, status) = (watch::Sender::new(None), watch::Sender::new(RaftNodeStatus::default()));
         let (published, majority) = watch::channel(Majority::default());
-        let role = Self { me, running: running.subscribe(), status: status.subscribe(), majority };
+        let role = Self {
+            me,
+            replica: intent.clone(),
+            running: running.subscribe(),
+            status: status.subscribe(),
+            majority,
+        };
         let (stop, stopped) = watch::channel(());
         let connections = ManagerConnections::new(credentials, intent.clone());
         let supervisor = Supervisor { me, store, connections, intent, stopped, running, status };

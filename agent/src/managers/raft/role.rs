@@ -71,6 +71,8 @@ impl RunningRaft {
 #[derive(Clone)]
 pub struct ManagerRole {
     pub(super) me: NodeId,
+    /// This node's replica of the intent.
+    pub(super) replica: watch::Receiver<Arc<Intent>>,
     pub(super) running: watch::Receiver<Option<RunningRaft>>,
     pub(super) status: watch::Receiver<RaftNodeStatus>,
     pub(super) majority: watch::Receiver<Majority>,
@@ -87,9 +89,9 @@ impl ManagerRole {
         self.status.clone()
     }
 
-    /// Waits until the Raft library runs or has failed, if `intent` has this node as a manager. It starts in the background.
-    pub async fn started(&self, intent: &Intent) {
-        if intent.is_manager(self.me) {
+    /// Waits until the Raft library runs or has failed, if this node is a manager. The library starts in the background.
+    pub async fn started(&self) {
+        if self.replica.borrow().is_manager(self.me) {
             let mut status = self.status();
             let settled = status.wait_for(|status| status.running || status.last_error.is_some());
             drop(timeout(START_TIMEOUT, settled).await);

@@ -135,13 +135,30 @@ async fn a_manager_knows_its_secrets_as_soon_as_it_has_started() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let cluster = init_cluster(&store, node(), Cluster::CERT_LIFETIME).unwrap();
-    let intent = Arc::new(stored_intent(&store).unwrap());
-    let replica = watch::Sender::new(Arc::clone(&intent));
+    let replica = watch::Sender::new(Arc::new(stored_intent(&store).unwrap()));
     let (role, task) = ManagerRole::start(credentials_of(&cluster.identity), store, replica.subscribe());
     assert!(role.secrets().is_err(), "the log is open already");
-    role.started(&intent).await;
+    role.started().await;
     assert_eq!(role.secrets().unwrap().ca.as_ref(), Some(cluster.authority.keys()));
     task.stop().await;
+}
+
+#[test]
+fn a_node_joins_a_manager_that_is_still_opening_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = init_cluster(&Store::open(dir.path()).unwrap(), node(), Cluster::CERT_LIFETIME).unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(async {
+        // This occupies the only thread that can open the log.
+        let (occupied, freed) = std::sync::mpsc::channel::<()>();
+        tokio::task::spawn_blocking(move || freed.recv());
+        let manager = start_node(&dir).await;
+        let mut joining = std::pin::pin!(join(&cluster.token, manager.server.local_addr(), node()));
+        let early = timeout(Duration::from_millis(500), &mut joining).await;
+        assert_eq!(early.ok().map(|joined| joined.err().map(|error| error.to_string())), None);
+        drop(occupied);
+        joining.await.unwrap();
+    });
 }
 
 #[tokio::test]
