@@ -98,6 +98,13 @@ impl FlowEntry {
         };
         self.idle < Duration::from_secs(limit.into())
     }
+
+    /// Whether the entry is a reason for the table to grow. Connections that are half open or reset are none: a SYN flood fills a
+    /// table of any size with them, they give their places to any new flow, and growing would delay the new connections of all
+    /// services.
+    pub fn needs_its_place(&self, idle: &FlowTimeouts) -> bool {
+        self.is_live(idle) && !matches!(self.state, FlowState::Syn | FlowState::Rst)
+    }
 }
 
 /// Finds the backend of a flow.

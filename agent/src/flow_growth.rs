@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay::config::FlowTimeouts;
-use overlay::flows::FlowState;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
@@ -62,12 +61,8 @@ async fn try_watch(
     }
 }
 
-/// Connections that are half open or reset don't count. A SYN flood fills a table of any size with them, they give their places to
-/// any new flow, and growing would delay the new connections of all services.
 fn count_needed(observer: &Observer, idle: &FlowTimeouts) -> Result<u64> {
     let mut needed = 0;
-    observer.for_each_flow(|flow| {
-        needed += u64::from(flow.is_live(idle) && !matches!(flow.state, FlowState::Syn | FlowState::Rst));
-    })?;
+    observer.for_each_flow(|flow| needed += u64::from(flow.needs_its_place(idle)))?;
     Ok(needed)
 }

@@ -119,3 +119,20 @@ fn a_flow_expires_after_the_timeout_of_its_state() {
         assert!(!of(Duration::from_secs(limit)).is_live(&idle), "{state:?}");
     }
 }
+
+#[test]
+fn half_open_reset_and_expired_flows_do_not_need_their_places() {
+    let idle = FlowTimeouts::default();
+    for (state, is_needed) in [
+        (FlowState::Syn, false),
+        (FlowState::Established, true),
+        (FlowState::Fin, true),
+        (FlowState::Rst, false),
+        (FlowState::New, true),
+        (FlowState::Stream, true),
+    ] {
+        let of = |idle| FlowEntry { state, idle, ..flow(FlowScope::Ingress, None) };
+        assert_eq!(of(Duration::ZERO).needs_its_place(&idle), is_needed, "{state:?}");
+        assert!(!of(Duration::MAX).needs_its_place(&idle), "{state:?}");
+    }
+}
