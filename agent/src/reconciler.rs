@@ -142,6 +142,11 @@ impl Reconciler {
         }
     }
 
+    /// Whether this pass reads the hooks from the kernel, and so looks for what others have changed.
+    const fn is_resync(&self) -> bool {
+        self.hooks.is_none()
+    }
+
     /// Makes the next pass read the tables and hooks again, so that it finds changes that others made. The kernel
     /// reports no such changes.
     pub fn forget(&mut self) {

@@ -36,7 +36,7 @@ impl Reconciler {
         if self.data_path.needs_handover() && (!input.complete || input.underlay_is_awaited()) {
             return Ok(());
         }
-        let is_resync = self.hooks.is_none();
+        let is_resync = self.is_resync();
         self.data_path.begin_handover(&self.config.idle);
         let earlier_programs_run = self.hooks(input, observed, pass);
         self.data_path.finish_handover(&self.config.idle);

@@ -24,9 +24,8 @@ impl Reconciler {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want(None, std::iter::empty());
         };
-        // The routes are set again whenever the hooks are read again.
         let is_known =
-            self.hooks.is_some() && self.firewall.wanted().is_some_and(|wanted| wanted.access == access);
+            !self.is_resync() && self.firewall.wanted().is_some_and(|wanted| wanted.access == access);
         if !is_known || pass.previous.contains_key(STEP) {
             pass.record(&STEP, self.netlink.add_host_routes(&access.device, access.mtu).await);
             let wanted = Wanted { access, outside: self.netlink.default_devices().await };

@@ -17,7 +17,7 @@ use super::{Pass, ReconcileInput, Reconciler};
 impl Reconciler {
     /// Checks the maps' pins whenever the hooks are read again, which does not wait for the turn of large tables.
     pub(super) fn pins(&mut self) -> anyhow::Result<()> {
-        if self.hooks.is_none() {
+        if self.is_resync() {
             for pin in self.data_path.repair_pins()? {
                 warn!(pin, "a pinned map was removed; pinned again");
             }
