@@ -238,10 +238,12 @@ impl Node {
         self.snapshot.clone()
     }
 
-    /// Copies other owners' facts and their signatures into this node, as if exchanges had delivered them.
+    /// Copies other owners' facts and their signatures into this node, as if exchanges had delivered them. The others get
+    /// this node's facts in the same way, so it does not push them.
     #[cfg(test)]
     pub(super) fn load(&mut self, facts: &FactStore, signatures: &SignatureMap) {
         self.store.copy_others_from(facts);
+        self.pushed_head = self.store.head();
         let own = self.signatures.clone();
         self.signatures.extend(signatures);
         self.signatures.extend(own);
