@@ -212,13 +212,14 @@ impl Pattern {
 
     /// The next bytes of the sequence. Each call starts with a new 8-byte word.
     pub(crate) fn bytes(&mut self, length: usize) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(length + size_of::<u64>());
-        while bytes.len() < length {
+        let mut words = vec![[0; 8]; length.div_ceil(8)];
+        for word in &mut words {
             self.state ^= self.state << 13;
             self.state ^= self.state >> 7;
             self.state ^= self.state << 17;
-            bytes.extend_from_slice(&self.state.to_le_bytes());
+            *word = self.state.to_le_bytes();
         }
+        let mut bytes = words.into_flattened();
         bytes.truncate(length);
         bytes
     }
