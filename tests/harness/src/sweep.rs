@@ -12,6 +12,7 @@ use crate::command::ip;
 
 const NETNS_PREFIX: &str = "ovlab-";
 const FOLDER_PREFIX: &str = "overlay-lab-";
+const NETNS_NAMES: &str = "/run/netns";
 /// Agents write a `resolv.conf` for each named namespace into a folder here.
 const NETNS_FILES: &str = "/etc/netns";
 
@@ -30,7 +31,7 @@ pub fn sweep() {
     for folder in names_in(&std::env::temp_dir()).filter(|name| is_leftover(name, FOLDER_PREFIX)) {
         remove_folder(&std::env::temp_dir().join(folder));
     }
-    let namespaces = names_in(Path::new("/run/netns")).chain(names_in(Path::new(NETNS_FILES)));
+    let namespaces = names_in(Path::new(NETNS_NAMES)).chain(names_in(Path::new(NETNS_FILES)));
     for netns in namespaces.filter(|name| is_leftover(name, NETNS_PREFIX)) {
         remove_netns(&netns);
     }
@@ -42,7 +43,7 @@ pub fn sweep() {
 
 /// Removes what is left of a namespace and its files.
 pub(crate) fn remove_netns(name: &str) {
-    if Path::new("/run/netns").join(name).exists() {
+    if Path::new(NETNS_NAMES).join(name).exists() {
         let _ = ip(&format!("netns delete {name}"));
     }
     let _ = std::fs::remove_dir_all(Path::new(NETNS_FILES).join(name));
