@@ -38,7 +38,7 @@ const ENTRIES: [(Entry, bool); 4] =
 /// A node that sent a client's first flow to `FIRST_BACKEND` and sends new clients to `SECOND_BACKEND`.
 fn services_with_affinity(entry_point: Entry, v6: bool) -> TestServices {
     let affinity: Affinity = format!("client-ip:{AFFINITY_SECONDS}").parse().unwrap();
-    let mut services = TestServices::new(false);
+    let mut services = TestServices::growing();
     services.add_service(SERVICE, &[SECOND_BACKEND, FIRST_BACKEND], affinity);
     services.add_host_address(ip("198.51.100.1"));
     services.add_host_address(ip("2001:db8:1::1"));

@@ -36,7 +36,7 @@ fn folders(bpffs: &Bpffs) -> Vec<String> {
 
 /// Attaches a program, makes a change, and checks that a new program has taken its place.
 fn replaces_programs(services: &mut TestServices, change: impl FnOnce(&mut DataPath)) {
-    let TestNode { netns, data_path, bpffs } = &mut services.node;
+    let TestNode { netns, data_path, bpffs, .. } = &mut services.node;
     netns.enter(|| {
         data_path.attach(Program::TcEndpoint, "ep0").unwrap();
         let before = data_path.info(Program::TcEndpoint).unwrap().id();

@@ -11,7 +11,7 @@ use overlay::reconcile::tables::{
 };
 use overlayd::kernel::bpf::DataPath;
 
-use crate::netns::{Bpffs, Netns, eventually};
+use crate::netns::{Borrowed, Bpffs, Netns, eventually};
 
 pub(crate) const DATA_PORT: u16 = 4789;
 const MARK: u32 = 0x6f76;
@@ -42,6 +42,7 @@ pub(crate) struct LabNode {
     pub(crate) data_path: DataPath,
     pub(crate) vtep: IpAddr,
     _bpffs: Bpffs,
+    _programs: Borrowed,
 }
 
 /// Two connected nodes.
@@ -102,6 +103,13 @@ impl TwoNodeLab {
     }
 }
 
+impl Drop for LabNode {
+    fn drop(&mut self) {
+        // The programs stay attached for a while, and another test gets them.
+        self.host.ip("link set group default down");
+    }
+}
+
 impl LabNode {
     fn new(host: Netns, index: usize, family: UnderlayFamily, mtu: u16) -> Self {
         let vtep = match family {
@@ -116,8 +124,8 @@ impl LabNode {
         host.allow_route_lookups("vx0");
         let endpoint = create_endpoint(&host, "ep0", index, mtu);
         let bpffs = Bpffs::new();
-        let data_path = host.enter(|| bpffs.data_path().load().unwrap());
-        Self { host, endpoint, data_path, vtep, _bpffs: bpffs }
+        let (data_path, programs) = host.enter(|| bpffs.loaded_data_path());
+        Self { host, endpoint, data_path, vtep, _bpffs: bpffs, _programs: programs }
     }
 
     fn fill_tables(&mut self, index: usize, mtu: u16) {

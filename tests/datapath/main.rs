@@ -29,6 +29,7 @@ mod lifecycle;
 mod netns;
 mod node;
 mod observer;
+mod reuse;
 mod service_counters;
 mod service_tables;
 mod services;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
+use overlay_harness::Verified;
 use overlayd::kernel::bpf::{self, DataPath};
 use tempfile::TempDir;
 
@@ -115,11 +116,29 @@ impl Bpffs {
     pub(crate) fn data_path(&self) -> DataPath {
         DataPath::open(&self.dir(), FLOWS).unwrap()
     }
+
+    /// The same with all programs loaded. They are those of an earlier test if possible.
+    pub(crate) fn loaded_data_path(&self) -> (DataPath, Borrowed) {
+        let reused = Verified::reuse(&self.dir()).unwrap();
+        let data_path = self.data_path().load().unwrap();
+        (data_path, Borrowed(reused.or_else(|| Some(Verified::hold(&self.dir()).unwrap()))))
+    }
+}
+
+/// Passes a test's programs on when it is dropped. No packet may reach them any more.
+pub(crate) struct Borrowed(Option<Verified>);
+
+impl Drop for Borrowed {
+    fn drop(&mut self) {
+        if let Some(verified) = self.0.take().filter(|_| !std::thread::panicking()) {
+            verified.pass_on().unwrap();
+        }
+    }
 }
 
 impl Drop for Bpffs {
     fn drop(&mut self) {
-        // An error does no harm: the mount disappears with the mount namespace.
-        let _ = umount2(&self.0.path().join("bpf"), MntFlags::MNT_DETACH);
+        // A mount point would keep the temporary directory from being removed.
+        let _ = umount2(&self.dir(), MntFlags::MNT_DETACH);
     }
 }

@@ -21,7 +21,7 @@ use overlayd::kernel::bpf::DataPath;
 
 use crate::frames::Mac;
 use crate::lab::{self, DATA_PORT, ip};
-use crate::netns::{Bpffs, Netns};
+use crate::netns::{Borrowed, Bpffs, Netns};
 use crate::truncation;
 
 pub(crate) const MARK: u32 = 0x6f76;
@@ -91,6 +91,7 @@ pub(crate) struct TestNode {
     pub(crate) netns: Netns,
     pub(crate) data_path: DataPath,
     pub(crate) bpffs: Bpffs,
+    _programs: Option<Borrowed>,
 }
 
 pub(crate) fn mac(index: usize) -> Mac {
@@ -104,6 +105,13 @@ pub(crate) fn vtep(index: u8, v6: bool) -> IpAddr {
 impl TestNode {
     /// Creates a node with its devices, but with empty tables.
     pub(crate) fn empty() -> Self {
+        Self::with_data_path(|bpffs| {
+            let (data_path, programs) = bpffs.loaded_data_path();
+            (data_path, Some(programs))
+        })
+    }
+
+    fn with_data_path(open: impl FnOnce(&Bpffs) -> (DataPath, Option<Borrowed>)) -> Self {
         let netns = Netns::new();
         for device in DEVICES.iter().chain(&["under0", VXLAN_DEVICE, GATEWAY_DEVICE]) {
             netns.ip(&format!("link add {device} type veth peer name {device}-peer"));
@@ -115,8 +123,8 @@ impl TestNode {
         }
         netns.allow_route_lookups(VXLAN_DEVICE);
         let bpffs = Bpffs::new();
-        let data_path = netns.enter(|| bpffs.data_path());
-        Self { netns, data_path, bpffs }
+        let (data_path, programs) = netns.enter(|| open(&bpffs));
+        Self { netns, data_path, bpffs, _programs: programs }
     }
 
     /// Creates a node with VTEP 1 and fills its tables. Network 100 has these endpoints:
@@ -131,7 +139,15 @@ impl TestNode {
     /// Three more devices lead to special endpoints: the one behind ep2 is in an unknown network. The one behind ep3 is
     /// in a network without a gateway, which has another endpoint on VTEP 3. The one behind ep4 is a forwarder.
     pub(crate) fn new(v6: bool) -> Self {
-        let mut node = Self::empty();
+        Self::fill(Self::empty(), v6)
+    }
+
+    /// The same for a test that makes maps grow, which loads all loaded programs again. This node loads only those that run.
+    pub(crate) fn growing(v6: bool) -> Self {
+        Self::fill(Self::with_data_path(|bpffs| (bpffs.data_path(), None)), v6)
+    }
+
+    fn fill(mut node: Self, v6: bool) -> Self {
         let vni = lab::vni();
         let ifindex = |device: &str| node.netns.ifindex(device);
         let mut actions = vec![

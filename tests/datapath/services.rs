@@ -33,7 +33,15 @@ pub(crate) struct TestServices {
 impl TestServices {
     /// Creates the node of [`TestNode::new`] without services. Here, endpoint 1 has an IPv6 address too.
     pub(crate) fn new(v6: bool) -> Self {
-        let mut node = TestNode::new(v6);
+        Self::on(TestNode::new(v6))
+    }
+
+    /// The same with the node of [`TestNode::growing`]. The first service with affinity makes a map grow.
+    pub(crate) fn growing() -> Self {
+        Self::on(TestNode::growing(false))
+    }
+
+    fn on(mut node: TestNode) -> Self {
         let (ip4, ip6) = endpoint_addresses(1);
         let source = Source { vni: lab::vni(), mac: lab::mac(1), ip4, ip6, forward: false, serves: true };
         node.data_path.apply(&TableAction::PutSource(node.netns.ifindex("ep1"), source)).unwrap();

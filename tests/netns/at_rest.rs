@@ -12,7 +12,8 @@ const MAX_ANONYMOUS_KB: u64 = 20_000;
 
 #[test]
 fn an_agent_returns_the_memory_that_its_start_has_needed() {
-    Lab::run(Topology::of(1).without_capture(), |lab| {
+    // With this flow table, the agent finds no programs of an earlier lab.
+    Lab::run(Topology::of(1).without_capture().default_flow_table(), |lab| {
         let [node] = lab.nodes();
         node.start()?;
         eventually("the heap is small", Duration::from_secs(10), || {

@@ -7,6 +7,10 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use aya::maps::MapInfo;
+use aya::programs::{ProgramInfo, loaded_programs};
+use overlay_abi::{ABI_VERSION, map};
+use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::probe::{TcpProbe, UdpProbe};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, who_answers};
 use overlay_harness::{Capture, Lab, Topology, capture, eventually};
@@ -141,4 +145,29 @@ fn leftovers_of_killed_test_runs_are_removed() -> Result<()> {
     ensure!(of_killed == (false, false), "a killed run's namespace or folder still exists: {of_killed:?}");
     ensure!(of_running == (true, true), "a running test's namespace or folder was removed: {of_running:?}");
     Ok(())
+}
+
+/// Labs that run at the same time may take the programs first.
+#[test]
+fn a_lab_gets_the_verified_programs_of_an_earlier_one() {
+    eventually("an agent loads no program", READY_TIMEOUT * 4, || {
+        let mut loaded = Vec::new();
+        Lab::run(Topology::of(1).without_capture(), |lab| {
+            let [node] = lab.nodes();
+            let earlier: Vec<_> = loaded_programs().flatten().map(|program| program.id()).collect();
+            node.start()?;
+            let map =
+                MapInfo::from_pin(node.bpf_dir().join(format!("v{ABI_VERSION}/maps/{}", map::NODE)))?.id();
+            let is_own = |program: &ProgramInfo| {
+                program.map_ids().ok().flatten().is_some_and(|maps| maps.contains(&map))
+            };
+            loaded = loaded_programs().flatten().filter(is_own).map(|program| program.id()).collect();
+            ensure!(!loaded.is_empty(), "the agent has no program");
+            loaded.retain(|program| !earlier.contains(program));
+            Ok(())
+        });
+        ensure!(loaded.is_empty(), "it has loaded {loaded:?}");
+        Ok(())
+    })
+    .unwrap();
 }

@@ -134,12 +134,14 @@ impl LabEndpoint {
 }
 
 impl Lab {
-    /// Builds a lab, runs a test in it and removes it.
+    /// Builds a lab, runs a test in it and removes it. Its nodes reuse the [BPF programs](crate::Verified) of earlier labs.
     ///
     /// # Panics
     /// The lab cannot be built, or the test fails.
     pub fn run(topology: Topology, test: impl FnOnce(&Self) -> Result<()>) {
-        let lab = Self::new(topology).unwrap_or_else(|error| panic!("the lab cannot be built: {error:#}"));
+        let mut lab =
+            Self::new(topology).unwrap_or_else(|error| panic!("the lab cannot be built: {error:#}"));
+        lab.nodes.iter_mut().for_each(Node::reuse_programs);
         if let Err(error) = test(&lab) {
             panic!("{error:?}");
         }

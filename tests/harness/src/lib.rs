@@ -1,8 +1,8 @@
 //! The lab that tests run in: each machine is a network namespace with a real agent in it.
 //!
 //! [`Lab::run`] builds a lab, passes it to the test and removes it, also after a panic. If a run is killed, the next
-//! run removes its leftovers. The harness knows nothing about the inside of the agent: it uses `overlayctl`, signals
-//! and packets, as an operator does. When a test fails, the harness saves logs, device states and captured packets.
+//! run removes its leftovers. The harness uses `overlayctl`, signals and packets, as an operator does; only
+//! [`Verified`] knows the inside of the agent. When a test fails, the harness saves logs, device states and captured packets.
 //!
 //! | module | contents |
 //! |---|---|
@@ -24,6 +24,7 @@
 //! | [`socket`] | binding to a port that was just closed, and receiving despite signals |
 //! | [`release()`] | the programs of an earlier release |
 //! | [`world`] | [`World`]: hosts and networks as people have them |
+//! | [`Verified`] | BPF programs that one test passes on to a later one |
 //! | [`wait`] | [`eventually`]: wait for a condition instead of a fixed time |
 
 pub mod binaries;
@@ -53,6 +54,7 @@ mod sweep;
 pub mod traffic;
 mod tunnel;
 mod underlay;
+mod verified;
 pub mod wait;
 pub mod world;
 
@@ -69,5 +71,6 @@ pub use release::release;
 pub use server::EchoServer;
 pub use sweep::sweep;
 pub use tunnel::Tunnel;
+pub use verified::Verified;
 pub use wait::eventually;
 pub use world::World;

@@ -2,9 +2,10 @@
 
 use std::fs::OpenOptions;
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -15,6 +16,7 @@ use overlay::api::{EndpointRow, NetworkDetail, Status};
 use serde::de::DeserializeOwned;
 
 use crate::netns::Netns;
+use crate::verified::{self, Verified};
 use crate::wait::{eventually, patience};
 use crate::{binaries, command, underlay};
 
@@ -41,20 +43,29 @@ pub struct Node {
     folder: PathBuf,
     program: Mutex<Option<PathBuf>>,
     agent: Mutex<Option<Child>>,
+    reuses_programs: bool,
+    /// The BPF programs of the agent's first start, for a later lab.
+    verified: OnceLock<Verified>,
 }
 
 impl Node {
     pub(crate) fn new(number: u8, netns: Netns, addr: IpAddr, lab: &Path, config: &str) -> Result<Self> {
         let name = node_name(number);
         let folder = lab.join(&name);
+        let (program, agent, verified) = Default::default();
         let node =
-            Self { number, name, netns, addr, folder, program: Mutex::default(), agent: Mutex::default() };
+            Self { number, name, netns, addr, folder, program, agent, reuses_programs: false, verified };
         std::fs::create_dir_all(node.bpf_dir()).with_context(|| node.bpf_dir().display().to_string())?;
         // The harness mounts the bpffs, not the agent, so that pinned objects survive the agent.
         mount(Some("bpf"), &node.bpf_dir(), Some("bpf"), MsFlags::empty(), None::<&str>)
             .context("cannot mount a bpffs")?;
         std::fs::write(node.config(), node.config_text() + config)?;
         Ok(node)
+    }
+
+    /// Lets the agent's first start take the BPF programs of an earlier lab, and passes them on when the node is dropped.
+    pub(crate) const fn reuse_programs(&mut self) {
+        self.reuses_programs = true;
     }
 
     /// The host name: `n1`, `n2` and so on.
@@ -110,6 +121,25 @@ impl Node {
     /// The agent exits or does not answer in time. The error contains the end of its log.
     pub fn start(&self) -> Result<()> {
         ensure!(self.agent().is_none(), "{} has an agent already", self.name);
+        if !self.can_reuse_programs() {
+            return self.start_agent();
+        }
+        let reused = Verified::reuse(&self.bpf_dir())?;
+        self.start_agent()?;
+        let verified = reused.map_or_else(|| Verified::hold(&self.bpf_dir()), Ok)?;
+        self.verified.get_or_init(|| verified);
+        Ok(())
+    }
+
+    /// Programs belong to one build of the agent and one size of the flow table.
+    fn can_reuse_programs(&self) -> bool {
+        self.reuses_programs
+            && self.verified.get().is_none()
+            && !verified::pins(&self.bpf_dir()).exists()
+            && std::fs::read_to_string(self.config()).is_ok_and(|config| config.contains(SMALL_FLOW_TABLE))
+    }
+
+    fn start_agent(&self) -> Result<()> {
         let log = OpenOptions::new().create(true).append(true).open(self.log_path())?;
         let child =
             self.netns.start(self.overlayd(&[])?.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log))?;
@@ -118,7 +148,11 @@ impl Node {
             // The inner error ends the wait: an agent that has exited will never answer.
             Ok(match self.exited()? {
                 Some(status) => Err(anyhow!("the agent exited with {status}")),
-                None => Ok(self.status()?),
+                None => {
+                    // This costs less than to start `overlayctl` in vain.
+                    UnixStream::connect(self.socket()).context("its socket is closed")?;
+                    Ok(self.status()?)
+                }
             })
         });
         answered
@@ -403,6 +437,13 @@ impl Drop for Node {
         if let Ok(Some(child)) = self.agent.get_mut().map(Option::as_mut) {
             let _ = child.kill();
             let _ = child.wait();
+        }
+        // The kernel removes a namespace only some time after its name. Until then, the programs stay attached.
+        if let Some(verified) = self.verified.take()
+            && !std::thread::panicking()
+            && self.netns.ip("link set group default down").is_ok()
+        {
+            verified.pass_on().expect("the node's programs can be passed on");
         }
     }
 }
