@@ -71,7 +71,7 @@ fn each_agent_has_a_folder_of_its_own_for_dockers_api() {
     ] {
         assert_eq!(Config::from_toml(text).unwrap().docker_api_path(), PathBuf::from(path));
     }
-    assert_eq!(refused("docker_api_socket = ''"), "docker_api_socket is empty");
+    assert!(refused("docker_api_socket = ''").starts_with("docker_api_socket is empty\nhint: "));
     assert!(refused(&format!("docker_api_socket = '/{}'", "x".repeat(107))).contains("108 bytes"));
 }
 
