@@ -29,7 +29,8 @@ fn files_from_other_editors_are_read_or_refused_with_the_cause() {
     ] {
         assert!(refused(text).contains(hint), "{}", refused(text));
     }
-    assert!(!refused("data_port = true\r\nlog = \"info\"\r\n").contains("CRLF"));
+    let hint = |text| Config::from_toml(text).unwrap_err().hint();
+    assert_eq!(hint("data_port = true\r\nlog = \"info\"\r\n"), hint("data_port = true"));
 }
 
 #[test]
@@ -71,7 +72,10 @@ fn each_agent_has_a_folder_of_its_own_for_dockers_api() {
     ] {
         assert_eq!(Config::from_toml(text).unwrap().docker_api_path(), PathBuf::from(path));
     }
-    assert!(refused("docker_api_socket = ''").starts_with("docker_api_socket is empty\nhint: "));
+    assert_eq!(
+        refused("docker_api_socket = ''"),
+        "docker_api_socket is empty\nhint: give docker_api_socket a value, or leave the setting out"
+    );
     assert!(refused(&format!("docker_api_socket = '/{}'", "x".repeat(107))).contains("108 bytes"));
 }
 
