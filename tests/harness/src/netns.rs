@@ -18,6 +18,9 @@ use rtnetlink::{Handle, LinkUnspec};
 
 use crate::command::{self, ip};
 
+/// The folder in which `ip netns` names namespaces.
+pub(crate) const NETNS_NAMES: &str = "/run/netns";
+
 /// A named network namespace. Clones refer to the same namespace. The [`crate::Lab`] that created it removes it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Netns {
@@ -52,7 +55,7 @@ impl Netns {
 
     /// The path of the namespace's file.
     pub fn path(&self) -> PathBuf {
-        PathBuf::from("/run/netns").join(&*self.name)
+        PathBuf::from(NETNS_NAMES).join(&*self.name)
     }
 
     /// Runs a closure in the namespace, on a new thread, and waits for its end.

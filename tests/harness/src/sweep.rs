@@ -9,10 +9,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::command::ip;
+use crate::netns::NETNS_NAMES;
 
 const NETNS_PREFIX: &str = "ovlab-";
 const FOLDER_PREFIX: &str = "overlay-lab-";
-const NETNS_NAMES: &str = "/run/netns";
 /// Agents write a `resolv.conf` for each named namespace into a folder here.
 const NETNS_FILES: &str = "/etc/netns";
 
