@@ -159,12 +159,13 @@ fn manager_role_stops_and_restarts<D: FailingDisk>(
     let probes = ProbeMesh::start(&endpoints.iter().collect::<Vec<_>>())?;
 
     disk.fail()?;
-    let mut number = 0;
+    // Dozens of small commands fit into the free pages of the log's file, so the full disk would not show.
+    let (mut number, bulk) = (0, "x".repeat(16 << 10));
     // The role is started again every few seconds, and its error changes with the step that fails. The first one may be
     // that of a reader, which only hears that an earlier write has failed.
     eventually("the victim's manager role stops", TIMEOUT * 3, || {
         number += 1;
-        let label = format!("written={number}");
+        let label = format!("written={number}{bulk}");
         others[0].ctl_output(&["node", "update", others[0].name(), "--label-add", &label])?;
         let status = victim.status()?;
         let cause = status.manager_role.as_ref().and_then(|role| role.error.as_ref());
