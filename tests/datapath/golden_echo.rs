@@ -4,7 +4,8 @@
 use aya::maps::{HashMap, Map, MapData};
 use overlay::reconcile::tables::Program;
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES};
-use overlay_abi::{ABI_VERSION, DropReason, VtepKey, mark_to_route};
+use overlay_abi::{DropReason, VtepKey, mark_to_route};
+use overlay_harness::pinned_maps;
 use overlay_packet::Address;
 
 use crate::frames::{IpPacket, Mac, ethernet, frame, vxlan};
@@ -43,7 +44,7 @@ fn case(name: &'static str, packet: Vec<u8>, expect: Expect) -> Case {
 
 /// The map in which the agent finds, for each peer, when the latest request was sent that the peer replied to.
 fn replies(node: &TestNode, map: &str) -> HashMap<MapData, VtepKey, u64> {
-    let path = node.bpffs.dir().join(format!("v{ABI_VERSION}/maps/{map}"));
+    let path = pinned_maps(&node.bpffs.dir()).join(map);
     HashMap::try_from(Map::HashMap(MapData::from_pin(path).unwrap())).unwrap()
 }
 

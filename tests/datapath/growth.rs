@@ -10,6 +10,7 @@ use overlay::lb::{BackendSlot, Region, ServiceSlot, Slot as _};
 use overlay::model::{Affinity, MacAddr};
 use overlay::reconcile::tables::{Destination, Program, ServiceAction, TableAction};
 use overlay_abi::{ABI_VERSION, map};
+use overlay_harness::pinned_maps;
 use overlayd::kernel::bpf::{self, DataPath};
 
 use crate::full_flow_table::{ACK, SYN, SYN_ACK, from_client, reply};
@@ -22,7 +23,7 @@ use crate::services::{TestServices, backend_slot, service_slot};
 const MIB: u64 = 1 << 20;
 
 fn room(bpffs: &Bpffs, name: &str) -> u32 {
-    MapInfo::from_pin(bpffs.dir().join(format!("v{ABI_VERSION}/maps/{name}"))).unwrap().max_entries()
+    MapInfo::from_pin(pinned_maps(&bpffs.dir()).join(name)).unwrap().max_entries()
 }
 
 fn folders(bpffs: &Bpffs) -> Vec<String> {

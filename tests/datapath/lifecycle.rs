@@ -6,7 +6,7 @@ use std::process::Command;
 use aya::programs::{SchedClassifier, TcAttachType};
 use overlay::config::FlowTimeouts;
 use overlay::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
-use overlay_abi::ABI_VERSION;
+use overlay_harness::pinned_maps;
 use overlayd::kernel::bpf;
 
 use crate::netns::{Bpffs, Netns, eventually};
@@ -52,7 +52,7 @@ fn the_next_agent_takes_over_tables_and_links_and_replaces_other_programs() {
         let ids = PROGRAMS.map(|program| first.info(program).unwrap().id());
         drop(first);
         // The programs of another build are as foreign as those on another map.
-        fs::remove_file(bpffs.dir().join(format!("v{ABI_VERSION}/maps/DROPS"))).unwrap();
+        fs::remove_file(pinned_maps(&bpffs.dir()).join("DROPS")).unwrap();
 
         let mut second = bpffs.data_path().load().unwrap();
         assert_eq!(second.observe().unwrap().node, Some(node));
@@ -169,7 +169,7 @@ fn lost_pins_are_restored() {
     data_path.apply(&TableAction::PutNode(node)).unwrap();
     assert!(data_path.repair_pins().unwrap().is_empty());
     for name in ["NODE", "FDB"] {
-        fs::remove_file(bpffs.dir().join(format!("v{ABI_VERSION}/maps")).join(name)).unwrap();
+        fs::remove_file(pinned_maps(&bpffs.dir()).join(name)).unwrap();
     }
     assert_eq!(data_path.repair_pins().unwrap(), ["NODE", "FDB"]);
     assert_eq!(bpffs.data_path().observe().unwrap().node, Some(node));

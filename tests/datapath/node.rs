@@ -16,7 +16,8 @@ use overlay::reconcile::tables::{
     Destination, NetworkEntry, NodeEntry, Program, Source, TableAction, VtepEntry,
 };
 use overlay_abi::services::{Flow, FlowKey};
-use overlay_abi::{ABI_VERSION, DropReason, map};
+use overlay_abi::{DropReason, map};
+use overlay_harness::pinned_maps;
 use overlayd::kernel::bpf::DataPath;
 
 use crate::frames::Mac;
@@ -235,7 +236,7 @@ impl TestNode {
 
     /// Opens a map that the programs write, by its pin.
     pub(crate) fn open_map<K: aya::Pod, V: aya::Pod>(&self, name: &str) -> HashMap<MapData, K, V> {
-        let path = self.bpffs.dir().join(format!("v{ABI_VERSION}/maps/{name}"));
+        let path = pinned_maps(&self.bpffs.dir()).join(name);
         HashMap::try_from(Map::HashMap(MapData::from_pin(path).unwrap())).unwrap()
     }
 

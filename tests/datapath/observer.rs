@@ -6,8 +6,9 @@ use std::net::IpAddr;
 
 use aya::maps::{HashMap, Map, MapData};
 use overlay::flows::FlowEntry;
+use overlay_abi::map;
 use overlay_abi::services::{Flow, FlowKey, scope};
-use overlay_abi::{ABI_VERSION, map};
+use overlay_harness::pinned_maps;
 use overlayd::kernel::bpf::DataPath;
 
 use crate::netns::Bpffs;
@@ -24,7 +25,7 @@ fn key(port: u16) -> FlowKey {
 fn each_flow_is_listed_once_and_only_selected_flows_end() {
     let bpffs = Bpffs::new();
     let data_path = DataPath::open(&bpffs.dir(), FLOW_COUNT.into()).unwrap();
-    let path = bpffs.dir().join(format!("v{ABI_VERSION}/maps/{}", map::FLOWS));
+    let path = pinned_maps(&bpffs.dir()).join(map::FLOWS);
     let flows = Map::HashMap(MapData::from_pin(path).unwrap());
     let mut flows: HashMap<_, FlowKey, Flow> = HashMap::try_from(flows).unwrap();
     let observer = data_path.observer();

@@ -11,8 +11,9 @@ use overlay::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, NodeEntry, PortEntry, PortKey, ServiceAction,
     ServiceEntry, ServiceTables, TableAction, TablesByFamily, VipEntry,
 };
+use overlay_abi::map;
 use overlay_abi::services::MaglevElement;
-use overlay_abi::{ABI_VERSION, map};
+use overlay_harness::pinned_maps;
 
 use crate::lab;
 use crate::netns::Bpffs;
@@ -172,7 +173,7 @@ fn a_maglev_table_is_written_only_to_its_region() {
 
 /// Reads all slots, as a program does.
 fn read_maglev(dir: &Path) -> Vec<u16> {
-    let map = MapData::from_pin(dir.join(format!("v{ABI_VERSION}/maps")).join(map::MAGLEV)).unwrap();
+    let map = MapData::from_pin(pinned_maps(dir).join(map::MAGLEV)).unwrap();
     let array: Array<_, MaglevElement> = Map::Array(map).try_into().unwrap();
     array.iter().flat_map(|slots| slots.unwrap()).collect()
 }

@@ -10,11 +10,11 @@ use aya::maps::MapInfo;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use overlay::api::ServiceRow;
 use overlay::model::Protocol;
-use overlay_abi::{ABI_VERSION, map};
+use overlay_abi::map;
 use overlay_harness::client::{ExpectedSource, ask_often};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::socket::{bind_udp, listen, retry_on_eintr};
-use overlay_harness::{Lab, Netns, Node, eventually};
+use overlay_harness::{Lab, Netns, Node, eventually, pinned_maps};
 
 use crate::mesh::{
     Hook, TARGET_PORT, attach_backend, cluster_with_client, create_service, create_service_expecting,
@@ -47,7 +47,7 @@ fn connections_survive_a_change_of_max_flows() {
 }
 
 pub(crate) fn flow_table_size(node: &Node) -> Result<u32> {
-    let queue = node.bpf_dir().join(format!("v{ABI_VERSION}/maps/{}", map::FLOW_QUEUE));
+    let queue = pinned_maps(&node.bpf_dir()).join(map::FLOW_QUEUE);
     Ok(MapInfo::from_pin(queue)?.max_entries())
 }
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapInfo;
 use aya::programs::{ProgramInfo, loaded_programs};
-use overlay_abi::{ABI_VERSION, map};
+use overlay_abi::map;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::probe::{TcpProbe, UdpProbe};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, who_answers};
-use overlay_harness::{Capture, Lab, Topology, capture, eventually};
+use overlay_harness::{Capture, Lab, Topology, capture, eventually, pinned_maps};
 
 /// Ping, UDP and TCP work between nodes, and fail when a packet is too large or a link is down.
 #[test]
@@ -156,8 +156,7 @@ fn a_lab_gets_the_verified_programs_of_an_earlier_one() {
             let [node] = lab.nodes();
             let earlier: Vec<_> = loaded_programs().flatten().map(|program| program.id()).collect();
             node.start()?;
-            let map =
-                MapInfo::from_pin(node.bpf_dir().join(format!("v{ABI_VERSION}/maps/{}", map::NODE)))?.id();
+            let map = MapInfo::from_pin(pinned_maps(&node.bpf_dir()).join(map::NODE))?.id();
             let is_own = |program: &ProgramInfo| {
                 program.map_ids().ok().flatten().is_some_and(|maps| maps.contains(&map))
             };

@@ -8,10 +8,10 @@ use aya::maps::{Array, Map, MapData};
 use overlay::lb::{BackendSlot, MaglevTable, Slot as _};
 use overlay::model::{EndpointId, Protocol};
 use overlay::reconcile::tables::{Lookups, PortKey, ServiceTables};
+use overlay_abi::map;
 use overlay_abi::services::{MaglevElement, SLOTS_PER_ELEMENT};
-use overlay_abi::{ABI_VERSION, map};
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, LabEndpoint, Node, Topology, eventually};
+use overlay_harness::{Lab, LabEndpoint, Node, Topology, eventually, pinned_maps};
 use overlayd::kernel::bpf::DataPath;
 
 use crate::steps::{TIMEOUT, create_network};
@@ -105,7 +105,7 @@ struct ServiceMaps {
 impl ServiceMaps {
     fn of(node: &Node) -> Result<Self> {
         let tables = DataPath::open(&node.bpf_dir(), map::MIN_FLOWS)?.observe_services()?;
-        let pin = node.bpf_dir().join(format!("v{ABI_VERSION}/maps")).join(map::MAGLEV);
+        let pin = pinned_maps(&node.bpf_dir()).join(map::MAGLEV);
         let array: Array<_, MaglevElement> = Map::Array(MapData::from_pin(pin)?).try_into()?;
         let in_use: BTreeSet<MaglevTable> = tables.maglev().collect();
         let shares = in_use.into_iter().map(|table| Ok((table, shares(&array, table)?)));

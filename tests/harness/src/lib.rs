@@ -71,6 +71,6 @@ pub use release::release;
 pub use server::EchoServer;
 pub use sweep::sweep;
 pub use tunnel::Tunnel;
-pub use verified::Verified;
+pub use verified::{Verified, pinned_maps};
 pub use wait::eventually;
 pub use world::World;

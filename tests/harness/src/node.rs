@@ -135,7 +135,7 @@ impl Node {
     fn can_reuse_programs(&self) -> bool {
         self.reuses_programs
             && self.verified.get().is_none()
-            && !verified::pins(&self.bpf_dir()).exists()
+            && !verified::pinned_maps(&self.bpf_dir()).exists()
             && std::fs::read_to_string(self.config()).is_ok_and(|config| config.contains(SMALL_FLOW_TABLE))
     }
 

@@ -31,7 +31,7 @@ impl Verified {
     /// # Errors
     /// A map is not pinned there.
     pub fn hold(bpf_dir: &Path) -> Result<Self> {
-        let pins = pins(bpf_dir);
+        let pins = pinned_maps(bpf_dir);
         let open = |name| Ok((name, MapData::from_pin(pins.join(name)).context(name)?));
         let pinned: Vec<_> = map::ALL.into_iter().map(open).collect::<Result<_>>()?;
         let node = MapInfo::from_pin(pins.join(map::NODE))?.id();
@@ -65,7 +65,7 @@ impl Verified {
     /// `bpf_dir` is not on a bpffs, or has such pins already.
     pub fn reuse(bpf_dir: &Path) -> Result<Option<Self>> {
         let Some(verified) = spare().pop() else { return Ok(None) };
-        let pins = pins(bpf_dir);
+        let pins = pinned_maps(bpf_dir);
         std::fs::create_dir_all(&pins)?;
         for (name, map) in &verified.pinned {
             map.pin(pins.join(name)).context(*name)?;
@@ -84,8 +84,8 @@ impl Verified {
     }
 }
 
-/// The folder of the pinned maps.
-pub(crate) fn pins(bpf_dir: &Path) -> PathBuf {
+/// The folder below `bpf_dir` in which this build pins its maps.
+pub fn pinned_maps(bpf_dir: &Path) -> PathBuf {
     bpf_dir.join(format!("v{ABI_VERSION}/maps"))
 }
 
