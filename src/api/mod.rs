@@ -78,6 +78,9 @@ pub const API_VERSION: &str = "v1";
 /// before the request.
 pub const STALE_HEADER: &str = "overlay-stale";
 
+/// The response header that says that the cluster's level has risen during a change. Its value is a warning for users.
+pub const RISE_HEADER: &str = "overlay-level-rise";
+
 /// Creates a network, which is available on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "NetworkCreateBody")]

@@ -23,7 +23,8 @@ Later versions add routes, fields and values, and remove none. A request's body 
 empty body stands for `{}`.
 
 If the node cannot reach the managers, it answers `GET` with what it last knew, and gives the reason in the header \
-`overlay-stale`.";
+`overlay-stale`. If a change raises the level of the cluster, the header `overlay-level-rise` has a warning; \
+`/v1/apply` has it in `warnings`.";
 
 const REFERENCE: &str = "A name, an id, or the start of an id. An endpoint may also be `network/name`, with `%2F` for the \
 slash.";

@@ -7,10 +7,11 @@ use overlay::api::{ApiError, Applied, Apply, ErrorCode};
 use overlay::declared::Members;
 use overlay::intent::{Batch, Command};
 use overlay::manifest::{self, Manifest, Plan};
-use overlay::model::{Level, Publish};
+use overlay::model::Publish;
 use overlay::removal::Keep;
 use tokio::task::spawn_blocking;
 
+use super::level::warning_of_rise;
 use super::{ApiResult, Body, Context, Json, consistency, networks, parse, ports};
 use crate::error::internal;
 use crate::intent_follower::ProposeError;
@@ -112,12 +113,4 @@ async fn check_on_nodes(
     plan.warnings.sort();
     plan.warnings.dedup();
     Ok(())
-}
-
-fn warning_of_rise(present: Level, needed: Level) -> Option<String> {
-    (present < needed).then(|| {
-        format!(
-            "this raises the cluster to level {needed}: its nodes cannot go back to a version of level {present}"
-        )
-    })
 }

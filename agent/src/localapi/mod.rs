@@ -17,6 +17,7 @@ mod entering;
 mod events;
 mod first_join;
 mod flows;
+mod level;
 mod managers;
 mod manifests;
 mod membership_check;
@@ -316,7 +317,6 @@ fn router(context: Context) -> Router {
         .route("/v1/local/networks", get(networks::list_local))
         .route("/v1/local/prepare-shutdown", post(nodes::prepare_shutdown))
         .route("/v1/local/rotate-key", post(encryption::rotate_key))
-        .route("/v1/apply", post(manifests::apply))
         .route("/v1/backends/{reference}", post(services::drain))
         .route("/v1/confirm", post(services::confirm))
         .route("/v1/stats", get(stats::all))
@@ -328,6 +328,9 @@ fn router(context: Context) -> Router {
         .merge(flow_routes)
         .route("/v1/flows/flush", post(flows::flush))
         .merge(intent_routes)
+        .route_layer(from_fn_with_state(context.clone(), level::tell_of_rise))
+        // Its response has the warning of a rise, also in a dry run.
+        .route("/v1/apply", post(manifests::apply))
         // The audit log reads the bodies first, and limits their size.
         .layer(DefaultBodyLimit::disable())
         .fallback(no_such_path)

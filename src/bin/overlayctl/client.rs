@@ -6,12 +6,13 @@ mod lines;
 mod upgrade;
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay::api::{API_VERSION, ApiError, STALE_HEADER};
+use overlay::api::{API_VERSION, ApiError, RISE_HEADER, STALE_HEADER};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,18 +28,21 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time without a response, a watchful client checks whether the agent is frozen. The check may take twice as long.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2500);
 
+/// Texts for users, by the header that has brought them.
+type Warnings = BTreeMap<&'static str, String>;
+
 /// A client of the agent that listens on one socket.
 pub(crate) struct Client {
     socket: PathBuf,
     timeout: Duration,
     is_watchful: bool,
-    stale: RefCell<Option<String>>,
+    warnings: RefCell<Warnings>,
 }
 
 impl Client {
     /// Creates a client for the agent at `socket`. Each request opens its own connection.
     pub(crate) fn new(socket: &Path) -> Self {
-        Self { socket: socket.to_owned(), timeout: TIMEOUT, is_watchful: false, stale: RefCell::default() }
+        Self { socket: socket.to_owned(), timeout: TIMEOUT, is_watchful: false, warnings: RefCell::default() }
     }
 
     /// Creates a client of the same agent with another timeout, which is at least one millisecond.
@@ -56,9 +60,9 @@ impl Client {
         Self { is_watchful: true, ..self.with_timeout(self.timeout) }
     }
 
-    /// The reason why a response was possibly outdated, if any response was.
-    pub(crate) fn stale(&self) -> Option<String> {
-        self.stale.borrow().clone()
+    /// What the headers of the responses have warned of.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.warnings.borrow().values().cloned().collect()
     }
 
     /// Sends a GET request. `path` is a list of segments below the API's version.
@@ -116,10 +120,8 @@ impl Client {
 
     /// Returns the body of a response, or the error that it has.
     fn body_of<'a>(&self, method: &str, path: &[&str], response: &'a [u8]) -> Result<&'a [u8], Error> {
-        let HttpResponse { status, body, stale } = decode(response)?;
-        if stale.is_some() {
-            self.stale.replace(stale);
-        }
+        let HttpResponse { status, body, warnings } = decode(response)?;
+        self.warnings.borrow_mut().extend(warnings);
         if !(200..300).contains(&status) {
             return Err(serde_json::from_slice::<ApiError>(body).map_or_else(
                 |_| Error::InvalidResponse {
@@ -213,8 +215,7 @@ fn target(path: &[&str]) -> String {
 struct HttpResponse<'a> {
     status: u16,
     body: &'a [u8],
-    /// The reason why the response is possibly outdated, if it is.
-    stale: Option<String>,
+    warnings: Warnings,
 }
 
 fn decode(response: &[u8]) -> Result<HttpResponse<'_>, Error> {
@@ -236,7 +237,10 @@ fn decode(response: &[u8]) -> Result<HttpResponse<'_>, Error> {
     if content_length.is_some_and(|expected| body.len() < expected) {
         return Err(truncated);
     }
-    Ok(HttpResponse { status, body, stale: header(STALE_HEADER) })
+    let warnings = [(STALE_HEADER, "this data may be outdated: "), (RISE_HEADER, "")]
+        .into_iter()
+        .filter_map(|(name, start)| Some((name, format!("{start}{}", header(name)?))));
+    Ok(HttpResponse { status, body, warnings: warnings.collect() })
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ fn a_worker_gets_no_secrets_and_publishes_only_the_allowed_ports() {
         allow("all")?;
         ensure!(manager.status()?.level == Some(Level::BASE), "a change of nothing has raised the level");
         expect_error(manager, &["cluster", "update", "--worker-ports", "80,,90"], &["hint"])?;
-        allow("8000-8099,80")?;
+        let warning = manager.ctl_stderr(&["cluster", "update", "--worker-ports", "8000-8099,80"])?;
+        ensure!(warning.contains("raises the cluster to level 4"), "{warning}");
         eventually("the worker shows the limit", TIMEOUT, || {
             let status = worker.ctl(&["status"])?;
             ensure!(status.contains("may publish these ports: 80,8000-8099"), "{status}");

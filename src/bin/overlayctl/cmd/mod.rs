@@ -42,9 +42,7 @@ use crate::error::Error;
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     let client = Client::new(&cli.socket);
     let result = dispatch(&client, &cli.command, out, progress);
-    if let Some(cause) = client.stale() {
-        writeln!(progress, "warning: this data may be outdated: {cause}")?;
-    }
+    service::warn(&client.warnings(), progress)?;
     result
 }
 
