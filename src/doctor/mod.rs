@@ -14,6 +14,7 @@
 //! | `symptoms` | merges the symptoms that several nodes have |
 //! | `settings` | finds full subnets and devices with a small MTU |
 //! | `constraints` | finds endpoints that are ignored because of a constraint |
+//! | `versions` | finds agents that do not support the cluster's level |
 //! | `text` | names, lists and limits for texts |
 //!
 //! [`Report`]: crate::facts::Report
@@ -32,6 +33,7 @@ mod symptoms;
 #[cfg(test)]
 mod tests;
 mod text;
+mod versions;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +55,7 @@ use crate::model::NodeId;
 pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     let mut of_settings = settings::findings(examination);
     of_settings.extend(constraints::findings(examination));
+    of_settings.extend(versions::finding(examination));
     explain(examination, &absent::find(examination), of_settings)
 }
 

@@ -7,7 +7,7 @@ use crate::api::DockerStatus;
 use crate::doctor::{Certificate, Depth, Disk, History, HostObservation, Usage, diagnose_without_agent};
 use crate::facts::{Knock, Path, Report, Symptom};
 use crate::fixtures::{fact, node_id};
-use crate::model::Severity;
+use crate::model::{Level, Severity};
 
 const GIB: u64 = 1 << 30;
 
@@ -88,6 +88,19 @@ fn a_lost_manager_is_one_finding_and_not_one_for_each_worker() {
     let cluster = cluster.with_paths(|_, to| to == 1, |path| path.api = Knock::Silent);
     assert_eq!(cluster.named(), ["api_port_blocked 1"]);
     assert!(cluster.findings()[0].affected.contains("changes to networks and services do not arrive"));
+}
+
+#[test]
+fn an_agent_below_the_clusters_level_is_named_while_it_runs() {
+    let mut cluster = Cluster::healthy(3);
+    cluster.intent.cluster.as_mut().unwrap().level = Level::THIRD;
+    for upgraded in [1, 3] {
+        let fact = cluster.view.node_view_mut(node_id(upgraded)).fact.as_mut().unwrap();
+        fact.version = Level::version_of_build("1a2b3c4");
+    }
+    assert_eq!(cluster.named(), ["agent_too_old 2"]);
+    cluster.alive.remove(&node_id(2));
+    assert_eq!(cluster.named(), [""; 0]);
 }
 
 #[test]

@@ -39,10 +39,15 @@ fn only_a_manifest_that_changes_something_ends_the_way_back() {
         ensure!(n1.ctl_stderr(&["apply", "-f", &file])?.contains("raises the cluster to level 3"));
         n2.network("b")?;
         // 98b5dfd starts with a state directory of any format. Going back by mistake must lose nothing.
-        for node in [n2, n1] {
+        for (node, other) in [(n2, n1), (n1, n2)] {
             node.stop()?;
             node.install(old.clone());
             node.start()?;
+            eventually("the other node names the agent", READY_TIMEOUT, || {
+                let nodes = other.ctl(&["node", "ls"])?;
+                ensure!(nodes.contains("Faulty (agent too old)"), "{nodes}");
+                Ok(())
+            })?;
             restart(node, &new)?;
             eventually("the node is at level 3 again", READY_TIMEOUT, || {
                 ensure!(node.status()?.level == Some(Level::THIRD));
