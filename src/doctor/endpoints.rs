@@ -12,7 +12,7 @@ use crate::facts::Symptom;
 use crate::health::{Checks, Probe};
 use crate::intent::Intent;
 use crate::model::{
-    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, Protocol, Service, Severity,
+    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service, Severity,
 };
 
 /// A backend that has just started may take this many seconds to open its ports in the right order.
@@ -64,16 +64,17 @@ pub struct Listener {
 }
 
 impl EndpointObservation {
-    /// What is wrong with the endpoint: the first of the worst faults on a packet's way to its program. `now` is in seconds since the Unix epoch.
-    pub fn symptom(&self, intent: &Intent, endpoint: &Endpoint, now: u64) -> Option<Symptom> {
+    /// What is wrong with an endpoint of the node `me`: the first of the worst faults on a packet's way to its program.
+    /// `now` is in seconds since the Unix epoch.
+    pub fn symptom(&self, intent: &Intent, me: NodeId, endpoint: &Endpoint, now: u64) -> Option<Symptom> {
         let network = intent.networks.get(&endpoint.network)?;
         let found = match self {
             Self::Missing(netns) => Some(missing(netns)),
-            Self::Present { interface, listeners } => interface
-                .symptom(network, endpoint)
-                .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
+            Self::Present { interface, listeners } => rejected(intent, me, network, endpoint)
                 .into_iter()
-                .chain(of_backend(intent, endpoint, listeners, now))
+                .chain(interface.symptom(network, endpoint))
+                .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
+                .chain(of_backend(intent, me, endpoint, listeners, now))
                 .min_by_key(|symptom| Reverse(symptom.severity)),
         };
         found.map(|symptom| Symptom { endpoints: vec![endpoint.name.to_string()], ..symptom })
@@ -99,6 +100,21 @@ fn missing(netns: &str) -> Symptom {
         evidence: vec![format!("{netns} does not exist")],
         ..symptom("namespace_missing", Severity::Warning, texts)
     }
+}
+
+/// Only the endpoint's own node looks: another one may hear of an endpoint before it hears of the grant.
+fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {
+    // A host that is no member has a symptom of its own.
+    let claim = intent.ungranted_claims(me, endpoint).next().filter(|_| intent.nodes.contains_key(&me))?;
+    let texts = [
+        "an endpoint has an address that is reserved, or that the managers have not granted",
+        &format!("the other nodes ignore that container in {}", network.name),
+        "restart the container, or detach the endpoint and attach it again, without that address",
+    ];
+    Some(Symptom {
+        evidence: vec![format!("{} has {claim}", endpoint.name)],
+        ..symptom("endpoint_rejected", Severity::Error, texts)
+    })
 }
 
 impl Interface {
@@ -136,14 +152,21 @@ impl Interface {
     }
 }
 
-fn of_backend(intent: &Intent, endpoint: &Endpoint, listeners: &[Listener], now: u64) -> Option<Symptom> {
+fn of_backend(
+    intent: &Intent,
+    me: NodeId,
+    endpoint: &Endpoint,
+    listeners: &[Listener],
+    now: u64,
+) -> Option<Symptom> {
     let membership = endpoint.service.as_ref().filter(|membership| membership.primary.is_none())?;
     let service = intent.service_named(&membership.service).filter(|service| service.is_backend(endpoint))?;
     let container = endpoint.container_info.as_ref();
     let health = membership.health.as_ref();
     let starts_since =
         health.filter(|health| health.state == HealthState::Starting).map(|health| health.since);
-    if container.is_some_and(|it| it.state == ContainerState::Stopping)
+    if !intent.is_active(service, endpoint.id, me)
+        || container.is_some_and(|it| it.state == ContainerState::Stopping)
         || starts_since.is_some_and(|since| now < since + START_GRACE)
     {
         return None;

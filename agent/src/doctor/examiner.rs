@@ -132,9 +132,11 @@ impl Examiner {
         );
         (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
         let (mut symptoms, now) = (host.symptoms(), clock::unix_seconds());
-        if let Some(intent) = state.member.as_ref().map(|member| member.intent()) {
+        if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
             symptoms.extend(
-                endpoints.iter().filter_map(|(it, observed)| observed.symptom(&intent, &it.endpoint, now)),
+                endpoints
+                    .iter()
+                    .filter_map(|(it, observed)| observed.symptom(&intent, me, &it.endpoint, now)),
             );
         }
         self.history.record(Report { symptoms, paths }, depth, now);

@@ -2,9 +2,11 @@
 
 use super::NOW;
 use crate::doctor::{EndpointObservation, Interface, Listener};
-use crate::fixtures::{attachment, cluster, create, create_service, network, service};
-use crate::intent::Intent;
-use crate::model::{Endpoint, Health, HealthState, Protocol, ServiceMembership, Weight};
+use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node_id, service};
+use crate::intent::{Command, GrantBlock, Intent};
+use crate::model::{
+    Availability, Endpoint, EndpointId, Health, HealthState, Protocol, ServiceMembership, Weight,
+};
 
 /// A backend of a service whose targets are TCP port 80 and UDP port 53.
 fn backend() -> (Intent, Endpoint) {
@@ -13,7 +15,11 @@ fn backend() -> (Intent, Endpoint) {
     let ports = ["8080:80", "5353:53/udp"].map(|port| port.parse().unwrap());
     let web = service(&mut intent, create_service(1, "web", &[1], &ports)).unwrap();
     let service = Some(ServiceMembership::new(web.name, Weight::default()));
-    (intent, Endpoint { service, ..attachment(1, &blue, [10, 1, 0, 9]).endpoint })
+    let (node, subnet, address) = (node_id(1), blue.subnets[0].net, [10, 1, 0, 9].into());
+    let grant = GrantBlock { network: blue.id, node, subnet, address: Some(address) };
+    apply(&mut intent, &Command::GrantBlock(grant)).unwrap();
+    let (id, mac) = (EndpointId::new([1; 16], blue.id, address), blue.derived_mac(address).unwrap());
+    (intent, Endpoint { id, mac, service, ..attachment(1, &blue, [10, 1, 0, 9]).endpoint })
 }
 
 fn intact() -> Interface {
@@ -30,7 +36,8 @@ fn symptom(interface: Interface, tcp: &[&str], udp: &[&str], health: Option<Heal
         Vec::from_iter(sockets.map(|socket| Listener { protocol, address: socket.ip(), port: socket.port() }))
     };
     let listeners = [of(Protocol::Tcp, tcp), of(Protocol::Udp, udp)].concat();
-    let found = EndpointObservation::Present { interface, listeners }.symptom(&intent, &endpoint, NOW);
+    let found =
+        EndpointObservation::Present { interface, listeners }.symptom(&intent, node_id(1), &endpoint, NOW);
     found.map(|symptom| format!("{}: {}", symptom.kind, symptom.text)).unwrap_or_default()
 }
 
@@ -73,4 +80,33 @@ fn a_broken_interface_explains_the_failed_checks() {
     ] {
         assert!(symptom(interface, &[], &[], Some(unhealthy.clone())).starts_with(kind));
     }
+}
+
+/// The kind of the symptom of an endpoint on node 1 in which nothing listens.
+fn kind_without_program(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
+    let observed = EndpointObservation::Present { interface: intact(), listeners: Vec::new() };
+    Some(observed.symptom(intent, node_id(1), endpoint, NOW)?.kind)
+}
+
+#[test]
+fn a_drained_backend_may_stop_its_program() {
+    let (mut intent, endpoint) = backend();
+    assert_eq!(kind_without_program(&intent, &endpoint).unwrap(), "backend_unhealthy");
+    let mut with_drained_node = intent.clone();
+    with_drained_node.nodes.get_mut(&node_id(1)).unwrap().availability = Availability::Drain;
+    assert_eq!(kind_without_program(&with_drained_node, &endpoint), None);
+    let service = *intent.services.keys().next().unwrap();
+    apply(&mut intent, &Command::DrainBackend { service, endpoint: endpoint.id, since: Some(NOW) }).unwrap();
+    assert_eq!(kind_without_program(&intent, &endpoint), None);
+}
+
+#[test]
+fn a_node_names_its_endpoints_that_the_others_reject() {
+    let (mut intent, endpoint) = backend();
+    let reserved = Endpoint { mac: "06:6f:01:02:03:04".parse().unwrap(), ..endpoint.clone() };
+    assert_eq!(kind_without_program(&intent, &reserved).unwrap(), "endpoint_rejected");
+    intent.grants.clear();
+    assert_eq!(kind_without_program(&intent, &endpoint).unwrap(), "endpoint_rejected");
+    intent.nodes.clear();
+    assert_eq!(kind_without_program(&intent, &endpoint), None);
 }
