@@ -75,6 +75,9 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     constraints::recover_labels(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
+    if intent.level() > old.level().max(Level::BASE) {
+        report.recovered.push(format!("level {}, which older versions do not support", intent.level()));
+    }
     // The setting may need a higher level than the old intent has, and a worker may have invented it.
     if sources.best().worker_ports() != old.worker_ports() {
         report.unrecovered.push(format!(

@@ -256,6 +256,7 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     forged.version += 1;
     let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later), (4, &forged)]);
     assert_eq!((intent.level(), &intent.nodes), (Level::FOURTH, &later.nodes));
+    assert!(report.recovered.iter().any(|it| it.starts_with("level 4")), "{report:?}");
     assert!(report.unrecovered.iter().any(|it| it.starts_with("the labels of node host-4")), "{report:?}");
 
     // One word does not lock out the nodes that do not support the level.
