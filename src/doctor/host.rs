@@ -222,7 +222,7 @@ impl HostObservation {
             (Severity::Warning, "containers may wait seconds for names outside the cluster")
         };
         let text = format!("the host's resolver {} does not answer", list(&dead));
-        let hint = "start that resolver, or name another one in the host's /etc/resolv.conf";
+        let hint = "start that resolver, or name another one in /etc/resolv.conf, or in the file of the setting resolv_conf";
         let evidence = dead.iter().map(|address| format!("no reply from {address} to a DNS query"));
         shown_by(evidence, symptom("resolver_dead", severity, [&text, affected, hint]))
     }

@@ -194,7 +194,9 @@ impl StreamWriter {
 pub(super) enum StreamError {
     #[error("the manager's intent is larger than {MAX_RESPONSE} bytes")]
     TooLarge,
-    #[error("the manager's intent is malformed: {0}")]
+    #[error(
+        "the manager's intent is malformed: {0}; if it runs the release 3b8f79e, upgrade all nodes together"
+    )]
     Malformed(#[from] serde_json::Error),
     #[error("the manager sent a change to another intent than the one that it sent before: {0}")]
     Gap(#[from] WrongBase),
