@@ -18,16 +18,19 @@ use rustls::{AlertDescription, ClientConfig};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::exclusion::Exclusion;
-use super::wire::{MAX_RESPONSE, REQUEST_TIMEOUT, UNKNOWN_NODE};
+use super::wire::{HEADER_TIMEOUT, MAX_RESPONSE, REQUEST_TIMEOUT, UNKNOWN_NODE};
 use crate::identity::{ForeignCluster, manager_name, peer_node};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The kernel still accepts TCP connections for a process that is stopped, so the handshake needs a timeout of its own.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long an idle connection is used again. A request that crosses the server's closing would have an unknown outcome, so
+/// this leaves time for a slow round trip.
+const MAX_IDLE_TIME: Duration = HEADER_TIMEOUT.saturating_sub(Duration::from_secs(2));
 
 /// Why a request has no result.
 #[derive(Debug, thiserror::Error)]
@@ -105,6 +108,8 @@ pub(crate) struct Connection {
     addr: SocketAddr,
     node: Option<NodeId>,
     tls: Arc<ClientConfig>,
+    /// When the handshake ended, or the last response began.
+    last_heard: Instant,
 }
 
 impl Connection {
@@ -141,7 +146,7 @@ impl Connection {
             .map_err(ClientError::connection_lost)?;
         // This task ends when the sender and the response's body are dropped. Whoever reads the body gets its errors.
         tokio::spawn(connection);
-        Ok(Self { sender, addr, node, tls: Arc::clone(tls) })
+        Ok(Self { sender, addr, node, tls: Arc::clone(tls), last_heard: Instant::now() })
     }
 
     /// The server's address.
@@ -154,10 +159,10 @@ impl Connection {
         self.node
     }
 
-    /// Whether the connection is open and uses these TLS settings. Settings change when a certificate is renewed or a
-    /// node is removed.
+    /// Whether the connection stays open for another request, and uses these TLS settings. Settings change when a
+    /// certificate is renewed or a node is removed.
     pub(crate) fn is_usable(&self, tls: &Arc<ClientConfig>) -> bool {
-        !self.sender.is_closed() && Arc::ptr_eq(&self.tls, tls)
+        !self.sender.is_closed() && self.last_heard.elapsed() < MAX_IDLE_TIME && Arc::ptr_eq(&self.tls, tls)
     }
 
     /// Posts a request, and reads the response. [`overlay::codec`] encodes both bodies.
@@ -196,6 +201,7 @@ impl Connection {
             .map_err(|error| ClientError::NotSent(error.to_string()))?;
         self.sender.ready().await.map_err(|error| ClientError::NotSent(error.to_string()))?;
         let response = self.sender.send_request(request).await.map_err(request_failed)?;
+        self.last_heard = Instant::now();
         let status = response.status();
         match status {
             StatusCode::OK => return Ok(response),

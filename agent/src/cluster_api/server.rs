@@ -25,6 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::access::{Requester, Routes};
+use super::wire::HEADER_TIMEOUT;
 use crate::identity::{ClientCertificate, Credentials, NodeCertificate};
 use crate::limits::connections::{ConnectionLimit, ConnectionPermit, PermitHolder};
 use crate::limits::rates::{RateLimits, RejectReason};
@@ -36,7 +37,6 @@ const MAX_MEMBER_CONNECTIONS: usize = 2048;
 /// The most connections of clients that have not presented a certificate. A handshake takes some milliseconds.
 const MAX_UNAUTHENTICATED_CONNECTIONS: usize = 512;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of a connection's read buffer, in bytes. A request's headers must fit into it.
 const READ_BUFFER: usize = 64 << 10;
 /// How long a client may leave data unacknowledged (`TCP_USER_TIMEOUT`).

@@ -66,6 +66,8 @@ pub(crate) const TIME: &str = "/v1/time";
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// A follower that has received nothing for this long gives up its manager. It is the time of three keepalives.
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a server waits for a request's headers. It also closes a connection that is idle for this time.
+pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request may take, from the first byte of its body to the response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 

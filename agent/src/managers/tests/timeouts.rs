@@ -7,9 +7,9 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::cluster_api::client::get;
+use crate::cluster_api::client::{Connection, get};
 use crate::cluster_api::wire::WATCH;
-use crate::identity::ClientCertificate;
+use crate::identity::{ClientCertificate, manager_name};
 
 #[tokio::test]
 async fn a_manager_sends_keepalives_while_nothing_changes() {
@@ -20,6 +20,17 @@ async fn a_manager_sends_keepalives_while_nothing_changes() {
     assert_eq!(whole_intent(&first), **manager.log.watch().borrow());
     tokio::time::pause();
     assert_eq!(body.frame().await.unwrap().unwrap().into_data().unwrap(), Bytes::from_static(b"\n"));
+}
+
+#[tokio::test]
+async fn a_connection_is_not_used_again_just_before_the_server_closes_it() {
+    let manager = Manager::start().await;
+    let tls = manager.cluster.identity.client_config().unwrap();
+    let connection = Connection::open(manager.addr(), &tls, manager_name()).await.unwrap();
+    tokio::time::pause();
+    assert!(connection.is_usable(&tls));
+    tokio::time::advance(Duration::from_secs(4)).await;
+    assert!(!connection.is_usable(&tls));
 }
 
 #[tokio::test]
