@@ -1,11 +1,10 @@
 //! Golden packets for the echo on the data port, with which nodes check that VXLAN packets reach their peers. They
 //! cover requests, replies, and senders that get no reply.
 
-use aya::maps::{HashMap, Map, MapData};
+use aya::maps::{HashMap, MapData};
 use overlay::reconcile::tables::Program;
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES};
 use overlay_abi::{DropReason, VtepKey, mark_to_route};
-use overlay_harness::pinned_maps;
 use overlay_packet::Address;
 
 use crate::frames::{IpPacket, Mac, ethernet, frame, vxlan};
@@ -40,12 +39,6 @@ fn from_vtep(from: u8, v6: bool, payload: &[u8]) -> Vec<u8> {
 
 fn case(name: &'static str, packet: Vec<u8>, expect: Expect) -> Case {
     Case::new(name, "under0", packet, expect)
-}
-
-/// The map in which the agent finds, for each peer, when the latest request was sent that the peer replied to.
-fn replies(node: &TestNode, map: &str) -> HashMap<MapData, VtepKey, u64> {
-    let path = pinned_maps(&node.bpffs.dir()).join(map);
-    HashMap::try_from(Map::HashMap(MapData::from_pin(path).unwrap())).unwrap()
 }
 
 fn key(from: u8, v6: bool) -> VtepKey {
@@ -85,7 +78,8 @@ fn a_reply_is_stored_only_for_peers_that_the_agent_probes() {
         let direct = from_vtep(1, v6, &echo_from(key(2, v6).address, DIRECT_REPLY, ID, 0));
         let direct = case("direct reply", direct, Expect::Pass);
         for (reply, map) in [(reply, ECHO_REPLIES), (direct, DIRECT_REPLIES)] {
-            let mut replies = replies(&node, map);
+            // Here the agent finds, for each peer, when the latest request was sent that the peer replied to.
+            let mut replies = node.open_map(map);
             check_replies(&mut node, &mut replies, &reply, key(2, v6));
         }
     }

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapData;
 use overlay_abi::ABI_VERSION;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Node, Topology, binaries, command};
+use overlay_harness::{Lab, Node, Topology, binaries, command, pinned_maps};
 
 const MIGRATION_FILES: [&str; 4] =
     ["overlay.redb.format-1", "raft.redb.format-12", "overlay.redb.partial", "raft.redb.partial"];
@@ -44,7 +44,7 @@ fn files_and_pins_of_others_stay_and_are_named() {
 
         node.stop()?;
         create_files(&state, &MIGRATION_FILES)?;
-        let map = MapData::from_pin(bpf.join(format!("v{ABI_VERSION}/maps/FDB")))?;
+        let map = MapData::from_pin(pinned_maps(&bpf).join("FDB"))?;
         let beside_ours = format!("v{ABI_VERSION}/maps/THEIRS");
         let foreign = ["links/theirs:eth0", "pin", "tc/globals/FDB", "v2/maps/THEIRS", &beside_ours];
         let earlier_release = ["links/tc_local:lo", "v3/maps/FDB", "v3/maps/VTEPS", "v3/maps/SOURCES"];
