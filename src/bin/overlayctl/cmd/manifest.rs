@@ -7,7 +7,7 @@ use overlay::manifest;
 use overlay::yaml::MAX_FILE_BYTES;
 
 use super::existing::objects;
-use super::{input, network, service};
+use super::{input, network, service, warn};
 use crate::args::{ApplyArgs, ExportArgs, StatusFormat};
 use crate::client::Client;
 use crate::error::Error;
@@ -25,7 +25,7 @@ pub(super) fn apply(
     manifest::read(&file, &content)?;
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
     let applied: Applied = client.post(&["apply"], &request)?;
-    service::warn(&applied.warnings, progress)?;
+    warn(&applied.warnings, progress)?;
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
         service::warn_of_ignored(client, progress)?;
     }

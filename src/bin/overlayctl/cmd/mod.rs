@@ -42,7 +42,7 @@ use crate::error::Error;
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     let client = Client::new(&cli.socket);
     let result = dispatch(&client, &cli.command, out, progress);
-    service::warn(&client.warnings(), progress)?;
+    warn(&client.warnings(), progress)?;
     result
 }
 
@@ -106,6 +106,13 @@ fn dispatch(
         Command::ConvertStack(args) => convert_stack::convert_stack(args, out, progress),
         Command::Completion(args) => completion::completion(args, out),
     }
+}
+
+fn warn(warnings: &[String], progress: &mut dyn Write) -> Result<(), Error> {
+    for warning in warnings {
+        writeln!(progress, "warning: {warning}")?;
+    }
+    Ok(())
 }
 
 /// Calls `request` for each of `references`, and collects the results. If the agent returns an error for one reference,

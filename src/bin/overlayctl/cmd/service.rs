@@ -11,7 +11,7 @@ use overlay::manifest;
 use overlay::model::{Service, ServiceOptions};
 
 use super::existing::{create_or_find, objects};
-use super::{confirm, for_each};
+use super::{confirm, for_each, warn};
 use crate::args::{
     DrainArgs, ListArgs, NewFormat, PsArgs, ServiceCreateArgs, ServiceUpdateArgs, ServicesArgs,
 };
@@ -112,13 +112,6 @@ pub(super) fn drain(
     let changed: IntentVersion = client.post(&["backends", &args.backend], &request)?;
     confirm::wait(client, changed, args.wait, progress)?;
     Ok(writeln!(out, "{}", args.backend)?)
-}
-
-pub(super) fn warn(warnings: &[String], progress: &mut dyn Write) -> Result<(), Error> {
-    for warning in warnings {
-        writeln!(progress, "warning: {warning}")?;
-    }
-    Ok(())
 }
 
 /// After a change of constraints or of nodes' labels: warns of the endpoints that the nodes ignore now.
