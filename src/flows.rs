@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::api::{FlowProtocol, FlowScope, FlowState};
 use crate::config::FlowTimeouts;
 use crate::lb::{BackendSlot, Generation, ServiceSlot};
 use crate::model::{EndpointId, MacAddr, ServiceId, Vni};
@@ -34,54 +35,6 @@ pub struct FlowEntry {
     pub backend: Option<(BackendSlot, Generation)>,
     /// The state of the connection.
     pub state: FlowState,
-}
-
-/// The part of the data path that uses a flow entry. In these descriptions, a local endpoint or backend is on the
-/// entry's node, and an outside client is not in an overlay network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum FlowScope {
-    /// Packets from an outside client to a published port of this node, which is the ingress node.
-    Ingress,
-    /// Replies from a local backend to an outside client.
-    Reply,
-    /// Packets from a local endpoint to a service's virtual address.
-    Vip,
-    /// Replies from a backend to a local endpoint that used the virtual address.
-    VipReply,
-    /// Replies from a backend to this ingress node, which applied SNAT to a client's packets.
-    SnatReply,
-    /// Packets from an outside client to a local backend that sees another port of the client, because the client has
-    /// another connection to it from the same port.
-    SamePort,
-}
-
-/// The protocol of a flow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum FlowProtocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
-/// The state of a connection, which determines the idle timeout of its entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum FlowState {
-    /// TCP: a SYN was sent, and there was no reply yet.
-    Syn,
-    /// TCP: the connection is established.
-    Established,
-    /// TCP: one side has sent a FIN.
-    Fin,
-    /// TCP: one side has sent a RST.
-    Rst,
-    /// UDP: there was a single packet.
-    New,
-    /// UDP: there were several packets.
-    Stream,
 }
 
 impl FlowEntry {

@@ -4,27 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::api::Counts;
 use crate::flows::Backend;
 use crate::model::ServiceId;
-
-/// The packets that clients sent to a backend. Replies are not counted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Counts {
-    /// The number of new flows.
-    pub flows: u64,
-    /// The number of packets.
-    pub packets: u64,
-    /// The number of bytes, counted from the IP header on.
-    pub bytes: u64,
-}
-
-impl std::ops::AddAssign for Counts {
-    fn add_assign(&mut self, other: Self) {
-        self.flows += other.flows;
-        self.packets += other.packets;
-        self.bytes += other.bytes;
-    }
-}
 
 /// The counters of one node, or the sum of several. Counters that are 0 may be missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

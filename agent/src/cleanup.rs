@@ -10,7 +10,7 @@ use overlay::model::Attachment;
 use overlay::reconcile::links::LinkAction;
 use overlay::tunnel::Step;
 
-use crate::error::with_hint;
+use crate::kernel::hint::with_hint;
 use crate::kernel::netlink::Netlink;
 use crate::kernel::{bpf, docker_dns, firewall, netns, wireguard};
 use crate::member::Member;

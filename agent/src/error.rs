@@ -1,5 +1,5 @@
-//! Errors that people read: errors with a hint, how the agent prints the error that ends it, and the errors that
-//! several requests of the local API share.
+//! Errors that people read: how the agent prints the error that ends it, and the errors that several requests of the
+//! local API share.
 
 use overlay::api::{ApiError, ErrorCode};
 use overlay::config::ConfigError;
@@ -7,22 +7,8 @@ use overlay::intent::Intent;
 use overlay::model::{EndpointId, Seconds};
 
 use crate::clock;
+use crate::kernel::hint::HintedError;
 use crate::store::StoreError;
-
-/// An error that tells the user what to do about it. It travels in `anyhow` chains.
-#[derive(Debug, thiserror::Error)]
-#[error("{cause}")]
-pub struct HintedError {
-    /// The cause, a sentence without a full stop.
-    pub cause: String,
-    /// What to do.
-    pub hint: String,
-}
-
-/// Makes a [`HintedError`] and wraps it for `anyhow`.
-pub fn with_hint(cause: impl Into<String>, hint: impl Into<String>) -> anyhow::Error {
-    HintedError { cause: cause.into(), hint: hint.into() }.into()
-}
 
 /// Prints `error:` with the whole chain of causes, and `hint:` if an error in the chain has one.
 pub fn print(error: &anyhow::Error) {

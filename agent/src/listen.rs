@@ -13,7 +13,7 @@ use std::time::Duration;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::error::with_hint;
+use crate::kernel::hint::with_hint;
 
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;

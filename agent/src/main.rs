@@ -132,7 +132,7 @@ fn read(file: &Path) -> anyhow::Result<Config> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let text = String::from_utf8(bytes).map_err(|error| {
         let cause = format!("cannot read {}: {error}", file.display());
-        overlayd::error::with_hint(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
+        overlayd::kernel::hint::with_hint(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
     })?;
     Config::from_toml(&text).with_context(|| format!("in {}", file.display()))
 }

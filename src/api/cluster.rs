@@ -4,8 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::intent::RecoveryReport;
-use crate::model::{HostAddress, NodeId, PortRange, Role, Seconds};
+use crate::model::{HostAddress, Node, NodeId, PortRange, Role, Seconds};
 
 /// Creates a new cluster with this node as its first manager.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,4 +201,26 @@ pub struct AddressQuery {
     /// An address of the wanted family. The default is IPv4, if the interface has it.
     #[serde(default)]
     pub peer: Option<IpAddr>,
+}
+
+/// What a recovery has found on the nodes, as texts for users.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryReport {
+    /// What the nodes had, and the backup or this manager had not.
+    pub recovered: Vec<String>,
+    /// What had been removed since, and stays removed.
+    pub removed: Vec<String>,
+    /// What could not be recovered, why, and what to do.
+    pub unrecovered: Vec<String>,
+}
+
+impl RecoveryReport {
+    /// Names a node that has joined since, and that too few witnesses know.
+    pub fn add_stranger(&mut self, node: &Node) {
+        self.unrecovered.push(format!(
+            "node {}, which has joined since: it takes two other nodes to confirm that; its endpoints keep running, but \
+             reach no other node until it has left and joined again",
+            node.display_name()
+        ));
+    }
 }

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::intent::Encryption;
 use crate::model::{Tunnel, TunnelStage};
 
 /// Whether packets between the nodes are encrypted.
@@ -18,17 +17,6 @@ pub enum EncryptionState {
     On,
     /// Some nodes may already send or accept packets in clear.
     TurningOff,
-}
-
-impl From<Encryption> for EncryptionState {
-    fn from(encryption: Encryption) -> Self {
-        match (encryption.wanted, encryption.step) {
-            (false, None) => Self::Off,
-            (true, Some(_)) => Self::TurningOn,
-            (true, None) => Self::On,
-            (false, Some(_)) => Self::TurningOff,
-        }
-    }
 }
 
 /// Turns encryption on or off.

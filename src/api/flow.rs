@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::flows::{FlowProtocol, FlowScope, FlowState};
 use crate::model::Name;
 
 /// Lists this node's flows. A flow must match all filters that are set.
@@ -87,4 +86,52 @@ pub struct FlowFlush {
 pub struct FlowsFlushed {
     /// The number of flows that were ended.
     pub flows: usize,
+}
+
+/// The part of the data path that uses a flow entry. In these descriptions, a local endpoint or backend is on the
+/// entry's node, and an outside client is not in an overlay network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FlowScope {
+    /// Packets from an outside client to a published port of this node, which is the ingress node.
+    Ingress,
+    /// Replies from a local backend to an outside client.
+    Reply,
+    /// Packets from a local endpoint to a service's virtual address.
+    Vip,
+    /// Replies from a backend to a local endpoint that used the virtual address.
+    VipReply,
+    /// Replies from a backend to this ingress node, which applied SNAT to a client's packets.
+    SnatReply,
+    /// Packets from an outside client to a local backend that sees another port of the client, because the client has
+    /// another connection to it from the same port.
+    SamePort,
+}
+
+/// The protocol of a flow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FlowProtocol {
+    /// TCP.
+    Tcp,
+    /// UDP.
+    Udp,
+}
+
+/// The state of a connection, which determines the idle timeout of its entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FlowState {
+    /// TCP: a SYN was sent, and there was no reply yet.
+    Syn,
+    /// TCP: the connection is established.
+    Established,
+    /// TCP: one side has sent a FIN.
+    Fin,
+    /// TCP: one side has sent a RST.
+    Rst,
+    /// UDP: there was a single packet.
+    New,
+    /// UDP: there were several packets.
+    Stream,
 }

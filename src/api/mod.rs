@@ -33,19 +33,18 @@ use crate::model::{
 };
 
 pub use crate::error::{ApiError, ErrorCode};
-pub use crate::intent::RecoveryReport;
 pub use crate::model::Severity;
 pub use capture::Capture;
 pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
     ClusterLeave, ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, JoinToken,
-    JoinTokenQuery, Rotation,
+    JoinTokenQuery, RecoveryReport, Rotation,
 };
 pub use dashboard::{DASHBOARD_PROTOCOL, Dashboard};
 pub use doctor::{Diagnosis, DoctorRequest, Finding, PathRow, Place};
 pub use encryption::{AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, TunnelStatus};
 pub use event::{Event, EventKind, EventQuery};
-pub use flow::{FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
+pub use flow::{FlowFlush, FlowList, FlowProtocol, FlowQuery, FlowRow, FlowScope, FlowState, FlowsFlushed};
 pub use interface::EndpointInterface;
 pub use manifest::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};
 pub use node::{
@@ -56,7 +55,7 @@ pub use service::{
     IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
     Unpublish,
 };
-pub use stats::{BackendStats, ServiceStats, Stats};
+pub use stats::{BackendStats, Counts, ServiceStats, Stats};
 pub use status::{
     DataPortStatus, DockerStatus, DropCount, EvictedFlows, FailedAction, FirewallProblem, GossipStatus,
     IgnoredLabels, Majority, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints, RoleStatus,

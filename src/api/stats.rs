@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{DropCount, UnconfirmedNode};
 use crate::model::{EndpointId, Name, ServiceId};
-use crate::traffic::Counts;
 
 /// The traffic counters of services, summed over all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,4 +44,23 @@ pub struct BackendStats {
     /// moment when it learns of the backend.
     #[serde(flatten)]
     pub counts: Counts,
+}
+
+/// The packets that clients sent to a backend. Replies are not counted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    /// The number of new flows.
+    pub flows: u64,
+    /// The number of packets.
+    pub packets: u64,
+    /// The number of bytes, counted from the IP header on.
+    pub bytes: u64,
+}
+
+impl std::ops::AddAssign for Counts {
+    fn add_assign(&mut self, other: Self) {
+        self.flows += other.flows;
+        self.packets += other.packets;
+        self.bytes += other.bytes;
+    }
 }

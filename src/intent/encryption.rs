@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::{EncryptionError, Intent, IntentError, services};
+use crate::api::EncryptionState;
 use crate::model::{Nat, Node, NodeId, Tunnel, TunnelKey, TunnelStage, UnderlayFamily};
 
 /// The state of a cluster's encryption.
@@ -58,6 +59,17 @@ pub struct SetTunnel {
     pub port: u16,
     /// See [`Nat::private`]. It is ignored unless the node is behind NAT.
     pub private: Option<IpAddr>,
+}
+
+impl From<Encryption> for EncryptionState {
+    fn from(encryption: Encryption) -> Self {
+        match (encryption.wanted, encryption.step) {
+            (false, None) => Self::Off,
+            (true, Some(_)) => Self::TurningOn,
+            (true, None) => Self::On,
+            (false, Some(_)) => Self::TurningOff,
+        }
+    }
 }
 
 impl Intent {

@@ -56,14 +56,20 @@ impl Batch {
     }
 }
 
-impl NetworkOptions {
-    pub(super) fn level(&self) -> Level {
+/// Options that may use what only a higher level has.
+pub(super) trait NeedsLevel {
+    /// The level that a cluster needs for these options.
+    fn level(&self) -> Level;
+}
+
+impl NeedsLevel for NetworkOptions {
+    fn level(&self) -> Level {
         if self.constraints.is_empty() { Level::BASE } else { Level::FOURTH }
     }
 }
 
-impl ServiceOptions {
-    pub(super) fn level(&self) -> Level {
+impl NeedsLevel for ServiceOptions {
+    fn level(&self) -> Level {
         if self.constraints.is_empty() && self.prefer == Preference::None {
             Level::BASE
         } else {

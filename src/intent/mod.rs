@@ -50,6 +50,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Name, Network, NetworkId, Node, NodeId, Service, ServiceId, Subnet};
 
+pub use crate::api::RecoveryReport;
 pub use apply::apply;
 pub use batch::{Batch, BatchPart, UpdateNetwork};
 pub use blocks::{Block, Grants};
@@ -66,7 +67,7 @@ pub use encryption::{Encryption, SetTunnel};
 pub use encryption_error::EncryptionError;
 pub use error::IntentError;
 pub use members::MAX_MANAGERS;
-pub use recovery::{Leftovers, Recovered, RecoveryReport, Witness, recover};
+pub use recovery::{Leftovers, Recovered, Witness, recover};
 pub use service_error::ServiceError;
 pub(crate) use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay::model::NetworkId;
+use overlay::model::{Name, NetworkId};
 use overlay::removal::DockerAnswer;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,7 +18,6 @@ use tracing::info;
 use super::NETWORK_OPTION;
 use super::api::{DockerNetwork, Dockerd, is_missing};
 use super::containers::Container;
-use crate::cluster_api::NeedRequest;
 
 /// How long Docker may take to answer. While it starts, it finishes interrupted removals, and answers nobody.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -74,16 +73,16 @@ impl Removals {
 }
 
 /// Asks this host's Docker for the containers in a network, also for those that were only created. This runs in the agent.
-pub(crate) async fn containers_in(network: &NeedRequest) -> DockerAnswer {
+pub(crate) async fn containers_in(id: NetworkId, name: &Name) -> DockerAnswer {
     let Some(dockerd) = Dockerd::find() else { return DockerAnswer::Absent };
-    match timeout(TIMEOUT, list(&dockerd, network)).await {
+    match timeout(TIMEOUT, list(&dockerd, id, name)).await {
         Ok(Ok(names)) => DockerAnswer::Containers(names),
         Ok(Err(error)) => DockerAnswer::Failed(format!("{error:#}")),
         Err(_) => DockerAnswer::Failed("Docker does not answer".to_owned()),
     }
 }
 
-async fn list(dockerd: &Dockerd, NeedRequest { id, name }: &NeedRequest) -> Result<Vec<String>> {
+async fn list(dockerd: &Dockerd, id: NetworkId, name: &Name) -> Result<Vec<String>> {
     let docker_id = match dockerd.network::<DockerNetwork>(name).await {
         Ok(found) if found.options.get(NETWORK_OPTION) == Some(&id.to_string()) => found.id,
         // Docker has another network of this name.

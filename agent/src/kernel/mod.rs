@@ -8,6 +8,7 @@ mod driver;
 pub(crate) mod fd_store;
 pub mod firewall;
 pub(crate) mod heap;
+pub mod hint;
 pub mod host_access;
 mod host_program;
 pub mod ipsec;

@@ -200,7 +200,7 @@ impl LocalApi {
             std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         }
         if std::os::unix::net::UnixStream::connect(socket).is_ok() {
-            return Err(crate::error::with_hint(
+            return Err(crate::kernel::hint::with_hint(
                 format!("another overlayd answers on {}", socket.display()),
                 "stop it first, or give this one a socket, a state directory and ports of its own",
             ));
@@ -208,7 +208,7 @@ impl LocalApi {
         if !listen::remove_unused_socket(socket)
             .with_context(|| format!("cannot replace {}", socket.display()))?
         {
-            return Err(crate::error::with_hint(
+            return Err(crate::kernel::hint::with_hint(
                 format!("{} exists, and is not a socket of overlayd", socket.display()),
                 "set `socket` to another path, or move this file away",
             ));
@@ -342,7 +342,7 @@ fn router(context: Context) -> Router {
 fn group_id(name: &str) -> anyhow::Result<Gid> {
     let group = Group::from_name(name).with_context(|| format!("cannot look up the group {name:?}"))?;
     let no_such_group = || {
-        crate::error::with_hint(
+        crate::kernel::hint::with_hint(
             format!("the group {name:?} of the setting socket_group does not exist"),
             format!(
                 "create it with `groupadd --system {name}`, or remove socket_group, so that only root can connect"

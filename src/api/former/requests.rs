@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::Deserialize;
 
+use crate::api::FlowProtocol;
 use crate::api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate, ServiceUpdate, Unpublish};
-use crate::flows::FlowProtocol;
 use crate::model::{
     Affinity, Constraint, EndpointMode, Labels, Name, NetworkOptions, Publish, Seconds, ServiceOptions,
     ServiceOptionsChange, SourceIp, Unavailable, text_enum,

@@ -2,6 +2,7 @@
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Candidate, Sources};
+use crate::intent::levels::NeedsLevel as _;
 use crate::intent::{Intent, Revision};
 use crate::model::{Labels, Level};
 

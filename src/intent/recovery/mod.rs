@@ -21,25 +21,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 pub use self::leftovers::Leftovers;
 pub use self::sources::Witness;
 use self::sources::{Candidate, Sources};
+use super::levels::NeedsLevel as _;
 use super::{Encryption, Intent, Revision, services, subnets};
+use crate::api::RecoveryReport;
 use crate::hex;
 use crate::model::{Level, Name, Network, Node, NodeId, Service, Subnet};
-
-/// What a recovery has found on the nodes, as texts for users.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecoveryReport {
-    /// What the nodes had, and the backup or this manager had not.
-    pub recovered: Vec<String>,
-    /// What had been removed since, and stays removed.
-    pub removed: Vec<String>,
-    /// What could not be recovered, why, and what to do.
-    pub unrecovered: Vec<String>,
-}
 
 /// The result of [`recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,8 +75,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
         ));
     }
 
-    report.compare("network", &old.networks, &intent.networks, |network| &network.name);
-    report.compare("service", &old.services, &intent.services, |service| &service.name);
+    compare(&mut report, "network", &old.networks, &intent.networks, |network| &network.name);
+    compare(&mut report, "service", &old.services, &intent.services, |service| &service.name);
     let revisions = || sources.all().map(|source| Revision::of(source.intent));
     intent.version = revisions().map(|revision| revision.version).max().unwrap_or(old.version);
     let newest = revisions().max().unwrap_or_default();
@@ -105,7 +94,7 @@ fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut Rec
         match has_level.and_then(|()| check_network(intent, sources.old().networks.get(&network.id), network))
         {
             Ok(()) => drop(intent.networks.insert(network.id, network.clone())),
-            Err(cause) => report.add_conflict(intent, "network", &network.name, &candidate, &cause),
+            Err(cause) => add_conflict(report, intent, "network", &network.name, &candidate, &cause),
         }
     }
 }
@@ -146,7 +135,7 @@ fn recover_services(intent: &mut Intent, candidates: &[Candidate<'_, Service>], 
             && let Err(cause) = constraints::check_level(intent, candidate, service.options.level())
                 .and_then(|()| services::put_back(intent, service.clone()).map_err(|error| error.to_string()))
         {
-            report.add_conflict(intent, "service", &service.name, candidate, &cause);
+            add_conflict(report, intent, "service", &service.name, candidate, &cause);
         }
     }
 }
@@ -179,48 +168,37 @@ fn recover_encryption(intent: &mut Intent, sources: &Sources<'_>, report: &mut R
     }
 }
 
-impl RecoveryReport {
-    /// Names a node that has joined since, and that too few witnesses know.
-    pub fn add_stranger(&mut self, node: &Node) {
-        self.unrecovered.push(format!(
-            "node {}, which has joined since: it takes two other nodes to confirm that; its endpoints keep running, but \
-             reach no other node until it has left and joined again",
-            node.display_name()
+/// Names a version that has lost against another one, if a node still has it.
+fn add_conflict<T>(
+    report: &mut RecoveryReport,
+    intent: &Intent,
+    kind: &str,
+    name: &Name,
+    it: &Candidate<'_, T>,
+    cause: &str,
+) {
+    if let Some(holder) = it.holder {
+        let holder = intent.hostname(holder);
+        report.unrecovered.push(format!(
+            "the {kind} {name} as {holder} has it: {cause}; endpoints that use it keep running"
         ));
     }
+}
 
-    /// Names a version that has lost against another one, if a node still has it.
-    fn add_conflict<T>(
-        &mut self,
-        intent: &Intent,
-        kind: &str,
-        name: &Name,
-        it: &Candidate<'_, T>,
-        cause: &str,
-    ) {
-        if let Some(holder) = it.holder {
-            let holder = intent.hostname(holder);
-            self.unrecovered.push(format!(
-                "the {kind} {name} as {holder} has it: {cause}; endpoints that use it keep running"
-            ));
+fn compare<K: Ord, T: PartialEq>(
+    report: &mut RecoveryReport,
+    kind: &str,
+    old: &BTreeMap<K, T>,
+    new: &BTreeMap<K, T>,
+    name: impl Fn(&T) -> &Name,
+) {
+    for (id, item) in new {
+        match old.get(id) {
+            None => report.recovered.push(format!("{kind} {}", name(item))),
+            Some(old) if old != item => report.recovered.push(format!("changes of {kind} {}", name(item))),
+            Some(_) => {}
         }
     }
-
-    fn compare<K: Ord, T: PartialEq>(
-        &mut self,
-        kind: &str,
-        old: &BTreeMap<K, T>,
-        new: &BTreeMap<K, T>,
-        name: impl Fn(&T) -> &Name,
-    ) {
-        for (id, item) in new {
-            match old.get(id) {
-                None => self.recovered.push(format!("{kind} {}", name(item))),
-                Some(old) if old != item => self.recovered.push(format!("changes of {kind} {}", name(item))),
-                Some(_) => {}
-            }
-        }
-        let removed = old.iter().filter(|(id, _)| !new.contains_key(id));
-        self.removed.extend(removed.map(|(_, item)| format!("{kind} {}", name(item))));
-    }
+    let removed = old.iter().filter(|(id, _)| !new.contains_key(id));
+    report.removed.extend(removed.map(|(_, item)| format!("{kind} {}", name(item))));
 }

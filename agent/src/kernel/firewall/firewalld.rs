@@ -9,7 +9,7 @@ use std::io::ErrorKind;
 use anyhow::{Context as _, Result, ensure};
 
 use super::table::{Source, Table};
-use crate::error::with_hint;
+use crate::kernel::hint::with_hint;
 use crate::kernel::host_program;
 
 /// The zone that accepts all packets.

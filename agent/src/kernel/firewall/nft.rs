@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 
 use anyhow::{Result, ensure};
 
-use crate::error::with_hint;
+use crate::kernel::hint::with_hint;
 use crate::kernel::host_program;
 
 /// Returns the text of all tables of a family, with handles and without the values of counters.

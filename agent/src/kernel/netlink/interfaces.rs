@@ -16,8 +16,8 @@ use overlay::reconcile::links::{
 
 use super::routes::{Address, RoutedDevices};
 use super::{Device, Netlink, NetlinkEvent};
-use crate::error::with_hint;
 use crate::kernel::driver;
+use crate::kernel::hint::with_hint;
 
 /// The length of an Ethernet device's address.
 const MAC_LENGTH: usize = 6;
