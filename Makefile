@@ -64,7 +64,7 @@ test: build ## Runs all tests, with labs of network namespaces (needs root; ONLY
 	cargo test --no-fail-fast -- $(ONLY)
 
 worlds: setup build ## Prints what works on which kinds of hosts and networks (needs root)
-	@cargo test --quiet --lib --features overlay-netns/long worlds:: -- --show-output | scripts/worlds-table
+	@cargo test --quiet --test netns --features overlay-netns/long worlds:: -- --show-output | scripts/worlds-table
 
 kernels: build ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (needs root)
 	@scripts/kernels
@@ -87,7 +87,7 @@ setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of
 	@scripts/setup runtimes
 
 test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (needs root)
-	cargo test --no-fail-fast --lib --features overlay-netns/runtimes -- runtimes::
+	cargo test --no-fail-fast --test netns --features overlay-netns/runtimes -- runtimes::
 
 rehearsal: build ## Upgrades Overlay and redeploys applications under load, and counts what clients lose (STEP=name: one step; needs root)
 	@scripts/setup test
@@ -103,9 +103,9 @@ reference: ## Writes what is generated from the code: docs/reference and the man
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
-	cargo test --release -p overlayd --lib a_thousand_nodes -- --test-threads 1 --nocapture
+	cargo test --release -p overlayd-cluster --lib a_thousand_nodes -- --test-threads 1 --nocapture
 	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) \
-	  cargo test --release -p overlayd --lib managers_lose_nothing -- --nocapture
+	  cargo test --release -p overlayd-cluster --lib managers_lose_nothing -- --nocapture
 
 fuzz: ## Runs each fuzz target for a while
 	@scripts/setup fuzz
@@ -122,7 +122,7 @@ bench: ## Measures the overlay beside the bare underlay, as ratios in one run (B
 	cargo run --quiet --release -p overlay-bench reconcile
 	cargo run --quiet --release -p overlay-bench services
 	cargo run --quiet --release -p overlay-bench intent
-	cargo test --quiet --release -p overlayd --lib -- --nocapture --test-threads 1 \
+	cargo test --quiet --release -p overlayd-cluster --lib -- --nocapture --test-threads 1 \
 	  managers::tests::fanout gossip::simulation::joiner
 
 check: setup build ## Checks format, lints, scripts, dependencies, called programs, and that Linux 6.1 loads the BPF programs

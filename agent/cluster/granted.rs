@@ -3,9 +3,9 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use overlay::facts::{CheckedVteps, GrantedView, UngrantedEndpoints};
-use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{CheckedVteps, GrantedView, UngrantedEndpoints};
+use overlay_core::cluster::intent::Intent;
 use tokio::sync::watch;
 
 use crate::gossip::Snapshot;

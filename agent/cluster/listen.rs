@@ -10,10 +10,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use overlayd_kernel::hint::with_hint;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-
-use crate::kernel::hint::with_hint;
 
 /// The maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use overlay::model::Level;
+use overlay_api::model::Level;
 
 static VERSION: OnceLock<String> = OnceLock::new();
 

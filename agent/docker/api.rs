@@ -11,8 +11,8 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use overlay::api::{API_VERSION, DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow};
-use overlay::model::{EndpointId, Name, Network, NetworkId};
+use overlay_api::model::{EndpointId, Name, Network, NetworkId};
+use overlay_api::{API_VERSION, DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -108,14 +108,14 @@ struct Refused {
 }
 
 /// Whether nobody listens on the socket, or the server has ended, or cannot answer yet.
-pub(super) fn is_transient(error: &anyhow::Error) -> bool {
+pub fn is_transient(error: &anyhow::Error) -> bool {
     error.is::<std::io::Error>()
         || error.is::<hyper::Error>()
         || has_status(error, StatusCode::SERVICE_UNAVAILABLE)
 }
 
 /// Whether the server has no such thing.
-pub(super) fn is_missing(error: &anyhow::Error) -> bool {
+pub fn is_missing(error: &anyhow::Error) -> bool {
     has_status(error, StatusCode::NOT_FOUND)
 }
 
@@ -133,42 +133,42 @@ fn explain(status: StatusCode, answer: &[u8]) -> anyhow::Error {
 
 /// The agent of this host.
 #[derive(Clone)]
-pub(super) struct Agent(Server);
+pub struct Agent(Server);
 
 impl Agent {
-    pub(super) fn new(socket: &Path) -> Self {
+    pub fn new(socket: &Path) -> Self {
         let hint = "start it with `systemctl start overlayd`";
         Self(Server { socket: Arc::new(socket.to_owned()), name: "Overlay's agent", hint })
     }
 
     /// The cluster's networks, as far as this node knows them.
-    pub(super) async fn networks(&self) -> Result<Vec<Network>> {
+    pub async fn networks(&self) -> Result<Vec<Network>> {
         self.get("local/networks").await
     }
 
-    pub(super) async fn endpoints(&self) -> Result<Vec<EndpointRow>> {
+    pub async fn endpoints(&self) -> Result<Vec<EndpointRow>> {
         self.get("local/endpoints").await
     }
 
-    pub(super) async fn attach(&self, request: &EndpointAttach) -> Result<EndpointRow> {
+    pub async fn attach(&self, request: &EndpointAttach) -> Result<EndpointRow> {
         self.0.send(Method::POST, &format!("/{API_VERSION}/endpoints"), request).await
     }
 
-    pub(super) async fn update(&self, endpoint: EndpointId, change: &EndpointUpdate) -> Result<EndpointRow> {
+    pub async fn update(&self, endpoint: EndpointId, change: &EndpointUpdate) -> Result<EndpointRow> {
         let path = format!("/{API_VERSION}/endpoints/{endpoint}");
         self.0.send(Method::POST, &path, change).await
     }
 
-    pub(super) async fn detach(&self, endpoint: EndpointId) -> Result<()> {
+    pub async fn detach(&self, endpoint: EndpointId) -> Result<()> {
         let path = format!("/{API_VERSION}/endpoints/{endpoint}");
         self.0.send::<Value>(Method::DELETE, &path, &()).await.map(drop)
     }
 
-    pub(super) async fn services(&self) -> Result<Vec<ServiceRow>> {
+    pub async fn services(&self) -> Result<Vec<ServiceRow>> {
         self.get("services").await
     }
 
-    pub(super) async fn remove_unused_network(&self, network: NetworkId) -> Result<()> {
+    pub async fn remove_unused_network(&self, network: NetworkId) -> Result<()> {
         let path = format!("/{API_VERSION}/networks/{network}/remove-unused");
         self.0.send::<Value>(Method::POST, &path, &()).await.map(drop)
     }
@@ -180,41 +180,41 @@ impl Agent {
 
 /// Docker's daemon. Only requests that take none of its locks may be sent while it waits for the driver.
 #[derive(Clone)]
-pub(super) struct Dockerd(Server);
+pub struct Dockerd(Server);
 
 impl Dockerd {
-    pub(super) fn new() -> Self {
+    pub fn new() -> Self {
         let hint = "start it with `systemctl start docker`";
         Self(Server { socket: Arc::new(on_host(DOCKERD)), name: "Docker", hint })
     }
 
     /// The daemon, if this host has one.
-    pub(super) fn find() -> Option<Self> {
+    pub fn find() -> Option<Self> {
         on_host(DOCKERD).exists().then(Self::new)
     }
 
     /// The containers whose id or name the filter selects, running or not. This takes no lock.
-    pub(super) async fn containers<A: DeserializeOwned>(&self, filters: &Value) -> Result<A> {
+    pub async fn containers<A: DeserializeOwned>(&self, filters: &Value) -> Result<A> {
         self.0.send(Method::GET, &format!("/containers/json?all=1&filters={}", encode(filters)), &()).await
     }
 
     /// A container with all details. Docker answers only when no other request changes the container, so a call of Docker must not
     /// wait for this.
-    pub(super) async fn inspect<A: DeserializeOwned>(&self, id: &str) -> Result<A> {
+    pub async fn inspect<A: DeserializeOwned>(&self, id: &str) -> Result<A> {
         self.0.send(Method::GET, &format!("/containers/{id}/json"), &()).await
     }
 
-    pub(super) async fn start(&self, id: &str) -> Result<()> {
+    pub async fn start(&self, id: &str) -> Result<()> {
         self.0.send::<Value>(Method::POST, &format!("/containers/{id}/start"), &()).await.map(drop)
     }
 
     /// What happens to containers from now on, if it is of one of these kinds.
-    pub(super) async fn events(&self, kinds: &[&str]) -> Result<Events> {
+    pub async fn events(&self, kinds: &[&str]) -> Result<Events> {
         self.open_events(&["container"], kinds).await
     }
 
     /// As [`Dockerd::events`], with the events of networks.
-    pub(super) async fn events_with_networks(&self, kinds: &[&str]) -> Result<Events> {
+    pub async fn events_with_networks(&self, kinds: &[&str]) -> Result<Events> {
         self.open_events(&["container", "network"], kinds).await
     }
 
@@ -225,39 +225,39 @@ impl Dockerd {
     }
 
     /// The networks of this driver.
-    pub(super) async fn networks<A: DeserializeOwned>(&self) -> Result<A> {
+    pub async fn networks<A: DeserializeOwned>(&self) -> Result<A> {
         let filters = json!({"driver": [DRIVER]});
         self.0.send(Method::GET, &format!("/networks?filters={}", encode(&filters)), &()).await
     }
 
     /// The network with this name, of any driver.
-    pub(super) async fn network<A: DeserializeOwned>(&self, name: &Name) -> Result<A> {
+    pub async fn network<A: DeserializeOwned>(&self, name: &Name) -> Result<A> {
         self.0.send(Method::GET, &format!("/networks/{name}"), &()).await
     }
 
-    pub(super) async fn create_network<A: DeserializeOwned>(&self, request: &Value) -> Result<A> {
+    pub async fn create_network<A: DeserializeOwned>(&self, request: &Value) -> Result<A> {
         self.0.send(Method::POST, "/networks/create", request).await
     }
 
-    pub(super) async fn connect(&self, network: &str, request: &Value) -> Result<()> {
+    pub async fn connect(&self, network: &str, request: &Value) -> Result<()> {
         self.0.send::<Value>(Method::POST, &format!("/networks/{network}/connect"), request).await.map(drop)
     }
 
     /// Prunes the networks with a label that none has. Docker refuses that while another prune runs. There is only one try: a later
     /// one would say nothing about this moment.
-    pub(super) async fn prune_nothing(&self) -> Result<()> {
+    pub async fn prune_nothing(&self) -> Result<()> {
         let filters = json!({"label": [format!("{DRIVER}.nothing={:032x}", rand::random::<u128>())]});
         let path = format!("/networks/prune?filters={}", encode(&filters));
         self.0.exchange::<Value>(&Method::POST, &path, &json!({})).await.map(drop)
     }
 
-    pub(super) async fn remove_network(&self, id: &str) -> Result<()> {
+    pub async fn remove_network(&self, id: &str) -> Result<()> {
         self.0.send::<Value>(Method::DELETE, &format!("/networks/{id}"), &()).await.map(drop)
     }
 }
 
 /// What the network driver says about this host's Docker, if there is one.
-pub(crate) async fn status() -> Option<DockerStatus> {
+pub async fn status() -> Option<DockerStatus> {
     Dockerd::find()?;
     let driver = Server { socket: Arc::new(on_host(SOCKET)), name: "the driver", hint: "" };
     let path = format!("/{STATUS_CALL}");
@@ -275,39 +275,39 @@ fn on_host(socket: &str) -> PathBuf {
 /// A network as Docker shows it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct DockerNetwork {
-    pub(super) id: String,
+pub struct DockerNetwork {
+    pub id: String,
     #[serde(default)]
-    pub(super) options: BTreeMap<String, String>,
+    pub options: BTreeMap<String, String>,
 }
 
 /// Docker's events, which arrive as lines of JSON.
-pub(super) struct Events {
+pub struct Events {
     body: Incoming,
     received: Vec<u8>,
 }
 
 /// Something that has happened to a container.
 #[derive(Deserialize)]
-pub(super) struct Event {
+pub struct Event {
     #[serde(rename = "Action")]
-    pub(super) action: String,
+    pub action: String,
     #[serde(rename = "Actor")]
-    pub(super) subject: Subject,
+    pub subject: Subject,
 }
 
 /// The container of an event.
 #[derive(Deserialize)]
-pub(super) struct Subject {
+pub struct Subject {
     #[serde(rename = "ID", default)]
-    pub(super) id: String,
+    pub id: String,
     #[serde(rename = "Attributes", default)]
     attributes: Value,
 }
 
 impl Event {
     /// The id of the container, also if it has joined or left a network.
-    pub(super) fn container(&self) -> &str {
+    pub fn container(&self) -> &str {
         let is_of_network = matches!(self.action.as_str(), "connect" | "disconnect");
         self.subject.attributes["container"].as_str().filter(|_| is_of_network).unwrap_or(&self.subject.id)
     }
@@ -315,14 +315,14 @@ impl Event {
 
 impl Subject {
     /// The number of the signal, in the event `kill`.
-    pub(super) fn signal(&self) -> Option<i32> {
+    pub fn signal(&self) -> Option<i32> {
         self.attributes["signal"].as_str()?.parse().ok()
     }
 }
 
 impl Events {
     /// Waits for the next event. There is none after Docker has stopped.
-    pub(super) async fn next(&mut self) -> Result<Option<Event>> {
+    pub async fn next(&mut self) -> Result<Option<Event>> {
         loop {
             if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.received.drain(..=end).collect();

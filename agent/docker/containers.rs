@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result};
-use overlay::api::EndpointRow;
-use overlay::model::{CONNECTION_LABEL, CONTAINER_LABEL, Name, NetnsId, ServiceDeclaration};
+use overlay_api::EndpointRow;
+use overlay_api::model::{CONNECTION_LABEL, CONTAINER_LABEL, Name, NetnsId, ServiceDeclaration};
+use overlayd_kernel::netns;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::api::Dockerd;
 use super::{labels, names};
-use crate::kernel::netns;
 
 /// The length of a container's id, in hexadecimal digits.
 const ID_LENGTH: usize = 64;
@@ -21,11 +21,11 @@ const ID_LENGTH: usize = 64;
 /// What Docker knows about a container, also while it starts it.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Container {
-    pub(super) id: String,
+pub struct Container {
+    pub id: String,
     names: Vec<String>,
     #[serde(default)]
-    pub(super) labels: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     network_settings: NetworkSettings,
 }
 
@@ -44,17 +44,17 @@ struct Connection {
 }
 
 impl Container {
-    pub(super) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         // The others are links of the default bridge, like `/app/db`.
         self.names.iter().find(|name| name.rfind('/') == Some(0)).unwrap_or(&self.id).trim_start_matches('/')
     }
 
-    pub(super) fn networks(&self) -> impl Iterator<Item = &String> {
+    pub fn networks(&self) -> impl Iterator<Item = &String> {
         self.network_settings.networks.keys()
     }
 
     /// The names of its networks, each with its priority for the default route.
-    pub(super) fn gateway_priorities(&self) -> impl Iterator<Item = (&str, i64)> {
+    pub fn gateway_priorities(&self) -> impl Iterator<Item = (&str, i64)> {
         self.network_settings
             .networks
             .iter()
@@ -62,25 +62,25 @@ impl Container {
     }
 
     /// The service that its labels declare, while it joins this network.
-    pub(super) fn declaration(&self, network: &Name) -> Result<Option<ServiceDeclaration>> {
+    pub fn declaration(&self, network: &Name) -> Result<Option<ServiceDeclaration>> {
         let networks = self.network_settings.networks.keys().map(String::as_str).chain([network.as_str()]);
         labels::declaration(self.name(), &self.labels, networks)
     }
 
     /// The name of its endpoints.
-    pub(super) fn endpoint_name(&self) -> Name {
+    pub fn endpoint_name(&self) -> Name {
         names::endpoint_name(self.name(), &self.labels)
     }
 }
 
 /// The container's id, if Docker attaches this endpoint by the network driver.
-pub(super) fn joined(row: &EndpointRow) -> Option<&String> {
+pub fn joined(row: &EndpointRow) -> Option<&String> {
     let labels = &row.endpoint.labels;
     labels.get(CONTAINER_LABEL).filter(|_| labels.contains_key(CONNECTION_LABEL))
 }
 
 /// The id of the container that has this network namespace, and the folder of one of its processes in `/proc`.
-pub(super) fn in_netns(namespace: NetnsId) -> Result<(String, PathBuf)> {
+pub fn in_netns(namespace: NetnsId) -> Result<(String, PathBuf)> {
     // The agent may be running `nft` there, for another network of the container.
     let mut inside = netns::processes().filter(|(id, _)| *id == namespace);
     let found = inside.find_map(|(_, path)| {
@@ -91,13 +91,13 @@ pub(super) fn in_netns(namespace: NetnsId) -> Result<(String, PathBuf)> {
 }
 
 /// What Docker knows about the container.
-pub(super) async fn find(dockerd: &Dockerd, id: &str) -> Result<Container> {
+pub async fn find(dockerd: &Dockerd, id: &str) -> Result<Container> {
     let found: Vec<Container> = dockerd.containers(&json!({"id": [id]})).await?;
     found.into_iter().next().context("the container is gone")
 }
 
 /// Those of the reservations whose containers Docker is starting, in the order in which it probably asks for their addresses.
-pub(super) fn starting<'a>(reserved: &[&'a EndpointRow]) -> Result<Vec<&'a EndpointRow>> {
+pub fn starting<'a>(reserved: &[&'a EndpointRow]) -> Result<Vec<&'a EndpointRow>> {
     if reserved.is_empty() {
         return Ok(Vec::new());
     }
@@ -126,7 +126,7 @@ fn waits_since(process: &Path) -> Option<SystemTime> {
 }
 
 /// The ids of all containers, with the names of the networks that each one is in.
-pub(super) async fn all(dockerd: &Dockerd) -> Result<BTreeMap<String, BTreeSet<String>>> {
+pub async fn all(dockerd: &Dockerd) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let all: Vec<Container> = dockerd.containers(&json!({})).await?;
     let networks = |container: &Container| container.network_settings.networks.keys().cloned().collect();
     Ok(all.into_iter().map(|container| (container.id.clone(), networks(&container))).collect())

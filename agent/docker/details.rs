@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use overlay::model::{ContainerInfo, ContainerState, ExposedPort, HealthState, Labels};
+use overlay_api::model::{ContainerInfo, ContainerState, ExposedPort, HealthState, Labels};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -13,20 +13,20 @@ const MAX_SENT_LABEL_BYTES: usize = 128 << 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Details {
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) state: State,
-    pub(super) config: Settings,
-    pub(super) host_config: HostConfig,
-    pub(super) network_settings: NetworkSettings,
+pub struct Details {
+    pub id: String,
+    pub name: String,
+    pub state: State,
+    pub config: Settings,
+    pub host_config: HostConfig,
+    pub network_settings: NetworkSettings,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct State {
-    pub(super) running: bool,
-    pub(super) pid: u32,
+pub struct State {
+    pub running: bool,
+    pub pid: u32,
     paused: bool,
     health: Option<Health>,
 }
@@ -39,7 +39,7 @@ struct Health {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct Settings {
+pub struct Settings {
     labels: Option<Labels>,
     /// The keys are like `80/tcp`.
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
@@ -56,7 +56,7 @@ impl Settings {
     const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Whether a signal tells the container to end. Others may tell it to reload its configuration.
-    pub(super) fn is_stopped_by(&self, signal: i32) -> bool {
+    pub fn is_stopped_by(&self, signal: i32) -> bool {
         let text = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
         let name = text.trim_start_matches("SIG");
         let own = match name.strip_prefix("RTMIN+") {
@@ -66,7 +66,7 @@ impl Settings {
         own == Some(signal) || [libc::SIGTERM, libc::SIGKILL].contains(&signal)
     }
 
-    pub(super) fn stop_timeout(&self) -> Duration {
+    pub fn stop_timeout(&self) -> Duration {
         let seconds = self.stop_timeout.and_then(|seconds| u32::try_from(seconds).ok());
         seconds.map_or(Self::STOP_TIMEOUT, |seconds| Duration::from_secs(seconds.into()))
     }
@@ -74,48 +74,48 @@ impl Settings {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct NetworkSettings {
+pub struct NetworkSettings {
     /// By the network's name.
-    pub(super) networks: BTreeMap<String, Connection>,
+    pub networks: BTreeMap<String, Connection>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(super) struct HostConfig {
-    pub(super) dns: Option<Vec<String>>,
+pub struct HostConfig {
+    pub dns: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct Connection {
+pub struct Connection {
     #[serde(rename = "EndpointID")]
     id: String,
-    pub(super) aliases: Option<Vec<String>>,
+    pub aliases: Option<Vec<String>>,
     /// All names that Docker's resolver has for the container.
     #[serde(rename = "DNSNames")]
-    pub(super) dns_names: Option<Vec<String>>,
-    pub(super) links: Option<Vec<String>>,
-    pub(super) gw_priority: i64,
-    pub(super) gateway: String,
+    pub dns_names: Option<Vec<String>>,
+    pub links: Option<Vec<String>>,
+    pub gw_priority: i64,
+    pub gateway: String,
     #[serde(rename = "IPAddress")]
-    pub(super) ip_address: String,
+    pub ip_address: String,
     #[serde(rename = "GlobalIPv6Address")]
-    pub(super) ipv6_address: String,
+    pub ipv6_address: String,
 }
 
 impl Details {
-    pub(super) fn labels(&self) -> &Labels {
+    pub fn labels(&self) -> &Labels {
         const NONE: &Labels = &Labels::new();
         self.config.labels.as_ref().unwrap_or(NONE)
     }
 
     /// Whether Docker has completed the connection with this id.
-    pub(super) fn has_connection(&self, id: Option<&String>) -> bool {
+    pub fn has_connection(&self, id: Option<&String>) -> bool {
         self.network_settings.networks.values().any(|connection| Some(&connection.id) == id)
     }
 
     /// What all endpoints of the container have in common. The agent chooses which of the labels travel.
-    pub(super) fn info(&self) -> ContainerInfo {
+    pub fn info(&self) -> ContainerInfo {
         let exposed = |text: &String| {
             let (port, protocol) = text.split_once('/')?;
             Some(ExposedPort { port: port.parse().ok()?, protocol: protocol.parse().ok()? })

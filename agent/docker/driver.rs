@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use ipnet::IpNet;
-use overlay::api::{DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow};
-use overlay::model::{
+use overlay_api::model::{
     CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, DefaultRoute, EndpointId, HealthState,
     Name, Network, NetworkId, Publish, by_family,
 };
+use overlay_api::{DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow};
+use overlayd_kernel::netns;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -22,7 +23,6 @@ use super::hosts::HostsFiles;
 use super::removal::Removals;
 use super::way_out::{self, FIRST_LABEL, Options};
 use super::{DRIVER, NETWORK_OPTION, containers, lock};
-use crate::kernel::netns;
 
 /// The label of endpoints that lists the addresses which the user has chosen with `--ip` and `--ip6`, separated by commas.
 pub(super) const STATIC_LABEL: &str = "docker.static-addresses";

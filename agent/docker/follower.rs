@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay::api::{EndpointRow, EndpointUpdate};
-use overlay::model::{CONNECTION_LABEL, ContainerInfo, ContainerState};
+use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, ContainerState};
+use overlay_api::{EndpointRow, EndpointUpdate};
 use tokio::time::sleep;
 use tracing::warn;
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::Result;
-use overlay::model::by_family;
+use overlay_api::model::by_family;
 use tracing::warn;
 
 use super::lock;

@@ -4,8 +4,8 @@
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result, bail};
-use overlay::api::{EndpointAttach, EndpointRow};
-use overlay::model::{CONNECTION_LABEL, Network, Subnet};
+use overlay_api::model::{CONNECTION_LABEL, Network, Subnet};
+use overlay_api::{EndpointAttach, EndpointRow};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

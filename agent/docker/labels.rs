@@ -1,7 +1,7 @@
 //! The labels by which a container declares a service.
 
 use anyhow::{Context as _, Result, anyhow};
-use overlay::model::{Invalid, Labels, Name, PREFER_LABEL, Preference, ServiceDeclaration};
+use overlay_api::model::{Invalid, Labels, Name, PREFER_LABEL, Preference, ServiceDeclaration};
 
 /// The service whose backend the container is, and the ports that the service publishes.
 const SERVICE: &str = "overlay.service";

@@ -18,25 +18,24 @@
 //! | `networks` | creates and removes Docker's networks as the cluster's come and go |
 //! | `removal` | tells `docker network rm` from a prune, and finds the containers that need a network |
 //! | `restarts` | starts containers that Docker could not restart while the agent was away |
-//! | `attached` | attaches containers that are not on the cluster's networks in Docker; this part runs in the agent |
-//! | `neighbours` | tells the gateway what only this host's Docker knows about names; this part runs in the agent too |
 //!
 //! Docker tells a driver nothing about the container that it starts (`daemon/libnetwork/docs/remote.md`). Its process exists by
 //! then, and its control group has the container's id.
 
-mod api;
-pub(crate) mod attached;
-mod containers;
-mod details;
+#[expect(missing_docs, reason = "the names are those of Docker's API")]
+pub mod api;
+#[expect(missing_docs, reason = "the names are those of Docker's API")]
+pub mod containers;
+#[expect(missing_docs, reason = "the names are those of Docker's API")]
+pub mod details;
 mod driver;
 mod follower;
 mod hosts;
 mod ipam;
 mod labels;
 mod names;
-pub(crate) mod neighbours;
 mod networks;
-pub(crate) mod removal;
+pub mod removal;
 mod restarts;
 mod way_out;
 
@@ -52,13 +51,13 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use overlay::config::Config;
+use overlay_core::config::Config;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tracing::{info, warn};
 
-pub(crate) use api::status;
+pub use api::status;
 use api::{Agent, Dockerd};
 use driver::Driver;
 use follower::Follower;

@@ -1,7 +1,7 @@
 //! The names under which other containers find a container. No name that Docker takes is an error here.
 
-use overlay::api::EndpointRow;
-use overlay::model::{Labels, Name};
+use overlay_api::EndpointRow;
+use overlay_api::model::{Labels, Name};
 
 use super::details::Details;
 
@@ -9,7 +9,7 @@ use super::details::Details;
 pub(super) struct Names {
     pub(super) name: Name,
     pub(super) aliases: Vec<Name>,
-    /// See [`overlay::model::ContainerInfo::dns_names`].
+    /// See [`overlay_api::model::ContainerInfo::dns_names`].
     pub(super) dns_names: Vec<String>,
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay::api::DockerStatus;
-use overlay::model::{Name, Network, NetworkId};
+use overlay_api::DockerStatus;
+use overlay_api::model::{Name, Network, NetworkId};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::{info, warn};

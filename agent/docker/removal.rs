@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay::model::{Name, NetworkId};
-use overlay::removal::DockerAnswer;
+use overlay_api::model::{Name, NetworkId};
+use overlay_core::containers::removal::DockerAnswer;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
@@ -73,7 +73,7 @@ impl Removals {
 }
 
 /// Asks this host's Docker for the containers in a network, also for those that were only created. This runs in the agent.
-pub(crate) async fn containers_in(id: NetworkId, name: &Name) -> DockerAnswer {
+pub async fn containers_in(id: NetworkId, name: &Name) -> DockerAnswer {
     let Some(dockerd) = Dockerd::find() else { return DockerAnswer::Absent };
     match timeout(TIMEOUT, list(&dockerd, id, name)).await {
         Ok(Ok(names)) => DockerAnswer::Containers(names),

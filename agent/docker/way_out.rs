@@ -6,8 +6,8 @@
 //! But Docker publishes `-p` and `-P` only through a bridge of its own, and adds `docker_gwbridge` only to containers without a
 //! gateway. These get none, and the agent puts its route before that of the bridge.
 
-use overlay::api::{EndpointLocal, EndpointRow};
-use overlay::model::{DefaultRoute, Network, PortRange, Protocol, Publish, PublishMode, by_family};
+use overlay_api::model::{DefaultRoute, Network, PortRange, Protocol, Publish, PublishMode, by_family};
+use overlay_api::{EndpointLocal, EndpointRow};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

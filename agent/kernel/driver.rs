@@ -44,7 +44,7 @@ pub(super) fn driver(device: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::testing::{in_own_netns, ip};
+    use crate::testing::{in_own_netns, ip};
 
     #[test]
     fn the_driver_is_known_if_the_device_exists() {

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use nix::net::if_::if_nametoindex;
-use overlay::model::Endpoint;
 use overlay_abi::node_local;
+use overlay_api::model::Endpoint;
 
 /// Lets the data path look up the host's routes to clients. The kernel answers only for a device that forwards packets, and
 /// without an endpoint, the VXLAN device may be none.

@@ -99,7 +99,7 @@ fn policies() -> io::Result<Vec<Policy>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kernel::testing::{in_own_netns, ip};
+    use crate::testing::{in_own_netns, ip};
 
     const PORT: u16 = 4789;
 

@@ -1,26 +1,21 @@
-//! The agent's kernel adapters. No other module of the agent talks to the kernel's networking or BPF interfaces.
+//! The agent's kernel adapters. No other package of the product talks to the kernel's networking or BPF interfaces.
 
-pub(crate) mod alarm;
 pub mod bpf;
 pub mod capture;
+pub mod clock;
 pub mod docker_dns;
 mod driver;
-pub(crate) mod fd_store;
 pub mod firewall;
-pub(crate) mod heap;
 pub mod hint;
 pub mod host_access;
-mod host_program;
 pub mod ipsec;
+pub mod mtu;
 pub mod netlink;
 pub mod netns;
-pub mod path_mtus;
 pub mod ports;
 pub mod preflight;
+pub mod process;
 pub mod tap;
-pub mod too_big;
-pub mod user_names;
-pub(crate) mod watchdog;
 pub mod wireguard;
 
 #[cfg(test)]

@@ -6,8 +6,8 @@ use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 use std::path::Path;
 
-use overlay::doctor::Listener;
-use overlay::model::{Protocol, Publish};
+use overlay_api::model::{Protocol, Publish};
+use overlay_core::diagnosis::doctor::Listener;
 
 /// The process that uses a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,7 +169,7 @@ fn socket_inode(link: &Path) -> Option<u64> {
 mod tests {
     use std::net::TcpListener;
 
-    use overlay::model::{PortRange, PublishMode};
+    use overlay_api::model::{PortRange, PublishMode};
 
     use super::*;
 

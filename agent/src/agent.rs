@@ -7,37 +7,32 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use overlay::config::Config;
+use overlay_core::config::Config;
+use overlayd_cluster::store::{Key, Store};
+use overlayd_cluster::{listen, version};
+use overlayd_kernel::bpf::{self, DataPath};
+use overlayd_kernel::hint::with_hint;
+use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::preflight;
+use overlayd_kernel::process::heap;
 use rustix::process::setpriority_process;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
-use crate::attachments::Attachments;
-use crate::docker;
-use crate::docker_api;
-use crate::doctor::{self, Examiner};
-use crate::encryption::{self, Readiness};
-use crate::eventloop::EventLoop;
-use crate::events::{self, Events};
-use crate::flow_growth;
-use crate::gateway::Gateway;
-use crate::health_check;
-use crate::kernel::bpf::{self, DataPath};
-use crate::kernel::heap;
-use crate::kernel::hint::with_hint;
-use crate::kernel::netlink::Netlink;
-use crate::kernel::preflight;
-use crate::listen;
+use crate::containers::gateway::Gateway;
+use crate::containers::{catalog, health_check, network_users};
+use crate::datapath::encryption::{self, Readiness};
+use crate::datapath::events::{self, Events};
+use crate::datapath::reachability::Monitor;
+use crate::datapath::reconciler::Reconciler;
+use crate::diagnosis::doctor::{self, Examiner};
+use crate::diagnosis::trace;
+use crate::eventloop::{EventLoop, flow_growth};
 use crate::localapi::LocalApi;
-use crate::member::{Lookups, Member};
-use crate::needs;
-use crate::reachability::Monitor;
-use crate::reconciler::Reconciler;
-use crate::store::{Key, Store};
-use crate::trace;
-use crate::version;
+use crate::node::attachments::Attachments;
+use crate::node::member::{Lookups, Member};
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -85,7 +80,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let readiness = Readiness::new(&config);
     let routes =
         trace::routes(&packet_events).merge(events::routes(&packet_events)).merge(readiness.routes());
-    let lookups = Lookups { need: needs::lookup(store.clone()), examine: Arc::clone(&examine), routes };
+    let lookups =
+        Lookups { need: network_users::lookup(store.clone()), examine: Arc::clone(&examine), routes };
     let start_member = async {
         anyhow::Ok(Member::start(&config, &store, Vec::new(), Arc::clone(&observer), lookups.clone()).await?)
     };
@@ -122,12 +118,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     ));
     encryption::start(&readiness, (&config, &store), state.clone(), probes_in_clear, mark);
     events::start(&packet_events, state.clone());
-    let containers = docker::neighbours::watch(state.clone());
+    let containers = overlayd_docker::neighbours::watch(state.clone());
     tokio::spawn(
         Gateway::new(&config, state.clone(), containers, requests.clone(), Arc::clone(&packet_events))?.run(),
     );
-    tokio::spawn(docker::attached::follow(requests.clone(), state.clone()));
-    docker_api::start(&config, state.clone());
+    tokio::spawn(overlayd_docker::attached::follow(requests.clone(), state.clone()));
+    catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
         tokio::spawn(health_check::serve(listener, state.clone()));
     }

@@ -1,14 +1,13 @@
 //! Errors that people read: how the agent prints the error that ends it, and the errors that several requests of the
 //! local API share.
 
-use overlay::api::{ApiError, ErrorCode};
-use overlay::config::ConfigError;
-use overlay::intent::Intent;
-use overlay::model::{EndpointId, Seconds};
-
-use crate::clock;
-use crate::kernel::hint::HintedError;
-use crate::store::StoreError;
+use overlay_api::model::{EndpointId, Seconds};
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::config::ConfigError;
+use overlayd_cluster::store::StoreError;
+use overlayd_kernel::clock;
+use overlayd_kernel::hint::HintedError;
 
 /// Prints `error:` with the whole chain of causes, and `hint:` if an error in the chain has one.
 pub fn print(error: &anyhow::Error) {

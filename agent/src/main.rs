@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
-use overlay::config::{Config, ConfigError, LogFilter, MeshHook, Overrides};
-use overlay::model::{HostAddress, ManagerAddress};
+use overlay_api::model::{HostAddress, ManagerAddress};
+use overlay_core::config::{Config, ConfigError, LogFilter, MeshHook, Overrides};
 use tracing_subscriber::EnvFilter;
 
 /// The configuration file that is read if `--config` names none and this one exists.
@@ -18,7 +18,7 @@ const DEFAULT_CONFIG: &str = "/etc/overlay/overlayd.toml";
 /// It runs in the foreground and logs to standard error. SIGTERM ends it. Its BPF programs stay in the kernel, so that
 /// traffic continues while the agent is restarted or upgraded. `overlayd cleanup` removes everything that it created.
 #[derive(Parser)]
-#[command(version = overlayd::version::current(), max_term_width = 100)]
+#[command(version = overlayd_cluster::version::current(), max_term_width = 100)]
 struct Cli {
     #[command(flatten)]
     settings: Settings,
@@ -132,14 +132,14 @@ fn read(file: &Path) -> anyhow::Result<Config> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let text = String::from_utf8(bytes).map_err(|error| {
         let cause = format!("cannot read {}: {error}", file.display());
-        overlayd::kernel::hint::with_hint(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
+        overlayd_kernel::hint::with_hint(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
     })?;
     Config::from_toml(&text).with_context(|| format!("in {}", file.display()))
 }
 
 pub(crate) fn main() -> ExitCode {
-    overlayd::kernel::user_names::use_files_only();
-    overlayd::version::init(build_id::build_id!());
+    overlayd_kernel::process::user_names::use_files_only();
+    overlayd_cluster::version::init(build_id::build_id!());
     let cli = Cli::parse();
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -179,7 +179,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
             }
             runtime()?.block_on(overlayd::agent::run(config))
         }
-        Some(Command::DockerPlugin) => runtime()?.block_on(overlayd::docker::run(&config)),
+        Some(Command::DockerPlugin) => runtime()?.block_on(overlayd_docker::run(&config)),
         Some(Command::Cleanup { keep_state }) => {
             runtime()?.block_on(overlayd::cleanup::run(&config, keep_state))
         }
@@ -189,7 +189,8 @@ fn start(cli: Cli) -> anyhow::Result<()> {
                 "the settings are those of an agent at {}, and --config names no others",
                 config.socket.display()
             );
-            let diagnosis = runtime()?.block_on(overlayd::doctor::without_agent::examine(&config, frozen))?;
+            let diagnosis =
+                runtime()?.block_on(overlayd::diagnosis::doctor::without_agent::examine(&config, frozen))?;
             Ok(serde_json::to_writer(std::io::stdout(), &diagnosis)?)
         }
     }

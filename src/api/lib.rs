@@ -4,17 +4,21 @@
 //! comments of its handlers, and these types with their doc comments.
 //!
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
+#![forbid(unsafe_code)]
 
 mod capture;
 mod cluster;
 mod dashboard;
 mod doctor;
 mod encryption;
+mod error;
 mod event;
 mod flow;
 pub mod former;
+pub mod hex;
 mod interface;
 mod manifest;
+pub mod model;
 mod node;
 mod service;
 mod stats;
@@ -32,8 +36,8 @@ use crate::model::{
     Weight,
 };
 
-pub use crate::error::{ApiError, ErrorCode};
 pub use crate::model::Severity;
+pub use crate::{ApiError, ErrorCode};
 pub use capture::Capture;
 pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,

@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::api::EndpointAttach;
-use crate::attach::AttachContext;
-use crate::facts::{NodeFact, View};
-use crate::intent::{
-    self, AdmitNode, CaKeys, Cluster, Command, CreateNetwork, CreateService, Encryption, GossipKeys, Intent,
-    IntentError, Reply, Secrets, State,
-};
-use crate::model::{
+use overlay_api::EndpointAttach;
+use overlay_api::model::{
     Attachment, Availability, Constraint, DefaultRoute, EndpointId, Level, MacAddr, Nat, NetnsId, NetnsRef,
     Network, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId,
     ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
 };
-use crate::reachability::RoundTrips;
+
+use crate::cluster::facts::{NodeFact, View};
+use crate::cluster::intent::{
+    self, AdmitNode, CaKeys, Cluster, Command, CreateNetwork, CreateService, Encryption, GossipKeys, Intent,
+    IntentError, Reply, Secrets, State,
+};
+use crate::cluster::reachability::RoundTrips;
+use crate::containers::attach::AttachContext;
 
 pub(crate) fn node_id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -171,7 +172,7 @@ pub(crate) fn attach_request(network: &str, name: &str) -> EndpointAttach {
 /// An endpoint of `network` with this address. Its other fields are derived from `n`.
 pub(crate) fn attachment(n: u8, network: &Network, ip4: [u8; 4]) -> Attachment {
     Attachment {
-        endpoint: crate::model::Endpoint {
+        endpoint: overlay_api::model::Endpoint {
             id: EndpointId::from_bytes([n; 16]),
             network: network.id,
             name: format!("c{n}").parse().unwrap(),

@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay::api::{ApiError, ErrorCode, Severity};
-use overlay::stack::StackError;
+use overlay_api::{ApiError, ErrorCode, Severity};
+use overlay_core::containers::stack::StackError;
 
 /// The reason why a command failed. `Display` prints the cause without the hint.
 #[derive(Debug, thiserror::Error)]

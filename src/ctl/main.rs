@@ -14,7 +14,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Parser;
-use overlay::api::Severity;
+use overlay_api::Severity;
 
 use crate::args::Cli;
 use crate::error::Error;

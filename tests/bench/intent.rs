@@ -5,10 +5,12 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::codec;
-use overlay::intent::{Command, CreateNetwork, CreateService, GrantBlock, Intent, IntentDelta, State, apply};
-use overlay::model::{
+use overlay_api::model::{
     Labels, NetworkId, NetworkOptions, Protocol, Publish, PublishMode, ServiceId, ServiceOptions,
+};
+use overlay_core::cluster::codec;
+use overlay_core::cluster::intent::{
+    Command, CreateNetwork, CreateService, GrantBlock, Intent, IntentDelta, State, apply,
 };
 
 use crate::agent::{milliseconds, resident_megabytes};
@@ -79,7 +81,7 @@ const CHANGE_KINDS: [(&str, BuildCommand); 4] = [
     ("grant a node one more block", |number| grant(number % LARGE_NETWORKS, number)),
     ("update a node", |number| {
         let version = format!("1.{number}");
-        Ok(Command::PutNode(overlay::model::Node { version, ..description(number % NODES) }))
+        Ok(Command::PutNode(overlay_api::model::Node { version, ..description(number % NODES) }))
     }),
 ];
 

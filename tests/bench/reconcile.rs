@@ -9,22 +9,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::config::Config;
-use overlay::events::ClusterState;
-use overlay::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
-use overlay::intent::{Block, Cluster, Command, CreateNetwork, GossipKeys, Intent, State, apply};
-use overlay::model::{
+use overlay_api::model::{
     Attachment, Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetnsId, NetnsRef, NetworkId,
     NetworkOptions, Node, NodeId,
 };
-use overlay::names::Directory;
-use overlay::reconcile::desired::{self, Host, ObservedHost};
-use overlay::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
-use overlay::reconcile::plan::Planner;
-use overlay::reconcile::scope;
-use overlay::reconcile::tables::Tables;
+use overlay_core::cluster::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
+use overlay_core::cluster::intent::{
+    Block, Cluster, Command, CreateNetwork, GossipKeys, Intent, State, apply,
+};
+use overlay_core::config::Config;
+use overlay_core::containers::names::Directory;
+use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost};
+use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
+use overlay_core::datapath::reconcile::plan::Planner;
+use overlay_core::datapath::reconcile::scope;
+use overlay_core::datapath::reconcile::tables::Tables;
+use overlay_core::diagnosis::events::ClusterState;
 use overlay_harness::{Lab, Topology};
-use overlayd::kernel::bpf::{self, DataPath};
+use overlayd_kernel::bpf::{self, DataPath};
 
 use crate::agent::{milliseconds, resident_megabytes};
 use crate::report::{median, progress};
@@ -172,7 +174,7 @@ impl Agent {
             has_vlans: false,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
-            tunnel: overlay::model::TunnelStage::Off,
+            tunnel: overlay_api::model::TunnelStage::Off,
         };
         let local = view.node_view(node(0)).cloned().unwrap_or_default();
         let (intent, view) = (Arc::new(intent), Arc::new(view));

@@ -6,19 +6,19 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use overlay::config::Config;
-use overlay::facts::{NodeFact, View};
-use overlay::intent::Intent;
-use overlay::lb::{BackendSlot, MaglevBackend, MaglevBackends, Slot as _, maglev};
-use overlay::model::{
+use overlay_api::model::{
     Availability, Endpoint, EndpointId, Labels, MacAddr, Name, Network, NetworkId, NetworkOptions, Node,
     NodeId, Protocol, Publish, PublishMode, Service, ServiceId, ServiceMembership, ServiceOptions, Vni,
     Weight,
 };
-use overlay::reconcile::desired::{self, Host, ObservedHost};
-use overlay::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
-use overlay::reconcile::plan::plan_services;
-use overlay::reconcile::tables::{ServiceAction, ServiceTables};
+use overlay_core::cluster::facts::{NodeFact, View};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost};
+use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
+use overlay_core::datapath::reconcile::plan::plan_services;
+use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables};
+use overlay_core::services::lb::{BackendSlot, MaglevBackend, MaglevBackends, Slot as _, maglev};
 
 use crate::report::median;
 
@@ -134,7 +134,7 @@ impl ServiceCluster {
             has_vlans: false,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
-            tunnel: overlay::model::TunnelStage::Off,
+            tunnel: overlay_api::model::TunnelStage::Off,
         };
         let host = Host {
             me: NodeId::from_bytes(bytes(1)),

@@ -5,9 +5,9 @@ use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
-use overlay::model::UnderlayFamily;
-use overlay::reconcile::tables::Program;
 use overlay_abi::DropReason;
+use overlay_api::model::UnderlayFamily;
+use overlay_core::datapath::reconcile::tables::Program;
 use overlay_harness::socket::retry_on_eintr;
 
 use crate::frames::{IpPacket, frame, vxlan};

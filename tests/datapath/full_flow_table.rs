@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use etherparse::TcpHeader;
-use overlay::flows::FlowUser;
-use overlay::model::Affinity;
-use overlay::reconcile::tables::Program;
 use overlay_abi::gateway_mac;
+use overlay_api::model::Affinity;
+use overlay_core::datapath::flows::FlowUser;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, frame};
 use crate::golden_mesh::{FIRST_PORT, TARGET_PORT, VNI, client, from_router, node_ip, services};

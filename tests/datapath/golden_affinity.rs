@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use aya::maps::{HashMap, MapData};
 use etherparse::TcpHeader;
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{BackendEntry, Program, ServiceAction, ServiceEntry};
 use overlay_abi::services::{self, AffinityKey};
 use overlay_abi::{gateway_mac, map};
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::{BackendEntry, Program, ServiceAction, ServiceEntry};
 
 use crate::frames::{IpPacket, frame};
 use crate::lab::{address, ip};

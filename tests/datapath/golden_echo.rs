@@ -2,9 +2,9 @@
 //! cover requests, replies, and senders that get no reply.
 
 use aya::maps::{HashMap, MapData};
-use overlay::reconcile::tables::Program;
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES};
 use overlay_abi::{DropReason, VtepKey, mark_to_route};
+use overlay_core::datapath::reconcile::tables::Program;
 use overlay_packet::Address;
 
 use crate::frames::{IpPacket, Mac, ethernet, frame, vxlan};

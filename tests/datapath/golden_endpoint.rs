@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use overlay::reconcile::tables::{Destination, NodeEntry, Program, TableAction};
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_core::datapath::reconcile::tables::{Destination, NodeEntry, Program, TableAction};
 
 use crate::frames::{self, IpPacket, Mac, arp, ethernet, frame, icmp_echo, ndp, vxlan};
 use crate::lab::{self, DATA_PORT, address, ip};

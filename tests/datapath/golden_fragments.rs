@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use overlay::model::SourceIp;
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::SourceIp;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, frame, vxlan};
 use crate::golden_endpoint::expect_encap;

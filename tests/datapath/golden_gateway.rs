@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, frame};
 use crate::lab::{address, ip};

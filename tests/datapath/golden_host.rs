@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use overlay::model::Vni;
-use overlay::reconcile::tables::{NetworkEntry, Program, Source, TableAction};
 use overlay_abi::{DropReason, HOST_MAC, gateway_mac, node_local};
+use overlay_api::model::Vni;
+use overlay_core::datapath::reconcile::tables::{NetworkEntry, Program, Source, TableAction};
 
 use crate::frames::{IpPacket, frame, icmp, time_exceeded};
 use crate::golden_mesh::VNI;

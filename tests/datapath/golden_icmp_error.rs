@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use overlay::model::{Affinity, SourceIp};
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::{Affinity, SourceIp};
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{self, IpPacket, Mac, frame, icmp_echo, time_exceeded, vxlan};
 use crate::golden_endpoint::expect_encap;

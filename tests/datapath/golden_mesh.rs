@@ -10,9 +10,9 @@ mod same_port;
 
 use std::net::IpAddr;
 
-use overlay::model::Affinity;
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{self, IpPacket, Mac, frame, vxlan};
 use crate::golden_endpoint::expect_encap;

@@ -4,9 +4,9 @@
 use std::net::IpAddr;
 
 use etherparse::TcpHeader;
-use overlay::model::Affinity;
-use overlay::reconcile::tables::Program;
 use overlay_abi::gateway_mac;
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, frame};
 use crate::golden_endpoint::expect_encap_to;

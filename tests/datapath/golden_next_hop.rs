@@ -1,8 +1,8 @@
 //! Golden packets for the next hops of packets that tc programs send. If `tc_guard` has learned a next hop, the program
 //! writes its MAC addresses itself. Otherwise, the kernel looks the next hop up.
 
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, Mac, frame};
 use crate::golden_mesh::{

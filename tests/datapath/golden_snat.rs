@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay::model::SourceIp;
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::SourceIp;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, frame, icmp, udp, vxlan};
 use crate::golden_endpoint::expect_encap;

@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 
-use overlay::model::TunnelStage;
-use overlay::reconcile::tables::{NodeEntry, Program, TableAction, TunnelEntry};
 use overlay_abi::{DropReason, mark_for_tunnel};
+use overlay_api::model::TunnelStage;
+use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, TableAction, TunnelEntry};
 
 use crate::frames::{IpPacket, frame, port_unreachable, vxlan};
 use crate::lab::{DATA_PORT, address, ip};

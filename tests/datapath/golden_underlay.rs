@@ -1,8 +1,8 @@
 //! Golden packets for `tc_underlay`, `tc_overlay` and `tc_guard`. `tc_underlay` handles packets from the underlay,
 //! `tc_overlay` those that the VXLAN device decapsulated, and `tc_guard` what leaves by the underlay device.
 
-use overlay::reconcile::tables::{Program, TableAction, VtepEntry};
 use overlay_abi::DropReason;
+use overlay_core::datapath::reconcile::tables::{Program, TableAction, VtepEntry};
 
 use crate::frames::{self, IpPacket, Mac, ethernet, frame, vxlan};
 use crate::lab::{DATA_PORT, address, ip};

@@ -7,9 +7,9 @@ mod idle_timeouts;
 
 use std::net::IpAddr;
 
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{Lookups, Program, ServiceAction};
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::{Lookups, Program, ServiceAction};
 
 use crate::frames::{self, IpPacket, Mac, frame, icmp_echo, vxlan};
 use crate::golden_endpoint::expect_encap;

@@ -1,10 +1,10 @@
 //! Golden packets for the routing mesh in XDP. `xdp_underlay` forwards clients' packets to remote backends, and passes
 //! all other packets to tc unchanged. `tc_guard` learns the next hops from outgoing packets.
 
-use overlay::model::TunnelStage;
-use overlay::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 use overlay_abi::gateway_mac;
 use overlay_abi::services::Counter;
+use overlay_api::model::TunnelStage;
+use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 
 use crate::frames::{self, IpPacket, Mac, frame, vxlan};
 use crate::golden_mesh::{

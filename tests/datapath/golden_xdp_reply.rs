@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use overlay::model::TunnelStage;
-use overlay::reconcile::tables::Program;
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::TunnelStage;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use crate::frames::{IpPacket, frame, udp, vxlan};
 use crate::golden_mesh::{L4Protocol, PROTOCOLS, case, client, from_router, node_ip};

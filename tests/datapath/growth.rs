@@ -5,13 +5,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use aya::maps::{MapData, MapInfo};
-use overlay::config::FlowTimeouts;
-use overlay::lb::{BackendSlot, Region, ServiceSlot, Slot as _};
-use overlay::model::{Affinity, MacAddr};
-use overlay::reconcile::tables::{Destination, Program, ServiceAction, TableAction};
 use overlay_abi::{ABI_VERSION, map};
+use overlay_api::model::{Affinity, MacAddr};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{Destination, Program, ServiceAction, TableAction};
+use overlay_core::services::lb::{BackendSlot, Region, ServiceSlot, Slot as _};
 use overlay_harness::pinned_maps;
-use overlayd::kernel::bpf::{self, DataPath};
+use overlayd_kernel::bpf::{self, DataPath};
 
 use crate::full_flow_table::{ACK, SYN, SYN_ACK, from_client, reply};
 use crate::golden_mesh::{client, services};

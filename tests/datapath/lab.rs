@@ -4,12 +4,12 @@
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 
-use overlay::config::FlowTimeouts;
-use overlay::model::{MacAddr, UnderlayFamily, Vni};
-use overlay::reconcile::tables::{
+use overlay_api::model::{MacAddr, UnderlayFamily, Vni};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{
     Destination, NetworkEntry, NodeEntry, Program, Source, TableAction, VtepEntry,
 };
-use overlayd::kernel::bpf::DataPath;
+use overlayd_kernel::bpf::DataPath;
 
 use crate::netns::{Borrowed, Bpffs, Netns, eventually};
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use aya::programs::{SchedClassifier, TcAttachType};
-use overlay::config::FlowTimeouts;
-use overlay::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{NodeEntry, Program, TableAction, VtepEntry};
 use overlay_harness::pinned_maps;
-use overlayd::kernel::bpf;
+use overlayd_kernel::bpf;
 
 use crate::netns::{Bpffs, Netns, eventually};
 use crate::node::{TestNode, vtep};
@@ -194,7 +194,10 @@ fn written_entries_can_be_read_and_removed() {
         node.data_path.apply(action).unwrap();
     }
     let left = node.data_path.observe().unwrap();
-    assert_eq!(left, overlay::reconcile::tables::Tables { node: tables.node, ..Default::default() });
+    assert_eq!(
+        left,
+        overlay_core::datapath::reconcile::tables::Tables { node: tables.node, ..Default::default() }
+    );
 }
 
 #[test]

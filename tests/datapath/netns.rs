@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use overlay_harness::Verified;
-use overlayd::kernel::bpf::{self, DataPath};
+use overlayd_kernel::bpf::{self, DataPath};
 use tempfile::TempDir;
 
 /// The size of the flow table.
@@ -71,7 +71,7 @@ impl Netns {
 
     /// Lets the programs look up routes, as the agent does for its VXLAN device.
     pub(crate) fn allow_route_lookups(&self, device: &str) {
-        self.enter(|| overlayd::kernel::host_access::allow_route_lookups(device).unwrap());
+        self.enter(|| overlayd_kernel::host_access::allow_route_lookups(device).unwrap());
     }
 
     /// The path under which other processes can open the namespace.

@@ -10,15 +10,15 @@ use aya::TestRun as _;
 use aya::maps::{HashMap, Map, MapData};
 use aya::programs::TestRunOptions;
 use nix::time::{ClockId, clock_gettime};
-use overlay::config::FlowTimeouts;
-use overlay::model::{MacAddr, Vni};
-use overlay::reconcile::tables::{
-    Destination, NetworkEntry, NodeEntry, Program, Source, TableAction, VtepEntry,
-};
 use overlay_abi::services::{Flow, FlowKey};
 use overlay_abi::{DropReason, map};
+use overlay_api::model::{MacAddr, Vni};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{
+    Destination, NetworkEntry, NodeEntry, Program, Source, TableAction, VtepEntry,
+};
 use overlay_harness::pinned_maps;
-use overlayd::kernel::bpf::DataPath;
+use overlayd_kernel::bpf::DataPath;
 
 use crate::frames::Mac;
 use crate::lab::{self, DATA_PORT, ip};

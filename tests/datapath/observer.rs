@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use aya::maps::{HashMap, Map, MapData};
-use overlay::flows::FlowEntry;
 use overlay_abi::map;
 use overlay_abi::services::{Flow, FlowKey, scope};
+use overlay_core::datapath::flows::FlowEntry;
 use overlay_harness::pinned_maps;
-use overlayd::kernel::bpf::DataPath;
+use overlayd_kernel::bpf::DataPath;
 
 use crate::netns::Bpffs;
 

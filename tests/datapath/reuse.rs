@@ -1,6 +1,6 @@
 //! A test that gets the programs of an earlier one finds nothing else of it.
 
-use overlay::reconcile::tables::{ServiceTables, Tables};
+use overlay_core::datapath::reconcile::tables::{ServiceTables, Tables};
 
 use crate::full_flow_table::{ACK, from_client};
 use crate::golden_mesh::{client, services};

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{Program, ServiceAction};
 use overlay_abi::DropReason;
 use overlay_abi::services::Counter;
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
 
 use crate::frames::{IpPacket, frame};
 use crate::lab::{address, ip};

@@ -4,15 +4,15 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use aya::maps::{Array, Map, MapData};
-use overlay::config::FlowTimeouts;
-use overlay::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
-use overlay::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
-use overlay::reconcile::tables::{
+use overlay_abi::map;
+use overlay_abi::services::MaglevElement;
+use overlay_api::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, NodeEntry, PortEntry, PortKey, ServiceAction,
     ServiceEntry, ServiceTables, TableAction, TablesByFamily, VipEntry,
 };
-use overlay_abi::map;
-use overlay_abi::services::MaglevElement;
+use overlay_core::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 use overlay_harness::pinned_maps;
 
 use crate::lab;

@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use overlay::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
-use overlay::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Weight};
-use overlay::reconcile::tables::{
+use overlay_api::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Weight};
+use overlay_core::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Destination, Lookups, PortEntry, PortKey, ServiceAction,
     ServiceEntry, Source, TableAction, TablesByFamily, VipEntry,
 };
+use overlay_core::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 
 use crate::lab::{self, address, ip};
 use crate::node::TestNode;

@@ -5,8 +5,8 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::thread;
 
-use overlay::model::UnderlayFamily;
-use overlay::reconcile::tables::{TableAction, VtepEntry};
+use overlay_api::model::UnderlayFamily;
+use overlay_core::datapath::reconcile::tables::{TableAction, VtepEntry};
 
 use crate::lab::{TwoNodeLab, address, ip};
 use crate::netns::Netns;

@@ -9,30 +9,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use overlay::api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
-use overlay::codec;
-use overlay::config::Config;
-use overlay::declared::Members;
-use overlay::docker_api::{Catalog, Request};
-use overlay::facts::{Delta, FactStore, NodeFact, Pull};
-use overlay::firewall::{Route, iptables, nftables};
-use overlay::intent::{
-    AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
-    ReleaseBlock, ServiceChange, SetTunnel, State, apply,
-};
-use overlay::manifest;
-use overlay::model::{
+use overlay_api::model::{
     Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
     PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
     TunnelKey,
 };
-use overlay::names::ResolvConf;
-use overlay::stack::Deployment;
+use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
+use overlay_core::cluster::codec;
+use overlay_core::cluster::facts::{Delta, FactStore, NodeFact, Pull};
+use overlay_core::cluster::intent::{
+    AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
+    ReleaseBlock, ServiceChange, SetTunnel, State, apply,
+};
+use overlay_core::config::Config;
+use overlay_core::containers::catalog::{Catalog, Request};
+use overlay_core::containers::names::ResolvConf;
+use overlay_core::containers::stack::Deployment;
+use overlay_core::datapath::firewall::{Route, iptables, nftables};
+use overlay_core::services::declared::Members;
+use overlay_core::services::manifest;
 use overlay_packet::{Address, arp, ip, vxlan};
-use overlayd::gateway;
-use overlayd::gossip::fuzzing;
-use overlayd::kernel::too_big;
-use overlayd::store::migration::format1;
+use overlayd::containers::gateway;
+use overlayd_cluster::gossip::fuzzing;
+use overlayd_cluster::store::migration::format1;
+use overlayd_kernel::mtu::too_big;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -99,9 +99,9 @@ pub fn api(bytes: &[u8]) {
     body::<EndpointAttach>(bytes);
     body::<ServiceCreate>(bytes);
     body::<ServiceUpdate>(bytes);
-    body::<overlay::api::EventQuery>(bytes);
-    drop(String::from_utf8_lossy(bytes).parse::<overlay::trace::Target>());
-    if let Ok(constraint) = String::from_utf8_lossy(bytes).parse::<overlay::model::Constraint>() {
+    body::<overlay_api::EventQuery>(bytes);
+    drop(String::from_utf8_lossy(bytes).parse::<overlay_core::diagnosis::trace::Target>());
+    if let Ok(constraint) = String::from_utf8_lossy(bytes).parse::<overlay_api::model::Constraint>() {
         assert_eq!(constraint.to_string().parse(), Ok(constraint));
     }
 }
@@ -149,7 +149,7 @@ pub fn config(bytes: &[u8]) {
 /// Converts a stack file, and prints the result.
 pub fn stack(bytes: &[u8]) {
     let deployment = Deployment { folder: "shop".to_owned(), ..Deployment::default() };
-    if let Ok(converted) = overlay::stack::convert(bytes, &deployment) {
+    if let Ok(converted) = overlay_core::containers::stack::convert(bytes, &deployment) {
         let _ = converted.to_string();
     }
 }
@@ -186,7 +186,7 @@ pub fn resolv_conf(bytes: &[u8]) {
 
 /// Reads the response of a WireGuard in user space.
 pub fn wireguard(bytes: &[u8]) {
-    drop(overlay::tunnel::uapi::parse(&String::from_utf8_lossy(bytes)));
+    drop(overlay_core::datapath::tunnel::uapi::parse(&String::from_utf8_lossy(bytes)));
 }
 
 /// Runs a gossip exchange with a peer that sends these bytes. The node is once the initiator and once the responder.
@@ -364,7 +364,7 @@ fn commands() -> Vec<Command> {
         tunnel: None,
     };
     let text = |text: &str| text.to_owned();
-    let cluster = overlay::intent::Cluster {
+    let cluster = overlay_core::cluster::intent::Cluster {
         id: text("00"),
         ca_cert: text("certificate"),
         epoch: 1,
@@ -372,7 +372,7 @@ fn commands() -> Vec<Command> {
         old_ca_cert: None,
         ca_generation: 1,
         gossip: GossipKeys::default(),
-        cert_lifetime: overlay::intent::Cluster::CERT_LIFETIME,
+        cert_lifetime: overlay_core::cluster::intent::Cluster::CERT_LIFETIME,
         worker_ports: None,
         level: Level::BASE,
         encryption: Default::default(),

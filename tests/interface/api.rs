@@ -1,4 +1,4 @@
-//! Lists the local API: the router's routes with the bodies of their handlers, the errors, and the names in `overlay::api`.
+//! Lists the local API: the router's routes with the bodies of their handlers, the errors, and the names in `overlay_api`.
 
 use std::path::Path;
 
@@ -25,17 +25,7 @@ pub(crate) struct Route {
 
 /// The types of the bodies.
 pub(crate) fn types(root: &Path) -> Result<Source> {
-    Source::read(
-        root,
-        &[
-            "src/api",
-            "src/model",
-            "src/error.rs",
-            "src/flows.rs",
-            "src/intent/recovery/mod.rs",
-            "src/traffic.rs",
-        ],
-    )
+    Source::read(root, &["src/api"])
 }
 
 pub(crate) fn routes(root: &Path) -> Result<Vec<Route>> {
@@ -65,12 +55,12 @@ pub(crate) fn lines(root: &Path) -> Result<Lines> {
         }
         lines.insert(route);
     }
-    for item in &Source::read(root, &["src/api/mod.rs"])?.items {
+    for item in &Source::read(root, &["src/api/lib.rs"])?.items {
         for (name, defined_as) in exports(item) {
             lines.extend(
-                members(&types, &defined_as).iter().map(|member| format!("overlay::api::{name}{member}")),
+                members(&types, &defined_as).iter().map(|member| format!("overlay_api::{name}{member}")),
             );
-            lines.insert(format!("overlay::api::{name}"));
+            lines.insert(format!("overlay_api::{name}"));
         }
     }
     Ok(lines)
@@ -105,13 +95,14 @@ impl Visit<'_> for Router {
 /// The definition of a handler.
 fn function(root: &Path, handler: &Expr) -> Result<ItemFn> {
     let Expr::Path(handler) = handler else { bail!("the handler is not given as module::function") };
-    let module = format!("agent/src/localapi/{}", handler.path.segments[0].ident);
-    let function = Source::read(root, &[&module, &format!("{module}.rs")])?.items.into_iter().find_map(
-        |item| match item {
-            Item::Fn(it) if it.sig.ident == last(&handler.path) => Some(it),
-            _ => None,
-        },
-    );
+    let module = handler.path.segments[0].ident.to_string();
+    let places = ["cluster", "containers", "diagnosis", "services"]
+        .map(|wing| ["", ".rs"].map(|end| format!("agent/src/localapi/{wing}/{module}{end}")));
+    let places: Vec<&str> = places.iter().flatten().map(String::as_str).collect();
+    let function = Source::read(root, &places)?.items.into_iter().find_map(|item| match item {
+        Item::Fn(it) if it.sig.ident == last(&handler.path) => Some(it),
+        _ => None,
+    });
     function.with_context(|| format!("the handler is not in {module}"))
 }
 

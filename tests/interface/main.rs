@@ -35,7 +35,7 @@ fn the_interface_only_grows() -> Result<()> {
     let mut offered = Lines::new();
     offered.extend(command_line::lines(&root)?);
     offered.extend(fields::lines(
-        &Source::read(&root, &["src/config", "src/model"])?,
+        &Source::read(&root, &["src/core/config", "src/api/model"])?,
         "setting",
         "Config",
         Direction::In,

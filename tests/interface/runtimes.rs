@@ -11,7 +11,7 @@ use crate::source::{Source, literal};
 
 pub(crate) fn lines(root: &Path) -> Result<Lines> {
     let mut lines = Lines::new();
-    for item in Source::read(root, &["agent/src/docker", "src/model"])?.items {
+    for item in Source::read(root, &["agent/docker", "src/api/model"])?.items {
         let Item::Const(constant) = item else { continue };
         let Some(value) = literal(&constant.expr) else { continue };
         if value.starts_with("overlay.") || value.starts_with("docker.") {
@@ -20,10 +20,7 @@ pub(crate) fn lines(root: &Path) -> Result<Lines> {
             lines.insert(format!("docker driver {value}"));
         }
     }
-    let cni = Source::read(
-        root,
-        &["src/bin/overlayctl/plugin/cni", "src/bin/overlayctl/plugin/ports.rs", "src/model"],
-    )?;
+    let cni = Source::read(root, &["src/ctl/plugin/cni", "src/ctl/plugin/ports.rs", "src/api/model"])?;
     // 3b8f79e has no plugin.
     if cni.find("Config")?.is_some() {
         lines.extend(fields::lines(&cni, "cni takes", "Config", Direction::In)?);

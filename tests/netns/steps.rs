@@ -5,11 +5,11 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{Backup, NodeRow, NodeStatus};
-use overlay::intent::State;
+use overlay_api::{Backup, NodeRow, NodeStatus};
+use overlay_core::cluster::intent::State;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node, ProbeMesh, eventually};
-use overlayd::identity::Authority;
+use overlayd_cluster::identity::Authority;
 
 /// The time within which every node must learn of a change, repair its data path or withdraw an endpoint.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{EndpointRow, NodeRow};
+use overlay_api::{EndpointRow, NodeRow};
 use overlay_harness::client::{ExpectedSource, ask_often_expecting};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, tcp_transfer_via, who_answers};
 use overlay_harness::world::add_docker_container;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, Tunnel, World, eventually};
 
-use crate::mesh::{PROTOCOLS, attach_backend, create_service};
+use crate::services::mesh::{PROTOCOLS, attach_backend, create_service};
 use crate::steps::{TIMEOUT, create_network, pairs};
 
 /// The published port.
@@ -251,7 +251,7 @@ fn check(world: World, encrypts: bool) {
         lab.form_cluster()?;
         let nodes: [&Node; 3] = lab.nodes();
         if encrypts {
-            crate::encryption::turn(&nodes, true)?;
+            crate::datapath::encryption::turn(&nodes, true)?;
         }
         create_network(nodes[0], "blue", &[], &nodes)?;
         let endpoints = nodes.iter().map(|node| lab.attach(node, "blue", node.name(), &[]));

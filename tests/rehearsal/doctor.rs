@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay::api::Diagnosis;
+use overlay_api::Diagnosis;
 use overlay_harness::{Machine, eventually};
 
 use crate::progress;

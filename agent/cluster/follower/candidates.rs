@@ -3,8 +3,8 @@
 
 use std::net::SocketAddr;
 
-use overlay::intent::Intent;
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::intent::Intent;
 
 use super::own_address::{OwnAddress, api_addr};
 use crate::identity::sha256;

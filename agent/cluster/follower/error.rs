@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use overlay::api::{ApiError, ErrorCode};
-use overlay::intent::IntentError;
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::intent::IntentError;
 
-use crate::cluster_api::Exclusion;
 use crate::identity::{IdentityError, Suspension};
+use crate::peers::Exclusion;
 use crate::store::StoreError;
 
 /// Why a command did not take effect.

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use hyper::StatusCode;
 
 use super::error::ProposeError;
-use crate::cluster_api::Exclusion;
-use crate::cluster_api::client::ClientError;
+use crate::peers::Exclusion;
+use crate::peers::client::ClientError;
 
 /// Why this node no longer follows a manager.
 pub(super) struct FollowFailure {

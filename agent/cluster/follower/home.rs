@@ -3,8 +3,8 @@
 
 use std::net::IpAddr;
 
-use overlay::address::Fingerprint;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::address::Fingerprint;
 use serde::{Deserialize, Serialize};
 
 use crate::store::{Key, Store, StoreError};

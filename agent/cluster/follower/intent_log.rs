@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use overlay::intent::{Command, Intent, Leftovers, Reply};
+use overlay_core::cluster::intent::{Command, Intent, Leftovers, Reply};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::error::ProposeError;
-use crate::cluster_api::{Exclusion, RaftGroupStatus};
+use crate::peers::{Exclusion, RaftGroupStatus};
 
 /// The cluster's intent, as this node knows it, and the way to change it.
 pub trait IntentLog: Send + Sync {

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use overlay::api::{ApiError, ErrorCode};
-use overlay::intent::{Intent, IntentError};
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::intent::{Intent, IntentError};
 
 use super::replica;
-use crate::cluster_api::client::{ClientError, post};
-use crate::cluster_api::wire::{JOIN, JoinRefusal, JoinRequest, JoinResponse};
 use crate::identity::{CertificateRequest, Identity, IdentityError, Token, joining_client_config};
+use crate::peers::client::{ClientError, post};
+use crate::peers::wire::{JOIN, JoinRefusal, JoinRequest, JoinResponse};
 use crate::store::{Key, Store, StoreError};
 
 /// What a node receives when it joins.

@@ -1,9 +1,9 @@
 //! Stores what this node keeps of an earlier epoch for its endpoints: see [`Leftovers`].
 
-use overlay::intent::{Intent, Leftovers, Revision};
-use overlay::model::{Attachment, NodeId};
+use overlay_api::model::{Attachment, NodeId};
+use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
+use overlayd_kernel::clock::unix_seconds;
 
-use crate::clock::unix_seconds;
 use crate::store::{Key, Store, StoreError};
 
 /// Reads the leftovers. Blocks.

@@ -20,7 +20,6 @@
 pub(crate) mod candidates;
 mod error;
 mod failure;
-mod follower;
 mod home;
 mod intent_log;
 mod join;
@@ -29,15 +28,16 @@ mod own_address;
 mod renewal;
 pub(crate) mod replica;
 mod retry;
+mod task;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod watch_stream;
 
 pub use error::{FollowError, ProposeError};
-pub use follower::Follower;
 pub use home::Home;
 pub use intent_log::{IntentLog, Majority, ManagerLink};
 pub use join::{JoinError, NewMembership, join};
 pub use renewal::{RaftMembership, Renewal};
 pub use replica::stored_intent;
 pub use retry::retry_until_accepted;
+pub use task::Follower;

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
 
 use super::home::Home;
 use crate::store::{Key, Store, StoreError};

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use overlay::intent::{Intent, IntentDelta, Revision};
-use overlay::model::Level;
+use overlay_api::model::Level;
+use overlay_core::cluster::intent::{Intent, IntentDelta, Revision};
 
 use crate::store::{Key, Store, StoreError, WriteBatch};
 
@@ -89,10 +89,10 @@ impl Replica {
 
 #[cfg(test)]
 mod tests {
-    use overlay::intent::{Command, NodeChange, State, apply};
+    use overlay_core::cluster::intent::{Command, NodeChange, State, apply};
 
     use super::*;
-    use crate::intent_follower::testing::{initial, network};
+    use crate::follower::testing::{initial, network};
 
     fn changed(state: &mut State, command: &Command) -> Arc<Intent> {
         apply(state, command).unwrap();

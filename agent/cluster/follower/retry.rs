@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::intent::Command;
+use overlay_core::cluster::intent::Command;
 use tracing::{debug, warn};
 
 use super::error::ProposeError;

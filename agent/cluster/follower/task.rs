@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use overlay::intent::{Command, Intent, IntentError, Leftovers, Reply, Revision};
+use overlay_core::cluster::intent::{Command, Intent, IntentError, Leftovers, Reply, Revision};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -28,10 +28,10 @@ use super::leftovers;
 use super::own_address::OwnAddress;
 use super::replica::{Replica, stored_intent};
 use super::watch_stream::StreamReader;
-use crate::cluster_api::client::{self, ClientError};
-use crate::cluster_api::wire::{KEEPALIVE_TIMEOUT, PROPOSE, ProposeResponse, READ, WATCH};
-use crate::cluster_api::{Exclusion, RaftGroupStatus};
 use crate::identity::Credentials;
+use crate::peers::client::{self, ClientError};
+use crate::peers::wire::{KEEPALIVE_TIMEOUT, PROPOSE, ProposeResponse, READ, WATCH};
+use crate::peers::{Exclusion, RaftGroupStatus};
 use crate::store::Store;
 
 /// The pause after all managers have failed. It doubles from the shortest to the longest.

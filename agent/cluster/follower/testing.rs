@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use overlay::hex;
-use overlay::intent::{Cluster, Command, CreateNetwork, GossipKeys, Secrets, State, apply};
-use overlay::model::{Availability, Labels, Level, NetworkId, NetworkOptions, Node, NodeId};
+use overlay_api::hex;
+use overlay_api::model::{Availability, Labels, Level, NetworkId, NetworkOptions, Node, NodeId};
+use overlay_core::cluster::intent::{Cluster, Command, CreateNetwork, GossipKeys, Secrets, State, apply};
+use overlayd_kernel::clock::unix_seconds;
 
-use crate::clock::unix_seconds;
 use crate::identity::{Authority, Secret};
 
 /// A number that no other test of this process gets.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use tokio::sync::watch;
 
 use super::keys::Keys;

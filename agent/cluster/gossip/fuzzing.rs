@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::{FactStore, NodeFact};
-use overlay::model::Endpoint;
+use overlay_api::model::Endpoint;
+use overlay_core::cluster::facts::{FactStore, NodeFact};
 use tokio::sync::mpsc;
 
 use super::exchange::{NodeHandle, initiate, respond};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use overlay::model::{NodeId, ReservedAddress};
+use overlay_api::model::{NodeId, ReservedAddress};
 use serde::{Deserialize, Serialize};
 
 /// For how long a node's datagrams must contradict the hearsay. A single one may just be late.

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use overlay::hex;
-use overlay::intent::GossipKeys;
+use overlay_api::hex;
+use overlay_core::cluster::intent::GossipKeys;
 
 /// One or more gossip keys by their ids. Each datagram contains the id of the key that encrypted it.
 #[derive(Clone, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
 use foca::{AccumulatingRuntime, Foca, Message, NoCustomBroadcast, PostcardCodec};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use rand::rngs::SmallRng;
 
 use super::hearsay::{Hearsay, MemberIdentity};

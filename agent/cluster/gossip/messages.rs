@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay::facts::{Delta, NodeFact, Version};
-use overlay::model::{Endpoint, NodeId};
-use overlay::reachability::Liveness;
+use overlay_api::model::{Endpoint, NodeId};
+use overlay_core::cluster::facts::{Delta, NodeFact, Version};
+use overlay_core::cluster::reachability::Liveness;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;

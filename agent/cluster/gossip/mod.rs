@@ -1,7 +1,7 @@
 //! Gossip distributes facts among the nodes of a cluster.
 //!
 //! A fact is something that only one node knows, for example the address of an endpoint on it. This node is the fact's
-//! *owner*. The owner announces its facts, and gossip delivers them to every other node. [`overlay::facts`] defines how
+//! *owner*. The owner announces its facts, and gossip delivers them to every other node. [`overlay_core::cluster::facts`] defines how
 //! facts are encoded and merged; this module transports them.
 //!
 //! # How facts travel
@@ -58,20 +58,14 @@
 mod config;
 mod driver;
 mod exchange;
-#[cfg(test)]
-mod forgery;
-#[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod hearsay;
-#[cfg(test)]
-mod hostile;
 mod keys;
 mod membership;
 mod messages;
 mod node;
 mod ping;
 mod replay;
-#[cfg(any(test, feature = "fuzzing"))]
 mod samples;
 mod seal;
 mod server;
@@ -89,9 +83,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::NodeFact;
-use overlay::model::{Endpoint, NodeId};
-use overlay::reachability::Liveness;
+use overlay_api::model::{Endpoint, NodeId};
+use overlay_core::cluster::facts::NodeFact;
+use overlay_core::cluster::reachability::Liveness;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use overlay::facts::Knock;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::Knock;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 

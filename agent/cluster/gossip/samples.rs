@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use overlay::facts::{FactStore, NodeFact, Version};
-use overlay::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId, NodeId};
+use overlay_api::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId, NodeId};
+use overlay_core::cluster::facts::{FactStore, NodeFact, Version};
 
 use super::config::GossipPeer;
 use super::keys::Keys;

@@ -17,7 +17,7 @@
 
 use std::fmt;
 
-use overlay::facts::Delta;
+use overlay_core::cluster::facts::Delta;
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
 
@@ -88,7 +88,7 @@ impl Signer {
 
 impl fmt::Debug for Signer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Signer").field(&overlay::hex::encode(&self.public_key())).finish()
+        f.debug_tuple("Signer").field(&overlay_api::hex::encode(&self.public_key())).finish()
     }
 }
 
@@ -150,7 +150,7 @@ fn message(all_facts: &Sha256Digest, pushed: &Sha256Digest) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use overlay::model::NodeId;
+    use overlay_api::model::NodeId;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use overlay::facts::View;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::View;
 
 /// What gossip knows at one moment.
 #[derive(Default, Debug, Clone, PartialEq, Eq)]

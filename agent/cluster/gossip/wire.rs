@@ -1,6 +1,6 @@
 //! The payload of a datagram, before encryption.
 
-use overlay::facts::Pull;
+use overlay_core::cluster::facts::Pull;
 use serde::{Deserialize, Serialize};
 
 use super::seal::MAX_PAYLOAD;
@@ -34,8 +34,8 @@ impl<'a> Payload<'a> {
 
 #[cfg(test)]
 mod tests {
-    use overlay::facts::Delta;
-    use overlay::model::NodeId;
+    use overlay_api::model::NodeId;
+    use overlay_core::cluster::facts::Delta;
 
     use super::*;
     use crate::gossip::signing::Signer;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use overlay::hex;
-use overlay::intent::CaKeys;
-use overlay::model::{NodeId, Seconds};
+use overlay_api::hex;
+use overlay_api::model::{NodeId, Seconds};
+use overlay_core::cluster::intent::CaKeys;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, DnValue,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData as _,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use overlay::intent::Intent;
+use overlay_core::cluster::intent::Intent;
 use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::watch;
 

@@ -27,8 +27,8 @@ mod token;
 
 use std::fmt;
 
-use overlay::api::{ApiError, ErrorCode};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_api::{ApiError, ErrorCode};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -6,8 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use overlay::api::{ApiError, ErrorCode};
-use overlay::hex;
+use overlay_api::{ApiError, ErrorCode, hex};
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

@@ -6,13 +6,13 @@ use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use tokio::sync::oneshot;
 
 /// The part of a source address that identifies one host: a whole IPv4 address, or the /64 prefix of an IPv6 address,
 /// since a host may use every address of its /64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct SourcePrefix(IpAddr);
+pub struct SourcePrefix(IpAddr);
 
 impl From<IpAddr> for SourcePrefix {
     fn from(addr: IpAddr) -> Self {
@@ -25,7 +25,7 @@ impl From<IpAddr> for SourcePrefix {
 
 /// The peer that a connection is counted for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum PermitHolder {
+pub enum PermitHolder {
     /// A peer that has not shown a valid certificate.
     Unauthenticated(SourcePrefix),
     /// A node of the cluster.
@@ -36,7 +36,7 @@ pub(crate) enum PermitHolder {
 
 /// Hands out a limited number of permits, one for each open connection. Clones share the limit.
 #[derive(Debug, Clone)]
-pub(crate) struct ConnectionLimit {
+pub struct ConnectionLimit {
     max: usize,
     permits: Arc<Mutex<Permits>>,
 }
@@ -50,7 +50,7 @@ struct Permits {
 
 /// Permission to keep one connection open. Dropping it frees the permit.
 #[derive(Debug)]
-pub(crate) struct ConnectionPermit {
+pub struct ConnectionPermit {
     number: u64,
     permits: Arc<Mutex<Permits>>,
     evicted: oneshot::Receiver<()>,
@@ -58,12 +58,12 @@ pub(crate) struct ConnectionPermit {
 
 impl ConnectionLimit {
     /// Allows `max` connections at a time, and at least one.
-    pub(crate) fn new(max: usize) -> Self {
+    pub fn new(max: usize) -> Self {
         Self { max: max.max(1), permits: Arc::default() }
     }
 
     /// Returns a permit at once. If all permits are in use, the holder of the most permits loses its oldest one.
-    pub(crate) fn acquire(&self, holder: PermitHolder) -> ConnectionPermit {
+    pub fn acquire(&self, holder: PermitHolder) -> ConnectionPermit {
         let mut permits = lock(&self.permits);
         if permits.in_use.len() >= self.max {
             permits.evict_one();
@@ -91,7 +91,7 @@ impl Permits {
 
 impl ConnectionPermit {
     /// Waits until the permit is taken away in favour of a newer connection. The caller must then close its connection.
-    pub(crate) async fn evicted(&mut self) {
+    pub async fn evicted(&mut self) {
         // Nothing is ever sent: eviction drops the sender, and that ends this wait.
         let _ = (&mut self.evicted).await;
     }

@@ -7,5 +7,5 @@
 //! | `connections` | how many connections are open, and whose are closed first when there are too many |
 //! | `rates` | how often a rejected peer is logged, and how often a join token may be guessed |
 
-pub(crate) mod connections;
-pub(crate) mod rates;
+pub mod connections;
+pub mod rates;

@@ -26,7 +26,7 @@ const MAX_GUESSES: u32 = 5;
 
 /// Why a peer's connection or request was rejected. The log shows the variant's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum RejectReason {
+pub enum RejectReason {
     /// The peer does not speak TLS 1.3, or it broke off the handshake.
     HandshakeFailed,
     /// No CA of this cluster signed the peer's certificate.
@@ -61,7 +61,7 @@ pub(crate) enum RejectReason {
 
 impl RejectReason {
     /// The reason why a TLS handshake failed with `error`.
-    pub(crate) fn from_handshake_error(error: &io::Error) -> Self {
+    pub fn from_handshake_error(error: &io::Error) -> Self {
         if error.kind() == io::ErrorKind::TimedOut {
             return Self::TimedOut;
         }
@@ -80,7 +80,7 @@ impl RejectReason {
 
     /// The reason behind an HTTP response with this status. `None` if the response is no rejection, or if the code that
     /// made it has logged a more precise reason.
-    pub(crate) fn from_status(status: StatusCode) -> Option<Self> {
+    pub fn from_status(status: StatusCode) -> Option<Self> {
         match status {
             StatusCode::REQUEST_TIMEOUT => Some(Self::TimedOut),
             StatusCode::PAYLOAD_TOO_LARGE => Some(Self::TooLarge),
@@ -91,7 +91,7 @@ impl RejectReason {
 }
 
 /// The rate limits of one listener.
-pub(crate) struct RateLimits {
+pub struct RateLimits {
     /// The name of the listener in the log.
     listener: &'static str,
     logged: Mutex<RecentCounts<(SourcePrefix, RejectReason)>>,
@@ -100,19 +100,19 @@ pub(crate) struct RateLimits {
 
 impl RateLimits {
     /// Rate limits for a listener that the log calls `listener`.
-    pub(crate) fn new(listener: &'static str) -> Self {
+    pub fn new(listener: &'static str) -> Self {
         Self { listener, logged: Mutex::default(), wrong_guesses: Mutex::default() }
     }
 
     /// Logs that a peer was rejected, at most once a minute for each reason and source.
-    pub(crate) fn log_rejection(&self, reason: RejectReason, from: IpAddr, cause: &str) {
+    pub fn log_rejection(&self, reason: RejectReason, from: IpAddr, cause: &str) {
         if self.may_log(reason, from, Instant::now()) {
             tracing::warn!(?reason, %from, listener = self.listener, cause, "rejected a peer");
         }
     }
 
     /// Logs a failed TLS handshake, as [`RateLimits::log_rejection`] does.
-    pub(crate) fn log_failed_handshake(&self, from: IpAddr, error: &io::Error) {
+    pub fn log_failed_handshake(&self, from: IpAddr, error: &io::Error) {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         let foreign = tls.is_some_and(|error| {
             ForeignCluster::is_cause_of(error) || ForeignCluster::was_reported_by_peer(error)
@@ -132,13 +132,13 @@ impl RateLimits {
     }
 
     /// Whether the source has no guess left for now.
-    pub(crate) fn guesses_exhausted(&self, from: IpAddr, now: Instant) -> bool {
+    pub fn guesses_exhausted(&self, from: IpAddr, now: Instant) -> bool {
         lock(&self.wrong_guesses).get(&from.to_canonical(), now) >= MAX_GUESSES
     }
 
     /// Whether the source may learn if the token that it showed is right. It may not once its guesses are exhausted,
     /// even if it shows many tokens at once on several connections. A wrong token counts as a guess.
-    pub(crate) fn allow_guess(&self, from: IpAddr, is_right: bool, now: Instant) -> bool {
+    pub fn allow_guess(&self, from: IpAddr, is_right: bool, now: Instant) -> bool {
         // The lock is held until the guess is counted, so that simultaneous guesses can't pass the check together.
         let (mut guesses, from) = (lock(&self.wrong_guesses), from.to_canonical());
         if guesses.get(&from, now) >= MAX_GUESSES {

@@ -15,17 +15,19 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::Bytes;
-use overlay::intent::{AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets};
-use overlay::model::{Availability, Labels, Level, Nat, Node, NodeId, Seconds, Tunnel};
+use overlay_api::model::{Availability, Labels, Level, Nat, Node, NodeId, Seconds, Tunnel};
+use overlay_core::cluster::intent::{
+    AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets,
+};
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
-use crate::cluster_api::access::Requester;
-use crate::cluster_api::body::{HttpError, decode, encode};
-use crate::cluster_api::wire::{
-    JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_RENEW_REQUEST, RENEW, RenewRequest,
-};
 use crate::identity::{Authority, Secret, SignedCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
+use crate::peers::access::Requester;
+use crate::peers::body::{HttpError, decode, encode};
+use crate::peers::wire::{
+    JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_RENEW_REQUEST, RENEW, RenewRequest,
+};
 
 #[derive(Clone)]
 struct JoinContext {

@@ -1,8 +1,8 @@
 //! Why a cluster could not be created or recovered, in words for the person at the node.
 
-use overlay::api::{ApiError, ErrorCode};
-use overlay::intent::IntentError;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::intent::IntentError;
 
 use crate::identity::IdentityError;
 use crate::store::{NewerFormat, StoreError};

@@ -1,18 +1,18 @@
 //! Creates a cluster with this node as its first member and only manager, and deletes a node's membership.
 
-use overlay::hex;
-use overlay::intent::{Cluster, Command, Encryption, GossipKeys, Secrets, State, apply};
-use overlay::model::{Level, Node, Seconds};
+use overlay_api::hex;
+use overlay_api::model::{Level, Node, Seconds};
+use overlay_core::cluster::intent::{Cluster, Command, Encryption, GossipKeys, Secrets, State, apply};
+use overlayd_kernel::clock::unix_seconds;
 
 use super::error::ClusterError;
 use super::raft::{create_log, remove_log};
-use crate::clock::unix_seconds;
+use crate::follower::replica;
 use crate::identity::{Authority, CertificateRequest, Identity, Secret, Token};
-use crate::intent_follower::replica;
 use crate::store::{FILE, Key, Store, StoreError, migration};
 
 /// A new cluster, whose first state is on disk. [`super::ManagerRole::start`] finds its Raft log there, and
-/// [`crate::intent_follower::Follower::start`] its intent.
+/// [`crate::follower::Follower::start`] its intent.
 #[derive(Debug)]
 pub struct NewCluster {
     /// The cluster's CA.

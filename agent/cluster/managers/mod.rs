@@ -1,7 +1,7 @@
 //! What managers do: they agree on the order of commands in a Raft log, and serve the intent to all nodes.
 //!
 //! Every node contains this code. It is active on nodes that the intent names as managers; on others, the routes here
-//! answer that the node is not a manager. No code here decides what a command does: that is `overlay::intent::apply`.
+//! answer that the node is not a manager. No code here decides what a command does: that is `overlay_core::cluster::intent::apply`.
 //!
 //! | module | is |
 //! |---|---|

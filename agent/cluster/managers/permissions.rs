@@ -1,9 +1,9 @@
 //! Which commands a node may propose. A manager may propose anything, because it also forwards the commands of users
 //! and of other nodes. A worker may only propose commands about itself.
 
-use overlay::declared;
-use overlay::intent::{Command, Intent};
-use overlay::model::{EndpointId, NodeId};
+use overlay_api::model::{EndpointId, NodeId};
+use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::services::declared;
 
 use crate::identity::NodeCertificate;
 

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::intent::{Command, Intent};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, Intent};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
-use crate::intent_follower::IntentLog;
+use crate::follower::IntentLog;
 use crate::store::{Key, Store};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);

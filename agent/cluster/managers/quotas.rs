@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use overlay::intent::{Command, Intent};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, Intent};
 use tokio::time::timeout;
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};

@@ -14,22 +14,22 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use futures_util::stream;
-use overlay::intent::{Command, Intent, IntentError};
-use overlay::model::{EndpointId, Level, NodeId};
+use overlay_api::model::{EndpointId, Level, NodeId};
+use overlay_core::cluster::intent::{Command, Intent, IntentError};
 
 use super::permissions::{is_manager, may_propose};
 use super::quotas::WorkerQueues;
 use super::raft::{CommandResult, ManagerRole, leader_routes, protocol_routes};
 use super::{admission, recovery};
-use crate::cluster_api::access::{Requester, Routes};
-use crate::cluster_api::body::{HttpError, decode_exact, encode};
-use crate::cluster_api::server::Shutdown;
-use crate::cluster_api::wire::{MAX_QUERY, MAX_REQUEST, PROPOSE, ProposeResponse, READ, WATCH, WatchQuery};
-use crate::cluster_api::{ListenError, LocalAnswers, Server, peers};
+use crate::follower::IntentLog;
+use crate::follower::watch_stream::StreamWriter;
 use crate::identity::{Credentials, NodeCertificate};
-use crate::intent_follower::IntentLog;
-use crate::intent_follower::watch_stream::StreamWriter;
 use crate::limits::rates::{RateLimits, RejectReason};
+use crate::peers::access::{Requester, Routes};
+use crate::peers::body::{HttpError, decode_exact, encode};
+use crate::peers::server::Shutdown;
+use crate::peers::wire::{MAX_QUERY, MAX_REQUEST, PROPOSE, ProposeResponse, READ, WATCH, WatchQuery};
+use crate::peers::{ListenError, LocalAnswers, Server, questions};
 
 /// Finds the node on which an endpoint is, if it is known.
 pub type EndpointOwnerLookup = Arc<dyn Fn(EndpointId) -> Option<NodeId> + Send + Sync>;
@@ -86,7 +86,7 @@ fn routes(context: &Context, answers: LocalAnswers) -> Routes {
             role.clone(),
             limits,
         )),
-        members: peers::router(answers)
+        members: questions::router(answers)
             .merge(intent)
             .merge(admission::renew_route(role.clone()))
             .merge(leader_routes(role.clone()).layer(check(false)))

@@ -8,8 +8,8 @@ use axum::extract::{Extension, Request, State};
 use axum::http::StatusCode;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
-use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::Intent;
 use tokio::sync::watch;
 use tokio::time::timeout;
 

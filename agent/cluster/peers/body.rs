@@ -1,9 +1,9 @@
-//! Request bodies and responses on the server's side. All of them are encoded by [`overlay::codec`].
+//! Request bodies and responses on the server's side. All of them are encoded by [`overlay_core::cluster::codec`].
 
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use overlay::codec;
+use overlay_core::cluster::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -11,8 +11,8 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
-use overlay::codec;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::codec;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig};
 use serde::Serialize;
@@ -74,7 +74,7 @@ impl ClientError {
     }
 }
 
-/// Posts a request to a manager on a new connection, and reads the response. [`overlay::codec`] encodes both bodies.
+/// Posts a request to a manager on a new connection, and reads the response. [`overlay_core::cluster::codec`] encodes both bodies.
 pub(crate) async fn post<Q: Serialize, A: DeserializeOwned>(
     addr: SocketAddr,
     tls: &Arc<ClientConfig>,
@@ -165,7 +165,7 @@ impl Connection {
         !self.sender.is_closed() && self.last_heard.elapsed() < MAX_IDLE_TIME && Arc::ptr_eq(&self.tls, tls)
     }
 
-    /// Posts a request, and reads the response. [`overlay::codec`] encodes both bodies.
+    /// Posts a request, and reads the response. [`overlay_core::cluster::codec`] encodes both bodies.
     pub(crate) async fn post<Q: Serialize, A: DeserializeOwned>(
         &mut self,
         path: &str,

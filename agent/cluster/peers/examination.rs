@@ -12,8 +12,9 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::post;
 use futures_util::future::BoxFuture;
-use overlay::facts::{Knock, Report};
-use overlay::model::Node;
+use overlay_api::model::Node;
+use overlay_core::cluster::facts::{Knock, Report};
+use overlayd_kernel::clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -22,7 +23,6 @@ use super::access::Requester;
 use super::body::{HttpError, decode, encode};
 use super::client::{ClientError, Connection, connect};
 use super::wire::{EXAMINE, MAX_QUERY, REQUEST_TIMEOUT, TIME};
-use crate::clock;
 use crate::identity::server_name;
 
 /// How long a node may take to tell the time.

@@ -19,12 +19,12 @@ pub(crate) mod body;
 pub(crate) mod client;
 mod examination;
 mod exclusion;
-pub(crate) mod peers;
+pub(crate) mod questions;
 pub(crate) mod server;
 pub(crate) mod wire;
 
 pub use examination::{Examine, ExamineRequest, Examined};
 pub use exclusion::Exclusion;
-pub use peers::{LocalAnswers, NeedLookup, Peers, ReportLookup, ports_in_use, wait_until_applied};
+pub use questions::{LocalAnswers, NeedLookup, Peers, ReportLookup, ports_in_use, wait_until_applied};
 pub use server::{ListenError, Server};
 pub use wire::{NeedRequest, PortInUse, RaftGroupStatus};

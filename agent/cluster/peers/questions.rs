@@ -15,10 +15,11 @@ use axum::response::Response;
 use axum::routing::post;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
-use overlay::dashboard::NodeReport;
-use overlay::model::{Node, NodeId, Publish};
-use overlay::removal::Need;
-use overlay::traffic::Traffic;
+use overlay_api::model::{Node, NodeId, Publish};
+use overlay_core::containers::removal::Need;
+use overlay_core::datapath::traffic::Traffic;
+use overlay_core::diagnosis::dashboard::NodeReport;
+use overlayd_kernel::ports::{self, PortHolder};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -31,7 +32,6 @@ use super::wire::{
     APPLIED, AppliedRequest, MAX_QUERY, NEED, NeedRequest, PORTS_IN_USE, PortInUse, REPORT, TRAFFIC,
 };
 use crate::identity::{Credentials, server_name};
-use crate::kernel::ports::{self, PortHolder};
 
 /// How many nodes are asked at a time.
 pub(crate) const MAX_CONCURRENT: usize = 128;

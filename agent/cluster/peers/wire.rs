@@ -33,8 +33,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use overlay::intent::{Intent, IntentError, Reply, Revision};
-use overlay::model::{Name, NetworkId, Node, NodeId, Protocol};
+use overlay_api::model::{Name, NetworkId, Node, NodeId, Protocol};
+use overlay_core::cluster::intent::{Intent, IntentError, Reply, Revision};
 use serde::{Deserialize, Serialize};
 
 /// The response to a client with a certificate of the cluster whose node is not in the intent.

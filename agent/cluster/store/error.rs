@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use overlay::api::{ApiError, ErrorCode};
+use overlay_api::{ApiError, ErrorCode};
 
 use super::format::NewerFormat;
 

@@ -1,6 +1,6 @@
 //! What all formats of the state directory have in common, so that every version can tell which one it has found.
 
-use overlay::model::Level;
+use overlay_api::model::Level;
 use redb::TableDefinition;
 
 use crate::version;

@@ -14,7 +14,7 @@ pub(crate) const RELEASES: [&str; 4] = ["3b8f79e", "98b5dfd", "format3", "format
 /// Unpacks the fixture of a release: see `tests/fixtures/make`.
 pub(crate) fn fixture(release: &str) -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let archive = format!("{}/../tests/fixtures/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{}/../../tests/fixtures/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     run(Command::new("tar").args(["-xzf", &archive, "-C"]).arg(dir.path()));
     dir
 }

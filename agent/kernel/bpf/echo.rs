@@ -11,11 +11,11 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError};
 use nix::sys::socket::{setsockopt, sockopt};
-use overlay::model::TunnelStage;
-use overlay::reachability::{Reply, Requests};
-use overlay::reconcile::links::Underlay;
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
 use overlay_abi::{Address, VtepKey, mark_to_route};
+use overlay_api::model::TunnelStage;
+use overlay_core::cluster::reachability::{Reply, Requests};
+use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI};
 use overlay_packet::{ethernet, vxlan};
 

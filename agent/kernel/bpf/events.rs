@@ -7,10 +7,10 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use aya::maps::{Array, Map, MapData, PerCpuArray, RingBuf};
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
-use overlay::events::{Fate, Headers, Origin, PacketEvent};
 use overlay_abi::events::map::{EVENTS, EVENTS_LOST, EVENTS_SIZE, WATCH};
 use overlay_abi::events::{self as abi, PacketSummary, Watch, kind, origin};
 use overlay_abi::{Address, DropReason, HOST_MAC, program, vni_of_gateway};
+use overlay_core::diagnosis::events::{Fate, Headers, Origin, PacketEvent};
 
 use super::{pod, tables};
 use crate::clock;
@@ -18,7 +18,7 @@ use crate::clock;
 /// How long the programs report after they were last asked to, in seconds.
 const LEASE: u32 = 10;
 
-const _: () = assert!(abi::FIRST_PROBE_PORT == overlay::trace::FIRST_PROBE_PORT);
+const _: () = assert!(abi::FIRST_PROBE_PORT == overlay_core::diagnosis::trace::FIRST_PROBE_PORT);
 
 /// Kinds of packets that the programs can report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

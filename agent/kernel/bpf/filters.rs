@@ -15,10 +15,10 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{TcAttribute, TcFilterBpfOption, TcMessage, TcOption};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::net::if_::if_nametoindex;
-use overlay::reconcile::tables::Program;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use super::{ALL_PROGRAMS, program_name};
-use crate::kernel::netlink::exchange::{self, Exchange};
+use crate::netlink::exchange::{self, Exchange};
 
 /// The priorities of the filters. A filter with a lower one runs first.
 const FIRST: u16 = 1;

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, Map, MapData, MapInfo};
-use overlay::flows::FlowUser;
-use overlay::model::{MacAddr, Vni};
 use overlay_abi::LocalEndpoint;
 use overlay_abi::map::{FLOW_QUEUE, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_RESERVE};
 use overlay_abi::services::{FlowShare, FlowTable, share};
+use overlay_api::model::{MacAddr, Vni};
+use overlay_core::datapath::flows::FlowUser;
 
 use super::encode::Encode as _;
 use super::{batch, mmap};

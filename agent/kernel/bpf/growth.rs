@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapError;
-use overlay::config::FlowTimeouts;
-use overlay::reconcile::tables::Program;
 use overlay_abi::events::map::WATCH;
 use overlay_abi::{ABI_VERSION, map, program};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::Program;
 use tracing::info;
 
 use super::bpffs::{self, Staging};

@@ -12,7 +12,7 @@ use aya::programs::xdp::XdpLink;
 use aya::programs::{LinkOrder, ProgramError, ProgramInfo, SchedClassifier, TcAttachType, XdpMode};
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
-use overlay::reconcile::tables::Program;
+use overlay_core::datapath::reconcile::tables::Program;
 
 use super::{ALL_PROGRAMS, DataPath, filters, program_name};
 

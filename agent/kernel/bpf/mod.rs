@@ -33,10 +33,10 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
-use overlay::lb::{BackendSlot, Region};
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
 use overlay_abi::{DropReason, map, program};
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
+use overlay_core::services::lb::{BackendSlot, Region};
 
 pub use bpffs::{ensure_bpffs, remove};
 pub use echo::{EchoClient, Probes};

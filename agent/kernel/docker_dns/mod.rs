@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 
-use overlay::model::{NetnsId, NetnsRef};
 use overlay_abi::gateway_port;
+use overlay_api::model::{NetnsId, NetnsRef};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 

@@ -8,13 +8,13 @@ use std::fs;
 
 use anyhow::{Result, bail};
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
-use overlay::model::NetnsId;
 use overlay_abi::gateway_port;
+use overlay_api::model::NetnsId;
 
 use super::{ADDRESS, Route, TABLE};
-use crate::kernel::firewall::nft;
-use crate::kernel::netlink::exchange::{Exchange, Message};
-use crate::kernel::netns;
+use crate::firewall::nft;
+use crate::netlink::exchange::{Exchange, Message};
+use crate::netns;
 
 /// The table that replaces Docker's rules. It stays as long as the namespace, so Docker's resolver answers also after a detach and
 /// under an earlier release. If Docker makes its rules again, these come first.

@@ -9,8 +9,8 @@ use std::io::ErrorKind;
 use anyhow::{Context as _, Result, ensure};
 
 use super::table::{Source, Table};
-use crate::kernel::hint::with_hint;
-use crate::kernel::host_program;
+use crate::hint::with_hint;
+use crate::process::host_program;
 
 /// The zone that accepts all packets.
 const ZONE: &str = "trusted";

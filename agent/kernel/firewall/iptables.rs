@@ -5,9 +5,9 @@ use std::fmt::{self, Display};
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay::firewall::{Family, Place, Table, iptables};
+use overlay_core::datapath::firewall::{Family, Place, Table, iptables};
 
-use crate::kernel::host_program;
+use crate::process::host_program;
 
 /// Makes a program wait for others that change rules, for at most so many seconds.
 const WAIT: [&str; 2] = ["-w", "5"];

@@ -12,7 +12,7 @@ use tracing::warn;
 use super::nfnetlink::Generation;
 use super::own_table::{self, OwnTable};
 use super::{Wanted, legacy, ruleset};
-use crate::kernel::Problem;
+use crate::Problem;
 
 /// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
 /// firewall rule by rule.

@@ -5,7 +5,7 @@ use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::os::fd::AsRawFd as _;
 
-use overlay::firewall::Family;
+use overlay_core::datapath::firewall::Family;
 use socket2::{Domain, Socket, Type};
 
 /// The tables that can drop packets.
@@ -78,7 +78,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::kernel::testing::in_own_netns;
+    use crate::testing::in_own_netns;
 
     #[test]
     fn rules_and_policies_change_the_fingerprint_and_packets_do_not() {

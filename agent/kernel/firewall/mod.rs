@@ -1,5 +1,5 @@
 //! Lets endpoints reach the outside through the host's own network stack: enables forwarding, masquerades their connections, and
-//! keeps the host's firewall from dropping them. [`overlay::firewall`] decides where rules belong.
+//! keeps the host's firewall from dropping them. [`overlay_core::datapath::firewall`] decides where rules belong.
 //!
 //! Rules are read and written by the host's programs, which may take seconds. So a thread of its own does that, and only after the
 //! kernel's rules have changed.
@@ -31,7 +31,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use overlay::reconcile::host_access::HostAccess;
+use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
 use super::Problem;

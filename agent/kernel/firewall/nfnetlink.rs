@@ -2,7 +2,7 @@
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use crate::kernel::netlink::exchange::{Exchange, Message, attributes};
+use crate::netlink::exchange::{Exchange, Message, attributes};
 
 /// Types of attributes: of a generation, of an object, and in the data of a counter.
 const GEN_ID: u16 = 1;

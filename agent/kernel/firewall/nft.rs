@@ -7,8 +7,8 @@ use std::io::{self, ErrorKind};
 
 use anyhow::{Result, ensure};
 
-use crate::kernel::hint::with_hint;
-use crate::kernel::host_program;
+use crate::hint::with_hint;
+use crate::process::host_program;
 
 /// Returns the text of all tables of a family, with handles and without the values of counters.
 pub(super) fn ruleset(family: &str) -> Result<String> {
@@ -34,7 +34,7 @@ pub(super) fn set(table: &str, name: &str) -> Result<String> {
 ///
 /// # Errors
 /// `nft` is not installed, or refuses the script.
-pub(in crate::kernel) fn apply(script: &str) -> Result<()> {
+pub(crate) fn apply(script: &str) -> Result<()> {
     run(&["-f", "-"], script).map(drop)
 }
 

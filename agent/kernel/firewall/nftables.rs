@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
-use overlay::firewall::Family;
-use overlay::firewall::nftables::{self, Listed, TableName};
+use overlay_core::datapath::firewall::Family;
+use overlay_core::datapath::firewall::nftables::{self, Listed, TableName};
 
 use super::iptables::{self, Backend, Listing};
 use super::table::{Source, Table};

@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use overlay::reconcile::host_access::HostAccess;
 use overlay_abi::node_local;
+use overlay_core::datapath::reconcile::host_access::HostAccess;
 
 use super::{nfnetlink, nft};
 

@@ -1,12 +1,12 @@
 //! Keeps the tables of others from dropping endpoints' packets, and names the rules that do so all the same.
 
 use anyhow::Result;
-use overlay::firewall::{Family, Route};
+use overlay_core::datapath::firewall::{Family, Route};
 
 use super::iptables::{self, Backend, Listing};
 use super::table::{Source, Table};
 use super::{Wanted, firewalld, legacy, nftables, own_table};
-use crate::kernel::Problem;
+use crate::Problem;
 
 /// Accepts endpoints' packets before each catch-all. What still drops them is added to `problems`.
 ///

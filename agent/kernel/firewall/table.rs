@@ -1,12 +1,12 @@
 //! One table of somebody else's firewall, whichever program has made it.
 
 use anyhow::Result;
-use overlay::firewall::nftables::{self, TableName};
-use overlay::firewall::{self, Blocker, Family, Place, RuleId};
+use overlay_core::datapath::firewall::nftables::{self, TableName};
+use overlay_core::datapath::firewall::{self, Blocker, Family, Place, RuleId};
 
 use super::iptables::Iptables;
 use super::nft;
-use crate::kernel::Problem;
+use crate::Problem;
 
 pub(super) struct Table {
     pub(super) source: Source,

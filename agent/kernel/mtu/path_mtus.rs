@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use etherparse::icmpv4::DestUnreachableHeader::FragmentationNeeded;
 use etherparse::{Icmpv4Header, Icmpv4Type, PacketBuilder};
-use overlay::model::TunnelStage;
-use overlay::reconcile::links::Underlay;
+use overlay_api::model::TunnelStage;
+use overlay_core::datapath::reconcile::links::Underlay;
 use socket2::{Domain, Protocol, Socket, Type};
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);

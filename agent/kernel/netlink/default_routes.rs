@@ -12,8 +12,8 @@ use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressAttribute;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
-use overlay::model::{DefaultRoute, PortRange};
-use overlay::reconcile::links::VethSpec;
+use overlay_api::model::{DefaultRoute, PortRange};
+use overlay_core::datapath::reconcile::links::VethSpec;
 use rtnetlink::RouteMessageBuilder;
 
 use super::rules::{Publisher, table_of};

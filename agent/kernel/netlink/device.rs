@@ -3,66 +3,66 @@
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
-use overlay::reconcile::links::{TunnelDevice, USUAL_GSO_MAX_SIZE};
+use overlay_core::datapath::reconcile::links::{TunnelDevice, USUAL_GSO_MAX_SIZE};
 
-use crate::kernel::Problem;
+use crate::Problem;
 
 /// A network device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::kernel) struct Device {
-    pub(in crate::kernel) index: u32,
-    pub(in crate::kernel) name: String,
-    pub(in crate::kernel) up: bool,
+pub(crate) struct Device {
+    pub(crate) index: u32,
+    pub(crate) name: String,
+    pub(crate) up: bool,
     /// Whether the device and its link are up, so that the kernel sends packets through it.
-    pub(in crate::kernel) operational: bool,
+    pub(crate) operational: bool,
     /// How often its link has come up.
-    pub(in crate::kernel) carrier_ups: u32,
-    pub(in crate::kernel) loopback: bool,
+    pub(crate) carrier_ups: u32,
+    pub(crate) loopback: bool,
     /// The MTU in bytes.
-    pub(in crate::kernel) mtu: u32,
+    pub(crate) mtu: u32,
     /// The largest frames with IPv4 and with IPv6, in bytes, as far as the kernel tells.
     gso_ipv4_max_size: Option<u32>,
     gso_ipv6_max_size: Option<u32>,
     /// The most that its driver would allow for these.
-    pub(in crate::kernel) tso_max_size: u32,
-    pub(in crate::kernel) mac: Vec<u8>,
+    pub(crate) tso_max_size: u32,
+    pub(crate) mac: Vec<u8>,
     /// The index of a veth's other end, in the namespace of that end, or of the device that a VLAN is on.
-    pub(in crate::kernel) peer: Option<u32>,
+    pub(crate) peer: Option<u32>,
     kind: Option<InfoKind>,
     /// The settings of a VXLAN device; `None` for other devices.
-    pub(in crate::kernel) vxlan: Option<VxlanDevice>,
+    pub(crate) vxlan: Option<VxlanDevice>,
 }
 
 /// The settings of a VXLAN device.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(in crate::kernel) struct VxlanDevice {
+pub(crate) struct VxlanDevice {
     /// The UDP port that the device binds while it is up.
-    pub(in crate::kernel) port: u16,
+    pub(crate) port: u16,
     /// Whether it is in collect-metadata mode.
-    pub(in crate::kernel) external: bool,
+    pub(crate) external: bool,
 }
 
 impl Device {
     /// The kind of a virtual device; `None` for a physical one.
-    pub(in crate::kernel) fn kind(&self) -> Option<String> {
+    pub(crate) fn kind(&self) -> Option<String> {
         self.kind.as_ref().map(ToString::to_string)
     }
 
     /// Whether it is loopback or a dummy device, which serve to have addresses.
-    pub(in crate::kernel) fn leads_nowhere(&self) -> bool {
+    pub(crate) fn leads_nowhere(&self) -> bool {
         self.loopback || self.kind == Some(InfoKind::Dummy)
     }
 
-    pub(in crate::kernel) fn is_vlan_on(&self, device: &Self) -> bool {
+    pub(crate) fn is_vlan_on(&self, device: &Self) -> bool {
         self.kind == Some(InfoKind::Vlan) && self.peer == Some(device.index)
     }
 
-    pub(in crate::kernel) fn is_veth(&self) -> bool {
+    pub(crate) fn is_veth(&self) -> bool {
         self.kind == Some(InfoKind::Veth)
     }
 
     /// This device as the tunnel, if it is of a kind that WireGuard makes.
-    pub(in crate::kernel) fn as_tunnel(&self) -> Option<TunnelDevice> {
+    pub(crate) fn as_tunnel(&self) -> Option<TunnelDevice> {
         let in_user_space = self.kind == Some(InfoKind::Tun) && self.mac.is_empty();
         (in_user_space || self.kind == Some(InfoKind::Wireguard)).then(|| TunnelDevice {
             name: self.name.clone(),
@@ -73,12 +73,12 @@ impl Device {
     }
 
     /// The MTU, at most 65,535, which is the size of the largest IP packet. Loopback has an MTU of 65,536.
-    pub(in crate::kernel) fn mtu16(&self) -> u16 {
+    pub(crate) fn mtu16(&self) -> u16 {
         u16::try_from(self.mtu).unwrap_or(u16::MAX)
     }
 
     /// The largest frame of this address family that the device takes, in bytes.
-    pub(in crate::kernel) fn gso_max_size(&self, ipv6: bool) -> u32 {
+    pub(crate) fn gso_max_size(&self, ipv6: bool) -> u32 {
         let size = if ipv6 { self.gso_ipv6_max_size } else { self.gso_ipv4_max_size };
         size.unwrap_or(USUAL_GSO_MAX_SIZE)
     }
@@ -87,7 +87,7 @@ impl Device {
     ///
     /// # Errors
     /// The device is of another kind.
-    pub(in crate::kernel) fn overlay_vxlan_port(&self) -> Result<u16, Problem> {
+    pub(crate) fn overlay_vxlan_port(&self) -> Result<u16, Problem> {
         match self.vxlan {
             Some(VxlanDevice { port, external: true }) => Ok(port),
             _ => Err(Problem::new(
@@ -104,7 +104,7 @@ impl Device {
     ///
     /// # Errors
     /// The device is of another kind.
-    pub(in crate::kernel) fn check_gateway(&self) -> Result<(), Problem> {
+    pub(crate) fn check_gateway(&self) -> Result<(), Problem> {
         if self.kind == Some(InfoKind::Tun) {
             return Ok(());
         }

@@ -23,20 +23,20 @@ const PART: usize = 1 << 16;
 const MAX_ATTEMPTS: usize = 32;
 
 /// A netlink socket. It stays in the network namespace where it was opened.
-pub(in crate::kernel) struct Exchange(Socket);
+pub(crate) struct Exchange(Socket);
 
 /// One message of an answer, with its header.
-pub(in crate::kernel) struct Message(Vec<u8>);
+pub(crate) struct Message(Vec<u8>);
 
 impl Message {
     /// What follows the header.
-    pub(in crate::kernel) fn body(&self) -> &[u8] {
+    pub(crate) fn body(&self) -> &[u8] {
         &self.0[HEADER..]
     }
 }
 
 impl Exchange {
-    pub(in crate::kernel) fn open(protocol: isize) -> io::Result<Self> {
+    pub(crate) fn open(protocol: isize) -> io::Result<Self> {
         Socket::new(protocol).map(Self)
     }
 
@@ -46,28 +46,25 @@ impl Exchange {
     }
 
     /// Asks for one thing.
-    pub(in crate::kernel) fn get(&self, kind: u16, body: &[u8]) -> io::Result<Message> {
+    pub(crate) fn get(&self, kind: u16, body: &[u8]) -> io::Result<Message> {
         self.send(kind, 0, body)?;
         let answer = self.receive(false)?.and_then(|mut messages| messages.pop());
         answer.ok_or_else(|| ErrorKind::InvalidData.into())
     }
 
     /// Asks for a change.
-    pub(in crate::kernel) fn command(&self, kind: u16, body: &[u8]) -> io::Result<()> {
+    pub(crate) fn command(&self, kind: u16, body: &[u8]) -> io::Result<()> {
         self.send(kind, NLM_F_ACK, body)?;
         self.receive(false).map(drop)
     }
 
     /// Asks for a list.
-    pub(in crate::kernel) fn dump(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
+    pub(crate) fn dump(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
         self.repeat(|| self.send(kind, NLM_F_DUMP, body))
     }
 
     /// Asks rtnetlink for a list.
-    pub(in crate::kernel) fn list(
-        &self,
-        request: RouteNetlinkMessage,
-    ) -> io::Result<Vec<RouteNetlinkMessage>> {
+    pub(crate) fn list(&self, request: RouteNetlinkMessage) -> io::Result<Vec<RouteNetlinkMessage>> {
         let mut request = NetlinkMessage::from(request);
         request.finalize();
         let mut bytes = vec![0; request.buffer_len()];
@@ -137,7 +134,7 @@ impl Exchange {
 }
 
 /// The names of the devices in the calling thread's namespace.
-pub(in crate::kernel) fn device_names() -> io::Result<Vec<String>> {
+pub(crate) fn device_names() -> io::Result<Vec<String>> {
     let messages =
         Exchange::open(NETLINK_ROUTE)?.list(RouteNetlinkMessage::GetLink(LinkMessage::default()))?;
     let name = |message| match message {
@@ -148,7 +145,7 @@ pub(in crate::kernel) fn device_names() -> io::Result<Vec<String>> {
 }
 
 /// The attributes in these bytes, each with its type.
-pub(in crate::kernel) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let [a, b, c, d, ..] = *bytes else { return None };
         let length = usize::from(u16::from_ne_bytes([a, b]));
@@ -163,7 +160,7 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::kernel::testing::{in_own_netns, ip};
+    use crate::testing::{in_own_netns, ip};
 
     /// The kernel fills the first part when it gets the request. It continues by counting, so it would skip an address.
     #[test]

@@ -7,15 +7,15 @@ use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
-use overlay::api::EndpointInterface;
-use overlay::doctor::Interface;
-use overlay::model::{Attachment, MacAddr, NetnsRef};
+use overlay_api::EndpointInterface;
+use overlay_api::model::{Attachment, MacAddr, NetnsRef};
+use overlay_core::diagnosis::doctor::Interface;
 
 use super::Netlink;
 
 impl Netlink {
     /// The index that the far end of a veth pair of the host has in its namespace, if the pair exists.
-    pub(in crate::kernel) async fn far_end_index(&self, host_ifname: &str) -> Result<Option<u32>> {
+    pub(crate) async fn far_end_index(&self, host_ifname: &str) -> Result<Option<u32>> {
         Ok(self.find(host_ifname).await?.and_then(|device| device.peer))
     }
 

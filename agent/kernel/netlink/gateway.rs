@@ -6,7 +6,7 @@ use netlink_packet_route::link::LinkAttribute;
 use rtnetlink::LinkUnspec;
 
 use super::Netlink;
-use crate::kernel::tap;
+use crate::tap;
 
 /// The largest MTU that a TAP device accepts.
 const MTU: u32 = 65_521;

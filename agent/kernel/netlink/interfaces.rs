@@ -8,16 +8,16 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use overlay::config::Config;
-use overlay::model::{Attachment, TunnelStage};
-use overlay::reconcile::links::{
+use overlay_api::model::{Attachment, TunnelStage};
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::links::{
     GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth, Vpn, Vxlan,
 };
 
 use super::routes::{Address, RoutedDevices};
 use super::{Device, Netlink, NetlinkEvent};
-use crate::kernel::driver;
-use crate::kernel::hint::with_hint;
+use crate::driver;
+use crate::hint::with_hint;
 
 /// The length of an Ethernet device's address.
 const MAC_LENGTH: usize = 6;

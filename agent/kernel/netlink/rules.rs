@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use netlink_packet_route::route::RouteHeader;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use netlink_packet_route::{AddressFamily, IpProtocol};
-use overlay::model::PortRange;
+use overlay_api::model::PortRange;
 
 use super::{Netlink, is_errno, to_io_error};
 

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 
 use netlink_packet_route::link::InfoKind;
-use overlay::model::DefaultRoute;
-use overlay::model::MacAddr;
-use overlay::reconcile::links::{FarEnd, Links, USUAL_GSO_MAX_SIZE, Veth, VethSpec, Vxlan};
+use overlay_api::model::{DefaultRoute, MacAddr};
+use overlay_core::datapath::reconcile::links::{FarEnd, Links, USUAL_GSO_MAX_SIZE, Veth, VethSpec, Vxlan};
 
 use super::*;
-use crate::kernel::netns;
-use crate::kernel::testing::{Netns, in_own_netns, ip};
+use crate::netns;
+use crate::testing::{Netns, in_own_netns, ip};
 
 const PORT: u16 = 4789;
 

@@ -1,4 +1,4 @@
-//! Creates and configures the WireGuard device. Its key and its peers are set in [`crate::kernel::wireguard`].
+//! Creates and configures the WireGuard device. Its key and its peers are set in [`crate::wireguard`].
 
 use std::net::IpAddr;
 
@@ -6,12 +6,12 @@ use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use netlink_packet_route::link::InfoKind;
-use overlay::model::Nat;
-use overlay::tunnel::UNUSED_ADDRESS;
+use overlay_api::model::Nat;
+use overlay_core::datapath::tunnel::UNUSED_ADDRESS;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
 use super::{Netlink, is_errno, to_io_error};
-use crate::kernel::{Problem, wireguard};
+use crate::{Problem, wireguard};
 
 impl Netlink {
     /// Creates the device in the kernel.
@@ -46,7 +46,7 @@ impl Netlink {
         self.set(message).await.context("bringing it up")
     }
 
-    /// Gives the device [its address](overlay::tunnel::device_address), and removes other such addresses.
+    /// Gives the device [its address](overlay_core::datapath::tunnel::device_address), and removes other such addresses.
     ///
     /// # Errors
     /// The kernel refuses.

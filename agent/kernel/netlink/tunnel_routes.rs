@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteType};
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use overlay::model::{Nat, UnderlayFamily};
+use overlay_api::model::{Nat, UnderlayFamily};
 use rtnetlink::RouteMessageBuilder;
 
 use super::{Netlink, to_io_error};

@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags};
 use netlink_packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
-use overlay::model::DefaultRoute;
-use overlay::reconcile::links::VethSpec;
+use overlay_api::model::DefaultRoute;
+use overlay_core::datapath::reconcile::links::VethSpec;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::{Device, Netlink, is_errno, to_io_error};
-use crate::kernel::netns;
+use crate::netns;
 
 const OPERATIONAL_TRIES: usize = 100;
 const OPERATIONAL_INTERVAL: Duration = Duration::from_millis(1);

@@ -4,11 +4,11 @@ use std::io;
 
 use anyhow::{Context as _, Result, ensure};
 use netlink_packet_route::link::InfoKind;
-use overlay::reconcile::links::Vxlan;
+use overlay_core::datapath::reconcile::links::Vxlan;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVxlan};
 
 use super::{Netlink, is_errno};
-use crate::kernel::Problem;
+use crate::Problem;
 
 /// The largest MTU that a device accepts. The data path checks for each peer which packets fit.
 const MTU: u32 = 65_535;
@@ -41,7 +41,7 @@ impl Netlink {
 
     /// Returns whether the kernel supports VXLAN. The request makes the kernel load the module, but creates no device:
     /// the kernel refuses a device without parameters as invalid if it knows the kind, and as unsupported otherwise.
-    pub(in crate::kernel) async fn supports_vxlan(&self) -> bool {
+    pub(crate) async fn supports_vxlan(&self) -> bool {
         !self.is_unknown(InfoKind::Vxlan).await
     }
 

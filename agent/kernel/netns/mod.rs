@@ -16,8 +16,8 @@ use std::thread;
 
 use anyhow::{Context as _, ensure};
 use nix::sched::{CloneFlags, setns};
-use overlay::api::{ApiError, ErrorCode};
-use overlay::model::{NetnsId, NetnsRef};
+use overlay_api::model::{NetnsId, NetnsRef};
+use overlay_api::{ApiError, ErrorCode};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -201,8 +201,8 @@ mod tests {
     use nix::sched::unshare;
 
     use super::*;
-    use crate::kernel::netlink::Netlink;
-    use crate::kernel::testing::{Netns, in_own_netns, ip};
+    use crate::netlink::Netlink;
+    use crate::testing::{Netns, in_own_netns, ip};
 
     #[test]
     fn a_path_and_a_process_id_are_resolved() {

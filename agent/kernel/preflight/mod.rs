@@ -10,8 +10,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use overlay::config::Config;
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
+use overlay_core::config::Config;
 
 pub use super::Problem;
 use super::netlink::{Device, Netlink};
@@ -130,10 +130,10 @@ mod tests {
     use std::os::unix::net::UnixListener;
 
     use nix::sys::socket::{Shutdown, shutdown};
-    use overlay::reconcile::links::{LinkAction, Vxlan};
+    use overlay_core::datapath::reconcile::links::{LinkAction, Vxlan};
 
     use super::*;
-    use crate::kernel::testing::{in_own_netns, ip};
+    use crate::testing::{in_own_netns, ip};
 
     /// The conflicts with other agents, devices and processes.
     async fn conflict_causes(config: &Config) -> Vec<String> {
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_tunnel_in_another_namespace_is_reported_as_such() {
         in_own_netns(async || {
-            let hidden = crate::kernel::testing::Netns::new();
+            let hidden = crate::testing::Netns::new();
             // The device's socket stays in this namespace, as with Docker Swarm's devices.
             ip("link add vx7 type vxlan id 7 dstport 4789");
             let path = hidden.reference().path;

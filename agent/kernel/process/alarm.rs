@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 /// The kernel takes a delay of zero as the order to stop the timer.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 
-pub(crate) struct Alarm(AsyncFd<Timer>);
+pub struct Alarm(AsyncFd<Timer>);
 
 struct Timer(TimerFd);
 
@@ -23,7 +23,7 @@ impl AsRawFd for Timer {
 }
 
 impl Alarm {
-    pub(crate) fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         let timer =
             TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;
         // SAFETY: `TimerFd` owns the descriptor, and neither closes nor replaces it while it lives.
@@ -31,7 +31,7 @@ impl Alarm {
     }
 
     /// Waits for this time. The future may be dropped at any moment.
-    pub(crate) async fn sleep(&mut self, delay: Duration) {
+    pub async fn sleep(&mut self, delay: Duration) {
         let delay = delay.max(MIN_DELAY);
         let end = Instant::now() + delay;
         let is_set =

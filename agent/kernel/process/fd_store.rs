@@ -7,14 +7,14 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 use sd_notify::NotifyState;
 
 /// Returns the descriptor that the previous run has stored under this name.
-pub(crate) fn get(name: &str) -> io::Result<Option<OwnedFd>> {
+pub fn get(name: &str) -> io::Result<Option<OwnedFd>> {
     let stored = sd_notify::listen_fds_with_names()?.find(|(_, stored)| stored == name);
     // SAFETY: systemd has opened this descriptor for this process, and nothing closes it.
     stored.map(|(fd, _)| unsafe { BorrowedFd::borrow_raw(fd) }.try_clone_to_owned()).transpose()
 }
 
 /// Stores a descriptor in place of the one with this name.
-pub(crate) fn put(name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
+pub fn put(name: &str, fd: BorrowedFd<'_>) -> io::Result<()> {
     sd_notify::notify(&[NotifyState::FdStoreRemove, NotifyState::FdName(name)])?;
     sd_notify::notify_with_fds(&[NotifyState::FdStore, NotifyState::FdName(name)], &[fd])
 }

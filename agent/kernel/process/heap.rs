@@ -6,7 +6,7 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Trims the heap now, and regularly from then on.
-pub(crate) async fn keep_trimmed() {
+pub async fn keep_trimmed() {
     loop {
         // SAFETY: malloc_trim(3) takes only a number, and touches no memory that is in use.
         #[cfg(target_env = "gnu")]

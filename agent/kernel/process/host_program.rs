@@ -19,7 +19,7 @@ const OWN: &str = "/proc/thread-self/ns/mnt";
 ///
 /// # Errors
 /// The program is not installed, or cannot be started.
-pub(super) fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Output> {
+pub(crate) fn run(program: &str, arguments: &[&str], input: &str) -> io::Result<Output> {
     let on_host = || {
         enter_host()?;
         run_here(program, arguments, input)

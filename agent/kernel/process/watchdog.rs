@@ -8,10 +8,10 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time of the last message.
 #[derive(Default)]
-pub(crate) struct Watchdog(Option<Instant>);
+pub struct Watchdog(Option<Instant>);
 
 impl Watchdog {
-    pub(crate) fn feed(&mut self) {
+    pub fn feed(&mut self) {
         if self.0.is_none_or(|fed| fed.elapsed() >= MIN_INTERVAL) {
             self.0 = Some(Instant::now());
             if let Err(error) = sd_notify::notify(&[NotifyState::Watchdog]) {

@@ -16,10 +16,10 @@ use netlink_packet_wireguard::{
     WireguardPeerAttribute as PeerAttribute, WireguardPeerFlags,
 };
 use netlink_sys::protocols::NETLINK_GENERIC;
-use overlay::model::TunnelKey;
-use overlay::tunnel::{Device, Peer, SecretKey, Step};
+use overlay_api::model::TunnelKey;
+use overlay_core::datapath::tunnel::{Device, Peer, SecretKey, Step};
 
-use crate::kernel::netlink::exchange::{Exchange, attributes};
+use crate::netlink::exchange::{Exchange, attributes};
 
 /// The length of generic netlink's header.
 const HEADER: usize = 4;

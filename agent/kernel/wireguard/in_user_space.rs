@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay::tunnel::{Device, Step, uapi};
+use overlay_core::datapath::tunnel::{Device, Step, uapi};
 
 const SOCKETS: &str = "/var/run/wireguard";
 

@@ -4,9 +4,9 @@ mod in_kernel;
 mod in_user_space;
 
 use anyhow::{Context as _, Result};
-use overlay::model::TunnelKey;
-use overlay::reconcile::links::TunnelDevice;
-use overlay::tunnel::{Device, SecretKey, Step};
+use overlay_api::model::TunnelKey;
+use overlay_core::datapath::reconcile::links::TunnelDevice;
+use overlay_core::datapath::tunnel::{Device, SecretKey, Step};
 
 pub use self::in_kernel::is_available as kernel_has_it;
 use super::Problem;
@@ -53,7 +53,7 @@ pub fn apply(device: &TunnelDevice, steps: &[Step]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use overlay::hex;
+    use overlay_api::hex;
 
     use super::*;
 

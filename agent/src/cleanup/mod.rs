@@ -5,17 +5,19 @@ mod state_dir;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use overlay::config::Config;
-use overlay::model::Attachment;
-use overlay::reconcile::links::LinkAction;
-use overlay::tunnel::Step;
+use overlay_api::model::Attachment;
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::links::LinkAction;
+use overlay_core::datapath::tunnel::Step;
+use overlayd_cluster::listen;
+use overlayd_cluster::store::{self, Key, Store, StoreError};
+use overlayd_kernel::hint::with_hint;
+use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::{bpf, docker_dns, firewall, netns, wireguard};
 
-use crate::kernel::hint::with_hint;
-use crate::kernel::netlink::Netlink;
-use crate::kernel::{bpf, docker_dns, firewall, netns, wireguard};
-use crate::member::Member;
-use crate::store::{self, Key, Store, StoreError};
-use crate::{docker_api, listen, resolv_conf};
+use crate::containers::catalog;
+use crate::node::member::Member;
+use crate::node::resolv_conf;
 
 const STOP_HINT: &str = "stop it first: `systemctl stop overlayd`, or `docker stop overlayd` for a container";
 
@@ -77,7 +79,7 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     }
     // The sockets may be in the state directory.
     report.socket(&config.socket, listen::remove_unused_socket(&config.socket));
-    report.socket(&config.docker_api_path(), docker_api::socket::remove(config, keep_state));
+    report.socket(&config.docker_api_path(), catalog::socket::remove(config, keep_state));
     if !keep_state {
         match state_dir::remove(&config.state_dir).transpose() {
             Some(result) => report.files(&format!("the state in {}", config.state_dir.display()), result),

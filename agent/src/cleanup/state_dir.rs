@@ -5,8 +5,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
-
-use crate::store::is_own;
+use overlayd_cluster::store::is_own;
 
 /// Removes the agent's files, and then the directory if it is empty. Returns what is left, or `None` if the agent has no
 /// files there.

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use overlay::api::{ApiError, EndpointAttach, ErrorCode};
-use overlay::model::{Attachment, CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId};
+use overlay_api::model::{Attachment, CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId};
+use overlay_api::{ApiError, EndpointAttach, ErrorCode};
+use overlayd_docker::api::{Dockerd, is_missing};
+use overlayd_docker::details::{Details, State};
+use overlayd_kernel::netns;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
-use super::api::{Dockerd, is_missing};
-use super::details::{Details, State};
 use crate::eventloop::Request;
-use crate::kernel::netns;
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// The pause before Docker is asked again for its events.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -9,14 +9,14 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use overlay::model::Availability;
+use overlay_api::model::Availability;
+use overlayd_cluster::limits::connections::{ConnectionLimit, PermitHolder};
+use overlayd_cluster::listen;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::limits::connections::{ConnectionLimit, PermitHolder};
-use crate::listen;
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 const MAX_CONNECTIONS: usize = 256;
 

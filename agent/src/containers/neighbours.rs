@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay::model::CONTAINER_LABEL;
-use overlay::names::{DockerConnection, DockerContainer, DockerContainers};
+use overlay_api::model::CONTAINER_LABEL;
+use overlay_core::containers::names::{DockerConnection, DockerContainer, DockerContainers};
+use overlayd_docker::api::{Dockerd, is_missing};
+use overlayd_docker::containers::Container;
+use overlayd_docker::details::{Connection, Details};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::api::{Dockerd, is_missing};
-use super::containers::Container;
-use super::details::{Connection, Details};
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// The pause before Docker is asked again for its events.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

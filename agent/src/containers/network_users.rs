@@ -4,13 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use overlay::model::{Attachment, Name};
-use overlay::removal::{self, Need};
+use overlay_api::model::{Attachment, Name};
+use overlay_core::containers::removal::{self, Need};
+use overlayd_cluster::peers::{NeedLookup, NeedRequest};
+use overlayd_cluster::store::{Key, Store};
 use serde_json::Value;
-
-use crate::cluster_api::{NeedLookup, NeedRequest};
-use crate::docker;
-use crate::store::{Key, Store};
 
 /// Where Podman, runtimes with CNI, and Nomad have their networks.
 const FOLDERS: [&str; 3] = ["etc/containers/networks", "etc/cni/net.d", "opt/cni/config"];
@@ -24,7 +22,7 @@ pub(crate) fn lookup(store: Store) -> NeedLookup {
 }
 
 pub(crate) async fn of_this_node(store: Store, network: NeedRequest) -> Option<Need> {
-    let docker = docker::removal::containers_in(network.id, &network.name).await;
+    let docker = overlayd_docker::removal::containers_in(network.id, &network.name).await;
     let found = tokio::task::spawn_blocking(move || {
         let attachments: Vec<Attachment> = store.get(Key::Attachments)?.unwrap_or_default();
         anyhow::Ok(removal::need(network.id, &attachments, docker, configuration(&network.name)))

@@ -8,18 +8,17 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use overlay::model::NodeId;
-use overlay::reachability::{Peer, Reachability, ReachabilityReport, SMALL_ECHO};
-use overlay::reconcile::links::Underlay;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::reachability::{Peer, Reachability, ReachabilityReport, SMALL_ECHO};
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlayd_kernel::bpf::EchoClient;
+use overlayd_kernel::clock;
+use overlayd_kernel::mtu::path_mtus::PathMtus;
+use overlayd_kernel::mtu::too_big::{TooBig, TooBigSocket};
+use overlayd_kernel::process::alarm::Alarm;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
-
-use crate::clock;
-use crate::kernel::alarm::Alarm;
-use crate::kernel::bpf::EchoClient;
-use crate::kernel::path_mtus::PathMtus;
-use crate::kernel::too_big::{TooBig, TooBigSocket};
 
 /// The pause after each ICMP error. A flood of them must not keep the agent busy.
 const ICMP_ERROR_INTERVAL: Duration = Duration::from_millis(1);

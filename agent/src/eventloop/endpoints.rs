@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay::api::{ApiError, EndpointUpdate};
-use overlay::attach::{self, AttachContext, AttachDecision};
-use overlay::model::{Attachment, ContainerInfo, Endpoint, EndpointId};
+use overlay_api::model::{Attachment, ContainerInfo, Endpoint, EndpointId};
+use overlay_api::{ApiError, EndpointUpdate};
+use overlay_core::containers::attach::{self, AttachContext, AttachDecision};
+use overlayd_kernel::{clock, docker_dns};
 use tracing::warn;
 
 use super::{AttachOutcome, AttachRequest, DRAIN_REMOVAL_DELAY, EventLoop, Reply};
-use crate::attachments::Endpoints;
-use crate::kernel::docker_dns;
-use crate::member::Member;
-use crate::resolv_conf::Resolvers;
-use crate::{clock, error};
+use crate::error;
+use crate::node::attachments::Endpoints;
+use crate::node::member::Member;
+use crate::node::resolv_conf::Resolvers;
 
 /// What has changed about endpoints since the last pass. The requests are answered after the next pass.
 #[derive(Default)]

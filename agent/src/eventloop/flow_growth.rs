@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay::config::FlowTimeouts;
+use overlay_core::config::FlowTimeouts;
+use overlayd_kernel::bpf::{Observer, next_flow_table_size};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
 use crate::eventloop::Request;
-use crate::kernel::bpf::{Observer, next_flow_table_size};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::api::ApiError;
-use overlay::facts::View;
-use overlay::intent::Intent;
-use overlay::model::NodeId;
-use overlay::reachability::ReachabilityReport;
+use overlay_api::ApiError;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::reachability::ReachabilityReport;
+use overlayd_cluster::managers;
+use overlayd_kernel::clock;
 
 use super::{EventLoop, StoreChange};
-use crate::member::Member;
-use crate::reconciler::ReconcileInput;
-use crate::{clock, managers};
+use crate::datapath::reconciler::ReconcileInput;
+use crate::node::member::Member;
 
 impl EventLoop {
     pub(super) async fn join(&mut self, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {

@@ -3,6 +3,7 @@
 //! an endpoint that comes or goes on another node, needs only a short pass.
 
 mod endpoints;
+pub(crate) mod flow_growth;
 mod membership;
 mod pass;
 mod proposals;
@@ -12,26 +13,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::api::{ApiError, EndpointUpdate};
-use overlay::attach;
-use overlay::config::Config;
-use overlay::facts::View;
-use overlay::intent::{Command, Encryption, Intent};
-use overlay::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef};
-use overlay::reconcile::links::Underlay;
+use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef};
+use overlay_api::{ApiError, EndpointUpdate};
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::{Command, Encryption, Intent};
+use overlay_core::config::Config;
+use overlay_core::containers::attach;
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlayd_cluster::store::Store;
+use overlayd_kernel::docker_dns::DockerDns;
+use overlayd_kernel::netlink::NetlinkEvent;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::attachments::Attachments;
-use crate::kernel::docker_dns::DockerDns;
-use crate::kernel::netlink::NetlinkEvent;
-use crate::member::{Lookups, Member};
-use crate::reachability::Monitor;
-use crate::reconciler::{Audit, Reconciler};
-use crate::resolv_conf::NetnsFiles;
-use crate::state::{AgentState, Examinations};
-use crate::store::Store;
+use crate::datapath::reachability::Monitor;
+use crate::datapath::reconciler::{Audit, Reconciler};
+use crate::node::attachments::Attachments;
+use crate::node::member::{Lookups, Member};
+use crate::node::resolv_conf::NetnsFiles;
+use crate::node::state::{AgentState, Examinations};
 use endpoints::EndpointChanges;
 
 /// The interval at which the loop reads everything from the kernel and compares it, without an event. Changes that
@@ -94,7 +95,7 @@ pub type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
 /// The parameters of [`Request::Attach`].
 pub struct AttachRequest {
     /// The user's request.
-    pub endpoint: overlay::api::EndpointAttach,
+    pub endpoint: overlay_api::EndpointAttach,
     /// The network namespace that the request names.
     pub netns: NetnsRef,
     /// The names of the interfaces that exist in the namespace.
@@ -139,7 +140,7 @@ pub struct EventLoop {
     next_pass: Option<Instant>,
     /// The intent, the facts, and whether these were complete, in the last pass.
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
-    /// See [`crate::state::LocalState`], also for the next three fields.
+    /// See [`crate::node::state::LocalState`], also for the next three fields.
     is_serving: bool,
     encryption: Encryption,
     shuts_down: bool,

@@ -4,21 +4,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::{NodeFact, View};
-use overlay::intent::Intent;
-use overlay::model::{Attachment, Name, Nat, NodeId};
-use overlay::reachability::Peer;
-use overlay::reconcile::scope;
-use overlay::{attach, preference};
+use overlay_api::model::{Attachment, Name, Nat, NodeId};
+use overlay_core::cluster::facts::{NodeFact, View};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::reachability::Peer;
+use overlay_core::containers::attach;
+use overlay_core::datapath::reconcile::scope;
+use overlay_core::services::preference;
+use overlayd_kernel::clock;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::EventLoop;
-use crate::clock;
-use crate::encryption::keys;
-use crate::member::{Member, node_fact};
-use crate::reconciler::{Audit, ReconcileInput};
-use crate::state::{AgentState, Examinations, LocalState};
+use crate::datapath::encryption::keys;
+use crate::datapath::reconciler::{Audit, ReconcileInput};
+use crate::node::member::{Member, node_fact};
+use crate::node::state::{AgentState, Examinations, LocalState};
 
 /// The pause between two passes while encryption is turned on or off. Nothing reports a handshake.
 const TUNNEL_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use overlay::intent::{Command, Intent};
-use overlay::{attach, declared};
+use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::containers::attach;
+use overlay_core::services::declared;
+use overlayd_cluster::follower::retry_until_accepted;
 use tracing::debug;
 
 use super::EventLoop;
-use crate::intent_follower::retry_until_accepted;
 
 impl EventLoop {
     /// Finds granted addresses that no local endpoint has used for a while. They are left over if no manager was

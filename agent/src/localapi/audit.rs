@@ -9,7 +9,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::IncomingStream;
 use nix::unistd::{Uid, User};
-use overlay::api::{ApiError, ErrorCode};
+use overlay_api::{ApiError, ErrorCode};
 use serde_json::Value;
 use tokio::net::UnixListener;
 use tracing::{debug, info};

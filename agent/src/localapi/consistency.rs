@@ -8,12 +8,12 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
-use overlay::api::{ApiError, ErrorCode, STALE_HEADER};
-use overlay::intent::{Command, Intent};
+use overlay_api::{ApiError, ErrorCode, STALE_HEADER};
+use overlay_core::cluster::intent::{Command, Intent};
+use overlayd_cluster::peers::RaftGroupStatus;
 
 use super::Context;
-use crate::cluster_api::RaftGroupStatus;
-use crate::state::MemberHandle;
+use crate::node::state::MemberHandle;
 
 /// The time that a request waits until this node has received an intent that a manager already has.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(5);

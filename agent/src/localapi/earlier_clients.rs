@@ -8,7 +8,7 @@ use axum::extract::{ConnectInfo, Request};
 use axum::http::{Version, header};
 use axum::middleware::Next;
 use axum::response::Response;
-use overlay::api::former::{adapt_services_for_overlayctl, approximate_for_3b8f79e};
+use overlay_api::former::{adapt_services_for_overlayctl, approximate_for_3b8f79e};
 
 use super::ErrorResponse;
 use super::audit::Caller;

@@ -4,8 +4,8 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
-use overlay::api::RISE_HEADER;
-use overlay::model::Level;
+use overlay_api::RISE_HEADER;
+use overlay_api::model::Level;
 
 use super::Context;
 

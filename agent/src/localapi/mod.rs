@@ -1,36 +1,15 @@
 //! The local API, which `overlayctl` and plugins use: HTTP with JSON bodies on a Unix socket. The types of requests and
-//! answers are in [`overlay::api`]. This module translates them for the event loop and the managers, and decides
+//! answers are in [`overlay_api`]. This module translates them for the event loop and the managers, and decides
 //! nothing itself.
 
-mod addresses;
 mod audit;
-mod capture;
 mod cluster;
 mod consistency;
-mod dashboard;
-mod declared;
-mod doctor;
+mod containers;
+mod diagnosis;
 mod earlier_clients;
-mod encryption;
-mod endpoints;
-mod entering;
-mod events;
-mod first_join;
-mod flows;
 mod level;
-mod managers;
-mod manifests;
-mod membership_check;
-mod networks;
-mod nodes;
-mod ports;
-mod recovery;
-mod rotation;
 mod services;
-mod set_address;
-mod settings;
-mod stats;
-mod status;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -45,29 +24,29 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use nix::unistd::{Gid, Group};
-use overlay::api::{ApiError, ErrorCode};
-use overlay::config::Config;
-use overlay::intent::Intent;
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::config::Config;
+use overlayd_cluster::identity::Identity;
+use overlayd_cluster::listen;
+use overlayd_cluster::peers::Examine;
+use overlayd_cluster::store::{Key, Store};
+use overlayd_kernel::bpf::Observer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::cluster_api::Examine;
-use crate::encryption::Readiness;
+use crate::datapath::encryption::Readiness;
+use crate::datapath::events::Events;
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
-use crate::events::Events;
-use crate::identity::Identity;
-use crate::kernel::bpf::Observer;
-use crate::listen;
-use crate::state::{AgentState, MemberHandle};
-use crate::store::{Key, Store};
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The context of every handler.
 #[derive(Clone)]
-struct Context {
+pub(crate) struct Context {
     config: Arc<Config>,
     store: Store,
     state: watch::Receiver<Arc<AgentState>>,
@@ -88,10 +67,10 @@ struct Context {
 }
 
 /// The result of a handler: a JSON value or an error.
-type ApiResult<T> = Result<Json<T>, ErrorResponse>;
+pub(crate) type ApiResult<T> = Result<Json<T>, ErrorResponse>;
 
 /// A value that is sent as JSON.
-struct Json<T>(T);
+pub(crate) struct Json<T>(T);
 
 impl<T: Serialize> IntoResponse for Json<T> {
     fn into_response(self) -> Response {
@@ -100,7 +79,7 @@ impl<T: Serialize> IntoResponse for Json<T> {
 }
 
 /// An [`ApiError`] that is sent as the response.
-struct ErrorResponse(ApiError);
+pub(crate) struct ErrorResponse(ApiError);
 
 impl<E: Into<ApiError>> From<E> for ErrorResponse {
     fn from(error: E) -> Self {
@@ -200,7 +179,7 @@ impl LocalApi {
             std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         }
         if std::os::unix::net::UnixStream::connect(socket).is_ok() {
-            return Err(crate::kernel::hint::with_hint(
+            return Err(overlayd_kernel::hint::with_hint(
                 format!("another overlayd answers on {}", socket.display()),
                 "stop it first, or give this one a socket, a state directory and ports of its own",
             ));
@@ -208,7 +187,7 @@ impl LocalApi {
         if !listen::remove_unused_socket(socket)
             .with_context(|| format!("cannot replace {}", socket.display()))?
         {
-            return Err(crate::kernel::hint::with_hint(
+            return Err(overlayd_kernel::hint::with_hint(
                 format!("{} exists, and is not a socket of overlayd", socket.display()),
                 "set `socket` to another path, or move this file away",
             ));
@@ -258,8 +237,8 @@ impl LocalApi {
             stop.await;
             stopping.send_replace(true);
         };
-        tokio::spawn(first_join::run(context.clone()));
-        let dashboard = dashboard::start(&context, self.dashboard);
+        tokio::spawn(cluster::first_join::run(context.clone()));
+        let dashboard = diagnosis::dashboard::start(&context, self.dashboard);
         let router = router(context).layer(axum::Extension(dashboard));
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())
             .with_graceful_shutdown(stop)
@@ -272,65 +251,74 @@ impl LocalApi {
 /// The doc comment of each handler is its description in `docs/reference/openapi.json`.
 fn router(context: Context) -> Router {
     let service_routes = Router::new()
-        .route("/v1/services", get(services::list).post(services::create))
+        .route("/v1/services", get(services::manage::list).post(services::manage::create))
         .route(
             "/v1/services/{reference}",
-            get(services::inspect).post(services::update).delete(services::remove),
+            get(services::manage::inspect).post(services::manage::update).delete(services::manage::remove),
         )
         .route_layer(from_fn(earlier_clients::adapt));
-    let flow_routes =
-        Router::new().route("/v1/flows", post(flows::list)).route_layer(from_fn(earlier_clients::adapt));
+    let flow_routes = Router::new()
+        .route("/v1/flows", post(diagnosis::flows::list))
+        .route_layer(from_fn(earlier_clients::adapt));
     let intent_routes = Router::new()
-        .route("/v1/cluster/ca", get(rotation::ca).post(rotation::rotate_ca))
-        .route("/v1/cluster/key", get(rotation::key).post(rotation::rotate_key))
-        .route("/v1/cluster/encryption", get(encryption::progress).post(encryption::change))
-        .route("/v1/nodes", get(nodes::list))
-        .route("/v1/nodes/{reference}", get(nodes::inspect).post(nodes::update).delete(nodes::remove))
-        .route("/v1/nodes/{reference}/role", post(nodes::set_role))
-        .route("/v1/networks", get(networks::list).post(networks::create))
-        .route("/v1/networks/{reference}", get(networks::inspect).delete(networks::remove))
-        .route("/v1/networks/{reference}/remove-unused", post(networks::remove_unused))
+        .route("/v1/cluster/ca", get(cluster::rotation::ca).post(cluster::rotation::rotate_ca))
+        .route("/v1/cluster/key", get(cluster::rotation::key).post(cluster::rotation::rotate_key))
+        .route("/v1/cluster/encryption", get(cluster::encryption::progress).post(cluster::encryption::change))
+        .route("/v1/nodes", get(cluster::nodes::list))
+        .route(
+            "/v1/nodes/{reference}",
+            get(cluster::nodes::inspect).post(cluster::nodes::update).delete(cluster::nodes::remove),
+        )
+        .route("/v1/nodes/{reference}/role", post(cluster::nodes::set_role))
+        .route("/v1/networks", get(containers::networks::list).post(containers::networks::create))
+        .route(
+            "/v1/networks/{reference}",
+            get(containers::networks::inspect).delete(containers::networks::remove),
+        )
+        .route("/v1/networks/{reference}/remove-unused", post(containers::networks::remove_unused))
         .merge(service_routes)
         .route_layer(from_fn_with_state(context.clone(), consistency::sync_before_read));
     Router::new()
-        .route("/v1/status", get(status::status))
-        .route("/v1/doctor", post(doctor::examine))
-        .route("/v1/cluster/init", post(cluster::init))
-        .route("/v1/cluster/join", post(cluster::join))
-        .route("/v1/cluster/check-init", post(membership_check::init))
-        .route("/v1/cluster/check-join", post(membership_check::join))
-        .route("/v1/cluster/leave", post(cluster::leave))
-        .route("/v1/cluster/join-token", post(managers::join_token))
-        .route("/v1/cluster/backup", get(managers::backup))
-        .route("/v1/cluster/restore", post(recovery::restore))
-        .route("/v1/cluster/set-address", post(set_address::set))
-        .route("/v1/cluster/update", post(settings::update))
-        .route("/v1/endpoints", get(endpoints::list).post(endpoints::attach))
+        .route("/v1/status", get(diagnosis::status::status))
+        .route("/v1/doctor", post(diagnosis::doctor::examine))
+        .route("/v1/cluster/init", post(cluster::membership::init))
+        .route("/v1/cluster/join", post(cluster::membership::join))
+        .route("/v1/cluster/check-init", post(cluster::membership_check::init))
+        .route("/v1/cluster/check-join", post(cluster::membership_check::join))
+        .route("/v1/cluster/leave", post(cluster::membership::leave))
+        .route("/v1/cluster/join-token", post(cluster::managers::join_token))
+        .route("/v1/cluster/backup", get(cluster::managers::backup))
+        .route("/v1/cluster/restore", post(cluster::recovery::restore))
+        .route("/v1/cluster/set-address", post(cluster::set_address::set))
+        .route("/v1/cluster/update", post(cluster::settings::update))
+        .route("/v1/endpoints", get(containers::endpoints::list).post(containers::endpoints::attach))
         .route(
             "/v1/endpoints/{reference}",
-            get(endpoints::inspect).post(endpoints::update).delete(endpoints::detach),
+            get(containers::endpoints::inspect)
+                .post(containers::endpoints::update)
+                .delete(containers::endpoints::detach),
         )
-        .route("/v1/endpoints/{reference}/capture", post(capture::stream))
-        .route("/v1/endpoints/{reference}/interface", get(endpoints::interface))
-        .route("/v1/local/address", post(addresses::find))
-        .route("/v1/local/endpoints", get(endpoints::list_local))
-        .route("/v1/local/networks", get(networks::list_local))
-        .route("/v1/local/prepare-shutdown", post(nodes::prepare_shutdown))
-        .route("/v1/local/rotate-key", post(encryption::rotate_key))
-        .route("/v1/backends/{reference}", post(services::drain))
-        .route("/v1/confirm", post(services::confirm))
-        .route("/v1/stats", get(stats::all))
-        .route("/v1/stats/{reference}", get(stats::one))
-        .route("/v1/dashboard", get(dashboard::address))
-        .route("/v1/dashboard/connection", get(dashboard::connect))
-        .route("/v1/trace", post(events::trace))
-        .route("/v1/events", post(events::stream))
+        .route("/v1/endpoints/{reference}/capture", post(diagnosis::capture::stream))
+        .route("/v1/endpoints/{reference}/interface", get(containers::endpoints::interface))
+        .route("/v1/local/address", post(cluster::addresses::find))
+        .route("/v1/local/endpoints", get(containers::endpoints::list_local))
+        .route("/v1/local/networks", get(containers::networks::list_local))
+        .route("/v1/local/prepare-shutdown", post(cluster::nodes::prepare_shutdown))
+        .route("/v1/local/rotate-key", post(cluster::encryption::rotate_key))
+        .route("/v1/backends/{reference}", post(services::manage::drain))
+        .route("/v1/confirm", post(services::manage::confirm))
+        .route("/v1/stats", get(diagnosis::stats::all))
+        .route("/v1/stats/{reference}", get(diagnosis::stats::one))
+        .route("/v1/dashboard", get(diagnosis::dashboard::address))
+        .route("/v1/dashboard/connection", get(diagnosis::dashboard::connect))
+        .route("/v1/trace", post(diagnosis::events::trace))
+        .route("/v1/events", post(diagnosis::events::stream))
         .merge(flow_routes)
-        .route("/v1/flows/flush", post(flows::flush))
+        .route("/v1/flows/flush", post(diagnosis::flows::flush))
         .merge(intent_routes)
         .route_layer(from_fn_with_state(context.clone(), level::tell_of_rise))
         // Its response has the warning of a rise, also in a dry run.
-        .route("/v1/apply", post(manifests::apply))
+        .route("/v1/apply", post(services::manifests::apply))
         // The audit log reads the bodies first, and limits their size.
         .layer(DefaultBodyLimit::disable())
         .fallback(no_such_path)
@@ -342,7 +330,7 @@ fn router(context: Context) -> Router {
 fn group_id(name: &str) -> anyhow::Result<Gid> {
     let group = Group::from_name(name).with_context(|| format!("cannot look up the group {name:?}"))?;
     let no_such_group = || {
-        crate::kernel::hint::with_hint(
+        overlayd_kernel::hint::with_hint(
             format!("the group {name:?} of the setting socket_group does not exist"),
             format!(
                 "create it with `groupadd --system {name}`, or remove socket_group, so that only root can connect"

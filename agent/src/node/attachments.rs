@@ -8,17 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use overlay::backends;
-use overlay::intent::Intent;
-use overlay::model::{
+use overlay_api::model::{
     Attachment, ContainerInfo, Endpoint, EndpointId, Health, HealthState, NetnsId, NetnsRef, NodeId,
     ServiceMembership,
 };
+use overlay_core::cluster::intent::Intent;
+use overlay_core::services::backends;
+use overlayd_cluster::store::{Key, Store, StoreError};
+use overlayd_kernel::clock;
+use overlayd_kernel::netns::{self, MountWatch, ProcessWatch};
 use tracing::{info, warn};
-
-use crate::clock;
-use crate::kernel::netns::{self, MountWatch, ProcessWatch};
-use crate::store::{Key, Store, StoreError};
 
 /// The attachments of local endpoints, by endpoint id.
 pub type Endpoints = BTreeMap<EndpointId, Attachment>;

@@ -8,11 +8,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use overlay::config::Config;
-use overlay::names::ResolvConf;
+use overlay_core::config::Config;
+use overlay_core::containers::names::ResolvConf;
+use overlayd_kernel::netns;
 use tracing::warn;
-
-use crate::kernel::netns;
 
 /// The first line of the files that the agent writes. It never changes a file without this line.
 const MARK: &str = "# overlayd wrote this file, and removes it with the last endpoint.";

@@ -5,25 +5,25 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::address::{Addresses, Standing};
-use overlay::api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
-use overlay::declared;
-use overlay::doctor::History;
-use overlay::intent::{Encryption, Intent};
-use overlay::model::{NodeId, TunnelKey};
-use overlay::reachability::ReachabilityReport;
-use overlay::reconcile::links::{TunnelDevice, Underlay};
-use overlay::reconcile::mesh::Mesh;
-use overlay::tunnel::Device;
 use overlay_abi::DropReason;
+use overlay_api::model::{NodeId, TunnelKey};
+use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
+use overlay_core::cluster::address::{Addresses, Standing};
+use overlay_core::cluster::intent::{Encryption, Intent};
+use overlay_core::cluster::reachability::ReachabilityReport;
+use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
+use overlay_core::datapath::reconcile::mesh::Mesh;
+use overlay_core::datapath::tunnel::Device;
+use overlay_core::diagnosis::doctor::History;
+use overlay_core::services::declared;
+use overlayd_cluster::follower::{IntentLog, ManagerLink};
+use overlayd_cluster::gossip::{Pinger, Snapshot};
+use overlayd_cluster::granted::GrantedFacts;
+use overlayd_cluster::managers::ManagerRole;
+use overlayd_cluster::peers::{Peers, ReportLookup};
 use tokio::sync::watch;
 
-use crate::attachments::Endpoints;
-use crate::cluster_api::{Peers, ReportLookup};
-use crate::gossip::{Pinger, Snapshot};
-use crate::granted::GrantedFacts;
-use crate::intent_follower::{IntentLog, ManagerLink};
-use crate::managers::ManagerRole;
+use crate::node::attachments::Endpoints;
 
 /// The agent's state at one moment.
 #[derive(Default)]

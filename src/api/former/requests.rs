@@ -9,12 +9,11 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::Deserialize;
 
-use crate::api::FlowProtocol;
-use crate::api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate, ServiceUpdate, Unpublish};
 use crate::model::{
     Affinity, Constraint, EndpointMode, Labels, Name, NetworkOptions, Publish, Seconds, ServiceOptions,
     ServiceOptionsChange, SourceIp, Unavailable, text_enum,
 };
+use crate::{ApiError, ErrorCode, FlowProtocol, NetworkCreate, ServiceCreate, ServiceUpdate, Unpublish};
 
 /// Moves the named fields of a body into its `options`, or returns the error for a contradiction.
 macro_rules! move_to_options {
@@ -161,7 +160,7 @@ impl TryFrom<ServiceUpdateBody> for ServiceUpdate {
     }
 }
 
-/// A [`FlowQuery`](crate::api::FlowQuery) that may also ask for ICMP.
+/// A [`FlowQuery`](crate::FlowQuery) that may also ask for ICMP.
 #[derive(Debug, Deserialize)]
 #[allow(missing_docs, reason = "each field is documented at FlowQuery")]
 pub struct FlowQueryBody {

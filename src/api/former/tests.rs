@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, from_value, json};
 
 use super::*;
-use crate::api::{NetworkCreate, ServiceCreate, ServiceUpdate};
 use crate::model::Service;
+use crate::{NetworkCreate, ServiceCreate, ServiceUpdate};
 
 /// Tries each of `options` in both places of a request. Each has a value, and its default or another value.
 fn check_both_forms<T: DeserializeOwned + Serialize + PartialEq + Debug>(base: &Value, options: &Value) {

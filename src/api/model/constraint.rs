@@ -132,11 +132,28 @@ serde_as_text!(Constraint);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::node;
+    use crate::model::{Availability, NodeId};
 
     #[test]
     fn a_node_meets_constraints_by_the_rules_of_docker() {
-        let worker = Node { labels: [("Zone".to_owned(), "EU west".to_owned())].into(), ..node(0xab) };
+        let worker = Node {
+            labels: [("Zone".to_owned(), "EU west".to_owned())].into(),
+            id: NodeId::from_bytes([0xab; 16]),
+            hostname: "host-171".to_owned(),
+            addr: [192, 0, 2, 171].into(),
+            gossip_port: 7946,
+            api_port: 2377,
+            data_port: 4789,
+            manager: false,
+            underlay: Vec::new(),
+            version: String::new(),
+            facts_key: String::new(),
+            availability: Availability::Active,
+            drained_at: 0,
+            ca_generation: 1,
+            key: String::new(),
+            tunnel: None,
+        };
         for (text, is_met) in [
             ("node.labels.Zone==eu WEST", true),
             (" Node.Labels.Zone == EU west ", true),

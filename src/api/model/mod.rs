@@ -1,63 +1,52 @@
 //! The entities of an overlay network and the types of their fields. Each type checks its value when it is built, so an
 //! invalid value cannot exist. This module makes no decisions.
 
-mod allow_from;
+mod address;
 mod attachment;
 mod constraint;
 mod container;
-mod declaration;
 mod endpoint;
-mod health;
-mod host_address;
 mod id;
-mod ifname;
 mod level;
-mod mac;
 mod name;
 mod network;
 mod node;
-mod publish;
-mod publish_text;
-mod reserved_address;
 mod role;
 mod seconds;
 mod service;
-mod service_options;
 mod severity;
-mod subnet;
 mod text_enum;
 mod tunnel;
-mod vni;
 
-pub use allow_from::AllowFrom;
+pub use address::host_address::{HostAddress, ManagerAddress};
+pub use address::ifname::check_ifname;
+pub use address::mac::MacAddr;
+pub use address::reserved_address::ReservedAddress;
+pub use address::subnet::Subnet;
+pub use address::vni::Vni;
 pub use attachment::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, NetnsId, NetnsRef};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
-pub use declaration::{PREFER_LABEL, ServiceDeclaration};
 pub use endpoint::{Endpoint, by_family};
-pub use health::{Health, HealthCheck, HealthState};
-pub use host_address::{HostAddress, ManagerAddress};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
-pub use ifname::check_ifname;
 pub use level::{Level, UnsupportedLevel};
-pub use mac::MacAddr;
 pub use name::Name;
 pub use network::{Labels, Network, NetworkOptions};
 pub use node::{Availability, Node, UnderlayFamily};
-pub use publish::{PortRange, Protocol, Publish, PublishMode};
-pub(crate) use publish_text::split_protocol;
-pub use reserved_address::ReservedAddress;
 pub use role::Role;
 pub use seconds::{Seconds, parse_duration};
-pub use service::{Service, ServiceMembership, Vip, Weight};
-pub use service_options::{
+pub use service::allow_from::AllowFrom;
+pub use service::declaration::{PREFER_LABEL, ServiceDeclaration};
+pub use service::health::{Health, HealthCheck, HealthState};
+pub use service::options::{
     Affinity, EndpointMode, Preference, ReturnPath, ServiceOptions, ServiceOptionsChange, SourceIp,
     Unavailable,
 };
+pub use service::publish::{PortRange, Protocol, Publish, PublishMode};
+pub(crate) use service::publish_text::split_protocol;
+pub use service::{Service, ServiceMembership, Vip, Weight};
 pub use severity::Severity;
-pub use subnet::Subnet;
 pub use tunnel::{Nat, Tunnel, TunnelKey, TunnelStage};
-pub use vni::Vni;
 
 /// The error for a value that a type of the model does not accept. The message is written for the user who typed the
 /// value.

@@ -7,9 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::Nat;
 use serde::{Deserialize, Serialize};
-
-use crate::model::Nat;
 
 /// The numbers that tell machines apart. A clone may have the same ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

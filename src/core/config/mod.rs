@@ -12,9 +12,8 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use overlay_api::model::{HostAddress, LabelPrefixes, ManagerAddress, PortRange};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{HostAddress, LabelPrefixes, ManagerAddress, PortRange};
 
 pub use error::ConfigError;
 pub use flow_timeouts::FlowTimeouts;

@@ -82,7 +82,7 @@ fn each_agent_has_a_folder_of_its_own_for_dockers_api() {
 /// The file that the Debian package installs shows some settings, each in a comment.
 #[test]
 fn the_packaged_file_shows_valid_settings_and_true_defaults() {
-    let packaged = include_str!("../../packaging/overlayd.toml");
+    let packaged = include_str!("../../../packaging/overlayd.toml");
     assert_eq!(Config::from_toml(packaged), Ok(Config::default()));
     let shown: String = packaged
         .lines()

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use overlay_api::model::Seconds;
 use serde::de::{Deserializer, Error, Visitor};
-
-use crate::model::Seconds;
 
 /// Reads a number of seconds, or a text with units: `30`, `"30"` or `"30s"`. It is for `#[serde(deserialize_with)]`.
 pub(super) fn seconds<'de, D: Deserializer<'de>, T: TryFrom<i64>>(deserializer: D) -> Result<T, D::Error> {

@@ -1,7 +1,8 @@
 //! The checks that a configuration must pass in addition to its types.
 
+use overlay_api::model::{HostAddress, Name, check_ifname};
+
 use super::{Config, ConfigError};
-use crate::model::{HostAddress, Name, check_ifname};
 
 /// The veth prefixes of Docker, Calico and Cilium. The agent recognizes its own veth devices by their names and removes
 /// those that it no longer needs, so its prefix must differ.

@@ -1,10 +1,10 @@
 //! Whether a network may be removed. The facts have only the endpoints that run, so each node is asked what else needs it.
 
+use overlay_api::model::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Name, Network, NetworkId, Service};
+use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{ApiError, ErrorCode};
-use crate::intent::{Command, Intent, IntentError, ServiceChange, ServiceError};
-use crate::model::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Name, Network, NetworkId, Service};
+use crate::cluster::intent::{Command, Intent, IntentError, ServiceChange, ServiceError};
 
 /// Why a node needs a network. The more certain reasons are the smaller ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

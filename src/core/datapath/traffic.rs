@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::api::Counts;
-use crate::flows::Backend;
-use crate::model::ServiceId;
+use overlay_api::Counts;
+use overlay_api::model::ServiceId;
+
+use crate::datapath::flows::Backend;
 
 /// The counters of one node, or the sum of several. Counters that are 0 may be missing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,8 +33,9 @@ impl Traffic {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::model::EndpointId;
+
     use super::*;
-    use crate::model::EndpointId;
 
     #[test]
     fn the_counters_of_nodes_are_summed() {

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::health::checked_port;
-use crate::intent::Intent;
-use crate::model::{
+use overlay_api::model::{
     Attachment, ContainerState, Endpoint, EndpointId, HealthState, Name, NetnsId, NetworkId, NodeId, Publish,
     Service,
 };
+
+use crate::cluster::intent::Intent;
+use crate::services::health::checked_port;
 
 /// How fit a backend is for new flows. They go to the fittest backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,7 +65,7 @@ pub fn is_published(intent: &Intent, service: &Service, endpoint: &Endpoint) -> 
         && (!is_internal(&endpoint.network) || service.networks.iter().all(is_internal))
 }
 
-/// Returns the changes of [`crate::model::ServiceMembership::primary`] that the endpoints of the node `me` need. The primary
+/// Returns the changes of [`overlay_api::model::ServiceMembership::primary`] that the endpoints of the node `me` need. The primary
 /// endpoint is in a network that admits the node, and has a route to the outside and both address families, if any has. Otherwise it stays the same.
 pub fn changed_primaries(
     me: NodeId,

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{NodeId, Preference};
-use crate::reachability::RoundTrips;
+use overlay_api::model::{NodeId, Preference};
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::cluster::reachability::RoundTrips;
 
 /// Round trips within one site differ by less than this.
 const SITE: Duration = Duration::from_millis(2);

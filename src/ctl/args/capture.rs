@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
-use overlay::api::Capture;
+use overlay_api::Capture;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, ValueEnum};
-use overlay::model::{HostAddress, ManagerAddress, PortRange, Role, Seconds};
+use overlay_api::model::{HostAddress, ManagerAddress, PortRange, Role, Seconds};
 
 use super::service::words;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
-use overlay::model::{MacAddr, Name, Publish, Weight};
+use overlay_api::model::{MacAddr, Name, Publish, Weight};
 
 use super::{ListArgs, NewArgs, parse};
 

@@ -2,8 +2,8 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay::api::FlowQuery;
-use overlay::api::former::ProtocolFilter;
+use overlay_api::FlowQuery;
+use overlay_api::former::ProtocolFilter;
 
 use super::ListFormat;
 use super::service::words;

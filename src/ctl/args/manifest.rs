@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use overlay::model::Name;
+use overlay_api::model::Name;
 
 use super::StatusFormat;
 

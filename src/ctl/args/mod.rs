@@ -22,8 +22,8 @@ use std::path::PathBuf;
 use std::sync::LazyLock;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use overlay::config::Config;
-use overlay::model::{Level, Name};
+use overlay_api::model::{Level, Name};
+use overlay_core::config::Config;
 
 pub(crate) use capture::CaptureArgs;
 pub(crate) use cluster::{

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
-use overlay::model::{Constraint, Name};
+use overlay_api::model::{Constraint, Name};
 
 use super::parse::{self, NetworkOption};
 use super::{ListArgs, NewFormat};

@@ -2,7 +2,7 @@
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay::model::Availability;
+use overlay_api::model::Availability;
 
 use super::service::{WaitArgs, words};
 use super::{ListArgs, parse};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay::model::{Invalid, Name, parse_duration};
+use overlay_api::model::{Invalid, Name, parse_duration};
 
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use overlay::api::Unpublish;
-use overlay::model::{
+use overlay_api::Unpublish;
+use overlay_api::model::{
     Affinity, AllowFrom, Constraint, EndpointMode, HealthCheck, Name, Preference, Publish, ReturnPath,
     Seconds, ServiceOptionsChange, SourceIp, Unavailable,
 };
@@ -308,7 +308,7 @@ Examples:
 /// Parses one of a fixed set of words. The help text and the shell completion show these words.
 pub(super) fn words<T>(words: &'static [&'static str]) -> impl TypedValueParser<Value = T>
 where
-    T: std::str::FromStr<Err = overlay::model::Invalid> + Clone + Send + Sync + 'static,
+    T: std::str::FromStr<Err = overlay_api::model::Invalid> + Clone + Send + Sync + 'static,
 {
     PossibleValuesParser::new(words).try_map(|word| word.parse::<T>())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use overlay::api::EventKind;
+use overlay_api::EventKind;
 
 use super::service::words;
 use super::{StatusFormat, parse};

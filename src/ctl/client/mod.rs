@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay::api::{API_VERSION, ApiError, RISE_HEADER, STALE_HEADER};
+use overlay_api::{API_VERSION, ApiError, RISE_HEADER, STALE_HEADER};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread::{self, JoinHandle};
 
-use overlay::api::{ClusterInit, ClusterInitialized, ErrorCode};
+use overlay_api::{ClusterInit, ClusterInitialized, ErrorCode};
 use tempfile::TempDir;
 
 use super::*;

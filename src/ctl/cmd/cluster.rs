@@ -7,12 +7,12 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use overlay::api::{
+use overlay_api::model::{PortRange, Role};
+use overlay_api::{
     Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
     ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, EncryptionState,
     JoinToken, JoinTokenQuery, Rotation, Status,
 };
-use overlay::model::{PortRange, Role};
 
 use super::existing::{Outcome, create_or_find};
 use super::{encryption, enter};

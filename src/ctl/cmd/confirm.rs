@@ -4,8 +4,8 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay::api::{ConfirmRequest, ConfirmResponse, IntentVersion};
-use overlay::model::Seconds;
+use overlay_api::model::Seconds;
+use overlay_api::{ConfirmRequest, ConfirmResponse, IntentVersion};
 
 use crate::args::WaitArgs;
 use crate::client::Client;

@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use overlay::stack::{self, Deployment};
-use overlay::yaml::MAX_FILE_BYTES;
+use overlay_core::containers::stack::{self, Deployment};
+use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::input;
 use crate::args::ConvertStackArgs;

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use overlay::api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
+use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
 
 use crate::args::DashboardArgs;
 use crate::client::Client;

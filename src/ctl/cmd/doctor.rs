@@ -4,8 +4,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 
-use overlay::api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode};
-use overlay::redact;
+use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode};
+use overlay_core::diagnosis::redact;
 
 use super::subprocess;
 use crate::args::{DoctorArgs, StatusFormat};

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay::api::{ApiError, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode};
-use overlay::intent::EncryptionError;
-use overlay::model::Tunnel;
+use overlay_api::model::Tunnel;
+use overlay_api::{ApiError, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode};
+use overlay_core::cluster::intent::EncryptionError;
 
 use crate::args::{EncryptionArgs, Switch};
 use crate::client::Client;

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay::api::{
+use overlay_api::{
     BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, IntentVersion,
     NetworkDetail, ServiceDetail,
 };

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use overlay::api::{AddressQuery, ApiError, ErrorCode, Status};
-use overlay::model::HostAddress;
+use overlay_api::model::HostAddress;
+use overlay_api::{AddressQuery, ApiError, ErrorCode, Status};
 
 use super::input;
 use crate::args::JoinArgs;

@@ -2,9 +2,9 @@
 
 use std::io::Write;
 
-use overlay::api::ServiceRow;
-use overlay::intent::Intent;
-use overlay::model::Network;
+use overlay_api::ServiceRow;
+use overlay_api::model::Network;
+use overlay_core::cluster::intent::Intent;
 
 use crate::client::Client;
 use crate::error::Error;

@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use overlay::api::former::ProtocolFilter;
-use overlay::api::{FlowFlush, FlowList, FlowQuery, FlowsFlushed};
+use overlay_api::former::ProtocolFilter;
+use overlay_api::{FlowFlush, FlowList, FlowQuery, FlowsFlushed};
 
 use crate::args::{FlowFlushArgs, FlowLsArgs};
 use crate::client::Client;

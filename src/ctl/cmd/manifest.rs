@@ -2,9 +2,9 @@
 
 use std::io::Write;
 
-use overlay::api::{Applied, Apply, ApplyResult, ObjectKind};
-use overlay::manifest;
-use overlay::yaml::MAX_FILE_BYTES;
+use overlay_api::{Applied, Apply, ApplyResult, ObjectKind};
+use overlay_core::services::manifest;
+use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::existing::objects;
 use super::{input, network, service, warn};

@@ -26,7 +26,7 @@ mod trace;
 
 use std::io::Write;
 
-use overlay::model::Role;
+use overlay_api::model::Role;
 
 use crate::args::{
     CaCommand, Cli, ClusterCommand, Command, EndpointCommand, FlowCommand, KeyCommand, NetworkCommand,

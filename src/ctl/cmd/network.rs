@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
-use overlay::api::former::NetworkBody;
-use overlay::api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail};
-use overlay::manifest;
-use overlay::model::{Name, Network, NetworkOptions};
-use overlay::stack::RESERVED_NETWORKS;
+use overlay_api::former::NetworkBody;
+use overlay_api::model::{Name, Network, NetworkOptions};
+use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail};
+use overlay_core::containers::stack::RESERVED_NETWORKS;
+use overlay_core::services::manifest;
 
 use super::existing::create_or_find;
 use super::{encryption, for_each};

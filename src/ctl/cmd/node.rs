@@ -2,8 +2,8 @@
 
 use std::io::Write;
 
-use overlay::api::{IntentVersion, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeUpdate, ShutdownPrepared};
-use overlay::model::Role;
+use overlay_api::model::Role;
+use overlay_api::{IntentVersion, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeUpdate, ShutdownPrepared};
 
 use super::{confirm, for_each, service};
 use crate::args::{ListArgs, NodeRmArgs, NodeUpdateArgs, NodesArgs};

@@ -2,13 +2,13 @@
 
 use std::io::Write;
 
-use overlay::api::former::ServiceBody;
-use overlay::api::{
+use overlay_api::former::ServiceBody;
+use overlay_api::model::{Service, ServiceOptions};
+use overlay_api::{
     BackendUpdate, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate,
     Status,
 };
-use overlay::manifest;
-use overlay::model::{Service, ServiceOptions};
+use overlay_core::services::manifest;
 
 use super::existing::{create_or_find, objects};
 use super::{confirm, for_each, warn};

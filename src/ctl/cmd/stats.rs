@@ -4,7 +4,7 @@ use std::io::Write;
 use std::thread;
 use std::time::Instant;
 
-use overlay::api::Stats;
+use overlay_api::Stats;
 
 use crate::args::{ListFormat, StatsArgs};
 use crate::client::Client;

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay::api::Status;
+use overlay_api::Status;
 
 use crate::args::{StatusArgs, StatusFormat};
 use crate::client::Client;

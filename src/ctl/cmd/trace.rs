@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use overlay::api::{ApiError, ErrorCode, Event, EventKind, EventQuery, Trace, TraceQuery, TraceVerdict};
+use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, Trace, TraceQuery, TraceVerdict};
 
 use crate::args::{MonitorArgs, MonitorFormat, StatusFormat, TraceArgs};
 use crate::client::Client;

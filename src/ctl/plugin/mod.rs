@@ -13,8 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::process::ExitCode;
 
-use overlay::api::{EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
-use overlay::model::{Labels, by_family};
+use overlay_api::model::{Labels, by_family};
+use overlay_api::{EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
 
 use crate::client::Client;
 use crate::error::Error;

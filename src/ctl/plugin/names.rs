@@ -1,7 +1,7 @@
 //! The names under which other containers find a container. Runtimes allow more of them than an endpoint can have.
 
-use overlay::api::EndpointAttach;
-use overlay::model::{ContainerInfo, Name};
+use overlay_api::EndpointAttach;
+use overlay_api::model::{ContainerInfo, Name};
 
 /// The number of characters of a container's id that tell it from others, also in the lists of container runtimes.
 const SHORT_ID: usize = 12;

@@ -11,9 +11,9 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use overlay::api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
-use overlay::config::Config;
-use overlay::model::{MacAddr, Network};
+use overlay_api::model::{MacAddr, Network};
+use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
+use overlay_core::config::Config;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use overlay::model::{PortRange, Protocol, Publish, PublishMode};
+use overlay_api::model::{PortRange, Protocol, Publish, PublishMode};
 use serde::Deserialize;
 
 /// Some ports of the host and of the container. CNI, containerd and netavark write the names in their own ways.

@@ -1,6 +1,6 @@
 //! The report of `overlayctl apply`.
 
-use overlay::api::{Applied, AppliedObject, ApplyResult, Difference};
+use overlay_api::{Applied, AppliedObject, ApplyResult, Difference};
 
 /// One line for each object, and below it the settings that change. Those of a new object are shown only in a dry run.
 pub(crate) fn applied(applied: &Applied) -> String {

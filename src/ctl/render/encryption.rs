@@ -1,7 +1,7 @@
 //! The text output about encryption.
 
-use overlay::api::{AwaitedNode, EncryptionProgress, EncryptionState, Status, TunnelStatus};
-use overlay::model::TunnelStage;
+use overlay_api::model::TunnelStage;
+use overlay_api::{AwaitedNode, EncryptionProgress, EncryptionState, Status, TunnelStatus};
 
 /// The most nodes that a text names.
 const MAX_NODES: usize = 10;

@@ -1,7 +1,7 @@
 //! The output of `doctor`, and the findings in `status`.
 
-use overlay::api::{Diagnosis, Finding, Severity};
-use overlay::model::Seconds;
+use overlay_api::model::Seconds;
+use overlay_api::{Diagnosis, Finding, Severity};
 
 /// `doctor`: first the verdict, then each finding with its evidence and its cure.
 pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> String {

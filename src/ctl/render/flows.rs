@@ -2,9 +2,8 @@
 
 use std::io;
 
-use overlay::api::FlowRow;
-use overlay::flows::{FlowProtocol, FlowScope, FlowState};
-use overlay::model::Seconds;
+use overlay_api::model::Seconds;
+use overlay_api::{FlowProtocol, FlowRow, FlowScope, FlowState};
 
 use super::json;
 use super::table::table;

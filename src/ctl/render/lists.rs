@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use overlay::api::former::NetworkBody;
-use overlay::api::{EndpointRow, ManagerState, NodeRow, NodeStatus, Severity};
-use overlay::model::{Availability, Network};
+use overlay_api::former::NetworkBody;
+use overlay_api::model::{Availability, Network};
+use overlay_api::{EndpointRow, ManagerState, NodeRow, NodeStatus, Severity};
 use serde::Serialize;
 
 use super::json;
@@ -145,5 +145,5 @@ pub(super) fn listing<T: Serialize, const N: usize>(
     }
 }
 
-/// The length of a shortened id, the same as in [`overlay::model::NetworkId::short`].
+/// The length of a shortened id, the same as in [`overlay_api::model::NetworkId::short`].
 const SHORT_ID: usize = 12;

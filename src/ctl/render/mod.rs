@@ -16,7 +16,7 @@ mod trace;
 use std::io;
 use std::net::SocketAddr;
 
-use overlay::api::{ClusterInitialized, ClusterJoined, ClusterLeft, JoinToken, RecoveryReport};
+use overlay_api::{ClusterInitialized, ClusterJoined, ClusterLeft, JoinToken, RecoveryReport};
 use serde::Serialize;
 
 use crate::error::Error;

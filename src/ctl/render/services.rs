@@ -3,8 +3,8 @@
 use std::io;
 use std::net::IpAddr;
 
-use overlay::api::{BackendRow, BackendState, ServiceRow};
-use overlay::model::{Publish, PublishMode, Seconds};
+use overlay_api::model::{Publish, PublishMode, Seconds};
+use overlay_api::{BackendRow, BackendState, ServiceRow};
 
 use super::lists::listing;
 use crate::args::ListArgs;

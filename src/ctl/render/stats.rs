@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use overlay::api::{BackendStats, ServiceStats, Stats};
-use overlay::traffic::Counts;
+use overlay_api::{BackendStats, Counts, ServiceStats, Stats};
 
 use super::table::table;
 

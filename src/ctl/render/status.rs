@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use overlay::api::{
+use overlay_api::model::{ContainerInfo, PortRange, Seconds};
+use overlay_api::{
     DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
 };
-use overlay::model::{ContainerInfo, PortRange, Seconds};
 
 use super::table::table;
 

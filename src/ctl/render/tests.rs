@@ -4,21 +4,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use overlay::api::{
-    ApiError, BackendHealth, BackendRow, BackendState, BackendStats, DataPortStatus, DockerStatus, DropCount,
-    EndpointLocal, EndpointRow, ErrorCode, EvictedFlows, FailedAction, FlowRow, GossipStatus, Majority,
-    ManagerState, ManagerStatus, MeshStatus, NetworkDetail, NetworkService, NodeRow, NodeStatus,
-    RefusedEndpoints, RoleStatus, ServiceDetail, ServiceRow, ServiceStats, SharedName, Stats, Status,
-    UnderlayStatus, UnreachablePair,
-};
-use overlay::flows::{FlowProtocol, FlowScope, FlowState};
-use overlay::model::{
+use overlay_api::model::{
     Availability, Endpoint, EndpointId, EndpointMode, HealthState, Network, NetworkId, NetworkOptions,
     NodeId, Protocol, Publish, PublishMode, Role, Service, ServiceId, ServiceOptions, Subnet, Vip, Vni,
     Weight,
 };
-
-use overlay::traffic::Counts;
+use overlay_api::{
+    ApiError, BackendHealth, BackendRow, BackendState, BackendStats, Counts, DataPortStatus, DockerStatus,
+    DropCount, EndpointLocal, EndpointRow, ErrorCode, EvictedFlows, FailedAction, FlowProtocol, FlowRow,
+    FlowScope, FlowState, GossipStatus, Majority, ManagerState, ManagerStatus, MeshStatus, NetworkDetail,
+    NetworkService, NodeRow, NodeStatus, RefusedEndpoints, RoleStatus, ServiceDetail, ServiceRow,
+    ServiceStats, SharedName, Stats, Status, UnderlayStatus, UnreachablePair,
+};
 
 use super::*;
 use crate::args::{ListArgs, ListFormat};
@@ -80,7 +77,7 @@ fn endpoint_rows() -> Vec<EndpointRow> {
             id: EndpointId::from_bytes([byte; 16]),
             network: NetworkId::from_bytes([0x4d; 16]),
             name: name.parse().unwrap(),
-            mac: overlay::model::MacAddr::locally_administered([byte; 6]),
+            mac: overlay_api::model::MacAddr::locally_administered([byte; 6]),
             ip4: Some([10, 1, 0, byte].into()),
             ip6: ip6.map(|ip6| ip6.parse().unwrap()),
             aliases: vec!["www".parse().unwrap()],

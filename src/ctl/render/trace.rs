@@ -1,6 +1,6 @@
 //! Traces and events as text. Other nodes and containers have written parts of it, so no control character gets through.
 
-use overlay::api::{Event, EventKind, Trace, TraceStep, TraceVerdict};
+use overlay_api::{Event, EventKind, Trace, TraceStep, TraceVerdict};
 
 use super::table::table;
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay::api::EndpointRow;
+use overlay_api::EndpointRow;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Lab, Machine, Netns, System, eventually};
 

@@ -1,8 +1,8 @@
 //! Ports that are not open to every client: the service lists its clients, or the port is open on one address only.
 
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{Program, ServiceAction};
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
 
 use super::{
     INGRESS_PROGRAMS, PROTOCOLS, TARGET_PORT, VNI, case, client, expect_delivery, from_router, node_ip,

@@ -4,8 +4,8 @@
 use std::time::Instant;
 
 use etherparse::{TcpHeader, TcpOptionElement};
-use overlay::reconcile::tables::{Program, ServiceAction};
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
 
 use super::{
     FIRST_PORT, L4Protocol, OUR_MAC, PORT_WITHOUT_BACKEND, PROTOCOLS, ROUTER_MAC, TARGET_PORT, VNI, case,

@@ -2,9 +2,9 @@
 
 use std::net::IpAddr;
 
-use overlay::model::SourceIp;
-use overlay::reconcile::tables::{BackendEntry, Program, ServiceAction, ServiceEntry};
 use overlay_abi::{DropReason, gateway_mac};
+use overlay_api::model::SourceIp;
+use overlay_core::datapath::reconcile::tables::{BackendEntry, Program, ServiceAction, ServiceEntry};
 
 use super::{FIRST_PORT, TARGET_PORT, VNI, case, client, from_router, node_ip, services};
 use crate::frames::{IpPacket, frame, tcp_reset};

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 
 use aya::maps::{HashMap, MapData};
 use etherparse::TcpHeader;
-use overlay::model::SourceIp;
-use overlay::reconcile::tables::{Program, ServiceAction};
 use overlay_abi::map;
 use overlay_abi::services::{Flow, FlowKey};
+use overlay_api::model::SourceIp;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
 
 use super::{FIRST_PORT, TARGET_PORT, case, client, from_router, node_ip, services};
 use crate::frames::IpPacket;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use overlay::reconcile::tables::Program;
 use overlay_abi::{gateway_mac, ingress_mac};
+use overlay_core::datapath::reconcile::tables::Program;
 
 use super::{
     FIRST_PORT, L4Protocol, PROTOCOLS, TARGET_PORT, VNI, case, client, expect_delivery, from_ingress_node,

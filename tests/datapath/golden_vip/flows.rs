@@ -4,9 +4,9 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use etherparse::TcpHeader;
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{Program, ServiceAction};
 use overlay_abi::DropReason;
+use overlay_api::model::Affinity;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
 
 use super::{LOCAL_SERVICE, SERVICE_PORT, VipProtocol, case, client, expect_delivery, send};
 use crate::frames::{IpPacket, frame};

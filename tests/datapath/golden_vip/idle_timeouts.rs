@@ -3,9 +3,9 @@
 use std::net::IpAddr;
 
 use etherparse::TcpHeader;
-use overlay::config::FlowTimeouts;
-use overlay::model::Affinity;
-use overlay::reconcile::tables::{NodeEntry, TableAction};
+use overlay_api::model::Affinity;
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{NodeEntry, TableAction};
 
 use super::{SERVICE_PORT, client, send};
 use crate::frames::IpPacket;

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 
 use crate::netns::Netns;
 use crate::server::{LAST, MAX_REQUEST_SIZE};

@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 
 use crate::client::{Conversation, ExpectedSource, request};
 use crate::netns::Netns;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
-use overlay::api::EndpointRow;
+use overlay_api::EndpointRow;
 
 use crate::capture::Recorder;
 use crate::netns::Netns;

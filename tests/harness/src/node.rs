@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use overlay::api::{EndpointRow, NetworkDetail, Status};
+use overlay_api::{EndpointRow, NetworkDetail, Status};
 use serde::de::DeserializeOwned;
 
 use crate::netns::Netns;

@@ -4,8 +4,8 @@ use std::fs;
 use std::net::TcpListener;
 
 use anyhow::{Result, ensure};
-use overlay::api::Applied;
-use overlay::model::Level;
+use overlay_api::Applied;
+use overlay_api::model::Level;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually};
 

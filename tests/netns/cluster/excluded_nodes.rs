@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::Seconds;
+use overlay_api::model::Seconds;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
-use overlayd::identity::{Authority, CertificateRequest, Identity};
-use overlayd::store::{Key, Store};
+use overlayd_cluster::identity::{Authority, CertificateRequest, Identity};
+use overlayd_cluster::store::{Key, Store};
 
-use crate::mesh::{attach_backend, create_service};
+use crate::services::mesh::{attach_backend, create_service};
 use crate::steps::{TIMEOUT, attach_each, authority, create_network, wait_for_ping};
 
 #[test]

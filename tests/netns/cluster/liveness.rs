@@ -5,16 +5,16 @@ use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{NodeRow, NodeStatus};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
+use overlay_api::{NodeRow, NodeStatus};
 use overlay_harness::client::Conversation;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{ExternalNetwork, Lab, Node, Topology, eventually};
 
-use crate::mesh::{
+use crate::datapath::reachability::filter;
+use crate::services::mesh::{
     PROTOCOLS, attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
-use crate::reachability::filter;
 use crate::steps::{TIMEOUT, expect_error, wait_for_endpoints, wait_for_ping};
 
 const PORT: u16 = 8080;

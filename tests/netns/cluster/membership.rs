@@ -1,7 +1,7 @@
 //! Nodes join, die and return. The other nodes always list exactly the endpoints that still exist.
 
 use anyhow::ensure;
-use overlay::api::NodeStatus;
+use overlay_api::NodeStatus;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology};
 

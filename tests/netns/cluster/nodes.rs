@@ -1,7 +1,7 @@
 //! Nodes leave the cluster, are removed from it, and have labels.
 
 use anyhow::{Result, ensure};
-use overlay::api::{NodeDetail, NodeRow};
+use overlay_api::{NodeDetail, NodeRow};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually};
 

@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use overlay::api::NodeStatus;
+use overlay_api::NodeStatus;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::{Ping, tcp_transfer};
 use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};

@@ -5,7 +5,9 @@ use anyhow::ensure;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually};
 
-use crate::mesh::{Hook, attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
+use crate::services::mesh::{
+    Hook, attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
+};
 use crate::steps::{attach_each, create_network, pairs, wait_for_endpoints, wait_for_ping};
 
 #[test]

@@ -92,7 +92,7 @@ fn long_containers_of_a_drained_or_unreachable_node_are_not_offered() {
             n1.ctl(&["node", "update", "n2", "--availability", availability])?;
             wait_for_names(n1, names)?;
         }
-        crate::reachability::filter(lab, n1, n2)?;
+        crate::datapath::reachability::filter(lab, n1, n2)?;
         wait_for_names(n1, &[])?;
 
         wait_for_names(n2, &["/web"])?;

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_harness::dns::Dnsmasq;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node, Topology, command, eventually};
 
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::{TIMEOUT, create_network};
 
 /// What a program prints that looks a name up with musl's C library, as in Alpine's containers.

@@ -12,7 +12,7 @@ use overlay_harness::dns::{DnsClient, Dnsmasq};
 use overlay_harness::socket::{bind_udp, retry_on_eintr};
 use overlay_harness::{Lab, Node, Topology, eventually};
 
-use crate::names::run_in;
+use crate::containers::names::run_in;
 use crate::steps::{TIMEOUT, create_network};
 
 /// The options of dnsmasq for a company's resolver, for a public one, and for one that refuses all queries.

@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{BackendRow, EndpointRow};
+use overlay_api::{BackendRow, EndpointRow};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node, Topology, eventually};
 

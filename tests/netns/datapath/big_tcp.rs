@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::reconcile::links::USUAL_GSO_MAX_SIZE;
+use overlay_core::datapath::reconcile::links::USUAL_GSO_MAX_SIZE;
 use overlay_harness::client::ExpectedSource;
 use overlay_harness::traffic::{tcp_transfer, tcp_transfer_via};
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Netns, Topology, eventually};
 
-use crate::mesh::{TARGET_PORT, create_service_expecting};
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
+use crate::services::mesh::{TARGET_PORT, create_service_expecting};
 use crate::steps::{TIMEOUT, create_network, wait_for_ping};
 
 const BIG: u32 = 3 * USUAL_GSO_MAX_SIZE;

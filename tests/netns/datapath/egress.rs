@@ -7,8 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::EndpointRow;
-use overlay::model::Protocol;
+use overlay_api::EndpointRow;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{ExpectedSource, ask_often_expecting};
 use overlay_harness::server::EchoServer;
 use overlay_harness::traffic::{Ping, tcp_transfer, tcp_transfer_via};

@@ -8,19 +8,19 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapInfo;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use overlay::api::ServiceRow;
-use overlay::model::Protocol;
 use overlay_abi::map;
+use overlay_api::ServiceRow;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{ExpectedSource, ask_often};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::socket::{bind_udp, listen, retry_on_eintr};
 use overlay_harness::{Lab, Netns, Node, eventually, pinned_maps};
 
-use crate::mesh::{
+use crate::services::commands::inspect_service;
+use crate::services::mesh::{
     Hook, TARGET_PORT, attach_backend, cluster_with_client, create_service, create_service_expecting,
     targets, wait_for_backends,
 };
-use crate::services::inspect_service;
 use crate::steps::TIMEOUT;
 
 const PLAIN_PORT: u16 = 8080;

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use overlay::api::{DataPortStatus, NodeRow, Status};
+use overlay_api::{DataPortStatus, NodeRow, Status};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
 use overlay_harness::world::insert_routers;

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::probe::TcpProbe;
 use overlay_harness::socket::retry_on_eintr;
@@ -140,7 +140,7 @@ fn one_node_with_a_small_mtu_lowers_it_for_no_other_pair() {
         let nodes: [&Node; 3] = lab.nodes();
         let [n1, n2, small] = nodes;
         small.netns().ip("link set eth0 mtu 1400")?;
-        let external = crate::mesh::cluster_with_client(lab)?;
+        let external = crate::services::mesh::cluster_with_client(lab)?;
         let [a, b, c] = attach_each(lab, "blue", nodes)?;
         expect_mtu(&[n1, n2], [&a, &b], 1500 - 50)?;
         let _responder = Responder::start(&c.netns, "c")?;
@@ -164,7 +164,7 @@ fn one_node_with_a_small_mtu_lowers_it_for_no_other_pair() {
             "--return",
             "ingress",
         ])?;
-        let _backend = crate::mesh::attach_backend(lab, n1, "web", "web", "1")?;
+        let _backend = crate::services::mesh::attach_backend(lab, n1, "web", "web", "1")?;
         eventually("a large reply arrives", TIMEOUT, || {
             let open = || Conversation::open(Protocol::Tcp, (small.addr(), 8080).into(), TIMEOUT / 2);
             external.client().run(open)?.ask(&[7; 20_000]).map(drop)

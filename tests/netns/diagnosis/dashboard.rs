@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::dns::DnsClient;
 use overlay_harness::lab::READY_TIMEOUT;

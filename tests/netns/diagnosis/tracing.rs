@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{Event, EventKind, Trace, TraceVerdict};
+use overlay_api::{Event, EventKind, Trace, TraceVerdict};
 use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
 
-use crate::mesh::{attach_backend, cluster_with_client, create_service};
+use crate::services::mesh::{attach_backend, cluster_with_client, create_service};
 use crate::steps::TIMEOUT;
 
 #[test]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use overlay_harness::{Netns, Node};
-use overlayd::identity::server_name;
+use overlayd_cluster::identity::server_name;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use socket2::{Domain, Socket, Type};
 

@@ -6,11 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay::api::NodeRow;
-use overlay::model::Seconds;
+use overlay_api::NodeRow;
+use overlay_api::model::Seconds;
 use overlay_harness::{Lab, Node, Topology, eventually};
-use overlayd::identity::{Authority, CertificateRequest, Identity};
-use overlayd::store::{Key, Store};
+use overlayd_cluster::identity::{Authority, CertificateRequest, Identity};
+use overlayd_cluster::store::{Key, Store};
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;

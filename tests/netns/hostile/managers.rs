@@ -8,11 +8,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay::intent::{Command, CreateNetwork};
-use overlay::model::{Labels, NetworkId, NetworkOptions, Seconds};
+use overlay_api::model::{Labels, NetworkId, NetworkOptions, Seconds};
+use overlay_core::cluster::intent::{Command, CreateNetwork};
 use overlay_harness::{Lab, Node, Topology, eventually};
-use overlayd::identity::{Authority, CaDigest, CertificateRequest, Identity, joining_client_config};
-use overlayd::store::{Key, Store};
+use overlayd_cluster::identity::{Authority, CaDigest, CertificateRequest, Identity, joining_client_config};
+use overlayd_cluster::store::{Key, Store};
 use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -56,7 +56,7 @@ fn the_manager_api_refuses_foreign_expired_revoked_and_worker_certificates() {
             let signed = by.sign(request.csr(), identity.node, true, lifetime)?;
             Ok(request.complete(signed.chain, authority.cert().to_owned())?.client_config()?)
         };
-        let command = overlay::codec::encode(&create_network_command()?)?;
+        let command = overlay_core::cluster::codec::encode(&create_network_command()?)?;
         let expect_no_response = |reason: &str, tls: &Arc<ClientConfig>| -> Result<()> {
             let attacker = api_attacker(from, manager)?;
             for _ in 0..ATTEMPTS {

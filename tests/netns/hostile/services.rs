@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context as _, Result, bail};
 use etherparse::PacketBuilder;
-use overlay::model::{MacAddr, Protocol};
+use overlay_api::model::{MacAddr, Protocol};
 use overlay_harness::client::{Conversation, ExpectedSource};
 use overlay_harness::{Lab, Node};
 
@@ -13,7 +13,7 @@ use super::frames::{
     EndpointAddresses, FORGED, Mac, PacketSocket, VALID, build_frame, device_mac, outer, vxlan,
 };
 use super::{attack, expect_dropped};
-use crate::mesh::{
+use crate::services::mesh::{
     Hook, attach_backend, cluster_with_client, create_service, create_service_expecting, targets,
     wait_for_backends, wait_for_backends_expecting,
 };

@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::{Attachment, Protocol};
+use overlay_api::model::{Attachment, Protocol};
 use overlay_harness::client::ask_often;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
-use overlayd::store::{Key, Store};
+use overlayd_cluster::store::{Key, Store};
 
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 

@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::events::Filter;
-use overlay::model::Level;
+use overlay_api::model::Level;
+use overlay_core::diagnosis::events::Filter;
 use overlay_harness::{Lab, Node, Topology, eventually};
-use overlayd::identity::Identity;
-use overlayd::store::{Key, Store};
+use overlayd_cluster::identity::Identity;
+use overlayd_cluster::store::{Key, Store};
 use serde_json::json;
 
 use super::attacker::MANAGER_PORT;
@@ -62,7 +62,7 @@ fn ask_for_packets(worker: &Node, other: &Node) -> Result<String> {
     let identity: Identity = Store::open(&worker.state_dir())?.get(Key::Identity)?.context("no identity")?;
     let client = new_attacker(worker, SocketAddr::new(other.addr(), MANAGER_PORT))?;
     let mut stream = client.tls(&identity.client_config()?)?;
-    let body = overlay::codec::encode(&json!({ "session": 1, "filter": Filter::default() }))?;
+    let body = overlay_core::cluster::codec::encode(&json!({ "session": 1, "filter": Filter::default() }))?;
     let head = format!(
         "POST /v1/events HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
         body.len()

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::ApiError;
+use overlay_api::ApiError;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology};
 

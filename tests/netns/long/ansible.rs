@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::NodeRow;
+use overlay_api::NodeRow;
 use overlay_harness::{Lab, Topology, binaries};
 
 #[test]

@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::conversations::ShortConversations;
 use overlay_harness::{EchoServer, Lab, Node};
 
-use crate::mesh::{Hook, TARGET_PORT, cluster_with_client, create_service, targets, wait_for_backends};
+use crate::services::mesh::{
+    Hook, TARGET_PORT, cluster_with_client, create_service, targets, wait_for_backends,
+};
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;

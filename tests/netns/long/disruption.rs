@@ -5,14 +5,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{ExpectedSource, ask_often_expecting};
 use overlay_harness::conversations::{Attempt, LongConversations, ShortConversations};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{ExternalNetwork, Lab, Node, eventually};
 
-use crate::mesh::grace_period::{expect_conversations_ended, expect_no_loss};
-use crate::mesh::{
+use crate::services::mesh::grace_period::{expect_conversations_ended, expect_no_loss};
+use crate::services::mesh::{
     Hook, attach_backend, cluster_with_client, create_service_expecting, targets, wait_for_backends_expecting,
 };
 use crate::steps::{TIMEOUT, wait_for_endpoints};

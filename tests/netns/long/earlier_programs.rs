@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use overlay::api::NodeStatus;
-use overlay::model::Protocol;
+use overlay_api::NodeStatus;
+use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::{EchoServer, Lab, Node, Topology, binaries, command, eventually, release};
 
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::{TIMEOUT, wait_for_node_status};
 
 #[test]

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_harness::firewall::{PUPPET, load_block_list, load_iptables, load_nftables};
 use overlay_harness::{Lab, Node, Topology, eventually};
 
-use crate::firewalls::Host;
+use crate::datapath::firewalls::Host;
 
 /// More than two of the agent's periodic checks.
 const REST: Duration = Duration::from_secs(11);

@@ -5,9 +5,9 @@ use std::net::UdpSocket;
 use anyhow::{Context as _, ensure};
 use overlay_harness::{Lab, eventually};
 
-use crate::handover::{connections_survive_events, flow_table_size};
-use crate::mesh::Hook;
-use crate::services::inspect_service;
+use crate::datapath::handover::{connections_survive_events, flow_table_size};
+use crate::services::commands::inspect_service;
+use crate::services::mesh::Hook;
 use crate::steps::TIMEOUT;
 
 #[test]

@@ -1,11 +1,11 @@
 //! Nodes get new addresses, and keep their ids and endpoints. Clones do not.
 
 use anyhow::{Result, ensure};
-use overlay::api::NodeRow;
+use overlay_api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Node, ProbeMesh, Topology, eventually};
 
-use crate::clones::copy_state;
+use crate::cluster::clones::copy_state;
 use crate::steps::{
     TIMEOUT, attach_each, create_network, expect_error, pairs, wait_for_ping, wait_until_told,
 };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay::api::{EndpointRow, NodeRow, NodeStatus};
+use overlay_api::{EndpointRow, NodeRow, NodeStatus};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Node, ProbeMesh, Topology, eventually};
 

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use overlay::model::Service;
+use overlay_api::model::Service;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
 

@@ -10,9 +10,9 @@ use overlay_harness::conversations::{LongConversations, ShortConversations};
 use overlay_harness::socket::is_readable_by;
 use overlay_harness::{ExternalNetwork, Lab, Node};
 
-use crate::handover::flow_table_size;
+use crate::datapath::handover::flow_table_size;
 use crate::hostile::frames::{Mac, PacketSocket, UNUSED_MAC, build_frame, device_mac};
-use crate::mesh::{
+use crate::services::mesh::{
     Hook, attach_backend, cluster_with_client, create_service_expecting, targets, wait_for_backends_expecting,
 };
 

@@ -6,15 +6,15 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use overlay::api::EventKind;
-use overlay::api::TraceVerdict::{Failed, Ok as Reached, Unknown};
+use overlay_api::EventKind;
+use overlay_api::TraceVerdict::{Failed, Ok as Reached, Unknown};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{EchoServer, Lab, Node, Topology, eventually, release};
 
-use crate::mesh::{Hook, attach_backend, cluster_with_client, create_service};
+use crate::diagnosis::tracing::{Monitor, expect};
+use crate::services::mesh::{Hook, attach_backend, cluster_with_client, create_service};
 use crate::steps::{TIMEOUT, attach_each, create_network, expect_error, memory};
-use crate::tracing::{Monitor, expect};
 
 #[test]
 fn trace_follows_every_kind_of_packet_in_tc() {

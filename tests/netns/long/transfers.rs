@@ -2,7 +2,7 @@
 
 use overlay_harness::client::ExpectedSource;
 
-use crate::mesh::{Hook, transfer_a_gigabyte};
+use crate::services::mesh::{Hook, transfer_a_gigabyte};
 
 #[test]
 fn a_transfer_of_a_gigabyte_is_not_corrupted_in_tc() {

@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, binaries, eventually};
 
-use crate::handover::{connections_survive, set_max_flows};
-use crate::mesh::Hook;
+use crate::datapath::handover::{connections_survive, set_max_flows};
+use crate::services::mesh::Hook;
 use crate::steps::{TIMEOUT, start_probes};
 
 #[test]

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::EndpointRow;
+use overlay_api::EndpointRow;
 use overlay_harness::probe::{TcpProbe, UdpProbe};
 use overlay_harness::traffic::{Ping, Responder};
 use overlay_harness::{Lab, Machine, Netns, System, Topology, binaries, eventually};

@@ -86,7 +86,7 @@ fn docker_and_compose_agree_on_the_values(machine: &Machine) -> Result<()> {
         let json = machine.run(&format!("{line} | docker compose -p shop -f - config --format json"))?;
         Ok::<Value, anyhow::Error>(serde_json::from_str(&json)?)
     };
-    let samples = binaries::workspace().join("src/stack/tests");
+    let samples = binaries::workspace().join("src/core/containers/stack/tests");
     machine.copy(&samples.join("example.yml"), "/root/example.yml")?;
     config("overlayctl convert-stack --name shop /root/example.yml")?;
 

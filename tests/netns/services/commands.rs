@@ -2,8 +2,8 @@
 //! is confirmed by every node.
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{BackendRow, BackendState, NodeRow, ServiceDetail, ServiceRow};
-use overlay::model::Availability;
+use overlay_api::model::Availability;
+use overlay_api::{BackendRow, BackendState, NodeRow, ServiceDetail, ServiceRow};
 use overlay_harness::{Lab, Node, Topology, eventually};
 
 use crate::steps::{ListeningProcess, TIMEOUT, create_network, expect_error};

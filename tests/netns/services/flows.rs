@@ -5,20 +5,19 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::FlowRow;
-use overlay::flows::{FlowProtocol, FlowScope, FlowState};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
+use overlay_api::{FlowProtocol, FlowRow, FlowScope, FlowState};
 use overlay_harness::client::{Conversation, ExpectedSource};
 use overlay_harness::{Lab, Netns, Node, Topology, eventually};
 
-use crate::mesh::{
+use crate::services::commands::inspect_service;
+use crate::services::mesh::{
     PROTOCOLS, attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
-use crate::services::inspect_service;
 use crate::steps::{TIMEOUT, expect_error};
 
 const PORT: u16 = 8080;
-const TARGET_PORT: u16 = crate::mesh::TARGET_PORT;
+const TARGET_PORT: u16 = crate::services::mesh::TARGET_PORT;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The configuration lines that set the idle timeouts of UDP flows to two seconds.
 const SHORT_UDP_TIMEOUTS: &str = "[idle]\nudp = 2\nudp_stream = 2\n";

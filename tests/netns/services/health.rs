@@ -6,13 +6,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{BackendRow, BackendState};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
+use overlay_api::{BackendRow, BackendState};
 use overlay_harness::client::{Conversation, ask_often};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{EchoServer, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::{TIMEOUT, create_network};
 
 const PORT: u16 = 80;

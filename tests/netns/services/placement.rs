@@ -6,8 +6,8 @@ use anyhow::{Result, ensure};
 use overlay_harness::dns::DnsClient;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Node, Topology, eventually};
 
-use crate::docker_api::wait_for_names;
-use crate::mesh::{TARGET_PORT, attach_backend, create_service, targets, wait_for_backends};
+use crate::containers::catalog::wait_for_names;
+use crate::services::mesh::{TARGET_PORT, attach_backend, create_service, targets, wait_for_backends};
 use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_ping};
 
 const PORT: u16 = 8080;
@@ -22,7 +22,7 @@ fn other_nodes_ignore_a_worker_outside_the_constraints() {
         lab.form_cluster()?;
         let label = |node: &Node, label| n1.ctl(&["node", "update", node.name(), "--label-add", label]);
         create_network(n1, "blue", &["--constraint", "node.labels.zone==a"], &nodes)?;
-        ensure!(n1.status()?.level == Some(overlay::model::Level::FOURTH));
+        ensure!(n1.status()?.level == Some(overlay_api::model::Level::FOURTH));
         let netns = lab.namespace("refused")?;
         let attach = ["endpoint", "attach", "--netns", netns.name(), "--network", "blue", "--name", "x"];
         expect_error(n2, &attach, &["node.labels.zone==a of the network blue", "--label-add zone=a"])?;
@@ -90,13 +90,13 @@ fn other_nodes_ignore_a_worker_outside_the_constraints() {
 #[cfg(feature = "long")]
 #[test]
 fn long_clients_get_the_nearest_healthy_backends_and_keep_their_connections() {
-    use overlay::model::Protocol;
+    use overlay_api::model::Protocol;
     use overlay_harness::client::{Conversation, ask_often};
 
     Lab::run(Topology::of(3), |lab| {
         let [n1, n2, far] = lab.nodes();
         let _cable = overlay_harness::world::lengthen_cable(lab, far)?;
-        let external = crate::mesh::cluster_with_client(lab)?;
+        let external = crate::services::mesh::cluster_with_client(lab)?;
         create_service(n1, "web", PORT)?;
         let client = lab.attach(n1, "blue", "client", &[])?;
         let far1 = attach_backend(lab, far, "web", "far1", "1")?;
@@ -169,8 +169,8 @@ fn long_clients_get_the_nearest_healthy_backends_and_keep_their_connections() {
 #[cfg(feature = "long")]
 #[test]
 fn long_the_label_of_a_container_on_a_worker_chooses_the_preference() {
-    use overlay::api::ServiceRow;
-    use overlay::model::Level;
+    use overlay_api::ServiceRow;
+    use overlay_api::model::Level;
 
     Lab::run(Topology::of(2), |lab| {
         let nodes @ [n1, n2] = lab.nodes();
@@ -179,7 +179,7 @@ fn long_the_label_of_a_container_on_a_worker_chooses_the_preference() {
         lab.attach(n2, "blue", "web1", &[])?;
         let declare = |prefer: &str, expected: &str| {
             let declaration = serde_json::json!({"service": "web", "networks": ["blue"], "prefer": prefer});
-            crate::docker_api::set_container_info(
+            crate::containers::catalog::set_container_info(
                 n2,
                 "web1",
                 &serde_json::json!({"declaration": declaration}),

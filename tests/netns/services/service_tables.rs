@@ -5,14 +5,14 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context as _, Result, ensure};
 use aya::maps::{Array, Map, MapData};
-use overlay::lb::{BackendSlot, MaglevTable, Slot as _};
-use overlay::model::{EndpointId, Protocol};
-use overlay::reconcile::tables::{Lookups, PortKey, ServiceTables};
 use overlay_abi::map;
 use overlay_abi::services::{MaglevElement, SLOTS_PER_ELEMENT};
+use overlay_api::model::{EndpointId, Protocol};
+use overlay_core::datapath::reconcile::tables::{Lookups, PortKey, ServiceTables};
+use overlay_core::services::lb::{BackendSlot, MaglevTable, Slot as _};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Node, Topology, eventually, pinned_maps};
-use overlayd::kernel::bpf::DataPath;
+use overlayd_kernel::bpf::DataPath;
 
 use crate::steps::{TIMEOUT, create_network};
 

@@ -4,13 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::ServiceStats;
-use overlay::model::Protocol;
-use overlay::traffic::Counts;
+use overlay_api::model::Protocol;
+use overlay_api::{Counts, ServiceStats};
 use overlay_harness::client::Conversation;
 use overlay_harness::{Lab, Netns, Node, eventually};
 
-use crate::mesh::{Hook, attach_backend, cluster_with_client, create_service};
+use crate::services::mesh::{Hook, attach_backend, cluster_with_client, create_service};
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;

@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ServerReply, ask_often};
 use overlay_harness::server::{EchoServer, MAX_REQUEST_SIZE};
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node, Topology, eventually};
 
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::{TIMEOUT, create_network};
 
 const PORT: u16 = 80;

@@ -1,7 +1,7 @@
 //! Backups, as `docs/operations.md` describes them.
 
 use anyhow::{Result, ensure};
-use overlay::api::Backup;
+use overlay_api::Backup;
 use overlay_harness::{Machine, eventually};
 
 use crate::progress;

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
-use overlay::intent::{Cluster, Command, Intent};
-use overlay::model::Node;
+use overlay_api::model::Node;
+use overlay_core::cluster::intent::{Cluster, Command, Intent};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::intent_log::IntentLog;
 use super::own_address::{OwnAddress, api_addr};
-use crate::cluster_api::client::post;
-use crate::cluster_api::wire::{RENEW, RenewRequest};
 use crate::identity::{CertificateRequest, Credentials, NodeCertificate};
+use crate::peers::client::post;
+use crate::peers::wire::{RENEW, RenewRequest};
 use crate::store::{Key, Store};
 
 /// The pause after a failure. It doubles from the shortest to the longest.

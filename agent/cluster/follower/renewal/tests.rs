@@ -1,9 +1,9 @@
-use overlay::intent::State;
-use overlay::model::Seconds;
+use overlay_api::model::Seconds;
+use overlay_core::cluster::intent::State;
 
 use super::*;
+use crate::follower::testing::initial;
 use crate::identity::{Authority, Identity};
-use crate::intent_follower::testing::initial;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -62,19 +62,27 @@ fn a_certificate_of_the_previous_ca_is_renewed_and_the_new_issuer_reported() {
     let mut case = Case::new();
     let old = case.identity(true);
     let next = Authority::new("next").unwrap();
-    overlay::intent::apply(&mut case.state, &Command::AddCa(next.keys().clone())).unwrap();
+    overlay_core::cluster::intent::apply(&mut case.state, &Command::AddCa(next.keys().clone())).unwrap();
     assert_eq!(case.due_for(&old, HOUR, 0.0), DueAction::Wait(HOUR * 2 / 3));
     // A manager may sign with the next CA before this node knows that it has taken over.
     let before = std::mem::replace(&mut case.authority, next);
     assert!(matches!(case.due(HOUR, 0.0), DueAction::Wait(_)));
 
     let cert = case.authority.cert().to_owned();
-    overlay::intent::apply(&mut case.state, &Command::UseCa { cert: cert.clone() }).unwrap();
+    overlay_core::cluster::intent::apply(&mut case.state, &Command::UseCa { cert: cert.clone() }).unwrap();
     assert_eq!(case.due_for(&old, HOUR, 0.0), DueAction::Renew("another CA signs now"));
     assert_eq!(case.due(HOUR, 0.0), DueAction::ReportIssuer(cert.clone()));
     let node = case.state.intent.managers().next().unwrap().id;
-    overlay::intent::apply(&mut case.state, &Command::SetCertificateIssuer { node, issuer: cert }).unwrap();
+    overlay_core::cluster::intent::apply(
+        &mut case.state,
+        &Command::SetCertificateIssuer { node, issuer: cert },
+    )
+    .unwrap();
     assert!(matches!(case.due(HOUR, 0.0), DueAction::Wait(_)));
-    overlay::intent::apply(&mut case.state, &Command::DropCa { cert: before.cert().to_owned() }).unwrap();
+    overlay_core::cluster::intent::apply(
+        &mut case.state,
+        &Command::DropCa { cert: before.cert().to_owned() },
+    )
+    .unwrap();
     assert_eq!(case.due_for(&old, HOUR, 0.0), DueAction::Renew("another CA signs now"));
 }

@@ -11,14 +11,14 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use overlay::intent::{Intent, IntentDelta, Revision, WrongBase};
-use overlay::model::{NodeId, UnsupportedLevel};
+use overlay_api::model::{NodeId, UnsupportedLevel};
+use overlay_core::cluster::intent::{Intent, IntentDelta, Revision, WrongBase};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::intent_log::Majority;
-use crate::cluster_api::wire::{KEEPALIVE_INTERVAL, MAX_RESPONSE};
+use crate::peers::wire::{KEEPALIVE_INTERVAL, MAX_RESPONSE};
 
 /// The most changes that a manager keeps for followers that are behind.
 const MAX_KEPT_CHANGES: usize = 256;

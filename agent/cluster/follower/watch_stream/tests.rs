@@ -1,10 +1,10 @@
-use overlay::intent::{Command, State, apply};
-use overlay::model::Node;
+use overlay_api::model::Node;
+use overlay_core::cluster::intent::{Command, State, apply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::intent_follower::testing::{initial, network, node};
+use crate::follower::testing::{initial, network, node};
 
 /// A manager that publishes its state, and one follower.
 struct Manager {

@@ -1,5 +1,5 @@
-use overlay::facts::{Record, RecordKey};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{Record, RecordKey};
 
 use super::*;
 use crate::gossip::samples::signer;

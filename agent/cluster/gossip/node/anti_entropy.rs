@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay::facts::{differing_buckets, fnv1a};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{differing_buckets, fnv1a};
 use rand::seq::IteratorRandom as _;
 
 use super::io::{Input, Output};

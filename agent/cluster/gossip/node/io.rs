@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::NodeFact;
-use overlay::model::{Endpoint, NodeId};
-use overlay::reachability::Liveness;
+use overlay_api::model::{Endpoint, NodeId};
+use overlay_core::cluster::facts::NodeFact;
+use overlay_core::cluster::reachability::Liveness;
 
 use crate::gossip::config::GossipPeer;
 use crate::gossip::hearsay::MemberIdentity;

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use foca::OwnedNotification;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use rand::seq::IteratorRandom as _;
 
 use super::{Node, PULL_INTERVAL, Timer};

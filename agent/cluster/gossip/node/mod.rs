@@ -40,9 +40,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::{FactStore, Version};
-use overlay::model::NodeId;
-use overlay::reachability::Liveness;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{FactStore, Version};
+use overlay_core::cluster::reachability::Liveness;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};

@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay::facts::{Presence, View};
-use overlay::model::NodeId;
-use overlay::reachability::Liveness;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{Presence, View};
+use overlay_core::cluster::reachability::Liveness;
 
 use super::{Node, Timer};
 

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::{Delta, Pull};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{Delta, Pull};
 
 use super::{Node, PULL_INTERVAL, Timer};
 use crate::gossip::wire::{MAX_DELTA, Payload};

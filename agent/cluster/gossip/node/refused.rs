@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 
 use super::Node;
 use super::io::ReceiveError;

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::facts::{Delta, Version};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{Delta, Version};
 
 use super::Node;
 use super::io::ReceiveError;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 
 use super::io::Output;
 use super::{MIN_PUBLISH_INTERVAL, Node, Timer};

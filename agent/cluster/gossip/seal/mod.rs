@@ -34,7 +34,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hkdf;
 

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::{NodeFact, Presence, View};
-use overlay::model::NodeId;
-use overlay::reachability::{Reachability, ReachabilityReport, Reply};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::{NodeFact, Presence, View};
+use overlay_core::cluster::reachability::{Reachability, ReachabilityReport, Reply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 

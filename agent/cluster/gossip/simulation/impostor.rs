@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 
 use super::world::{World, addr, id};
 use super::{all_alive, settled};

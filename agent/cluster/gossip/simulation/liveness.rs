@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use overlay::facts::Presence::{self, Lost, Present, Silent, Unattended};
-use overlay::reachability::WATCHED_PEERS;
+use overlay_core::cluster::facts::Presence::{self, Lost, Present, Silent, Unattended};
+use overlay_core::cluster::reachability::WATCHED_PEERS;
 
 use super::data_path::Hosts;
 use super::world::id;

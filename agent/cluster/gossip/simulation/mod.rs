@@ -26,7 +26,7 @@ mod world;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay::model::{ContainerInfo, Endpoint};
+use overlay_api::model::{ContainerInfo, Endpoint};
 
 use self::world::{World, id};
 use super::samples::{endpoint, endpoints_in};

@@ -8,8 +8,8 @@
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use overlay::facts::{FactStore, NodeFact, View};
-use overlay::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId};
+use overlay_api::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId};
+use overlay_core::cluster::facts::{FactStore, NodeFact, View};
 
 use super::world::{World, id};
 use crate::gossip::node::SignatureMap;

@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::facts::{Delta, FactStore};
-use overlay::model::{Endpoint, NodeId};
+use overlay_api::model::{Endpoint, NodeId};
+use overlay_core::cluster::facts::{Delta, FactStore};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Serialize;

@@ -6,17 +6,17 @@ use std::io;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use overlay::facts::{Delta, FactStore, Record};
-use overlay::model::Endpoint;
+use overlay_api::model::Endpoint;
+use overlay_core::cluster::facts::{Delta, FactStore, Record};
 
-use super::hearsay::MemberIdentity;
-use super::messages::{Comparison, Offer};
-use super::node::{Input, Node, Output};
-use super::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signature, signer};
-use super::seal::Sealer;
-use super::signing::{FactsSignature, Push, Sha256Digest};
-use super::wire::Payload;
-use super::*;
+use crate::gossip::hearsay::MemberIdentity;
+use crate::gossip::messages::{Comparison, Offer};
+use crate::gossip::node::{Input, Node, Output};
+use crate::gossip::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signature, signer};
+use crate::gossip::seal::Sealer;
+use crate::gossip::signing::{FactsSignature, Push, Sha256Digest};
+use crate::gossip::wire::Payload;
+use crate::gossip::*;
 use crate::identity::sha256;
 
 /// How the thief alters an owner's delta: a description, and the change.
@@ -163,7 +163,7 @@ fn facts_that_are_altered_in_an_exchange_are_refused() {
         ("adds a record", |delta| {
             let added = Record { body: Some(vec![1]), ..delta.records[0].clone() };
             delta.records[0] =
-                Record { key: overlay::facts::RecordKey { id: [9; 16], ..added.key }, ..added };
+                Record { key: overlay_core::cluster::facts::RecordKey { id: [9; 16], ..added.key }, ..added };
         }),
         ("alters a record", |delta| delta.records[0].body.as_mut().unwrap()[0] ^= 1),
         ("leaves out a record", |delta| drop(delta.records.remove(0))),

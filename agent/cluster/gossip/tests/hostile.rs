@@ -3,18 +3,18 @@
 
 use std::time::Duration;
 
-use overlay::facts::{FactStore, Pull};
+use overlay_core::cluster::facts::{FactStore, Pull};
 use proptest::prelude::{any, prop, proptest};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::fuzzing::{RESULT_AT, Side, exchange, exchange_seeds, run_side, sample_node, snapshot_at};
-use super::hearsay::MemberIdentity;
-use super::node::{Input, Node};
-use super::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signer};
-use super::seal::{MAX_PAYLOAD, Sealer};
-use super::signing::Push;
-use super::wire::Payload;
+use crate::gossip::fuzzing::{RESULT_AT, Side, exchange, exchange_seeds, run_side, sample_node, snapshot_at};
+use crate::gossip::hearsay::MemberIdentity;
+use crate::gossip::node::{Input, Node};
+use crate::gossip::samples::{addr, endpoint, endpoints_in, fact, keys, node, peer, signer};
+use crate::gossip::seal::{MAX_PAYLOAD, Sealer};
+use crate::gossip::signing::Push;
+use crate::gossip::wire::Payload;
 
 /// A push, a pull and a SWIM packet.
 fn payloads() -> Vec<Vec<u8>> {

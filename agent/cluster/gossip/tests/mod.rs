@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay::facts::{Delta, Record, RecordKey};
-use overlay::model::{NodeId, Seconds};
+use overlay_api::model::{NodeId, Seconds};
+use overlay_core::cluster::facts::{Delta, Record, RecordKey};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
@@ -16,6 +16,8 @@ use super::wire::Payload;
 use super::*;
 use crate::identity::{Authority, CertificateRequest, Credentials};
 
+mod forgery;
+mod hostile;
 mod rotation;
 
 /// A failed node is noticed within 10 s. This leaves time for a busy machine.

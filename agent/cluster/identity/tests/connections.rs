@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use overlay::intent::{Cluster, GossipKeys, Intent};
-use overlay::model::Level;
+use overlay_api::model::Level;
+use overlay_core::cluster::intent::{Cluster, GossipKeys, Intent};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -1,6 +1,6 @@
 use std::time::{Duration, SystemTime};
 
-use overlay::model::Seconds;
+use overlay_api::model::Seconds;
 use rustls::pki_types::CertificateDer;
 
 use super::*;

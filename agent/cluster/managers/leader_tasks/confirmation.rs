@@ -1,10 +1,10 @@
 //! Asks nodes whether they have applied a version of the intent.
 
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
 use tokio::sync::watch;
 
-use crate::cluster_api::peers::MAX_WAIT;
-use crate::cluster_api::{Peers, wait_until_applied};
+use crate::peers::questions::MAX_WAIT;
+use crate::peers::{Peers, wait_until_applied};
 
 /// Waits up to [`MAX_WAIT`] until all of `nodes` have applied that version of the intent to their kernels. Returns the
 /// host names of those that have not confirmed it. `applied` is the version that this node, `me`, has applied.

@@ -6,18 +6,18 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use overlay::intent::Intent;
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::intent::Intent;
 use rustls::ClientConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::cluster_api::RaftGroupStatus;
-use crate::cluster_api::client::{ClientError, Connection};
-use crate::cluster_api::wire::READ;
 use crate::identity::{Credentials, manager_name};
+use crate::peers::RaftGroupStatus;
+use crate::peers::client::{ClientError, Connection};
+use crate::peers::wire::READ;
 
 /// The most idle connections to one manager.
 const MAX_IDLE: usize = 4;
@@ -68,7 +68,7 @@ impl ManagerConnections {
         Self(Arc::new(Shared { credentials, intent, managers: Mutex::default() }))
     }
 
-    /// Posts a request to a manager, and reads the response. [`overlay::codec`] encodes both bodies. The future may be dropped at any
+    /// Posts a request to a manager, and reads the response. [`overlay_core::cluster::codec`] encodes both bodies. The future may be dropped at any
     /// time.
     pub(super) async fn post<Q: Serialize, A: DeserializeOwned>(
         &self,

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 
-use crate::cluster_api::body::HttpError;
+use crate::peers::body::HttpError;
 
 /// Why a command or a read has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

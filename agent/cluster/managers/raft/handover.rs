@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use openraft::ServerState;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use tokio::time::timeout;
 
 use super::error::RaftRequestError;
 use super::role::{ManagerRole, Metrics, RunningRaft, leader};
-use crate::cluster_api::wire::RAFT_ELECT;
+use crate::peers::wire::RAFT_ELECT;
 
 /// How long a handover may take.
 const TIMEOUT: Duration = Duration::from_millis(1200);

@@ -7,21 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Config, Raft, SnapshotPolicy};
-use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::Intent;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::connections::ManagerConnections;
-use super::majority;
 use super::role::{LEADER_LEASE_MS, ManagerRole, Metrics, RaftNodeStatus, RunningRaft, leader};
 use super::runtime::Runtime;
 use super::storage::{Journal, LogStore, StateMachine};
 use super::types::{BlockingRuntime as _, TypeConfig};
-use super::voters;
+use super::{majority, voters};
+use crate::follower::{Majority, watch_stream};
 use crate::identity::Credentials;
-use crate::intent_follower::{Majority, watch_stream};
 use crate::store::{Key, NEW_LOG_HINT, Store, StoreError};
 
 /// The pause before a failed library is started again.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use overlayd_kernel::clock::unix_seconds;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::role::ManagerRole;
-use crate::clock::unix_seconds;
-use crate::intent_follower::Majority;
+use crate::follower::Majority;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -1,6 +1,6 @@
 //! The managers' replicated log, on the Raft library openraft.
 //!
-//! The library alone decides on which commands the managers agree, and in which order. `overlay::intent::apply` alone
+//! The library alone decides on which commands the managers agree, and in which order. `overlay_core::cluster::intent::apply` alone
 //! decides what a command does.
 //!
 //! | module | is |

@@ -7,14 +7,14 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, RaftNetwork, RaftNetworkFactory};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::connections::ManagerConnections;
 use super::types::TypeConfig;
-use crate::cluster_api::client::ClientError;
-use crate::cluster_api::wire::{RAFT_APPEND, RAFT_SNAPSHOT, RAFT_VOTE};
+use crate::peers::client::ClientError;
+use crate::peers::wire::{RAFT_APPEND, RAFT_SNAPSHOT, RAFT_VOTE};
 
 type RpcError<E> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, RaftError};
-use overlay::intent::{Command, Intent, Secrets, State};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, Intent, Secrets, State};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::error::RaftRequestError;
 use super::role::{ManagerRole, RunningRaft, is_listed, leader};
 use super::types::CommandResult;
-use crate::cluster_api::RaftGroupStatus;
-use crate::cluster_api::client::ClientError;
-use crate::cluster_api::wire::{RAFT_PROPOSE, RAFT_READ};
+use crate::peers::RaftGroupStatus;
+use crate::peers::client::ClientError;
+use crate::peers::wire::{RAFT_PROPOSE, RAFT_READ};
 
 /// How long a command or a read may take. An election takes up to half of this time.
 const TIMEOUT: Duration = Duration::from_millis(4500);

@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::{EmptyNode, Raft, RaftMetrics};
-use overlay::intent::{Intent, Secrets, State};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Intent, Secrets, State};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::connections::ManagerConnections;
 use super::error::RaftRequestError;
 use super::types::TypeConfig;
-use crate::intent_follower::watch_stream::PublishedIntent;
-use crate::intent_follower::{Majority, RaftMembership};
+use crate::follower::watch_stream::PublishedIntent;
+use crate::follower::{Majority, RaftMembership};
 
 /// A manager without a majority keeps its followers for this long, in case the majority returns soon.
 const MAJORITY_GRACE_PERIOD: Duration = Duration::from_secs(3);

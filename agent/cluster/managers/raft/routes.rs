@@ -7,14 +7,14 @@ use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
 use openraft::error::RaftError;
-use overlay::intent::Command;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::Command;
 use serde::Serialize;
 
 use super::role::ManagerRole;
-use crate::cluster_api::access::Requester;
-use crate::cluster_api::body::{HttpError, decode, decode_exact, encode};
-use crate::cluster_api::wire::{
+use crate::peers::access::Requester;
+use crate::peers::body::{HttpError, decode, decode_exact, encode};
+use crate::peers::wire::{
     MAX_RAFT_REQUEST, RAFT_APPEND, RAFT_ELECT, RAFT_PROPOSE, RAFT_READ, RAFT_SNAPSHOT, RAFT_VOTE,
 };
 

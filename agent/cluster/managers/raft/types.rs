@@ -4,8 +4,8 @@
 use std::io::Cursor;
 
 use openraft::{AsyncRuntime, EmptyNode, Entry, RaftTypeConfig};
-use overlay::intent::{Command, IntentError, Reply};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, IntentError, Reply};
 use serde::{Deserialize, Serialize};
 
 use super::runtime::Runtime;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft::{ChangeMembers, EmptyNode};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::role::{ManagerRole, Metrics, RunningRaft};

@@ -1,12 +1,11 @@
 //! Writes and reads backups.
 
-use overlay::api::Backup;
-use overlay::hex;
-use overlay::intent::State;
-use overlay::model::Level;
+use overlay_api::model::Level;
+use overlay_api::{Backup, hex};
+use overlay_core::cluster::intent::State;
+use overlayd_kernel::clock::unix_seconds;
 use ring::digest::{SHA256, digest};
 
-use crate::clock::unix_seconds;
 use crate::managers::error::BackupError;
 use crate::managers::raft::{ManagerRole, RaftRequestError};
 use crate::store::NewerFormat;

@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use hyper::StatusCode;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use rustls::ClientConfig;
 
-use crate::cluster_api::Exclusion;
-use crate::cluster_api::client::{ClientError, Connection};
-use crate::cluster_api::wire::{REPLICA, ReplicaResponse};
 use crate::identity::server_name;
+use crate::peers::Exclusion;
+use crate::peers::client::{ClientError, Connection};
+use crate::peers::wire::{REPLICA, ReplicaResponse};
 
 /// Returns the node that answers at `addr`, and its replica.
 pub(super) async fn ask(

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
-use overlay::api::RecoveryReport;
-use overlay::intent::{Intent, Revision, Witness};
-use overlay::model::{Node, NodeId};
+use overlay_api::RecoveryReport;
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::intent::{Intent, Revision, Witness};
 
 use super::client::{ask, is_earlier_release};
 use super::recall::Recall;
-use crate::cluster_api::client::ClientError;
-use crate::cluster_api::peers::MAX_CONCURRENT;
-use crate::cluster_api::wire::ReplicaResponse;
 use crate::identity::{Identity, IdentityError};
+use crate::peers::client::ClientError;
+use crate::peers::questions::MAX_CONCURRENT;
+use crate::peers::wire::ReplicaResponse;
 
 /// The first round asks the nodes of the old intent, the second one those that their replicas name.
 const ROUNDS: usize = 2;

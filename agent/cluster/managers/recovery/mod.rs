@@ -13,21 +13,22 @@ mod inquiry;
 mod recall;
 mod routes;
 
-use overlay::api::{Backup, RecoveryReport};
-use overlay::intent::{Cluster, Command, Intent, Recovered, State, apply, recover};
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+use overlay_api::{Backup, RecoveryReport};
+use overlay_core::cluster::intent::{Cluster, Command, Intent, Recovered, State, apply, recover};
 
 pub use self::backup::backup;
 pub(super) use self::backup::state_of;
 pub use self::inquiry::Inquiry;
 pub use self::recall::{Recall, RecallTask};
 pub(super) use self::routes::routes;
+use overlayd_kernel::clock::unix_seconds;
+
 use super::error::{BackupError, ClusterError};
 use super::init::{NewCluster, store_cluster};
 use super::raft::{create_log, read_state, remove_log};
-use crate::clock::unix_seconds;
+use crate::follower::{leftovers, replica, stored_intent};
 use crate::identity::{Authority, CertificateRequest, Identity, Token};
-use crate::intent_follower::{leftovers, replica, stored_intent};
 use crate::store::{Key, Store};
 
 /// A backup that this node is about to restore, as the only manager.

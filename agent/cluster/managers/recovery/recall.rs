@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use overlay::intent::{Command, Intent, Leftovers, Revision};
-use overlay::model::{Labels, Node, NodeId};
+use overlay_api::model::{Labels, Node, NodeId};
+use overlay_core::cluster::intent::{Command, Intent, Leftovers, Revision};
+use overlayd_kernel::clock::unix_seconds;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::client::{ask, is_earlier_release};
-use crate::clock::unix_seconds;
-use crate::cluster_api::client::Connection;
-use crate::cluster_api::peers::MAX_CONCURRENT;
-use crate::cluster_api::wire::{RECALL, RecallRequest};
+use crate::follower::{IntentLog, ProposeError};
 use crate::identity::{Credentials, server_name};
-use crate::intent_follower::{IntentLog, ProposeError};
+use crate::peers::client::Connection;
+use crate::peers::questions::MAX_CONCURRENT;
+use crate::peers::wire::{RECALL, RecallRequest};
 use crate::store::{Key, Store, StoreError};
 
 /// The pause between two calls. It doubles from the shortest to the longest.

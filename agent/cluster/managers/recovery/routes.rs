@@ -10,15 +10,15 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
-use overlay::intent::{Intent, Leftovers, Revision};
+use overlay_core::cluster::intent::{Intent, Leftovers, Revision};
 use tokio::time::timeout;
 
-use crate::cluster_api::access::Requester;
-use crate::cluster_api::body::{HttpError, decode, encode};
-use crate::cluster_api::wire::{MAX_QUERY, RECALL, REPLICA, RecallRequest, ReplicaResponse};
-use crate::intent_follower::IntentLog;
+use crate::follower::IntentLog;
 use crate::limits::rates::{RateLimits, RejectReason};
 use crate::managers::ManagerRole;
+use crate::peers::access::Requester;
+use crate::peers::body::{HttpError, decode, encode};
+use crate::peers::wire::{MAX_QUERY, RECALL, REPLICA, RecallRequest, ReplicaResponse};
 
 /// How long a node waits for its managers, or for the intent of the one that has called.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use hyper::StatusCode;
+use overlay_api::ApiError;
+use overlay_core::cluster::intent::{AdmitNode, Cluster, IntentError};
 use rustls::crypto::ring;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -11,14 +13,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::*;
-use crate::cluster_api::client::{ClientError, get, post};
-use crate::cluster_api::wire::{
+use crate::identity::{Authority, CertificateRequest, Identity, joining_client_config, server_name};
+use crate::peers::client::{ClientError, get, post};
+use crate::peers::wire::{
     JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_REQUEST, PROPOSE, ProposeResponse,
     WATCH,
 };
-use crate::identity::{Authority, CertificateRequest, Identity, joining_client_config, server_name};
-use overlay::api::ApiError;
-use overlay::intent::{AdmitNode, Cluster, IntentError};
 
 type ProposeResult = Result<ProposeResponse, IntentError>;
 

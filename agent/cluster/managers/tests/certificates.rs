@@ -8,13 +8,13 @@ use super::access::tls_stream;
 use super::peers::serve_worker;
 use super::several_managers::{Member, three_managers};
 use super::*;
-use crate::cluster_api::RaftGroupStatus;
-use crate::cluster_api::client::{ClientError, Connection, get, post};
-use crate::cluster_api::wire::{
-    APPLIED, AppliedRequest, JOIN, JoinRefusal, JoinRequest, JoinResponse, RAFT_READ, WATCH,
-};
 use crate::identity::{
     Authority, CertificateRequest, NodeCertificate, Secret, Token, joining_client_config, server_name,
+};
+use crate::peers::RaftGroupStatus;
+use crate::peers::client::{ClientError, Connection, get, post};
+use crate::peers::wire::{
+    APPLIED, AppliedRequest, JOIN, JoinRefusal, JoinRequest, JoinResponse, RAFT_READ, WATCH,
 };
 
 /// Whether the certificate is a manager's, or a worker's if `manager` is false.
@@ -159,7 +159,7 @@ async fn a_certificate_is_renewed_before_it_expires() {
     let mut cluster = init_cluster(&store, node(), lifetime).unwrap();
     // This certificate has a third of the usual lifetime left.
     let request = CertificateRequest::new(cluster.identity.node).unwrap();
-    let old = overlay::model::Seconds(lifetime.0 / 3);
+    let old = overlay_api::model::Seconds(lifetime.0 / 3);
     let signed = cluster.authority.sign(request.csr(), cluster.identity.node, true, old).unwrap();
     cluster.identity = request.complete(signed.chain, cluster.authority.cert().to_owned()).unwrap();
     store.put(Key::Identity, &cluster.identity).unwrap();

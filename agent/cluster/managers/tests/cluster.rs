@@ -1,13 +1,13 @@
 //! Nodes join, propose commands and restart, and their errors name the cause.
 
-use overlay::intent::{IntentError, Reply};
-use overlay::model::NetworkId;
+use overlay_api::model::NetworkId;
+use overlay_core::cluster::intent::{IntentError, Reply};
 
 use super::*;
-use crate::cluster_api::ListenError;
+use crate::follower::{FollowError, retry_until_accepted};
 use crate::identity::{Authority, Secret, Token};
-use crate::intent_follower::{FollowError, retry_until_accepted};
 use crate::managers::ClusterError;
+use crate::peers::ListenError;
 
 #[tokio::test]
 async fn a_node_joins_and_its_changes_reach_all_nodes() {

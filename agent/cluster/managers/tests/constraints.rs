@@ -1,7 +1,7 @@
 //! The managers keep a worker from getting around constraints.
 
-use overlay::intent::{CreateService, GrantBlock, IntentError, NodeChange};
-use overlay::model::{Level, ServiceId};
+use overlay_api::model::{Level, ServiceId};
+use overlay_core::cluster::intent::{CreateService, GrantBlock, IntentError, NodeChange};
 
 use super::*;
 
@@ -20,7 +20,7 @@ async fn a_worker_gets_neither_labels_nor_addresses_nor_a_service_against_a_cons
     manager.log.propose(Command::CreateNetwork(closed.clone())).await.unwrap();
     let intent = Intent::clone(&manager.log.watch().borrow());
 
-    let labels: overlay::model::Labels = [("zone".to_owned(), "a".to_owned())].into();
+    let labels: overlay_api::model::Labels = [("zone".to_owned(), "a".to_owned())].into();
     let promoted = Node { labels: labels.clone(), manager: true, ..intent.nodes[&me].clone() };
     worker.log.propose(Command::PutNode(promoted)).await.unwrap();
     let label = Command::UpdateNode {

@@ -6,14 +6,14 @@ use std::time::Instant;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use overlay::intent::{CreateService, Revision};
-use overlay::model::{
+use overlay_api::model::{
     EndpointMode, Labels, NetworkId, Protocol, Publish, PublishMode, ServiceId, ServiceOptions,
 };
+use overlay_core::cluster::intent::{CreateService, Revision};
 
 use super::*;
-use crate::cluster_api::client::get;
-use crate::cluster_api::wire::WATCH;
+use crate::peers::client::get;
+use crate::peers::wire::WATCH;
 
 const LARGE: bool = !cfg!(debug_assertions);
 const FOLLOWERS: usize = if LARGE { 1000 } else { 50 };

@@ -1,13 +1,13 @@
 //! Nodes beside others of a later version.
 
-use overlay::intent::IntentError;
-use overlay::model::Level;
+use overlay_api::model::Level;
+use overlay_core::cluster::intent::IntentError;
 use serde_json::json;
 
 use super::*;
-use crate::cluster_api::client::post;
-use crate::cluster_api::wire::{PROPOSE, ProposeResponse, RAFT_APPEND, RAFT_PROPOSE};
-use crate::intent_follower::replica;
+use crate::follower::replica;
+use crate::peers::client::post;
+use crate::peers::wire::{PROPOSE, ProposeResponse, RAFT_APPEND, RAFT_PROPOSE};
 
 const NEXT: Level = Level(Level::SUPPORTED.0 + 1);
 

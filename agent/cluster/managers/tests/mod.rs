@@ -34,21 +34,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::intent::{Cluster, Command, GrantBlock, Intent};
-use overlay::model::{Network, Node, NodeId};
-use overlay::traffic::Traffic;
+use overlay_api::model::{Network, Node, NodeId};
+use overlay_core::cluster::intent::{Cluster, Command, GrantBlock, Intent};
+use overlay_core::datapath::traffic::Traffic;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{CaRotation, ManagerRole, ManagerRoleTask, NewCluster, init_cluster, serve};
-use crate::cluster_api::{Exclusion, LocalAnswers, Peers, Server};
-use crate::identity::{Credentials, Identity};
-use crate::intent_follower::testing::{network, node};
-use crate::intent_follower::{
+use crate::follower::testing::{network, node};
+use crate::follower::{
     Follower, IntentLog, JoinError, Majority, NewMembership, ProposeError, Renewal, join, stored_intent,
 };
+use crate::identity::{Credentials, Identity};
+use crate::peers::{Exclusion, LocalAnswers, Peers, Server};
 use crate::store::{Key, Store, StoreError};
 
 /// Requests a block of addresses for a node, as a worker does.

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use overlay::model::{PortRange, Protocol, Publish, PublishMode, ServiceId};
+use overlay_api::model::{PortRange, Protocol, Publish, PublishMode, ServiceId};
 
 use super::*;
 

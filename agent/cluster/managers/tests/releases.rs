@@ -2,9 +2,9 @@
 
 use std::iter::{once, repeat};
 
-use overlay::api::Backup;
-use overlay::intent::State;
-use overlay::model::{HealthCheck, Level};
+use overlay_api::Backup;
+use overlay_api::model::{HealthCheck, Level};
+use overlay_core::cluster::intent::State;
 
 use super::*;
 use crate::managers::raft::read_state;

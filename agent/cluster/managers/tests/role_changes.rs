@@ -2,7 +2,7 @@
 
 use super::several_managers::{Member, three_managers};
 use super::*;
-use crate::intent_follower::testing::unique;
+use crate::follower::testing::unique;
 
 async fn set_role(log: &Follower, node: NodeId, manager: bool) {
     log.propose(Command::SetRole { node, manager }).await.unwrap();

@@ -1,7 +1,7 @@
 //! Several managers, some of which fail, lose their log or are demoted.
 
 use super::*;
-use crate::intent_follower::candidates::rank;
+use crate::follower::candidates::rank;
 
 /// A node that has joined and serves the API. It becomes a manager when it is promoted.
 pub(super) struct Member {

@@ -7,9 +7,9 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::*;
-use crate::cluster_api::client::{Connection, get};
-use crate::cluster_api::wire::WATCH;
 use crate::identity::{ClientCertificate, manager_name};
+use crate::peers::client::{Connection, get};
+use crate::peers::wire::WATCH;
 
 #[tokio::test]
 async fn a_manager_sends_keepalives_while_nothing_changes() {

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use overlay::intent::Revision;
+use overlay_core::cluster::intent::Revision;
 
 use super::*;
-use crate::cluster_api::client::get;
-use crate::cluster_api::wire::WATCH;
+use crate::peers::client::get;
+use crate::peers::wire::WATCH;
 
 async fn follow(manager: &Manager, identity: &Identity, query: &str) -> Incoming {
     let tls = identity.client_config().unwrap();

@@ -1,14 +1,14 @@
 //! The limits on a node's id and address, a worker's quotas, and the pruning of removed nodes.
 
 use futures_util::future::join_all;
-use overlay::intent::{CreateNetwork, CreateService, IntentError, Reply, ServiceChange};
-use overlay::model::{Labels, Level, Publish, ServiceId, ServiceOptions};
+use overlay_api::model::{Labels, Level, Publish, ServiceId, ServiceOptions};
+use overlay_core::cluster::intent::{CreateNetwork, CreateService, IntentError, Reply, ServiceChange};
 
 use super::*;
-use crate::cluster_api::client::post;
-use crate::cluster_api::wire::{JOIN, JoinRefusal, JoinRequest, JoinResponse};
 use crate::identity::{CertificateRequest, joining_client_config};
 use crate::managers::pruning::after_an_hour;
+use crate::peers::client::post;
+use crate::peers::wire::{JOIN, JoinRefusal, JoinRequest, JoinResponse};
 use crate::version;
 
 fn current(node: Node) -> Node {
@@ -119,20 +119,20 @@ async fn a_worker_cannot_change_the_operators_services_or_what_limits_it() {
     };
     let before = Arc::clone(&manager.log.watch().borrow());
     let labels_add = Labels::from([("zone".to_owned(), "a".to_owned())]);
-    let change = overlay::intent::NodeChange { labels_add, ..Default::default() };
+    let change = overlay_core::cluster::intent::NodeChange { labels_add, ..Default::default() };
     for command in [
         Command::UpdateService { id: web.id, change: ServiceChange::default() },
         Command::RemoveService { id: web.id },
         Command::RemoveNetwork { id: network.id },
         grant(&network, block.node),
-        Command::ReleaseBlock(overlay::intent::ReleaseBlock { network: network.id, block }),
+        Command::ReleaseBlock(overlay_core::cluster::intent::ReleaseBlock { network: network.id, block }),
         Command::UpdateNode { node: worker.membership.identity.node, change, at: 0 },
         Command::SetWorkerPorts(None),
         Command::ForgetNodes(BTreeSet::new()),
     ] {
         // The follower would stop some of these itself.
         let tls = worker.membership.identity.client_config().unwrap();
-        let outcome = post::<_, ()>(manager.addr(), &tls, crate::cluster_api::wire::PROPOSE, &command).await;
+        let outcome = post::<_, ()>(manager.addr(), &tls, crate::peers::wire::PROPOSE, &command).await;
         assert!(outcome.unwrap_err().to_string().contains("may only change what is its own"), "{command:?}");
     }
     assert_eq!(*manager.log.watch().borrow(), before);

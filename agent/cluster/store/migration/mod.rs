@@ -18,7 +18,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
-use overlay::codec;
+use overlay_core::cluster::codec;
 use tracing::{error, info};
 
 use self::contents::{Contents, Original};

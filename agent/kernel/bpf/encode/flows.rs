@@ -4,16 +4,17 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use overlay::flows::{FlowEntry, FlowProtocol, FlowScope, FlowState};
-use overlay::lb::Generation;
-use overlay::model::Vni;
 use overlay_abi::Address;
 use overlay_abi::services::{Flow, FlowKey, scope, state};
+use overlay_api::model::Vni;
+use overlay_api::{FlowProtocol, FlowScope, FlowState};
+use overlay_core::datapath::flows::FlowEntry;
+use overlay_core::services::lb::Generation;
 
 use super::{Encode, decode_slot};
 
 /// Decodes a flow. `now` is the time since the host's boot, which the BPF programs use too.
-pub(in crate::kernel::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> Result<FlowEntry> {
+pub(in crate::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> Result<FlowEntry> {
     Ok(FlowEntry {
         idle: now.saturating_sub(Duration::from_nanos(flow.seen)),
         scope: decode_scope(key.scope)?,
@@ -77,7 +78,7 @@ fn decode_state(protocol: u8, number: u8) -> Result<FlowState> {
 
 #[cfg(test)]
 mod tests {
-    use overlay::lb::{BackendSlot, Slot as _};
+    use overlay_core::services::lb::{BackendSlot, Slot as _};
 
     use super::*;
 

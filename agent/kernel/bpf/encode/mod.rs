@@ -10,11 +10,13 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 
 use anyhow::{Context as _, Result};
-use overlay::config::FlowTimeouts;
-use overlay::model::{MacAddr, TunnelStage, Vni};
-use overlay::reconcile::tables::{Destination, NetworkEntry, NodeEntry, Source, TunnelEntry, VtepEntry};
 use overlay_abi::services::node_flag;
 use overlay_abi::{self as abi, Address};
+use overlay_api::model::{MacAddr, TunnelStage, Vni};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::reconcile::tables::{
+    Destination, NetworkEntry, NodeEntry, Source, TunnelEntry, VtepEntry,
+};
 
 /// Converts a core type to and from its raw representation in a BPF map.
 pub(super) trait Encode: Sized {

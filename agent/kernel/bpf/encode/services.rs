@@ -6,13 +6,13 @@ use std::num::NonZeroU32;
 use anyhow::{Context as _, Result};
 use aya::maps::lpm_trie::Key;
 use ipnet::IpNet;
-use overlay::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot};
-use overlay::model::{Affinity, EndpointId, MacAddr, ServiceId, SourceIp, Unavailable, Vni, Weight};
-use overlay::reconcile::tables::{
-    BackendEntry, BackendLocation, Lookups, PortEntry, ServiceEntry, ServiceTables, TablesByFamily, VipEntry,
-};
 use overlay_abi::services::{self as abi, accepts, node_flag, port_flag, service_flag};
 use overlay_abi::{Address, map};
+use overlay_api::model::{Affinity, EndpointId, MacAddr, ServiceId, SourceIp, Unavailable, Vni, Weight};
+use overlay_core::datapath::reconcile::tables::{
+    BackendEntry, BackendLocation, Lookups, PortEntry, ServiceEntry, ServiceTables, TablesByFamily, VipEntry,
+};
+use overlay_core::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot};
 
 use super::{Encode, decode_optional, encode_optional};
 
@@ -226,7 +226,7 @@ impl Encode for BackendEntry {
 }
 
 /// Decodes the number of a slot.
-pub(in crate::kernel::bpf) fn decode_slot<S: Slot>(number: u32) -> Result<S> {
+pub(in crate::bpf) fn decode_slot<S: Slot>(number: u32) -> Result<S> {
     S::new(number).with_context(|| format!("a map holds the invalid slot {number}"))
 }
 

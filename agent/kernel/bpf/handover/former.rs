@@ -8,20 +8,20 @@ use anyhow::{Context as _, Result};
 use aya::maps::MapData;
 use aya::programs::TestRunOptions;
 use aya::{Ebpf, Pod, TestRun as _};
-use overlay::config::FlowTimeouts;
 use overlay_abi::layout::Described;
 use overlay_abi::map::{AFFINITY, BACKENDS, FLOWS, FRAGMENTS, LAYOUT};
 use overlay_abi::services::{
     Affinity, AffinityKey, Backend, CarriedFlow, Flow, FlowKey, FlowTable, FragmentKey, FragmentPorts, state,
 };
+use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
 use super::layout::Layout;
 use super::{carry_program, releases};
+use crate::bpf::bpffs::SET_ASIDE;
+use crate::bpf::encode::decode_flow;
+use crate::bpf::{batch, flow_table, mmap, pod, tables};
 use crate::clock;
-use crate::kernel::bpf::bpffs::SET_ASIDE;
-use crate::kernel::bpf::encode::decode_flow;
-use crate::kernel::bpf::{batch, flow_table, mmap, pod, tables};
 
 /// A flow that is otherwise unchanged is copied again if its latest packet is so many nanoseconds later.
 const SEEN_TOLERANCE: u64 = 5_000_000_000;

@@ -8,7 +8,7 @@ use overlay_abi::services::{
     Affinity, AffinityKey, Backend, Flow, FlowKey, FlowTable, FragmentKey, FragmentPorts,
 };
 
-use crate::kernel::bpf::pod;
+use crate::bpf::pod;
 
 /// The name of a struct, and the names and sizes of its fields.
 pub(super) type Struct = (&'static str, &'static [(&'static str, usize)]);

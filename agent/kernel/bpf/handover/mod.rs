@@ -21,8 +21,8 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapInfo;
 use aya::programs::SchedClassifier;
-use overlay::config::FlowTimeouts;
 use overlay_abi::{map, program};
+use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
 use super::{DataPath, bpffs, flow_table, tables};

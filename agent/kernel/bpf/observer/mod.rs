@@ -11,16 +11,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
-use overlay::flows::{Backend, BackendIndex, FlowEntry, FlowUser};
-use overlay::lb::{BackendSlot, ServiceSlot};
-use overlay::model::ServiceId;
-use overlay::reconcile::tables::{BackendEntry, ServiceEntry};
-use overlay::traffic::{Counts, Traffic};
 use overlay_abi::DropReason;
 use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_REFUSED, SERVICE_DROPS, SERVICES,
 };
 use overlay_abi::services::{Counter, Flow, FlowKey, FlowTable};
+use overlay_api::Counts;
+use overlay_api::model::ServiceId;
+use overlay_core::datapath::flows::{Backend, BackendIndex, FlowEntry, FlowUser};
+use overlay_core::datapath::reconcile::tables::{BackendEntry, ServiceEntry};
+use overlay_core::datapath::traffic::Traffic;
+use overlay_core::services::lb::{BackendSlot, ServiceSlot};
 
 pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot};

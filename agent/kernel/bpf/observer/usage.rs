@@ -10,7 +10,7 @@ use overlay_abi::map::{
 use overlay_abi::services::FlowShare;
 
 use super::Observer;
-use crate::kernel::bpf::{batch, flow_table_sizes, mmap, tables};
+use crate::bpf::{batch, flow_table_sizes, mmap, tables};
 
 /// The use of one map.
 pub struct MapUsage {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{Map, PerCpuArray, PerCpuHashMap, PerCpuValues};
-use overlay::lb::{BackendSlot, ServiceSlot, Slot as _};
 use overlay_abi::DropReason;
 use overlay_abi::map::{BACKENDS_SIZE, COUNTERS, SERVICE_DROPS};
 use overlay_abi::services::{Counter, ServiceDropKey};
+use overlay_core::services::lb::{BackendSlot, ServiceSlot, Slot as _};
 
 use super::super::batch::possible_cpus;
 use super::super::encode::decode_slot;
@@ -19,12 +19,12 @@ use super::super::encode::decode_slot;
 const COUNTERS_MEMORY: usize = 64 << 20;
 
 /// Returns how many backends get counters on this host.
-pub(in crate::kernel::bpf) fn counters_for_cpus() -> Result<u32> {
+pub(in crate::bpf) fn counters_for_cpus() -> Result<u32> {
     let backends = COUNTERS_MEMORY / (possible_cpus()? * size_of::<Counter>());
     Ok(u32::try_from(backends)?.min(BACKENDS_SIZE))
 }
 
-pub(in crate::kernel::bpf) fn counters(
+pub(in crate::bpf) fn counters(
     map: &Map,
     slots: impl IntoIterator<Item = BackendSlot>,
 ) -> Result<BTreeMap<BackendSlot, Counter>> {
@@ -46,7 +46,7 @@ fn sum(values: &PerCpuValues<Counter>) -> Counter {
     })
 }
 
-pub(in crate::kernel::bpf) fn service_drops(map: &Map) -> Result<BTreeMap<(ServiceSlot, DropReason), u64>> {
+pub(in crate::bpf) fn service_drops(map: &Map) -> Result<BTreeMap<(ServiceSlot, DropReason), u64>> {
     let map: PerCpuHashMap<_, ServiceDropKey, u64> = PerCpuHashMap::try_from(map)?;
     map.iter()
         .map(|entry| {

@@ -16,10 +16,10 @@ use std::os::fd::AsFd as _;
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use aya::{Ebpf, Pod};
-use overlay::reconcile::tables::{NodeEntry, TableAction, Tables, VtepEntry};
 use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, NODE, PEER_VPNS, TUNNEL, VTEPS};
 use overlay_abi::services::node_flag;
 use overlay_abi::{self as abi, Neighbour, VtepKey};
+use overlay_core::datapath::reconcile::tables::{NodeEntry, TableAction, Tables, VtepEntry};
 
 use super::batch;
 use super::encode::{Encode, decode_tunnel, encode_tunnel};

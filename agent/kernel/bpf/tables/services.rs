@@ -3,9 +3,6 @@
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, LpmTrie, MapData};
 use aya::{Ebpf, Pod};
-use overlay::lb::{BackendSlot, Region, Slot};
-use overlay::model::Protocol;
-use overlay::reconcile::tables::{AddressEntry, Lookups, PortKey, ServiceAction, ServiceTables};
 use overlay_abi::map::{
     BACKENDS, BOUND_PORTS, CLIENTS, HOST_ADDRESSES, LOCAL_BACKENDS, MAGLEV, NODE, PORTS, SERVICES, VIPS,
 };
@@ -13,12 +10,17 @@ use overlay_abi::services::{
     self as abi, Backend, BoundPortKey, Port, Service, Vip, node_flag, port_index, service_flag,
 };
 use overlay_abi::{Node, VtepKey};
+use overlay_api::model::Protocol;
+use overlay_core::datapath::reconcile::tables::{
+    AddressEntry, Lookups, PortKey, ServiceAction, ServiceTables,
+};
+use overlay_core::services::lb::{BackendSlot, Region, Slot};
 
 use super::super::encode::{Encode, decode_slot};
 use super::super::mmap;
 use super::{counters, data, delete, entries, map, put};
 
-pub(in crate::kernel::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
+pub(in crate::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
     let node: Array<_, Node> = Array::try_from(map(ebpf, NODE)?)?;
     let addresses = entries(
         ebpf,
@@ -51,11 +53,7 @@ pub(in crate::kernel::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
 }
 
 /// `flows_follow` says that flows are still to be carried over from former maps.
-pub(in crate::kernel::bpf) fn apply(
-    ebpf: &mut Ebpf,
-    action: &ServiceAction,
-    flows_follow: bool,
-) -> Result<()> {
+pub(in crate::bpf) fn apply(ebpf: &mut Ebpf, action: &ServiceAction, flows_follow: bool) -> Result<()> {
     match action {
         ServiceAction::PutBackend(slot, backend) => put_backend(ebpf, slot.get(), &backend.encode()),
         ServiceAction::DeleteBackend(slot) => set(ebpf, BACKENDS, slot.get(), Backend::default()),
@@ -121,11 +119,11 @@ fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service, flows_follow: bool
     set(ebpf, SERVICES, slot, Service { flags: service.flags | never_snat, ..*service })
 }
 
-pub(in crate::kernel::bpf) const fn is_backend(backend: &Backend) -> bool {
+pub(in crate::bpf) const fn is_backend(backend: &Backend) -> bool {
     backend.generation != 0
 }
 
-pub(in crate::kernel::bpf) const fn is_present(service: &Service) -> bool {
+pub(in crate::bpf) const fn is_present(service: &Service) -> bool {
     service.flags & service_flag::PRESENT != 0
 }
 
@@ -155,11 +153,7 @@ fn write_table(ebpf: &Ebpf, region: Region, slots: &[BackendSlot]) -> Result<()>
         .context("writing to the BPF map MAGLEV")
 }
 
-pub(in crate::kernel::bpf) fn holds_table(
-    ebpf: &Ebpf,
-    region: Region,
-    slots: &[BackendSlot],
-) -> Result<bool> {
+pub(in crate::bpf) fn holds_table(ebpf: &Ebpf, region: Region, slots: &[BackendSlot]) -> Result<bool> {
     mmap::holds(data(map(ebpf, MAGLEV)?)?, region.offset() as usize * SLOT_SIZE, &table_bytes(slots)?)
         .context("reading the BPF map MAGLEV")
 }
@@ -186,7 +180,7 @@ fn set<V: Pod>(ebpf: &mut Ebpf, name: &str, index: u32, value: V) -> Result<()> 
 }
 
 /// Reads and decodes the elements of an array for which `is_used` returns true. `key` converts their index.
-pub(in crate::kernel::bpf) fn elements<I: Pod, K: Ord, V>(
+pub(in crate::bpf) fn elements<I: Pod, K: Ord, V>(
     array: &MapData,
     name: &str,
     is_used: impl Fn(&I) -> bool,

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::docker_api::{Catalog, CatalogInput};
-use overlay::facts::View;
-use overlay::intent::Intent;
-use overlay::model::{LabelPrefixes, NodeId};
+use overlay_api::model::{LabelPrefixes, NodeId};
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::containers::catalog::{Catalog, CatalogInput};
 use tokio::sync::{Mutex, watch};
 
-use crate::attachments::Endpoints;
-use crate::state::AgentState;
+use crate::node::attachments::Endpoints;
+use crate::node::state::AgentState;
 
 /// How often a waiting client looks whether this node knows all containers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -12,13 +12,16 @@ use futures_util::{Stream, StreamExt as _, stream};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use overlay::docker_api::{self, API_VERSION, Catalog, DockerApiError, Query, Request, Subscription};
+use overlay_core::containers::catalog::{
+    self, API_VERSION, Catalog, DockerApiError, Query, Request, Subscription,
+};
+use overlayd_cluster::version;
+use overlayd_kernel::clock;
 use serde_json::json;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use super::catalogs::Catalogs;
-use crate::{clock, version};
 
 /// How long a request waits until this node knows all containers. Gossip needs 15 s if a node is down.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -58,7 +61,7 @@ impl Connection {
         let response = async {
             match Request::parse(method.as_str(), uri.path(), uri.query().unwrap_or_default())? {
                 Request::Ping => Ok(([("ostype", "linux")], "OK").into_response()),
-                Request::Version => Ok(Json(docker_api::version(version::current())).into_response()),
+                Request::Version => Ok(Json(catalog::version(version::current())).into_response()),
                 Request::Query(query) => self.answer(query).await,
                 Request::Events(subscription) => Ok(self.subscribe(subscription).await),
             }

@@ -1,4 +1,4 @@
-//! Serves [`overlay::docker_api`] on a Unix socket, so that one proxy finds the containers of all nodes. It reads only
+//! Serves [`overlay_core::containers::catalog`] on a Unix socket, so that one proxy finds the containers of all nodes. It reads only
 //! what this node knows, and so needs neither Docker nor a manager.
 //!
 //! | module | does |
@@ -13,15 +13,15 @@ pub(crate) mod socket;
 
 use std::sync::Arc;
 
-use overlay::config::Config;
+use overlay_core::config::Config;
+use overlayd_cluster::limits::connections::{ConnectionLimit, PermitHolder};
+use overlayd_cluster::listen::ACCEPT_RETRY_INTERVAL;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use self::catalogs::Catalogs;
-use crate::limits::connections::{ConnectionLimit, PermitHolder};
-use crate::listen::ACCEPT_RETRY_INTERVAL;
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// How many connections may be open. Beyond that, the user with the most loses the oldest one.
 const MAX_CONNECTIONS: usize = 256;

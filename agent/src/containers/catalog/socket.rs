@@ -10,10 +10,9 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::unistd::Group;
-use overlay::config::Config;
-
-use crate::kernel::fd_store;
-use crate::listen;
+use overlay_core::config::Config;
+use overlayd_cluster::listen;
+use overlayd_kernel::process::fd_store;
 
 /// The socket's name in systemd's store.
 const FD_NAME: &str = "docker-api";

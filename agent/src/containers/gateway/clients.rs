@@ -4,14 +4,14 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use overlay::facts::NodeView;
-use overlay::intent::Intent;
-use overlay::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, NetnsId, NetnsRef, NodeId};
-use overlay::names::{Asker, DockerContainers};
+use overlay_api::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, NetnsId, NetnsRef, NodeId};
+use overlay_core::cluster::facts::NodeView;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::containers::names::{Asker, DockerContainers};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::attachments::Endpoints;
+use crate::node::attachments::Endpoints;
 
 /// The number of an endpoint's queries that may wait at once, whatever other endpoints do.
 const OWN_QUERIES: usize = 64;
@@ -46,7 +46,7 @@ pub(super) struct Client {
     pub(super) asker_in_docker: Asker,
     /// Whether one of the container's networks leads to the outside.
     pub(super) has_egress: bool,
-    /// See [`overlay::names::DockerContainer::has_own_resolvers`].
+    /// See [`overlay_core::containers::names::DockerContainer::has_own_resolvers`].
     pub(super) has_own_resolvers: bool,
     /// Docker describes a container only after it has started it. Until then, its names, its links and its bridges are unknown.
     is_introduced: bool,

@@ -3,10 +3,10 @@
 use etherparse::PacketBuilder;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use overlay::intent::Intent;
-use overlay::model::NodeId;
-use overlay::names::{Asker, Directory};
 use overlay_abi::{gateway_mac, gateway_port};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::containers::names::{Asker, Directory};
 
 use super::dns::{Response, Transport, Zone};
 use super::frame::Request;

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay::health::{self, Checks, Failure, Probe, Tracker};
-use overlay::model::{Attachment, ContainerInfo, EndpointId, HealthState, MacAddr, NetnsRef, Service};
+use overlay_api::model::{Attachment, ContainerInfo, EndpointId, HealthState, MacAddr, NetnsRef, Service};
+use overlay_core::services::health::{self, Checks, Failure, Probe, Tracker};
+use overlayd_kernel::{clock, netns, ports};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -15,10 +16,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::stack::{Connection, Stack};
 use super::upstream::root_query;
-use crate::clock;
 use crate::eventloop::Request;
-use crate::kernel::{netns, ports};
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// How much of an HTTP response is read, so that the backend can send it without an error.
 const MAX_RESPONSE: u64 = 1 << 20;
@@ -74,7 +73,7 @@ impl HealthChecks {
     /// Checks the backends that are on this node now. `stack_of` returns the stack of a network by its VNI.
     pub(super) fn update(&mut self, mut stack_of: impl FnMut(u32) -> Option<Arc<Stack>>) {
         let state = Arc::clone(&self.state.borrow());
-        let intent = state.member.as_ref().map(crate::state::MemberHandle::intent).unwrap_or_default();
+        let intent = state.member.as_ref().map(crate::node::state::MemberHandle::intent).unwrap_or_default();
         let services: HashMap<_, &Service> =
             intent.services.values().map(|service| (&service.name, service)).collect();
         let mut before = std::mem::take(&mut self.running);

@@ -22,9 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::net::if_::if_nametoindex;
-use overlay::config::Config;
-use overlay::names::DockerContainers;
 use overlay_abi::gateway_port;
+use overlay_core::config::Config;
+use overlay_core::containers::names::DockerContainers;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -36,11 +36,12 @@ use self::health::HealthChecks;
 use self::resolver::{Answer, Origin, Resolver};
 use self::stack::{Listener, Stack};
 pub use self::upstream::try_resolvers;
+use overlayd_kernel::process::watchdog::Watchdog;
+use overlayd_kernel::tap::Tap;
+
+use crate::datapath::events::Events;
 use crate::eventloop;
-use crate::events::Events;
-use crate::kernel::tap::Tap;
-use crate::kernel::watchdog::Watchdog;
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// The largest frame that an endpoint can send.
 const MAX_FRAME: usize = 1 << 16;

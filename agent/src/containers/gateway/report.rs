@@ -1,7 +1,7 @@
 //! Describes a DNS query and its response for `overlayctl monitor`.
 
 use hickory_proto::op::{Message, ResponseCode};
-use overlay::events::DnsQuery;
+use overlay_core::diagnosis::events::DnsQuery;
 
 use super::clients::ClientId;
 

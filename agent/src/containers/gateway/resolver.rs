@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
-use overlay::config::Config;
-use overlay::model::NetnsRef;
-use overlay::names::{Directory, DockerContainers};
 use overlay_abi::gateway_port;
+use overlay_api::model::NetnsRef;
+use overlay_core::config::Config;
+use overlay_core::containers::names::{Directory, DockerContainers};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -16,9 +16,9 @@ use super::clients::{Client, ClientId, Clients, Permit};
 use super::counters::Outcome;
 use super::dns::{Response, Transport, Zone};
 use super::{report, upstream};
-use crate::events::Events;
-use crate::resolv_conf;
-use crate::state::AgentState;
+use crate::datapath::events::Events;
+use crate::node::resolv_conf;
+use crate::node::state::AgentState;
 
 /// Answers from what this node knows at the moment of the query.
 pub(super) struct Resolver {

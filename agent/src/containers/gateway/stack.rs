@@ -12,6 +12,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use overlay_abi::{gateway_mac, gateway_port};
+use overlayd_kernel::tap::Tap;
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::phy::{self, DeviceCapabilities, Medium};
 use smoltcp::socket::tcp::{Socket, SocketBuffer, State};
@@ -22,7 +23,6 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 
 use super::frame;
-use crate::kernel::tap::Tap;
 
 /// The size of a connection's buffers in each direction.
 const BUFFER: usize = 8192;

@@ -15,14 +15,14 @@ use hickory_proto::op::{Header, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use nix::net::if_::if_nametoindex;
-use overlay::model::NetnsRef;
-use overlay::names::{NameServer, ResolvConf};
+use overlay_api::model::NetnsRef;
+use overlay_core::containers::names::{NameServer, ResolvConf};
+use overlayd_kernel::{docker_dns, netns};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpSocket, UdpSocket};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::dns::{read_message, write_message};
-use crate::kernel::{docker_dns, netns};
 
 const PORT: u16 = 53;
 /// A longer reply is fetched over TCP.

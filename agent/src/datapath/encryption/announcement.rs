@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::api::ApiError;
-use overlay::intent::{Command, SetTunnel};
+use overlay_api::ApiError;
+use overlay_core::cluster::intent::{Command, SetTunnel};
+use overlayd_cluster::store::Store;
+use overlayd_kernel::netlink::Netlink;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::keys;
-use crate::kernel::netlink::Netlink;
-use crate::state::{AgentState, MemberHandle};
-use crate::store::Store;
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The least time between two looks.
 const PAUSE: Duration = Duration::from_millis(200);

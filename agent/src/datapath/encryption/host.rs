@@ -3,15 +3,15 @@
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 
-use overlay::api::{ApiError, ErrorCode};
-use overlay::config::Config;
-use overlay::model::Tunnel;
+use overlay_api::model::Tunnel;
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::config::Config;
+use overlayd_cluster::store::Store;
+use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::{Problem, wireguard};
 
 use super::keys;
 use crate::error::internal;
-use crate::kernel::netlink::Netlink;
-use crate::kernel::{Problem, wireguard};
-use crate::store::Store;
 
 /// Checks that this host has WireGuard, and that the tunnel's name and port are free.
 ///

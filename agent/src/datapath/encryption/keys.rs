@@ -1,14 +1,13 @@
 //! This node's private key for the tunnel. It never leaves the node. While it is replaced, there are two: the device keeps the one
 //! that the other nodes know until they learn the new one.
 
-use overlay::intent::Intent;
-use overlay::model::{NodeId, TunnelKey};
-use overlay::tunnel::SecretKey;
+use overlay_api::model::{NodeId, TunnelKey};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::datapath::tunnel::SecretKey;
+use overlayd_cluster::store::{Key, Store, StoreError};
+use overlayd_kernel::wireguard;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-
-use crate::kernel::wireguard;
-use crate::store::{Key, Store, StoreError};
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
 struct Pair {

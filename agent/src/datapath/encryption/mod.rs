@@ -16,15 +16,16 @@ mod steward;
 
 use std::sync::Arc;
 
-use overlay::config::Config;
+use overlay_core::config::Config;
 use tokio::sync::watch;
 
 pub use self::announcement::request as announcement;
 pub use self::host::{check_host, first_tunnel};
 pub use self::readiness::Readiness;
-use crate::kernel::bpf::EchoClient;
-use crate::state::AgentState;
-use crate::store::Store;
+use overlayd_cluster::store::Store;
+use overlayd_kernel::bpf::EchoClient;
+
+use crate::node::state::AgentState;
 
 /// Starts the tasks. They do nothing while the cluster has no tunnel. `mark` is the mark of the data path's own packets.
 pub fn start(

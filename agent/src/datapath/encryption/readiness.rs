@@ -9,20 +9,20 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::response::Response;
 use axum::routing::post;
-use overlay::config::Config;
-use overlay::intent::{Encryption, Intent};
-use overlay::model::{Node, NodeId, Protocol, TunnelStage};
-use overlay::reconcile::links::Underlay;
-use overlay::tunnel::without_session;
+use overlay_api::model::{Node, NodeId, Protocol, TunnelStage};
+use overlay_core::cluster::intent::{Encryption, Intent};
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::datapath::tunnel::without_session;
+use overlayd_cluster::peers::body::{HttpError, decode, encode};
+use overlayd_cluster::peers::wire::{MAX_QUERY, TUNNEL};
+use overlayd_kernel::bpf::EchoClient;
+use overlayd_kernel::clock;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 
 use super::check_host;
-use crate::clock;
-use crate::cluster_api::body::{HttpError, decode, encode};
-use crate::cluster_api::wire::{MAX_QUERY, TUNNEL};
-use crate::kernel::bpf::EchoClient;
-use crate::state::{AgentState, MemberHandle};
+use crate::node::state::{AgentState, MemberHandle};
 
 /// How long a node waits for its own reconciler before it answers.
 const WAIT: Duration = Duration::from_secs(1);
@@ -142,8 +142,9 @@ impl Readiness {
             return Err(format!("{} has the same address; remove one of them", twin.hostname));
         }
         let port = self.config.tunnel_port;
-        let publishes =
-            |it: &overlay::model::Publish| it.protocol() == Protocol::Udp && it.published().contains(port);
+        let publishes = |it: &overlay_api::model::Publish| {
+            it.protocol() == Protocol::Udp && it.published().contains(port)
+        };
         match intent.services.values().find(|service| service.publish.iter().any(publishes)) {
             Some(service) => Err(format!(
                 "the service {} publishes UDP port {port}; set tunnel_port to another port",

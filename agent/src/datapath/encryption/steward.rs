@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::intent::Command;
+use overlay_core::cluster::intent::Command;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
 use super::Readiness;
-use crate::state::{AgentState, MemberHandle};
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The pause before the nodes are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

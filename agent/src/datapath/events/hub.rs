@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{Event, EventKind};
-use overlay::events::{DnsQuery, Filter, History, PacketEvent};
-use overlay::model::NodeId;
-use overlay::trace::Probe;
+use overlay_api::model::NodeId;
+use overlay_api::{Event, EventKind};
+use overlay_core::diagnosis::events::{DnsQuery, Filter, History, PacketEvent};
+use overlay_core::diagnosis::trace::Probe;
+use overlayd_kernel::bpf::{PacketEvents, PacketKinds, Reported};
+use overlayd_kernel::clock;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::outlet::Outlet;
-use crate::clock;
-use crate::kernel::bpf::{PacketEvents, PacketKinds, Reported};
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// The number of readers at a time, here and on managers together.
 const MAX_READERS: usize = 32;

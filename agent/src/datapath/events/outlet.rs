@@ -1,9 +1,8 @@
 //! The queue of one reader. It never makes the writer wait.
 
-use overlay::api::{Event, EventKind};
+use overlay_api::{Event, EventKind};
+use overlayd_kernel::clock;
 use tokio::sync::mpsc;
-
-use crate::clock;
 
 /// The number of events that wait for one reader.
 const CAPACITY: usize = 4096;

@@ -8,15 +8,15 @@ use std::time::Duration;
 use anyhow::Result;
 use axum::Router;
 use futures_util::future::join_all;
-use overlay::api::Event;
-use overlay::events::Filter;
-use overlay::model::{Node, NodeId};
+use overlay_api::Event;
+use overlay_api::model::{Node, NodeId};
+use overlay_core::diagnosis::events::Filter;
 use serde::{Deserialize, Serialize};
 
 use super::hub::{Events, Wants};
 use super::outlet::Outlet;
 use super::question::{Asker, Question, ask, route};
-use crate::state::MemberHandle;
+use crate::node::state::MemberHandle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A reader gets the traffic of all nodes if there are no more than these.

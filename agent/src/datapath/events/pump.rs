@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use overlay::events::{ClusterState, Roster};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::diagnosis::events::{ClusterState, Roster};
+use overlayd_kernel::clock;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::hub::{Events, Observed};
-use crate::clock;
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// The shortest pause between two looks at what was observed.
 const INTERVAL: Duration = Duration::from_millis(50);

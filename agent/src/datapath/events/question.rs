@@ -8,15 +8,15 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Extension};
 use axum::routing::post;
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+use overlayd_cluster::peers::access::Requester;
+use overlayd_cluster::peers::body::{decode, encode};
+use overlayd_cluster::peers::wire::MAX_QUERY;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::hub::Events;
-use crate::cluster_api::access::Requester;
-use crate::cluster_api::body::{decode, encode};
-use crate::cluster_api::wire::MAX_QUERY;
-use crate::state::MemberHandle;
+use crate::node::state::MemberHandle;
 
 /// A request, and how a node answers it. The response's body is `Result<Answer, String>`.
 pub(crate) trait Question: Serialize + DeserializeOwned + Send + Sync + 'static {

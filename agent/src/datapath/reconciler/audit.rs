@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use overlay::lb::maglev;
-use overlay::model::{EndpointId, ServiceId};
-use overlay::reconcile::desired::{DesiredLinks, DesiredServices};
-use overlay::reconcile::tables::ServiceAction;
+use overlay_api::model::{EndpointId, ServiceId};
+use overlay_core::datapath::reconcile::desired::{DesiredLinks, DesiredServices};
+use overlay_core::datapath::reconcile::tables::ServiceAction;
+use overlay_core::services::lb::maglev;
 use tracing::warn;
 
 use super::{Pass, ReconcileInput, Reconciler};

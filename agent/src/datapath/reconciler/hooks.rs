@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
-use overlay::config::MeshHook;
-use overlay::reconcile::desired;
-use overlay::reconcile::links::{HostDevice, Links};
-use overlay::reconcile::mesh::{self, Mesh, XdpState};
-use overlay::reconcile::tables::Program;
+use overlay_core::config::MeshHook;
+use overlay_core::datapath::reconcile::desired;
+use overlay_core::datapath::reconcile::links::{HostDevice, Links};
+use overlay_core::datapath::reconcile::mesh::{self, Mesh, XdpState};
+use overlay_core::datapath::reconcile::tables::Program;
+use overlayd_kernel::netlink::OverlayDevices;
 use tracing::{info, warn};
 
 use super::{Pass, ReconcileInput, Reconciler};
-use crate::kernel::netlink::OverlayDevices;
 
 impl Reconciler {
     /// Gives the flow table room for so many flows, which replaces all programs. Returns whether it did.

@@ -1,12 +1,12 @@
 //! The reconciler's step that lets endpoints reach the host and the outside.
 
-use overlay::api::FirewallProblem;
-use overlay::reconcile::host_access::HostAccess;
-use overlay::reconcile::links::Links;
+use overlay_api::FirewallProblem;
+use overlay_core::datapath::reconcile::host_access::HostAccess;
+use overlay_core::datapath::reconcile::links::Links;
+use overlayd_kernel::firewall::Wanted;
+use overlayd_kernel::{Problem, host_access};
 
 use super::{Pass, Reconciler};
-use crate::kernel::firewall::Wanted;
-use crate::kernel::{Problem, host_access};
 
 /// The name of the step.
 const STEP: &str = "let endpoints reach the host and the outside";

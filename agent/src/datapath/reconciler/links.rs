@@ -1,11 +1,11 @@
 //! The reconciler's step that creates, changes and removes devices.
 
-use overlay::reconcile::links::LinkAction;
-use overlay::reconcile::{desired, plan};
+use overlay_core::datapath::reconcile::links::LinkAction;
+use overlay_core::datapath::reconcile::{desired, plan};
+use overlayd_kernel::netlink::OverlayDevices;
 use tracing::info;
 
 use super::{Pass, ReconcileInput, Reconciler};
-use crate::kernel::netlink::OverlayDevices;
 
 impl Reconciler {
     pub(super) async fn links(

@@ -18,27 +18,28 @@ use std::fmt::Display;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay::api::FailedAction;
-use overlay::config::Config;
-use overlay::facts::View;
-use overlay::intent::Intent;
-use overlay::model::{Attachment, EndpointId, NodeId, ServiceId};
-use overlay::reachability::ReachabilityReport;
-use overlay::reconcile::desired;
-use overlay::reconcile::links::{FarEnd, Underlay};
-use overlay::reconcile::mesh::Mesh;
-use overlay::reconcile::plan::Planner;
-use overlay::reconcile::scope::Resyncs;
-use overlay::reconcile::tables::{Program, ServiceTables, Tables};
-use overlay::tunnel::SecretKey;
+use overlay_api::FailedAction;
+use overlay_api::model::{Attachment, EndpointId, NodeId, ServiceId};
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::reachability::ReachabilityReport;
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::desired;
+use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
+use overlay_core::datapath::reconcile::mesh::Mesh;
+use overlay_core::datapath::reconcile::plan::Planner;
+use overlay_core::datapath::reconcile::scope::Resyncs;
+use overlay_core::datapath::reconcile::tables::{Program, ServiceTables, Tables};
+use overlay_core::datapath::tunnel::SecretKey;
 use tracing::warn;
 
 pub use self::audit::Audit;
+use overlayd_kernel::bpf::DataPath;
+use overlayd_kernel::firewall::Firewall;
+use overlayd_kernel::netlink::{Interfaces, Netlink};
+
 use self::observation::ToNodes;
 use self::tunnel::Tunnel;
-use crate::kernel::bpf::DataPath;
-use crate::kernel::firewall::Firewall;
-use crate::kernel::netlink::{Interfaces, Netlink};
 
 /// The input of one pass.
 pub struct ReconcileInput<'a> {

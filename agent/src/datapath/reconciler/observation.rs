@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay::reconcile::links::Underlay;
-use overlay::reconcile::tables::AddressEntry;
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::datapath::reconcile::tables::AddressEntry;
+use overlayd_kernel::ipsec;
+use overlayd_kernel::netlink::{Interfaces, NetlinkEvent, RoutedDevices};
 use tracing::warn;
 
 use super::Reconciler;
-use crate::kernel::ipsec;
-use crate::kernel::netlink::{Interfaces, NetlinkEvent, RoutedDevices};
 
 /// The way to the other nodes.
 pub(super) struct ToNodes {

@@ -4,12 +4,12 @@ use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use overlay::config::MeshHook;
-use overlay::facts::View;
-use overlay::intent::Intent;
-use overlay::model::NodeId;
-use overlay::reconcile::tables::{Program, Tables};
-use overlay::reconcile::{desired, plan};
+use overlay_api::model::NodeId;
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::config::MeshHook;
+use overlay_core::datapath::reconcile::tables::{Program, Tables};
+use overlay_core::datapath::reconcile::{desired, plan};
 use tracing::{debug, warn};
 
 use super::{Pass, ReconcileInput, Reconciler};
@@ -47,7 +47,7 @@ impl Reconciler {
     }
 
     /// Runs a short pass, which writes only the entries of these nodes' endpoints. Nothing else may have changed since the
-    /// last pass; see [`overlay::reconcile::scope`]. Returns false if a whole pass is needed all the same.
+    /// last pass; see [`overlay_core::datapath::reconcile::scope`]. Returns false if a whole pass is needed all the same.
     pub fn follow_endpoints(
         &mut self,
         intent: &Intent,

@@ -5,16 +5,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use overlay::reconcile::links::{LinkAction, TunnelDevice};
-use overlay::tunnel::{self, Peers, Step};
 use overlay_abi::mark_for_tunnel;
+use overlay_core::datapath::reconcile::links::{LinkAction, TunnelDevice};
+use overlay_core::datapath::tunnel::{self, Peers, Step};
+use overlayd_kernel::netlink::{OverlayDevices, TunnelRoutes};
+use overlayd_kernel::{clock, wireguard};
 use tracing::{debug, info};
 
 use super::{Pass, ReconcileInput, Reconciler};
-use crate::clock;
-use crate::kernel::netlink::{OverlayDevices, TunnelRoutes};
-use crate::kernel::wireguard;
-use crate::state::TunnelState;
+use crate::node::state::TunnelState;
 
 /// The MTU of the device while the underlay is unknown. It allows IPv6.
 const MTU_UNKNOWN: u16 = 1280;

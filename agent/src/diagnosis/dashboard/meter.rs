@@ -5,14 +5,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::Result;
-use overlay::config::FlowTimeouts;
-use overlay::dashboard::{History, NodeReport};
-use overlay::flows::{Backend, FlowOwner, FlowScope, FlowState};
-use overlay::traffic::Traffic;
+use overlay_api::{FlowScope, FlowState};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::flows::{Backend, FlowOwner};
+use overlay_core::datapath::traffic::Traffic;
+use overlay_core::diagnosis::dashboard::{History, NodeReport};
+use overlayd_kernel::bpf::Observer;
+use overlayd_kernel::clock;
 
-use crate::kernel::bpf::Observer;
-use crate::state::AgentState;
-use crate::{clock, doctor};
+use crate::diagnosis::doctor;
+use crate::node::state::AgentState;
 
 /// A count of the flows is used this many times as long as it has taken. A full table takes a second.
 const COUNT_REUSE: u32 = 50;

@@ -19,17 +19,17 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use overlay::api::ApiError;
-use overlay::config::Config;
-use overlay::dashboard::is_own_host;
+use overlay_api::ApiError;
+use overlay_core::config::Config;
+use overlay_core::diagnosis::dashboard::is_own_host;
+use overlayd_cluster::limits::connections::{ConnectionLimit, PermitHolder};
+use overlayd_cluster::listen;
 use prometheus_client::encoding::prometheus_text;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
 use self::cache::Cache;
-use crate::limits::connections::{ConnectionLimit, PermitHolder};
-use crate::listen;
-use crate::member::description::hostname;
+use crate::node::member::description::hostname;
 
 const MAX_CONNECTIONS: usize = 256;
 

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use overlay::api::{Diagnosis, UnconfirmedNode};
-use overlay::facts::Report;
-use overlay::model::{Node, NodeId};
-
-use crate::cluster_api::Examined;
+use overlay_api::model::{Node, NodeId};
+use overlay_api::{Diagnosis, UnconfirmedNode};
+use overlay_core::cluster::facts::Report;
+use overlayd_cluster::peers::Examined;
 
 /// The answers so far.
 #[derive(Default)]

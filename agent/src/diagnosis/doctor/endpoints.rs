@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
-use overlay::config::Config;
-use overlay::doctor::{Depth, EndpointObservation};
-use overlay::facts::Report;
-use overlay::model::{Attachment, HealthState};
+use overlay_api::model::{Attachment, HealthState};
+use overlay_core::cluster::facts::Report;
+use overlay_core::config::Config;
+use overlay_core::diagnosis::doctor::{Depth, EndpointObservation};
+use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::{netns, ports};
 
-use crate::kernel::netlink::Netlink;
-use crate::kernel::{netns, ports};
-use crate::state::AgentState;
+use crate::node::state::AgentState;
 
 /// How many namespaces are entered at a time.
 const MAX_CONCURRENT: usize = 8;

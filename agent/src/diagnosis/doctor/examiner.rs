@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::config::Config;
-use overlay::doctor::{Depth, History};
-use overlay::facts::Report;
-use overlay::model::{EndpointId, Name};
+use overlay_api::model::{EndpointId, Name};
+use overlay_core::cluster::facts::Report;
+use overlay_core::config::Config;
+use overlay_core::diagnosis::doctor::{Depth, History};
+use overlayd_cluster::peers::{Examine, ExamineRequest, Examined};
+use overlayd_kernel::bpf::{EchoClient, Observer};
+use overlayd_kernel::clock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
 use super::{endpoints, paths};
-use crate::clock;
-use crate::cluster_api::{Examine, ExamineRequest, Examined};
+use crate::datapath::reconciler::Audit;
 use crate::eventloop::Request;
-use crate::kernel::bpf::{EchoClient, Observer};
-use crate::reconciler::Audit;
-use crate::state::{AgentState, Examinations};
+use crate::node::state::{AgentState, Examinations};
 
 /// The time between two routine examinations.
 const INTERVAL: Duration = Duration::from_secs(15);

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::{FsFlags, statvfs};
-use overlay::config::Config;
-use overlay::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
-use overlay::facts::Report;
-use overlay::intent::Intent;
-use overlay::model::{Publish, PublishMode, Service};
-use overlay::names::ResolvConf;
+use overlay_api::model::{Publish, PublishMode, Service};
+use overlay_core::cluster::facts::Report;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::config::Config;
+use overlay_core::containers::names::ResolvConf;
+use overlay_core::diagnosis::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
+use overlayd_cluster::follower::Majority;
+use overlayd_cluster::peers::{PortInUse, ports_in_use};
+use overlayd_kernel::bpf::Observer;
 use tokio::time::Instant;
 
-use crate::cluster_api::{PortInUse, ports_in_use};
-use crate::intent_follower::Majority;
-use crate::kernel::bpf::Observer;
-use crate::state::{AgentState, MemberHandle};
-use crate::{docker, gateway};
+use crate::containers::gateway;
+use crate::node::state::{AgentState, MemberHandle};
 
 /// How often a routine asks the host's resolvers, while they answer.
 const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
@@ -54,7 +54,7 @@ impl Host {
             (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), lost_flows(&observer))
         });
         let (of_kernel, resolvers, docker) =
-            tokio::join!(of_kernel, self.resolvers(before, depth), docker::status());
+            tokio::join!(of_kernel, self.resolvers(before, depth), overlayd_docker::status());
         let (disk, conntrack, held_ports, lost) = of_kernel.unwrap_or_default();
         let lost_before = std::mem::replace(&mut self.lost_flows, lost);
         let not_member = || HostObservation {

@@ -1,4 +1,4 @@
-//! Observes this node for [`overlay::doctor`], which decides what is wrong.
+//! Observes this node for [`overlay_core::diagnosis::doctor`], which decides what is wrong.
 //!
 //! | module | does |
 //! |---|---|
@@ -18,15 +18,16 @@ pub mod without_agent;
 
 use std::collections::BTreeMap;
 
-use overlay::api::{Finding, PathRow};
-use overlay::doctor::{self, Examination};
-use overlay::facts::Report;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_api::{Finding, PathRow};
+use overlay_core::cluster::facts::Report;
+use overlay_core::diagnosis::doctor::{self, Examination};
 
 pub(crate) use self::answers::Answers;
 pub use self::examiner::{Examiner, Inbox, channel};
-use crate::clock;
-use crate::state::{AgentState, MemberHandle};
+use overlayd_kernel::clock;
+
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The faults of the whole cluster, as far as this node has heard of them. It asks nobody.
 pub fn findings(state: &AgentState) -> Vec<Finding> {

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay::doctor::{self, BURST, Depth, SAMPLE};
-use overlay::facts::{Path, Report, View};
-use overlay::model::{Node, NodeId};
-use overlay::reachability::{Liveness, SMALL_ECHO};
-use overlay::reconcile::links::Underlay;
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::facts::{Path, Report, View};
+use overlay_core::cluster::reachability::{Liveness, SMALL_ECHO};
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::diagnosis::doctor::{self, BURST, Depth, SAMPLE};
+use overlayd_kernel::bpf::{EchoClient, Probes};
+use overlayd_kernel::clock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use crate::clock;
-use crate::kernel::bpf::{EchoClient, Probes};
-use crate::state::{AgentState, MeasuredPath, MemberHandle};
+use crate::node::state::{AgentState, MeasuredPath, MemberHandle};
 
 /// How many echoes of full size show whether a path is still narrow.
 const FULL_SIZE_ECHOES: u32 = 5;

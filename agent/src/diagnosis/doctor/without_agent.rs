@@ -2,19 +2,19 @@
 //! `overlayd examine`. It changes nothing, neither here nor there.
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::address::{Addresses, Standing};
-use overlay::api::{Diagnosis, UnconfirmedNode};
-use overlay::config::Config;
-use overlay::doctor::diagnose_without_agent;
-use overlay::model::Node;
+use overlay_api::model::Node;
+use overlay_api::{Diagnosis, UnconfirmedNode};
+use overlay_core::cluster::address::{Addresses, Standing};
+use overlay_core::config::Config;
+use overlay_core::diagnosis::doctor::diagnose_without_agent;
+use overlayd_cluster::follower::{Home, stored_intent};
+use overlayd_cluster::identity::{Credentials, Identity};
+use overlayd_cluster::peers::{ExamineRequest, Peers};
+use overlayd_cluster::store::{Key, Store};
+use overlayd_kernel::clock;
 
 use super::Answers;
-use crate::clock;
-use crate::cluster_api::{ExamineRequest, Peers};
-use crate::identity::{Credentials, Identity};
-use crate::intent_follower::{Home, stored_intent};
-use crate::member::address::read_host;
-use crate::store::{Key, Store};
+use crate::node::member::address::read_host;
 
 /// Has all other nodes examine themselves, and returns what is wrong in the cluster.
 ///

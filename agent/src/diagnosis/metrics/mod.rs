@@ -6,8 +6,7 @@ mod reading;
 #[cfg(test)]
 mod tests;
 
-use overlay::api::{BackendState, Majority, PathRow, Severity};
-use overlay::traffic::Counts;
+use overlay_api::{BackendState, Counts, Majority, PathRow, Severity};
 
 use self::families::Families;
 pub(crate) use self::reading::{BackendReading, Managers, Reading, ServiceReading, SubnetReading};

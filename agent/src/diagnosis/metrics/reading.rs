@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use overlay::api::{BackendState, Finding, Majority, PathRow};
-use overlay::traffic::Counts;
-
-use crate::kernel::bpf::MapUsage;
+use overlay_api::{BackendState, Counts, Finding, Majority, PathRow};
+use overlayd_kernel::bpf::MapUsage;
 
 #[derive(Default)]
 pub(crate) struct Reading {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use overlay::api::{Finding, Place};
 use overlay_abi::map::DROPS_SIZE;
+use overlay_api::{Finding, Place};
+use overlayd_kernel::bpf::MapUsage;
 
 use super::*;
-use crate::gateway::counters;
-use crate::kernel::bpf::MapUsage;
+use crate::containers::gateway::counters;
 
-const MANUAL: &str = include_str!("../../../docs/monitoring.md");
+const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
 
 /// The reading of the manager `n5` in a cluster with `size` objects of each kind. All backends are its own.
 fn reading(size: usize) -> Reading {
@@ -97,8 +97,8 @@ fn the_manual_lists_all_metrics_and_nothing_uses_others() {
     let text = series(&reading(1)).join("\n");
     let names = metric_names(&text);
     assert_eq!(metric_names(MANUAL), names);
-    let alerts = include_str!("../../../packaging/monitoring/alerts.yml");
-    let grafana = include_str!("../../../packaging/monitoring/grafana.json");
+    let alerts = include_str!("../../../../packaging/monitoring/alerts.yml");
+    let grafana = include_str!("../../../../packaging/monitoring/grafana.json");
     for used in [alerts, grafana].map(metric_names) {
         assert!(used.is_subset(&names), "{:?}", used.difference(&names));
     }

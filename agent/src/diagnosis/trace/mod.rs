@@ -14,17 +14,17 @@ use std::sync::Arc;
 
 use axum::Router;
 use futures_util::{StreamExt as _, stream};
-use overlay::api::{ApiError, Trace, TraceQuery};
-use overlay::events::Roster;
-use overlay::model::NodeId;
-use overlay::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
+use overlay_api::model::NodeId;
+use overlay_api::{ApiError, Trace, TraceQuery};
+use overlay_core::diagnosis::events::Roster;
+use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
+use overlayd_cluster::peers::questions::MAX_CONCURRENT;
 
 use self::questions::{Collect, Inspect, LookUp, SendProbe, Watch};
-use crate::cluster_api::peers::MAX_CONCURRENT;
+use crate::datapath::events::Events;
+use crate::datapath::events::question::{Question, ask, route};
 use crate::error::not_member;
-use crate::events::Events;
-use crate::events::question::{Question, ask, route};
-use crate::state::{AgentState, MemberHandle};
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The routes on which this node takes part in the traces of others.
 pub(crate) fn routes(events: &Arc<Events>) -> Router {

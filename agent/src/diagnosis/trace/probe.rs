@@ -8,13 +8,13 @@ use anyhow::{Context as _, Result, bail};
 use etherparse::{IcmpEchoHeader, Icmpv4Header, Icmpv4Type, PacketBuilder};
 use hickory_proto::op::{Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use overlay::model::Protocol;
-use overlay::trace::{Lookup, Outcome, Probe, Sent};
+use overlay_api::model::Protocol;
+use overlay_core::diagnosis::trace::{Lookup, Outcome, Probe, Sent};
 use overlay_packet::{icmp, ip};
+use overlayd_kernel::clock;
 use socket2::{Domain, Socket, Type};
 
-use crate::clock;
-use crate::events::Events;
+use crate::datapath::events::Events;
 
 /// How long a sender waits. TCP repeats a lost SYN once in this time.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);

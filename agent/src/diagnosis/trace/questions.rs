@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::events::PacketEvent;
-use overlay::model::{Attachment, EndpointId};
-use overlay::trace::{FIRST_PROBE_PORT, Inspection, Lookup, Probe, Sent, Source, visible_to};
 use overlay_abi::gateway_port;
+use overlay_api::model::{Attachment, EndpointId};
+use overlay_core::diagnosis::events::PacketEvent;
+use overlay_core::diagnosis::trace::{FIRST_PROBE_PORT, Inspection, Lookup, Probe, Sent, Source, visible_to};
+use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::{docker_dns, netns, ports};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::probe;
-use crate::events::Events;
-use crate::events::question::{Asker, Question};
-use crate::kernel::netlink::Netlink;
-use crate::kernel::{docker_dns, netns, ports};
-use crate::state::AgentState;
+use crate::datapath::events::Events;
+use crate::datapath::events::question::{Asker, Question};
+use crate::node::state::AgentState;
 
 const SENDING: Option<&str> = Some("make other nodes or their containers send");
 /// The time for a question whose answer waits for packets.

@@ -3,21 +3,21 @@
 use std::net::IpAddr;
 
 use axum::extract::State;
-use overlay::api::{AddressQuery, ApiError, ErrorCode};
-use overlay::model::HostAddress;
+use overlay_api::model::HostAddress;
+use overlay_api::{AddressQuery, ApiError, ErrorCode};
+use overlayd_kernel::netlink::Netlink;
 
-use super::{ApiResult, Body, Context, Json, parse};
 use crate::error::internal;
-use crate::kernel::netlink::Netlink;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
 
 /// Returns the IP address of this node that an interface's name or an address stands for.
-pub(super) async fn find(State(context): State<Context>, body: Body) -> ApiResult<IpAddr> {
+pub(crate) async fn find(State(context): State<Context>, body: Body) -> ApiResult<IpAddr> {
     let AddressQuery { address, peer } = parse(&body)?;
     Ok(Json(resolve(&context, &address, peer).await?))
 }
 
 /// As [`resolve`], for a setting that may be missing.
-pub(super) async fn of_setting(
+pub(crate) async fn of_setting(
     context: &Context,
     address: Option<&HostAddress>,
     peer: Option<IpAddr>,

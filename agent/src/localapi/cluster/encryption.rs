@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use overlay::api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
-use overlay::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
-use overlay::model::{Level, NodeId, Tunnel};
-use overlay::tunnel::without_session;
+use overlay_api::model::{Level, NodeId, Tunnel};
+use overlay_api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
+use overlay_core::cluster::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
+use overlay_core::datapath::tunnel::without_session;
+use overlayd_cluster::peers::wait_until_applied;
+use overlayd_kernel::clock;
 
-use super::{ApiResult, Body, Context, Json, consistency, parse};
-use crate::clock;
-use crate::cluster_api::wait_until_applied;
-use crate::encryption::{announcement, keys};
+use crate::datapath::encryption::{announcement, keys};
 use crate::error::not_member;
-use crate::state::{MemberHandle, TunnelState};
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::node::state::{MemberHandle, TunnelState};
 
 /// How long a new key may take to reach this node's device.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the state of the cluster's encryption. During a change, all nodes are asked what they lack.
-pub(super) async fn progress(State(context): State<Context>) -> ApiResult<EncryptionProgress> {
+pub(crate) async fn progress(State(context): State<Context>) -> ApiResult<EncryptionProgress> {
     let member = context.member()?;
     let encryption = member.intent().encryption();
     let laggards = match encryption.step {
@@ -39,7 +39,7 @@ fn without_nodes(encryption: Encryption) -> EncryptionProgress {
 }
 
 /// Begins to turn encryption on or off. Nothing changes if a node answers that it cannot encrypt.
-pub(super) async fn change(State(context): State<Context>, body: Body) -> ApiResult<EncryptionProgress> {
+pub(crate) async fn change(State(context): State<Context>, body: Body) -> ApiResult<EncryptionProgress> {
     let EncryptionChange { on } = parse(&body)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
@@ -71,7 +71,7 @@ async fn check_hosts(context: &Context, member: &MemberHandle) -> Result<(), Api
 }
 
 /// Replaces this node's key for the tunnel, and returns what the other nodes know of its tunnel now.
-pub(super) async fn rotate_key(State(context): State<Context>) -> ApiResult<Tunnel> {
+pub(crate) async fn rotate_key(State(context): State<Context>) -> ApiResult<Tunnel> {
     let mut member = context.member()?;
     member.check_is_node()?;
     consistency::sync_replica(&member).await?;
@@ -88,7 +88,7 @@ pub(super) async fn rotate_key(State(context): State<Context>) -> ApiResult<Tunn
 }
 
 /// The tunnel of the node `me`, for `status`.
-pub(super) fn status(intent: &Intent, me: NodeId, tunnel: &TunnelState) -> TunnelStatus {
+pub(crate) fn status(intent: &Intent, me: NodeId, tunnel: &TunnelState) -> TunnelStatus {
     TunnelStatus {
         device: tunnel.device.name.clone(),
         in_user_space: tunnel.device.in_user_space,

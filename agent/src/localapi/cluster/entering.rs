@@ -2,21 +2,22 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use overlay::address::Addresses;
-use overlay::api::{ApiError, ErrorCode};
-use overlay::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+use overlay_api::{ApiError, ErrorCode};
+use overlay_core::cluster::address::Addresses;
+use overlayd_cluster::gossip::Signer;
+use overlayd_cluster::managers::delete_membership;
+use overlayd_cluster::store::Key;
+use overlayd_kernel::netlink::Netlink;
 
-use super::{Context, addresses};
+use super::addresses;
 use crate::error::internal;
 use crate::eventloop::Request;
-use crate::gossip::Signer;
-use crate::kernel::netlink::Netlink;
-use crate::managers::delete_membership;
-use crate::member::description::describe_node;
-use crate::store::Key;
+use crate::localapi::Context;
+use crate::node::member::description::describe_node;
 
 /// Starts the stored membership, or deletes it if it cannot start. A manager has opened its log afterwards.
-pub(super) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
+pub(crate) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) -> Result<(), ApiError> {
     let Err(error) = context.ask(|reply| Request::Join(seeds, reply)).await else {
         context.member()?.role.started().await;
         return Ok(());
@@ -27,7 +28,7 @@ pub(super) async fn start_membership(context: &Context, seeds: Vec<SocketAddr>) 
 }
 
 /// Chooses the address to advertise: the requested one, the configured one, or the source address of packets to `peer`.
-pub(super) async fn choose_addresses(
+pub(crate) async fn choose_addresses(
     context: &Context,
     (requested, listen): (Option<IpAddr>, Option<IpAddr>),
     peer: Option<IpAddr>,
@@ -64,7 +65,7 @@ pub(super) async fn choose_addresses(
 }
 
 /// Stores the address to listen on, if it is another one. Returns the advertised one.
-pub(super) fn store_listen_addr(context: &Context, addresses: Addresses) -> Result<IpAddr, ApiError> {
+pub(crate) fn store_listen_addr(context: &Context, addresses: Addresses) -> Result<IpAddr, ApiError> {
     if addresses.listen == addresses.advertised {
         context.store.remove(Key::ListenAddr)?;
     } else {
@@ -73,7 +74,7 @@ pub(super) fn store_listen_addr(context: &Context, addresses: Addresses) -> Resu
     Ok(addresses.advertised)
 }
 
-pub(super) async fn describe_this_node(
+pub(crate) async fn describe_this_node(
     context: &Context,
     id: NodeId,
     addr: IpAddr,

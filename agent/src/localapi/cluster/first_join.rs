@@ -8,16 +8,17 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use overlay::api::{ApiError, ClusterJoin, ErrorCode};
-use overlay::model::ManagerAddress;
+use overlay_api::model::ManagerAddress;
+use overlay_api::{ApiError, ClusterJoin, ErrorCode};
+use overlayd_cluster::identity::{Token, TokenError};
+use overlayd_cluster::store::Key;
+use overlayd_kernel::netlink::Netlink;
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use super::{Context, addresses, cluster};
+use super::{addresses, membership};
 use crate::error::internal;
-use crate::identity::{Token, TokenError};
-use crate::kernel::netlink::Netlink;
-use crate::store::Key;
+use crate::localapi::Context;
 
 /// The pause after the first failure. It doubles up to the maximum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_TOKEN_FILE: u64 = 4096;
 
 /// Runs until this node is a member of a cluster, in whichever way, and records that.
-pub(super) async fn run(context: Context) {
+pub(crate) async fn run(context: Context) {
     match context.store.get::<bool>(Key::WasMember) {
         Ok(None) => {}
         Ok(Some(_)) => return explain_leave(&context),
@@ -51,7 +52,7 @@ pub(super) async fn run(context: Context) {
 }
 
 /// What `status` says while the node is in no cluster.
-pub(super) fn waiting_for(context: &Context) -> String {
+pub(crate) fn waiting_for(context: &Context) -> String {
     let progress = context.first_join.borrow();
     format!(
         "a cluster: {}",
@@ -128,7 +129,7 @@ impl Attempt {
         let route = Netlink::open().map_err(internal)?.source_towards(peer).await;
         route.map_err(|error| ApiError::new(ErrorCode::Unavailable, format!("{error:#}")))?;
         let request = ClusterJoin { token: token.to_string(), manager, advertise_addr, listen_addr };
-        match cluster::join_with(context, request).await {
+        match membership::join_with(context, request).await {
             Ok(joined) => {
                 info!(%manager, role = %joined.role, "joined the cluster");
                 Ok(())

@@ -4,18 +4,18 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::extract::State;
-use overlay::api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
-use overlay::intent::{Command, Intent, Secrets};
-use overlay::model::Role;
+use overlay_api::model::Role;
+use overlay_api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
+use overlay_core::cluster::intent::{Command, Intent, Secrets};
+use overlayd_cluster::identity::{Authority, Secret, Token, TokenError};
+use overlayd_cluster::managers::{self, RaftRequestError};
 
-use super::{ApiResult, Body, Context, Json, parse};
 use crate::error::internal;
-use crate::identity::{Authority, Secret, Token, TokenError};
-use crate::managers::{self, RaftRequestError};
-use crate::state::MemberHandle;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::state::MemberHandle;
 
 /// Returns or replaces a join token. Only a manager can.
-pub(super) async fn join_token(State(context): State<Context>, body: Body) -> ApiResult<JoinToken> {
+pub(crate) async fn join_token(State(context): State<Context>, body: Body) -> ApiResult<JoinToken> {
     let JoinTokenQuery { role, rotate } = parse(&body)?;
     let member = context.member()?;
     // A node that cannot read the secrets must not rotate them either.
@@ -28,7 +28,7 @@ pub(super) async fn join_token(State(context): State<Context>, body: Body) -> Ap
 }
 
 /// Returns the current token.
-pub(super) async fn token(
+pub(crate) async fn token(
     context: &Context,
     member: &MemberHandle,
     role: Role,
@@ -53,7 +53,7 @@ fn own_addr(intent: &Intent, context: &Context, member: &MemberHandle) -> Result
 }
 
 /// Returns a backup of the managers' state, with its secrets. Only a manager can.
-pub(super) async fn backup(State(context): State<Context>) -> ApiResult<Backup> {
+pub(crate) async fn backup(State(context): State<Context>) -> ApiResult<Backup> {
     let member = context.member()?;
     secrets(&member).await?;
     // A manager that cannot reach a majority backs up its own state, because that may be all that is left.

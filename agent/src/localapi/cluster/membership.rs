@@ -4,29 +4,30 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::extract::State;
-use overlay::address::Standing;
-use overlay::api::{
+use overlay_api::model::{Nat, Node, NodeId, Role, Tunnel};
+use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ErrorCode,
 };
-use overlay::intent::{Cluster, Command, EncryptionError, IntentError};
-use overlay::model::{Nat, Node, NodeId, Role, Tunnel};
+use overlay_core::cluster::address::Standing;
+use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
+use overlayd_cluster::follower::{self, JoinError, ProposeError};
+use overlayd_cluster::managers::init_cluster;
+use overlayd_cluster::peers::Exclusion;
 
 use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
-use super::{ApiResult, Body, Context, Json, parse, recovery};
-use crate::cluster_api::Exclusion;
-use crate::encryption::first_tunnel;
+use super::recovery;
+use crate::datapath::encryption::first_tunnel;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
-use crate::intent_follower::{self, JoinError, ProposeError};
-use crate::managers::init_cluster;
-use crate::state::MemberHandle;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::state::MemberHandle;
 
 /// The time that `join` waits for the first facts from gossip.
 const GOSSIP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates a cluster with this node as its first manager, or recovers one that has lost its majority.
-pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
+pub(crate) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterInit = parse(&body)?;
     if request.force_new_cluster {
         return recovery::force_new_cluster(&context).await;
@@ -59,12 +60,12 @@ fn not_for_members(member: &MemberHandle) -> ApiError {
 }
 
 /// Joins this node to a cluster.
-pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
+pub(crate) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
     let request: ClusterJoin = parse(&body)?;
     Ok(Json(join_with(&context, request).await?))
 }
 
-pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
+pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
     let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
         return Err(not_for_members(&member));
@@ -75,7 +76,7 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
             .await?;
     let addr = store_listen_addr(context, addresses)?;
     let node = describe_this_node(context, NodeId::default(), addr, false).await?;
-    let joined = match intent_follower::join(&token, request.manager, node.clone()).await {
+    let joined = match follower::join(&token, request.manager, node.clone()).await {
         Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
             let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
                 error: format!("the cluster encrypts, but {}", error.error),
@@ -83,12 +84,8 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
             })?;
             // Whoever names the address to listen on knows how the node is reached.
             let nat = request.listen_addr.is_none().then(Nat::default);
-            intent_follower::join(
-                &token,
-                request.manager,
-                Node { tunnel: Some(Tunnel { nat, ..tunnel }), ..node },
-            )
-            .await?
+            follower::join(&token, request.manager, Node { tunnel: Some(Tunnel { nat, ..tunnel }), ..node })
+                .await?
         }
         joined => joined?,
     };
@@ -104,7 +101,7 @@ pub(super) async fn join_with(context: &Context, request: ClusterJoin) -> Result
 }
 
 /// Removes this node from its cluster.
-pub(super) async fn leave(State(context): State<Context>, body: Body) -> ApiResult<ClusterLeft> {
+pub(crate) async fn leave(State(context): State<Context>, body: Body) -> ApiResult<ClusterLeft> {
     let ClusterLeave { force } = parse(&body)?;
     let member = context.member()?;
     let node = member.node;

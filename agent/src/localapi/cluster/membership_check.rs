@@ -3,21 +3,22 @@
 use std::net::IpAddr;
 
 use axum::extract::State;
-use overlay::api::{
+use overlay_api::model::{Node, Role};
+use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, Difference, ErrorCode,
 };
-use overlay::intent::{EncryptionError, IntentError};
-use overlay::manifest::differs;
-use overlay::model::{Node, Role};
+use overlay_core::cluster::intent::{EncryptionError, IntentError};
+use overlay_core::services::manifest::differs;
+use overlayd_cluster::identity::Token;
+use overlayd_cluster::store::Key;
 
-use super::{ApiResult, Body, Context, Json, managers, parse};
+use super::managers;
 use crate::error::not_member;
-use crate::identity::Token;
-use crate::state::MemberHandle;
-use crate::store::Key;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::state::MemberHandle;
 
 /// Succeeds if this request for `POST /v1/cluster/init` is fulfilled already. Changes nothing.
-pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
+pub(crate) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterInit = parse(&body)?;
     let member = context.member()?;
     let node = this_node(&member)?;
@@ -45,7 +46,7 @@ pub(super) async fn init(State(context): State<Context>, body: Body) -> ApiResul
 /// Succeeds if this request for `POST /v1/cluster/join` is fulfilled already. Changes nothing.
 ///
 /// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
-pub(super) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
+pub(crate) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
     let request: ClusterJoin = parse(&body)?;
     let token: Token = request.token.parse()?;
     let member = context.member()?;

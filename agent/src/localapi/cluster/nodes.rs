@@ -5,29 +5,30 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Path, State};
-use overlay::api::{
+use overlay_api::model::{Node, NodeId, Role, Seconds};
+use overlay_api::{
     ApiError, ErrorCode, Finding, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow,
     NodeStatus, NodeUpdate, ShutdownPrepared,
 };
-use overlay::intent::{Command, Intent, IntentError, NodeChange};
-use overlay::model::{Node, NodeId, Role, Seconds};
+use overlay_core::cluster::intent::{Command, Intent, IntentError, NodeChange};
+use overlayd_cluster::gossip::Snapshot;
+use overlayd_cluster::peers::RaftGroupStatus;
+use overlayd_kernel::clock;
 use tokio::time::{sleep, timeout};
 
-use super::consistency::RaftStatus;
-use super::services::version_after;
-use super::{ApiResult, Body, Context, Json, consistency, parse};
-use crate::cluster_api::RaftGroupStatus;
+use crate::diagnosis::doctor;
 use crate::eventloop::Request;
-use crate::gossip::Snapshot;
-use crate::state::{AgentState, LocalState, MemberHandle};
-use crate::{clock, doctor};
+use crate::localapi::consistency::{self, RaftStatus};
+use crate::localapi::services::manage::version_after;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::state::{AgentState, LocalState, MemberHandle};
 
 /// The time that a node gets to become a manager or a worker, and the interval at which its role is checked.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Lists the nodes.
-pub(super) async fn list(
+pub(crate) async fn list(
     State(context): State<Context>,
     Extension(RaftStatus(raft_status)): Extension<RaftStatus>,
 ) -> ApiResult<Vec<NodeRow>> {
@@ -39,7 +40,7 @@ pub(super) async fn list(
 }
 
 /// Returns a node.
-pub(super) async fn inspect(
+pub(crate) async fn inspect(
     State(context): State<Context>,
     Extension(RaftStatus(raft_status)): Extension<RaftStatus>,
     Path(reference): Path<String>,
@@ -59,7 +60,7 @@ pub(super) async fn inspect(
 }
 
 /// Changes the availability or the labels of a node.
-pub(super) async fn update(
+pub(crate) async fn update(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,
@@ -76,7 +77,7 @@ pub(super) async fn update(
 }
 
 /// Drains this node, because its host shuts down.
-pub(super) async fn prepare_shutdown(State(context): State<Context>) -> ApiResult<ShutdownPrepared> {
+pub(crate) async fn prepare_shutdown(State(context): State<Context>) -> ApiResult<ShutdownPrepared> {
     context.ask(Request::PrepareShutdown).await?;
     let state = context.state();
     let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
@@ -85,7 +86,7 @@ pub(super) async fn prepare_shutdown(State(context): State<Context>) -> ApiResul
 }
 
 /// Promotes or demotes a node.
-pub(super) async fn set_role(
+pub(crate) async fn set_role(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,
@@ -121,7 +122,7 @@ async fn wait_for_role(member: &MemberHandle, node: NodeId, manager: bool) -> Re
 }
 
 /// Removes a node from the cluster.
-pub(super) async fn remove(
+pub(crate) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,

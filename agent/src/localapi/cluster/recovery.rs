@@ -3,22 +3,23 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use overlay::api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
-use overlay::intent::Intent;
-use overlay::model::{Node, NodeId, Role};
+use overlay_api::model::{Node, NodeId, Role};
+use overlay_api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
+use overlay_core::cluster::intent::Intent;
+use overlayd_cluster::managers::{Inquiry, Restoration, force_new_cluster_with};
+use overlayd_kernel::netlink::Netlink;
 
 use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
-use super::{ApiResult, Body, Context, Json, managers, parse};
+use super::managers;
 use crate::error::{already_member, internal};
-use crate::kernel::netlink::Netlink;
-use crate::managers::{Inquiry, Restoration, force_new_cluster_with};
-use crate::state::MemberHandle;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::state::MemberHandle;
 
 /// The time that a recovery waits for the manager role to start.
 const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Restores a cluster from a backup, with this node as its only manager.
-pub(super) async fn restore(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
+pub(crate) async fn restore(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
     let request: ClusterRestore = parse(&body)?;
     let _entering = context.entering.lock().await;
     Ok(Json(match context.member() {
@@ -36,7 +37,7 @@ async fn restore_on_new_node(
     let node = describe_this_node(context, id, addresses.advertised, true).await?;
     let restoration = Restoration::new(&request.backup, node.clone())?;
     if restoration.intent().encryption().needs_tunnel() {
-        crate::encryption::check_host(&context.config).await?;
+        crate::datapath::encryption::check_host(&context.config).await?;
     }
     let inquiry = Inquiry::hold(restoration.identity(), &node, restoration.intent(), None).await?;
     let orphans =
@@ -104,7 +105,7 @@ async fn restore_on_member(
     Ok(ClusterInitialized { node: node.id, join_token, manager: node.api_addr(), recovery: Some(report) })
 }
 
-pub(super) async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
+pub(crate) async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
     let member = context.member()?;
     member.check_is_node()?;
     let intent = member.intent();

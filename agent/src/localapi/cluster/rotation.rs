@@ -2,17 +2,17 @@
 //! shows the progress.
 
 use axum::extract::State;
-use overlay::api::{ApiError, Rotation};
-use overlay::intent::{Cluster, Command, Intent};
+use overlay_api::{ApiError, Rotation};
+use overlay_core::cluster::intent::{Cluster, Command, Intent};
+use overlayd_cluster::identity::{Authority, CaDigest, IdentityError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::{ApiResult, Context, Json};
 use crate::error::not_member;
-use crate::identity::{Authority, CaDigest, IdentityError};
+use crate::localapi::{ApiResult, Context, Json};
 
 /// Returns the progress of the CA's rotation.
-pub(super) async fn ca(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn ca(State(context): State<Context>) -> ApiResult<Rotation> {
     let member = context.member()?;
     let intent = member.intent();
     let cluster = intent.cluster.as_ref().ok_or_else(not_member)?;
@@ -37,7 +37,7 @@ fn digest(cert: &str) -> Result<String, IdentityError> {
 }
 
 /// Starts a rotation of the CA.
-pub(super) async fn rotate_ca(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn rotate_ca(State(context): State<Context>) -> ApiResult<Rotation> {
     let member = context.member()?;
     let intent = member.intent();
     let cluster = intent.cluster.as_ref().ok_or_else(not_member)?;
@@ -48,12 +48,12 @@ pub(super) async fn rotate_ca(State(context): State<Context>) -> ApiResult<Rotat
 }
 
 /// Returns the progress of the gossip key's rotation.
-pub(super) async fn key(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn key(State(context): State<Context>) -> ApiResult<Rotation> {
     Ok(Json(key_rotation(&context.member()?.intent())?))
 }
 
 /// Starts a rotation of the gossip key.
-pub(super) async fn rotate_key(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn rotate_key(State(context): State<Context>) -> ApiResult<Rotation> {
     let member = context.member()?;
     member.log.propose(Command::RequestGossipKeyRotation).await?;
     Ok(Json(key_rotation(&member.intent())?))

@@ -3,24 +3,24 @@
 use std::time::Duration;
 
 use axum::extract::State;
-use overlay::api::{ApiError, ClusterAddressSet, ClusterSetAddress, ErrorCode};
-use overlay::intent::{Command, State as ManagersState, apply};
-use overlay::model::Node;
+use overlay_api::model::Node;
+use overlay_api::{ApiError, ClusterAddressSet, ClusterSetAddress, ErrorCode};
+use overlay_core::cluster::intent::{Command, State as ManagersState, apply};
+use overlayd_cluster::follower::Home;
+use overlayd_cluster::managers::Recall;
+use overlayd_kernel::netlink::Netlink;
 use tokio::time::timeout;
 
 use super::entering::choose_addresses;
-use super::{ApiResult, Body, Context, Json, parse};
 use crate::error::internal;
-use crate::intent_follower::Home;
-use crate::kernel::netlink::Netlink;
-use crate::managers::Recall;
-use crate::member::address::find_original;
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::member::address::find_original;
 
 /// How long the command waits for the managers to accept the address. That may take an election.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Gives this node another address.
-pub(super) async fn set(State(context): State<Context>, body: Body) -> ApiResult<ClusterAddressSet> {
+pub(crate) async fn set(State(context): State<Context>, body: Body) -> ApiResult<ClusterAddressSet> {
     let ClusterSetAddress { advertise_addr, listen_addr, manager } = parse(&body)?;
     let member = context.member()?;
     let (me, intent, state) = (member.node, member.intent(), member.address.borrow().clone());
@@ -43,7 +43,8 @@ pub(super) async fn set(State(context): State<Context>, body: Body) -> ApiResult
     let places: Vec<_> =
         [known.addr, state.addresses.advertised].into_iter().filter(|it| !is_here(it)).collect();
     if let Some(original) = find_original(&context.identity(&intent)?, &intent, places).await
-        && let Some((cause, hint)) = overlay::address::Standing::Clone(original).explain(addresses.listen)
+        && let Some((cause, hint)) =
+            overlay_core::cluster::address::Standing::Clone(original).explain(addresses.listen)
     {
         return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint).into());
     }

@@ -1,14 +1,14 @@
 //! Changes the settings of the whole cluster.
 
 use axum::extract::State;
-use overlay::api::{ClusterSettings, ClusterUpdate};
-use overlay::intent::Command;
-use overlay::model::PortRange;
+use overlay_api::model::PortRange;
+use overlay_api::{ClusterSettings, ClusterUpdate};
+use overlay_core::cluster::intent::Command;
 
-use super::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
 
 /// Changes settings of the cluster, and returns all of them.
-pub(super) async fn update(State(context): State<Context>, body: Body) -> ApiResult<ClusterSettings> {
+pub(crate) async fn update(State(context): State<Context>, body: Body) -> ApiResult<ClusterSettings> {
     let ClusterUpdate { worker_ports } = parse(&body)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;

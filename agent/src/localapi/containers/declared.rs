@@ -1,17 +1,18 @@
-//! Provides the services that the labels of containers declare. [`overlay::declared`] decides, and this module proposes.
+//! Provides the services that the labels of containers declare. [`overlay_core::services::declared`] decides, and this module proposes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay::api::{ApiError, EndpointUpdate, ErrorCode};
-use overlay::declared::{self, Members, Plan};
-use overlay::intent::{Command, ServiceChange};
-use overlay::model::{Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId};
+use overlay_api::model::{Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId};
+use overlay_api::{ApiError, EndpointUpdate, ErrorCode};
+use overlay_core::cluster::intent::{Command, ServiceChange};
+use overlay_core::services::declared::{self, Members, Plan};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::{Context, consistency, ports};
-use crate::state::MemberHandle;
+use super::ports;
+use crate::localapi::{Context, consistency};
+use crate::node::state::MemberHandle;
 
 /// The time within which this node learns that a container has started or stopped on another one.
 const SPREAD_TIME: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Makes sure that the service exists as declared. Returns its name if it is in the network of the new endpoint: an operator's
 /// service may lack some networks of the container.
-pub(super) async fn provide(
+pub(crate) async fn provide(
     context: &Context,
     member: &MemberHandle,
     declaration: &ServiceDeclaration,
@@ -52,7 +53,7 @@ pub(super) async fn provide(
 }
 
 /// As [`provide`], if a change brings a declaration that an endpoint did not have when it was attached.
-pub(super) async fn provide_late(
+pub(crate) async fn provide_late(
     context: &Context,
     member: &MemberHandle,
     endpoint: &Endpoint,
@@ -68,7 +69,7 @@ pub(super) async fn provide_late(
 }
 
 /// Frees these ports for the service `taker`, where no container declares them any more.
-pub(super) async fn release(
+pub(crate) async fn release(
     context: &Context,
     member: &MemberHandle,
     ports: &[Publish],
@@ -78,7 +79,7 @@ pub(super) async fn release(
 }
 
 /// Completes an operator's change, so that ports which the containers have given up do not open again.
-pub(super) fn drop_closed_ports(
+pub(crate) fn drop_closed_ports(
     context: &Context,
     member: &MemberHandle,
     service: &Service,

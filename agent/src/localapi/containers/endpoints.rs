@@ -4,23 +4,23 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
-use overlay::api::{
+use overlay_api::model::{Attachment, Endpoint, NetnsRef, NodeId};
+use overlay_api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
 };
-use overlay::attach::{self, Random};
-use overlay::intent::{Command, IntentError, Reply};
-use overlay::model::{Attachment, Endpoint, NetnsRef, NodeId};
+use overlay_core::cluster::intent::{Command, IntentError, Reply};
+use overlay_core::containers::attach::{self, Random};
+use overlayd_kernel::netlink::Netlink;
+use overlayd_kernel::{host_access, netns};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
 
-use super::{ApiResult, Body, Context, Json, consistency, declared, parse, ports};
-use crate::docker;
+use super::{declared, ports};
 use crate::error::{internal, not_local};
 use crate::eventloop::{AttachOutcome, AttachRequest, Request};
-use crate::kernel::netlink::Netlink;
-use crate::kernel::{host_access, netns};
-use crate::resolv_conf;
-use crate::state::{AgentState, MemberHandle};
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::node::resolv_conf;
+use crate::node::state::{AgentState, MemberHandle};
 
 /// The lock that allows a request to ask for grants. One request has it at a time.
 type GrantLock<'a> = MutexGuard<'a, Option<(Instant, ApiError)>>;
@@ -36,14 +36,14 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Lists the endpoints of all nodes.
-pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
+pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
     let member = context.member()?;
     Ok(Json(rows(&context, &member)))
 }
 
 /// Lists the endpoints on this node, including those that requests before this one have just attached. There are none if
 /// the node is in no cluster.
-pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
+pub(crate) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
     context.ask(Request::Refresh).await?;
     let state = context.state();
     let Some(member) = &state.member else { return Ok(Json(Vec::new())) };
@@ -53,10 +53,10 @@ pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<
 }
 
 /// Attaches a network namespace of this node to a network.
-pub(super) async fn attach(State(context): State<Context>, body: Body) -> ApiResult<EndpointRow> {
+pub(crate) async fn attach(State(context): State<Context>, body: Body) -> ApiResult<EndpointRow> {
     let mut request: EndpointAttach = parse(&body)?;
     let member = context.member()?;
-    docker::attached::complete(&mut request).await?;
+    overlayd_docker::attached::complete(&mut request).await?;
     // The node may have got a label just now. A reservation is checked later.
     let network = consistency::find_local_first(&member, |intent| {
         let network = intent.network(&request.network)?;
@@ -124,7 +124,7 @@ async fn check_service(member: &MemberHandle, reference: &str) -> Result<(), Api
 }
 
 /// Returns an endpoint of any node.
-pub(super) async fn inspect(
+pub(crate) async fn inspect(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<EndpointRow> {
@@ -134,7 +134,7 @@ pub(super) async fn inspect(
 }
 
 /// Returns the interface of an endpoint of this node, as the kernel has it.
-pub(super) async fn interface(
+pub(crate) async fn interface(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<EndpointInterface> {
@@ -148,7 +148,7 @@ pub(super) async fn interface(
 }
 
 /// Changes an endpoint of this node.
-pub(super) async fn update(
+pub(crate) async fn update(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,
@@ -171,7 +171,7 @@ pub(super) async fn update(
 }
 
 /// Detaches an endpoint of this node.
-pub(super) async fn detach(
+pub(crate) async fn detach(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<EndpointRow> {
@@ -189,7 +189,7 @@ pub(super) async fn detach(
 }
 
 /// Returns a row for every known endpoint, sorted by network and name.
-pub(super) fn rows(context: &Context, member: &MemberHandle) -> Vec<EndpointRow> {
+pub(crate) fn rows(context: &Context, member: &MemberHandle) -> Vec<EndpointRow> {
     let state = context.state();
     let local = state.attachments.values().chain(state.missing.values());
     let local = local.map(|attachment| (member.node, attachment.endpoint.clone()));
@@ -204,7 +204,7 @@ pub(super) fn rows(context: &Context, member: &MemberHandle) -> Vec<EndpointRow>
     rows
 }
 
-pub(super) fn resolve(
+pub(crate) fn resolve(
     state: &AgentState,
     member: &MemberHandle,
     reference: &str,
@@ -228,7 +228,7 @@ fn row_of(
     row(context, member, member.node, attachment.endpoint.clone())
 }
 
-pub(super) fn row(
+pub(crate) fn row(
     context: &Context,
     member: &MemberHandle,
     node: NodeId,

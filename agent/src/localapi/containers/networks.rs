@@ -1,34 +1,34 @@
 //! Lists, creates and removes networks. Networks are intent, so every change is proposed to the managers.
 
 use axum::extract::{Path, State};
-use overlay::api::former::{NetworkBody, NetworkCreateBody};
-use overlay::api::{ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService};
-use overlay::intent::{Command, CreateNetwork, Intent, Reply};
-use overlay::model::{Network, NetworkId, Node};
-use overlay::reconcile::desired;
-use overlay::removal::{self, Keep, Need};
+use overlay_api::former::{NetworkBody, NetworkCreateBody};
+use overlay_api::model::{Network, NetworkId, Node};
+use overlay_api::{ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService};
+use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, Reply};
+use overlay_core::containers::removal::{self, Keep, Need};
+use overlay_core::datapath::reconcile::desired;
+use overlayd_cluster::peers::NeedRequest;
 
-use super::{ApiResult, Body, Context, Json, consistency, parse};
-use crate::cluster_api::NeedRequest;
+use crate::containers::network_users;
 use crate::error::internal;
-use crate::needs;
-use crate::state::MemberHandle;
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::node::state::MemberHandle;
 
 /// Lists the networks.
-pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
+pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
     let mut networks: Vec<_> = context.member()?.intent().networks.values().cloned().collect();
     networks.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Json(networks.into_iter().map(NetworkBody::from).collect()))
 }
 
 /// Lists the networks that this node knows, without a question to the managers. There are none if the node is in no cluster.
-pub(super) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
+pub(crate) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
     let networks = context.state().member.as_ref().map(|member| member.intent().networks.clone());
     Ok(Json(networks.unwrap_or_default().into_values().map(NetworkBody::from).collect()))
 }
 
 /// Creates a network.
-pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<NetworkBody> {
+pub(crate) async fn create(State(context): State<Context>, body: Body) -> ApiResult<NetworkBody> {
     let request: NetworkCreateBody = parse(&body)?;
     let request = NetworkCreate::try_from(request)?;
     let member = context.member()?;
@@ -48,7 +48,7 @@ pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiRes
 }
 
 /// Returns a network with its endpoints and services.
-pub(super) async fn inspect(
+pub(crate) async fn inspect(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<NetworkDetail> {
@@ -63,7 +63,7 @@ pub(super) async fn inspect(
 }
 
 /// Removes a network.
-pub(super) async fn remove(
+pub(crate) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<NetworkBody> {
@@ -71,7 +71,7 @@ pub(super) async fn remove(
 }
 
 /// Removes a network, but only if every node says that it has no use for it.
-pub(super) async fn remove_unused(
+pub(crate) async fn remove_unused(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<NetworkBody> {
@@ -96,7 +96,7 @@ async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> ApiRes
 }
 
 /// Checks that a network has no endpoints, and that no node needs it.
-pub(super) async fn check_unused(
+pub(crate) async fn check_unused(
     keep: Keep,
     context: &Context,
     member: &MemberHandle,
@@ -120,7 +120,7 @@ async fn needs_of_nodes(
     let others = intent.nodes.values().filter(|node| node.id != member.node).cloned();
     let (asked, down): (Vec<Node>, Vec<Node>) = others.partition(|node| snapshot.alive.contains(&node.id));
     let (own, answers) = tokio::join!(
-        needs::of_this_node(context.store.clone(), request.clone()),
+        network_users::of_this_node(context.store.clone(), request.clone()),
         member.peers.need(asked, &request)
     );
     let down = down.into_iter().map(|node| (node, Err("it is down".to_owned())));

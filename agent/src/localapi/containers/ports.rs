@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use overlay::api::{ApiError, EndpointAttach, ErrorCode};
-use overlay::model::{Node, NodeId, Publish, PublishMode};
+use overlay_api::model::{Node, NodeId, Publish, PublishMode};
+use overlay_api::{ApiError, EndpointAttach, ErrorCode};
+use overlayd_cluster::peers::{PortInUse, ports_in_use};
 
-use crate::cluster_api::{PortInUse, ports_in_use};
 use crate::error::internal;
-use crate::state::MemberHandle;
+use crate::node::state::MemberHandle;
 
 /// The programs of Podman. It keeps sockets on the ports of its containers, so that nobody else takes them.
 const PODMAN: [&str; 3] = ["(podman)", "(conmon)", "(netavark)"];
@@ -17,7 +17,7 @@ const OF_PODMAN: [&str; 2] = ["podman.container", "cni.container"];
 
 /// Refuses ingress ports that a process uses on a live node. Returns a warning for each node that could not be asked.
 /// Ports in host mode are checked later, when a backend is attached.
-pub(super) async fn check_ingress_ports(
+pub(crate) async fn check_ingress_ports(
     member: &MemberHandle,
     publish: &[Publish],
 ) -> Result<Vec<String>, ApiError> {
@@ -55,7 +55,7 @@ pub(super) async fn check_ingress_ports(
 }
 
 /// Refuses a backend on this node if a process already uses one of these ports that is published in host mode.
-pub(super) async fn check_host_ports(member: &MemberHandle, publish: &[Publish]) -> Result<(), ApiError> {
+pub(crate) async fn check_host_ports(member: &MemberHandle, publish: &[Publish]) -> Result<(), ApiError> {
     let ports = ports(publish, PublishMode::Host);
     match used_on_this_node(ports).await?.first() {
         Some(held) => Err(port_in_use(held, &member.intent().hostname(member.node))),
@@ -64,7 +64,7 @@ pub(super) async fn check_host_ports(member: &MemberHandle, publish: &[Publish])
 }
 
 /// Refuses an endpoint if a process already uses one of the ports that shall lead to the endpoint.
-pub(super) async fn check_ports_of_endpoint(
+pub(crate) async fn check_ports_of_endpoint(
     member: &MemberHandle,
     request: &EndpointAttach,
 ) -> Result<(), ApiError> {

@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime};
 use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
-use overlay::api::{ApiError, Capture, ErrorCode};
-use overlay::model::Attachment;
+use overlay_api::model::Attachment;
+use overlay_api::{ApiError, Capture, ErrorCode};
+use overlayd_kernel::capture::{PacketSocket, Received};
 use pcap_file::DataLink;
 use pcap_file::pcapng::PcapNgWriter;
 use pcap_file::pcapng::blocks::enhanced_packet::EnhancedPacketBlock;
@@ -17,9 +18,9 @@ use rustix::process::setpriority_process;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::{info, warn};
 
-use super::{Body, Context, ErrorResponse, endpoints, parse};
 use crate::error::internal;
-use crate::kernel::capture::{PacketSocket, Received};
+use crate::localapi::containers::endpoints;
+use crate::localapi::{Body, Context, ErrorResponse, parse};
 
 /// How many captures a node runs at once. Each has a thread, and a queue in the kernel.
 const MAX_CAPTURES: usize = 8;
@@ -39,7 +40,7 @@ type PcapngResult = Result<Response, ErrorResponse>;
 ///
 /// Packets that the client does not read in time are left out. Statistics blocks count them in `isb_osdrop`, and come at
 /// least every second. If the endpoint's interface goes, the stream ends with one that has `isb_endtime`.
-pub(super) async fn stream(
+pub(crate) async fn stream(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,

@@ -1,17 +1,17 @@
 //! Has all nodes examine themselves, and makes findings of their reports.
 
 use axum::extract::State;
-use overlay::api::{ApiError, Diagnosis, DoctorRequest, ErrorCode};
-use overlay::doctor::of_lone_host;
+use overlay_api::{ApiError, Diagnosis, DoctorRequest, ErrorCode};
+use overlay_core::diagnosis::doctor::of_lone_host;
+use overlayd_cluster::peers::ExamineRequest;
+use overlayd_kernel::clock;
 
-use super::{ApiResult, Body, Context, Json, parse};
-use crate::clock;
-use crate::cluster_api::ExamineRequest;
-use crate::doctor::{self, Answers};
-use crate::member::description::hostname;
+use crate::diagnosis::doctor::{self, Answers};
+use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::node::member::description::hostname;
 
 /// Has all nodes examine themselves, and returns what is wrong in the cluster.
-pub(super) async fn examine(State(context): State<Context>, body: Body) -> ApiResult<Diagnosis> {
+pub(crate) async fn examine(State(context): State<Context>, body: Body) -> ApiResult<Diagnosis> {
     let DoctorRequest { repair } = parse(&body)?;
     let member = context.state().member.clone();
     let ask_others = async {

@@ -7,13 +7,14 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use overlay::api::{ApiError, ErrorCode, Event, EventKind, EventQuery, Trace, TraceQuery};
-use overlay::events::{Filter, Roster};
+use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, Trace, TraceQuery};
+use overlay_core::diagnosis::events::{Filter, Roster};
+use overlayd_kernel::clock;
 use serde::Serialize;
 
-use super::{ApiResult, Body, Context, ErrorResponse, Json, parse};
-use crate::events::{Outlet, peers};
-use crate::{clock, trace};
+use crate::datapath::events::{Outlet, peers};
+use crate::diagnosis::trace;
+use crate::localapi::{ApiResult, Body, Context, ErrorResponse, Json, parse};
 
 /// The number of values that are written at once.
 const BATCH: usize = 256;
@@ -22,7 +23,7 @@ const BATCH: usize = 256;
 type JsonLinesResult<T> = Result<JsonLines<T>, ErrorResponse>;
 
 /// A response with one JSON value on each line.
-pub(super) struct JsonLines<T>(BoxStream<'static, T>);
+pub(crate) struct JsonLines<T>(BoxStream<'static, T>);
 
 impl<T: Serialize + Send + 'static> IntoResponse for JsonLines<T> {
     fn into_response(self) -> Response {
@@ -35,13 +36,13 @@ impl<T: Serialize + Send + 'static> IntoResponse for JsonLines<T> {
 }
 
 /// Sends one packet, and returns its way. A packet that does not arrive is no error.
-pub(super) async fn trace(State(context): State<Context>, body: Body) -> ApiResult<Trace> {
+pub(crate) async fn trace(State(context): State<Context>, body: Body) -> ApiResult<Trace> {
     let query: TraceQuery = parse(&body)?;
     Ok(Json(trace::run(&context.events, &context.state(), &query).await?))
 }
 
 /// Streams drops, new flows, DNS queries and changes of the cluster, one on each line.
-pub(super) async fn stream(State(context): State<Context>, body: Body) -> JsonLinesResult<Event> {
+pub(crate) async fn stream(State(context): State<Context>, body: Body) -> JsonLinesResult<Event> {
     let query: EventQuery = parse(&body)?;
     let (member, state, now) = (context.member()?, context.state(), clock::unix_ms());
     let (intent, snapshot) = (member.intent(), member.snapshot());

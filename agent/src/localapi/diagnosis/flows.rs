@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::State;
-use overlay::api::former::{FlowQueryBody, ProtocolFilter};
-use overlay::api::{ApiError, ErrorCode, FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
-use overlay::attach;
-use overlay::flows::{BackendIndex, FlowEntry, FlowFilter, FlowOwner, RecentFlows};
-use overlay::model::{EndpointId, Name};
+use overlay_api::former::{FlowQueryBody, ProtocolFilter};
+use overlay_api::model::{EndpointId, Name};
+use overlay_api::{ApiError, ErrorCode, FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
+use overlay_core::containers::attach;
+use overlay_core::datapath::flows::{BackendIndex, FlowEntry, FlowFilter, FlowOwner, RecentFlows};
+use overlayd_kernel::bpf::Observer;
 
-use super::{ApiResult, Body, Context, Json, consistency, parse};
 use crate::error::internal;
-use crate::kernel::bpf::Observer;
-use crate::state::MemberHandle;
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::node::state::MemberHandle;
 
 /// Lists the flows of this node.
-pub(super) async fn list(State(context): State<Context>, body: Body) -> ApiResult<FlowList> {
+pub(crate) async fn list(State(context): State<Context>, body: Body) -> ApiResult<FlowList> {
     let query: FlowQueryBody = parse(&body)?;
     let member = context.member()?;
     let mut filter =
@@ -43,7 +43,7 @@ pub(super) async fn list(State(context): State<Context>, body: Body) -> ApiResul
 }
 
 /// Deletes flows of this node.
-pub(super) async fn flush(State(context): State<Context>, body: Body) -> ApiResult<FlowsFlushed> {
+pub(crate) async fn flush(State(context): State<Context>, body: Body) -> ApiResult<FlowsFlushed> {
     let FlowFlush { all, service, backend } = parse(&body)?;
     let selects = service.is_some() || backend.is_some();
     if all == selects {
@@ -63,7 +63,7 @@ pub(super) async fn flush(State(context): State<Context>, body: Body) -> ApiResu
 }
 
 /// Runs `work` with the observer on a thread where it may block.
-pub(super) async fn run_blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     context: &Context,
     work: impl FnOnce(&Observer) -> anyhow::Result<T> + Send + 'static,
 ) -> Result<T, ApiError> {
@@ -131,7 +131,7 @@ fn rows(
 }
 
 /// Returns the names of these endpoints, as far as they are known.
-pub(super) fn names(
+pub(crate) fn names(
     context: &Context,
     member: &MemberHandle,
     endpoints: &BTreeSet<EndpointId>,

@@ -3,18 +3,21 @@
 use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
-use overlay::api::{BackendStats, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode};
-use overlay::flows::Backend;
-use overlay::intent::Intent;
-use overlay::model::{Node, Service};
-use overlay::traffic::{Counts, Traffic};
 use overlay_abi::DropReason;
+use overlay_api::model::{Node, Service};
+use overlay_api::{BackendStats, Counts, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::datapath::flows::Backend;
+use overlay_core::datapath::traffic::Traffic;
 
-use super::{ApiResult, Context, Json, consistency, endpoints, flows, services};
-use crate::state::MemberHandle;
+use super::flows;
+use crate::localapi::containers::endpoints;
+use crate::localapi::services::manage;
+use crate::localapi::{ApiResult, Context, Json, consistency};
+use crate::node::state::MemberHandle;
 
 /// Returns the traffic counters of all services.
-pub(super) async fn all(State(context): State<Context>) -> ApiResult<Stats> {
+pub(crate) async fn all(State(context): State<Context>) -> ApiResult<Stats> {
     let member = context.member()?;
     let mut services: Vec<_> = member.intent().services.values().cloned().collect();
     services.sort_by(|one, other| one.name.cmp(&other.name));
@@ -22,7 +25,7 @@ pub(super) async fn all(State(context): State<Context>) -> ApiResult<Stats> {
 }
 
 /// Returns the traffic counters of one service.
-pub(super) async fn one(State(context): State<Context>, Path(reference): Path<String>) -> ApiResult<Stats> {
+pub(crate) async fn one(State(context): State<Context>, Path(reference): Path<String>) -> ApiResult<Stats> {
     let member = context.member()?;
     let service =
         consistency::find_local_first(&member, |intent| intent.service(&reference).cloned()).await?;
@@ -30,7 +33,7 @@ pub(super) async fn one(State(context): State<Context>, Path(reference): Path<St
 }
 
 async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> ApiResult<Stats> {
-    let services::OtherNodes { alive, down } = services::other_nodes(member);
+    let manage::OtherNodes { alive, down } = manage::other_nodes(member);
     let (own, answers) = tokio::join!(
         flows::run_blocking(context, |observer| observer.traffic()),
         member.peers.traffic(alive),
@@ -48,7 +51,7 @@ async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> 
 }
 
 fn stats(intent: &Intent, rows: &[EndpointRow], service: &Service, sum: &Traffic) -> ServiceStats {
-    let backends = services::backends(intent, rows, service).into_iter().map(|row| {
+    let backends = manage::backends(intent, rows, service).into_iter().map(|row| {
         let mut counts = Counts::default();
         for endpoint in row.endpoint_ids() {
             counts +=

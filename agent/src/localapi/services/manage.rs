@@ -4,30 +4,33 @@
 use std::collections::BTreeMap;
 
 use axum::extract::{Path, State};
-use overlay::api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
-use overlay::api::{
+use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
+use overlay_api::model::{
+    Endpoint, Health, HealthState, NetworkId, Node, NodeId, PREFER_LABEL, Preference, Publish, Service,
+    ServiceId,
+};
+use overlay_api::{
     ApiError, BackendEndpoint, BackendHealth, BackendRow, BackendState, BackendUpdate, ConfirmRequest,
     ConfirmResponse, EndpointRow, ErrorCode, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail,
     ServiceRow, ServiceUpdate, UnconfirmedNode,
 };
-use overlay::attach;
-use overlay::declared::Members;
-use overlay::intent::{self, Command, CreateService, DrainState, Intent, Reply, ServiceChange, apply};
-use overlay::model::{
-    Endpoint, Health, HealthState, NetworkId, Node, NodeId, PREFER_LABEL, Preference, Publish, Service,
-    ServiceId,
+use overlay_core::cluster::intent::{
+    self, Command, CreateService, DrainState, Intent, Reply, ServiceChange, apply,
 };
-use overlay::preference::keep_preferred;
-use overlay::reachability::RoundTrips;
+use overlay_core::cluster::reachability::RoundTrips;
+use overlay_core::containers::attach;
+use overlay_core::services::declared::Members;
+use overlay_core::services::preference::keep_preferred;
+use overlayd_cluster::peers::wait_until_applied;
+use overlayd_kernel::clock;
 
-use super::{ApiResult, Body, Context, Json, consistency, declared, endpoints, parse, ports};
-use crate::clock;
-use crate::cluster_api::wait_until_applied;
 use crate::error::internal;
-use crate::state::MemberHandle;
+use crate::localapi::containers::{declared, endpoints, ports};
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::node::state::MemberHandle;
 
 /// Lists the services.
-pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<ServiceRow>> {
+pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<ServiceRow>> {
     let member = context.member()?;
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
     let members = members(&intent, &rows);
@@ -46,7 +49,7 @@ pub(super) async fn list(State(context): State<Context>) -> ApiResult<Vec<Servic
 }
 
 /// Creates a service.
-pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiResult<ServiceChanged> {
+pub(crate) async fn create(State(context): State<Context>, body: Body) -> ApiResult<ServiceChanged> {
     let request: ServiceCreateBody = parse(&body)?;
     let request = ServiceCreate::try_from(request)?;
     let member = context.member()?;
@@ -65,7 +68,7 @@ pub(super) async fn create(State(context): State<Context>, body: Body) -> ApiRes
 }
 
 /// Changes a service.
-pub(super) async fn update(
+pub(crate) async fn update(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,
@@ -108,7 +111,7 @@ pub(super) async fn update(
 }
 
 /// Returns a service with its backends.
-pub(super) async fn inspect(
+pub(crate) async fn inspect(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<ServiceDetail> {
@@ -144,7 +147,7 @@ fn mark_not_preferred(backends: &mut [BackendRow], prefer: Preference, me: NodeI
 }
 
 /// Removes a service.
-pub(super) async fn remove(
+pub(crate) async fn remove(
     State(context): State<Context>,
     Path(reference): Path<String>,
 ) -> ApiResult<ServiceBody> {
@@ -156,7 +159,7 @@ pub(super) async fn remove(
 }
 
 /// Drains a backend, given as `service.endpoint`, or lets it take new flows again.
-pub(super) async fn drain(
+pub(crate) async fn drain(
     State(context): State<Context>,
     Path(reference): Path<String>,
     body: Body,
@@ -185,7 +188,7 @@ pub(super) async fn drain(
 }
 
 /// Waits until all nodes that are alive have applied a change.
-pub(super) async fn confirm(State(context): State<Context>, body: Body) -> ApiResult<ConfirmResponse> {
+pub(crate) async fn confirm(State(context): State<Context>, body: Body) -> ApiResult<ConfirmResponse> {
     let ConfirmRequest { version, wait } = parse(&body)?;
     let member = context.member()?;
     let OtherNodes { alive, down } = other_nodes(&member);
@@ -209,14 +212,14 @@ pub(super) async fn confirm(State(context): State<Context>, body: Body) -> ApiRe
 }
 
 /// The other nodes of the cluster.
-pub(super) struct OtherNodes {
+pub(crate) struct OtherNodes {
     /// The live nodes, which can be asked.
-    pub(super) alive: Vec<Node>,
+    pub(crate) alive: Vec<Node>,
     /// The host names of the nodes that are down.
-    pub(super) down: Vec<String>,
+    pub(crate) down: Vec<String>,
 }
 
-pub(super) fn other_nodes(member: &MemberHandle) -> OtherNodes {
+pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
     let alive = member.snapshot().alive.clone();
     let others =
         member.intent().nodes.values().filter(|node| node.id != member.node).cloned().collect::<Vec<_>>();
@@ -257,7 +260,7 @@ async fn propose_service(
 }
 
 /// Waits until `is_applied` is true for the intent on this node, and returns the version of that intent.
-pub(super) async fn version_after(
+pub(crate) async fn version_after(
     member: &MemberHandle,
     is_applied: impl Fn(&Intent) -> bool,
 ) -> ApiResult<IntentVersion> {
@@ -274,7 +277,7 @@ pub(super) async fn version_after(
 }
 
 /// Returns the service's backends, sorted by node and name.
-pub(super) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service) -> Vec<BackendRow> {
+pub(crate) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service) -> Vec<BackendRow> {
     let (primaries, others): (Vec<_>, Vec<_>) = rows
         .iter()
         .filter(|row| service.is_backend(&row.endpoint) && !row.is_missing())

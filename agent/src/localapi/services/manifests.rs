@@ -1,21 +1,22 @@
-//! Applies manifests. [`overlay::manifest`] decides, and this module asks the nodes and proposes.
+//! Applies manifests. [`overlay_core::services::manifest`] decides, and this module asks the nodes and proposes.
 
 use std::sync::Arc;
 
 use axum::extract::State;
-use overlay::api::{ApiError, Applied, Apply, ErrorCode};
-use overlay::declared::Members;
-use overlay::intent::{Batch, Command};
-use overlay::manifest::{self, Manifest, Plan};
-use overlay::model::Publish;
-use overlay::removal::Keep;
+use overlay_api::model::Publish;
+use overlay_api::{ApiError, Applied, Apply, ErrorCode};
+use overlay_core::cluster::intent::{Batch, Command};
+use overlay_core::containers::removal::Keep;
+use overlay_core::services::declared::Members;
+use overlay_core::services::manifest::{self, Manifest, Plan};
+use overlayd_cluster::follower::ProposeError;
 use tokio::task::spawn_blocking;
 
-use super::level::warning_of_rise;
-use super::{ApiResult, Body, Context, Json, consistency, networks, parse, ports};
 use crate::error::internal;
-use crate::intent_follower::ProposeError;
-use crate::state::MemberHandle;
+use crate::localapi::containers::{networks, ports};
+use crate::localapi::level::warning_of_rise;
+use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::node::state::MemberHandle;
 
 /// How often the changes are planned, if others change the cluster at the same time.
 const ATTEMPTS: usize = 3;
@@ -23,7 +24,7 @@ const ATTEMPTS: usize = 3;
 const PORTS_PER_QUESTION: usize = 100;
 
 /// Makes networks and services as a manifest says.
-pub(super) async fn apply(State(context): State<Context>, body: Body) -> ApiResult<Applied> {
+pub(crate) async fn apply(State(context): State<Context>, body: Body) -> ApiResult<Applied> {
     let Apply { file, content, name, prune, dry_run } = parse(&body)?;
     let mut manifest = spawn_blocking(move || manifest::read(&file, &content)).await.map_err(internal)??;
     manifest.name = name.or(manifest.name);

@@ -1,26 +1,26 @@
-//! Watches whether this host is the node whose state it has: see [`overlay::address`]. While it is not, the credentials are
+//! Watches whether this host is the node whose state it has: see [`overlay_core::cluster::address`]. While it is not, the credentials are
 //! suspended, so that no connection is made in the node's name. It also tells the managers a new address.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::address::{Addresses, Host, MachineIds, Standing};
-use overlay::api::ApiError;
-use overlay::config::Config;
-use overlay::intent::{Command, Intent};
-use overlay::model::Node;
+use overlay_api::ApiError;
+use overlay_api::model::Node;
+use overlay_core::cluster::address::{Addresses, Host, MachineIds, Standing};
+use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::config::Config;
+use overlayd_cluster::follower::{Home, IntentLog, stored_intent};
+use overlayd_cluster::identity::{Credentials, Identity, server_name};
+use overlayd_cluster::peers::client::Connection;
+use overlayd_cluster::store::{Key, Store};
+use overlayd_kernel::netlink::Netlink;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
-use crate::cluster_api::client::Connection;
 use crate::error::internal;
-use crate::identity::{Credentials, Identity, server_name};
-use crate::intent_follower::{Home, IntentLog, stored_intent};
-use crate::kernel::netlink::Netlink;
-use crate::state::AddressState;
-use crate::store::{Key, Store};
+use crate::node::state::AddressState;
 
 /// The pause between two checks while something is wrong.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

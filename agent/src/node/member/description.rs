@@ -2,13 +2,12 @@
 
 use std::net::IpAddr;
 
-use overlay::config::Config;
-use overlay::hex;
-use overlay::model::{Availability, Labels, Node, NodeId};
-
-use crate::gossip::FactsKey;
-use crate::kernel::netlink::Netlink;
-use crate::version;
+use overlay_api::hex;
+use overlay_api::model::{Availability, Labels, Node, NodeId};
+use overlay_core::config::Config;
+use overlayd_cluster::gossip::FactsKey;
+use overlayd_cluster::version;
+use overlayd_kernel::netlink::Netlink;
 
 /// The node's name for people: the configured one, or the machine's host name.
 pub fn hostname(config: &Config) -> String {

@@ -9,34 +9,33 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use overlay::address::Addresses;
-use overlay::api::ApiError;
-use overlay::config::Config;
-use overlay::facts::{NodeFact, Report};
-use overlay::hex;
-use overlay::intent::{Command, Intent};
-use overlay::model::{Node, NodeId};
-use overlay::reconcile::links::Underlay;
+use overlay_api::model::{Node, NodeId};
+use overlay_api::{ApiError, hex};
+use overlay_core::cluster::address::Addresses;
+use overlay_core::cluster::facts::{NodeFact, Report};
+use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlayd_cluster::follower::{Follower, IntentLog, ProposeError, Renewal, stored_intent};
+use overlayd_cluster::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
+use overlayd_cluster::granted::GrantedFacts;
+use overlayd_cluster::identity::{Credentials, Identity};
+use overlayd_cluster::managers::{
+    self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask, RecallTask,
+};
+use overlayd_cluster::peers::{Examine, LocalAnswers, NeedLookup, Peers, ReportLookup, Server};
+use overlayd_cluster::store::{Key, Store};
+use overlayd_cluster::version;
+use overlayd_kernel::bpf::Observer;
+use overlayd_kernel::clock;
+use overlayd_kernel::netlink::Netlink;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
-use crate::clock;
-use crate::cluster_api::{Examine, LocalAnswers, NeedLookup, Peers, ReportLookup, Server};
 use crate::error::internal;
-use crate::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
-use crate::granted::GrantedFacts;
-use crate::identity::{Credentials, Identity};
-use crate::intent_follower::{Follower, IntentLog, ProposeError, Renewal, stored_intent};
-use crate::kernel::bpf::Observer;
-use crate::kernel::netlink::Netlink;
-use crate::managers::{
-    self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask, RecallTask,
-};
-use crate::state::{AddressState, MemberHandle};
-use crate::store::{Key, Store};
-use crate::version;
+use crate::node::state::{AddressState, MemberHandle};
 
 /// The interval at which this node checks its description and proposes a changed one.
 const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-use super::{Invalid, check_ifname, serde_as_text};
+use crate::model::{Invalid, check_ifname, serde_as_text};
 
 /// An address of this host. As for Docker, users write an IP address or the name of an interface, perhaps with the port of the
 /// manager API: `10.0.0.1`, `eth0`, `eth0:2377`.

@@ -1,6 +1,6 @@
 //! Names of network interfaces.
 
-use super::Invalid;
+use crate::model::Invalid;
 
 /// Checks that the kernel accepts `name` for an interface (`dev_valid_name`): 1 to 15 bytes, neither `.` nor `..`, and
 /// no `/`, `:` or white space. `%` is not allowed either, because it asks the kernel to choose a number.

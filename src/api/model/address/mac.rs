@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
-use super::{Invalid, Vni, serde_as_text};
+use crate::model::{Invalid, Vni, serde_as_text};
 
 /// A unicast Ethernet address (IEEE 802), in network byte order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

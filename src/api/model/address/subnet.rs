@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::Invalid;
+use crate::model::Invalid;
 
 /// Ranges that no network can use: "this network", loopback, link-local, multicast and broadcast addresses, and the low
 /// IPv6 addresses, which include the IPv4-mapped ones (RFC 6890, RFC 4291). IPv6's multicast range is at the end of the

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{Invalid, serde_as_text};
+use crate::model::{Invalid, serde_as_text};
 
 /// A VXLAN network identifier: 24 bits, never 0 (RFC 7348, section 4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -7,7 +7,7 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
-use super::{Invalid, serde_as_text};
+use crate::model::{Invalid, serde_as_text};
 
 /// The clients that may use the published ports of a service. Users write `any`, or addresses and subnets such as
 /// `10.0.0.0/8,2001:db8::1`.

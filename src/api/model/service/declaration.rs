@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Name, Preference, Publish, is_default};
+use crate::model::{Name, Preference, Publish, is_default};
 
 /// The label by which a container chooses a [`Preference`]. Its service gets the label too, to tell this choice from an operator's.
 pub const PREFER_LABEL: &str = "overlay.prefer";

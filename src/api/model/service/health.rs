@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Invalid, serde_as_text, text_enum};
+use crate::model::{Invalid, serde_as_text, text_enum};
 
 /// What a backend must do to count as healthy. Users write `ports`, `none`, `tcp://:80`, `http://:8080/ready`, `dns` or
 /// `dns://:5353`.

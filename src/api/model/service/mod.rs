@@ -1,5 +1,12 @@
 //! Services. A service has a name, a virtual address in each of its networks, published ports, and backends.
 
+pub(crate) mod allow_from;
+pub(crate) mod declaration;
+pub(crate) mod health;
+pub(crate) mod options;
+pub(crate) mod publish;
+pub(crate) mod publish_text;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;

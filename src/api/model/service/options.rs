@@ -8,7 +8,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AllowFrom, Constraint, HealthCheck, Invalid, Seconds, is_default, serde_as_text, text_enum};
+use crate::model::{
+    AllowFrom, Constraint, HealthCheck, Invalid, Seconds, is_default, serde_as_text, text_enum,
+};
 
 /// Defines the options with their defaults, and the type of a change, in which each option may be missing.
 macro_rules! service_options {

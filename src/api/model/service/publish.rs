@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Invalid, serde_as_text, text_enum};
+use crate::model::{Invalid, serde_as_text, text_enum};
 
 text_enum! {
     /// A transport protocol with ports.

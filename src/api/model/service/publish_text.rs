@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
-use super::{Invalid, PortRange, Protocol, Publish, PublishMode};
+use crate::model::{Invalid, PortRange, Protocol, Publish, PublishMode};
 
 impl FromStr for Publish {
     type Err = Invalid;

@@ -8,11 +8,11 @@
 
 use std::hash::Hasher as _;
 
+use overlay_api::model::{ContainerInfo, EndpointId, ExposedPort, Labels};
 use serde::{Deserialize, Serialize};
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use super::RecordKey;
-use crate::model::{ContainerInfo, EndpointId, ExposedPort, Labels};
 
 const KIND: u8 = 4;
 

@@ -1,10 +1,10 @@
 //! Digests for anti-entropy. Two nodes first compare 64 hashes, and then the versions in the buckets that differ. Only
 //! then do they exchange records.
 
+use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::record::raw_id;
-use crate::model::NodeId;
 
 /// The number of buckets. The low bits of an owner's id, which is random, choose its bucket.
 pub const BUCKET_COUNT: usize = 64;

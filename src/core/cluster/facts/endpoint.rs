@@ -3,12 +3,12 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use overlay_api::model::{
+    ContainerInfo, Endpoint, EndpointId, Labels, MacAddr, Name, NetworkId, ServiceMembership,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{RecordKey, annex};
-use crate::model::{
-    ContainerInfo, Endpoint, EndpointId, Labels, MacAddr, Name, NetworkId, ServiceMembership,
-};
 
 pub(super) const KIND: u8 = 2;
 
@@ -85,8 +85,9 @@ pub(super) fn decode<'a>(
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::model::{Health, Weight};
+
     use super::*;
-    use crate::model::{Health, Weight};
 
     fn sample() -> Endpoint {
         Endpoint {

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use overlay_api::model::NodeId;
+
 use super::{Delta, Record, RecordKey};
-use crate::model::NodeId;
 
 /// The records of one generation, and the ranges of changes that this node has merged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -83,10 +83,10 @@ pub use vteps::CheckedVteps;
 
 /// Encodes the body of a record. This can't fail, because the callers pass only plain data of this module.
 fn encode(body: &impl serde::Serialize) -> Vec<u8> {
-    crate::codec::encode(body).expect("plain data with known lengths always encodes")
+    crate::cluster::codec::encode(body).expect("plain data with known lengths always encodes")
 }
 
 /// Decodes the body of a record. Later versions may have more fields, which are skipped.
 fn decode<T: serde::de::DeserializeOwned>(body: &[u8]) -> Option<T> {
-    crate::codec::decode(body).ok()
+    crate::cluster::codec::decode(body).ok()
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{RecordKey, Report};
-use crate::model::NodeId;
 
 pub(super) const KIND: u8 = 1;
 pub(super) const KEY: RecordKey = RecordKey { kind: KIND, id: [0; 16] };

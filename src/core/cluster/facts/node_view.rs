@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use overlay_api::model::{Endpoint, EndpointId};
+
 use super::{NodeFact, RecordKey, endpoint, node, report, restart};
-use crate::model::{Endpoint, EndpointId};
 
 /// The facts of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

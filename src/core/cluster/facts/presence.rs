@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::NodeId;
+
 use super::View;
-use crate::model::NodeId;
-use crate::reachability::{Hearsay, Peer, WATCHED_PEERS};
+use crate::cluster::reachability::{Hearsay, Peer, WATCHED_PEERS};
 
 /// How far this node can rely on another one, from least to most.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,11 +1,10 @@
 //! Records and the messages that carry them between nodes.
 //!
 //! These messages are encoded with postcard, without names of fields, because there are many and datagrams are small. What
-//! changes from release to release is in the records' bodies, which [`crate::codec`] encodes.
+//! changes from release to release is in the records' bodies, which [`crate::cluster::codec`] encodes.
 
+use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize};
-
-use crate::model::NodeId;
 
 /// The key of a record among its owner's records. Nodes store and forward records of unknown types too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -86,15 +85,17 @@ pub struct Pull {
 
 /// Serializes a node id as its 16 bytes. The model's own serialization is text.
 pub(super) mod raw_id {
+    use overlay_api::model::NodeId;
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use crate::model::NodeId;
-
-    pub(in crate::facts) fn serialize<S: Serializer>(id: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(in crate::cluster::facts) fn serialize<S: Serializer>(
+        id: &NodeId,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         id.as_bytes().serialize(serializer)
     }
 
-    pub(in crate::facts) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(in crate::cluster::facts) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<NodeId, D::Error> {
         <[u8; 16]>::deserialize(deserializer).map(NodeId::from_bytes)

@@ -1,10 +1,10 @@
 //! Record types 5 and 6: what a node has found wrong with itself, and with its paths to other nodes. A healthy node has no such
 //! records. Each symptom and each path is a record of its own, so that it fits into a datagram.
 
+use overlay_api::model::{NodeId, Severity};
 use serde::{Deserialize, Serialize};
 
 use super::RecordKey;
-use crate::model::{NodeId, Severity};
 
 pub(super) const SYMPTOM: u8 = 5;
 pub(super) const PATH: u8 = 6;
@@ -155,7 +155,7 @@ pub(super) fn decode_into(report: &mut Report, kind: u8, body: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::{FactStore, NodeFact};
+    use crate::cluster::facts::{FactStore, NodeFact};
     use crate::fixtures::{fact, node_id};
 
     #[test]

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use overlay_api::model::{Endpoint, EndpointId, NodeId};
+
 use super::node_view::NodeView;
-use crate::model::{Endpoint, EndpointId, NodeId};
 
 const SHARDS: usize = 32;
 
@@ -97,11 +98,11 @@ fn index(node: NodeId) -> usize {
 mod tests {
     use std::collections::BTreeSet;
 
+    use overlay_api::model::{ServiceMembership, Weight};
     use proptest::prelude::*;
 
     use super::*;
     use crate::fixtures::{World, attachment};
-    use crate::model::{ServiceMembership, Weight};
 
     proptest! {
         /// A change gives a node an endpoint, which may be a backend, or removes the node.

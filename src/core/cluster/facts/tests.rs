@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use overlay_api::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId, NodeId};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::model::{Endpoint, EndpointId, Labels, MacAddr, NetworkId, NodeId};
 
 const OWNER: NodeId = NodeId::from_bytes([1; 16]);
 const HOLDERS: usize = 3;

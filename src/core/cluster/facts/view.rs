@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId};
+
 use super::shards::Shards;
 use super::{NodeFact, NodeView, Presence};
-use crate::model::{Attachment, Endpoint, EndpointId, NodeId};
 
 /// The facts of all nodes that are alive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use overlay_api::model::{Node, NodeId};
+
 use super::{NodeFact, View};
-use crate::intent::Intent;
-use crate::model::{Node, NodeId};
+use crate::cluster::intent::Intent;
 
 /// The announced facts with valid VTEPs only, and what they were computed from.
 #[derive(Debug, Clone, Default)]

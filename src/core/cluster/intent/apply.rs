@@ -3,9 +3,12 @@
 //! Managers of other versions apply the same log, and each applies its old entries again when it starts. So a rule never
 //! changes within a level: a new rule asks for [`Intent::level`].
 
-use super::{Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State};
-use super::{batch, encryption, levels, limits, members, networks, services, trust};
-use crate::model::{Network, NetworkId, NodeId};
+use overlay_api::model::{Network, NetworkId, NodeId};
+
+use super::{
+    Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, batch, encryption,
+    levels, limits, members, networks, services, trust,
+};
 
 /// Applies a command to the managers' state.
 ///

@@ -1,9 +1,9 @@
 //! A batch changes several networks and services in one command: all of them, or none.
 
+use overlay_api::model::{Labels, Name, NetworkId, NetworkOptions, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::{CreateNetwork, CreateService, Intent, IntentError, networks, services};
-use crate::model::{Labels, Name, NetworkId, NetworkOptions, ServiceId};
 
 /// The arguments of [`super::Command::Batch`]. Only the result must be valid: two services can swap their ports, and a
 /// service can move to a network that replaces its former one. A batch that arrives twice changes nothing the second time.

@@ -13,9 +13,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use overlay_api::model::{Level, Network, NodeId, Subnet};
 use serde::{Deserialize, Serialize};
-
-use crate::model::{Level, Network, NodeId, Subnet};
 
 /// The largest number of addresses in a block.
 const MAX_BLOCK_SIZE: u128 = 64;

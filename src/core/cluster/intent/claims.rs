@@ -11,8 +11,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use overlay_api::model::{Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId};
+
 use super::{Intent, IntentError};
-use crate::model::{Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId};
 
 /// Something that an endpoint claims in its network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use overlay_api::model::{Level, PortRange, Seconds};
 use serde::{Deserialize, Serialize};
 
 use super::Encryption;
-use crate::model::{Level, PortRange, Seconds};
 
 /// The cluster's identity and the keys and certificates that its nodes trust.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Cluster {
     pub next_ca_cert: Option<String>,
     /// During a rotation of the CA: the certificate of the previous CA, PEM. Nodes still trust it.
     pub old_ca_cert: Option<String>,
-    /// The number of the current CA; the first CA has the number 1. [`crate::model::Node::ca_generation`] refers to it.
+    /// The number of the current CA; the first CA has the number 1. [`overlay_api::model::Node::ca_generation`] refers to it.
     pub ca_generation: u64,
     /// The keys that gossip is encrypted with.
     pub gossip: GossipKeys,

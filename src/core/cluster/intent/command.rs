@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
-
-use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, SetTunnel, State};
-use crate::model::{
+use overlay_api::model::{
     Availability, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions,
     Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
 };
+use serde::{Deserialize, Serialize};
+
+use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, SetTunnel, State};
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
 /// must be deterministic.
@@ -249,7 +249,7 @@ pub struct GrantBlock {
     pub network: NetworkId,
     /// The node that will assign the addresses to its endpoints.
     pub node: NodeId,
-    /// The subnet that contains the block, as in [`crate::model::Subnet::net`].
+    /// The subnet that contains the block, as in [`overlay_api::model::Subnet::net`].
     pub subnet: IpNet,
     /// An address that a user asked for. The new block then contains only this address.
     pub address: Option<IpAddr>,

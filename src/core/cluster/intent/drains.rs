@@ -4,8 +4,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service};
+
 use super::Intent;
-use crate::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service};
 
 /// The shortest and the longest time for which a host drains before it shuts down. systemd waits 90 seconds for a unit.
 const SHUTDOWN_DRAIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);

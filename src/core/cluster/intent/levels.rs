@@ -1,8 +1,9 @@
 //! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
 //! is an entry of the log, so the entries before it keep their meaning.
 
+use overlay_api::model::{Level, NetworkOptions, Node, Preference, Service, ServiceOptions};
+
 use super::{Batch, Command, Intent, IntentError, ServiceChange};
-use crate::model::{Level, NetworkOptions, Node, Preference, Service, ServiceOptions};
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -137,8 +138,8 @@ pub(super) fn check_node(intent: &Intent, node: &Node) -> Result<(), IntentError
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::intent::{GrantBlock, Reply, State};
     use crate::fixtures::{apply, cluster, create, network, node, node_id};
-    use crate::intent::{GrantBlock, Reply, State};
 
     const NEXT: Level = Level(Level::SUPPORTED.0 + 1);
 

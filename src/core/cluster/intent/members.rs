@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::model::{Level, Node, NodeId, UnderlayFamily};
+
 use super::subnets::underlay_overlap;
-use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError};
-use super::{encryption, levels, services};
-use crate::model::{Level, Node, NodeId, UnderlayFamily};
+use super::{AdmitNode, Intent, IntentError, NodeChange, TrustError, encryption, levels, services};
 
 /// The largest number of managers in a cluster. More managers would slow down every change and add little resilience.
 pub const MAX_MANAGERS: usize = 5;

@@ -29,28 +29,23 @@ mod constraints;
 mod delta;
 mod drains;
 mod encryption;
-mod encryption_error;
 mod error;
 mod levels;
 mod limits;
 mod members;
 mod networks;
 mod recovery;
-mod service_error;
 mod services;
 mod state;
 mod subnets;
 mod trust;
-mod trust_error;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Service, ServiceId, Subnet};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Name, Network, NetworkId, Node, NodeId, Service, ServiceId, Subnet};
-
-pub use crate::api::RecoveryReport;
 pub use apply::apply;
 pub use batch::{Batch, BatchPart, UpdateNetwork};
 pub use blocks::{Block, Grants};
@@ -64,14 +59,14 @@ pub use constraints::{Constrained, UnmetConstraint};
 pub use delta::{IntentDelta, InvalidRevision, Revision, WrongBase};
 pub use drains::DrainState;
 pub use encryption::{Encryption, SetTunnel};
-pub use encryption_error::EncryptionError;
 pub use error::IntentError;
+pub use error::encryption::EncryptionError;
+pub use error::service::ServiceError;
+pub use error::trust::TrustError;
 pub use members::MAX_MANAGERS;
 pub use recovery::{Leftovers, Recovered, Witness, recover};
-pub use service_error::ServiceError;
 pub(crate) use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
-pub use trust_error::TrustError;
 
 /// Everything that users asked for, as of one version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -262,18 +257,3 @@ fn find<'a, T>(
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod block_tests;
-
-#[cfg(test)]
-mod member_tests;
-
-#[cfg(test)]
-mod service_tests;
-
-#[cfg(test)]
-mod trust_tests;
-
-#[cfg(test)]
-mod properties;

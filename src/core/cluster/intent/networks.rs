@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::model::{Labels, Network, NetworkId, NetworkOptions, Vni};
+
 use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, constraints, subnets};
-use crate::model::{Labels, Network, NetworkId, NetworkOptions, Vni};
 
 /// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
 const FIRST_VNI: u32 = 4097;

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::service_error::PortUse;
-use super::{CreateService, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
-use crate::model::{
+use overlay_api::model::{
     EndpointId, EndpointMode, NetworkId, Node, PortRange, Protocol, Publish, Seconds, Service, ServiceId, Vip,
 };
+
+use super::error::service::PortUse;
+use super::{CreateService, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
 
 /// The largest number of ports and ranges that a service can publish. There is a limit because each is compared with
 /// every other.

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
+use overlay_api::model::{Network, Node, Subnet};
 
 use super::{CreateNetwork, Intent, IntentError};
-use crate::model::{Network, Node, Subnet};
 
 /// The range that provides a network's IPv4 subnet if the user gives none.
 const DEFAULT_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8);

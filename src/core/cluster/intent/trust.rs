@@ -3,9 +3,9 @@
 //! Each step of a rotation is one command, and repeating it changes nothing. So a new leader can continue a rotation
 //! where the previous leader stopped.
 
-use super::members;
-use super::{CaKeys, Cluster, Intent, IntentError, SecretString, Secrets, State, TrustError};
-use crate::model::{Node, NodeId};
+use overlay_api::model::{Node, NodeId};
+
+use super::{CaKeys, Cluster, Intent, IntentError, SecretString, Secrets, State, TrustError, members};
 
 pub(super) fn init(
     intent: &mut Intent,

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use overlay_api::model::NodeId;
+
 use super::path_mtu::PathMtu;
 use super::pulse::{Liveness, MAX_ROUND_TRIP, Pulse, TICK};
 use super::{Peer, Reply, Requests};
-use crate::model::NodeId;
 
 /// The interval between rounds, unless a packet of full size is lost.
 const ROUND_INTERVAL: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::model::NodeId;
+use overlay_api::model::NodeId;
 
 /// The time between two probes to a peer, for each [`PEERS_PER_INTERVAL`] peers.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ use self::check::PeerCheck;
 pub use self::check::SMALL_ECHO;
 pub use self::distances::{Distances, RoundTrips};
 pub use self::pulse::Liveness;
-use crate::model::NodeId;
+use overlay_api::model::NodeId;
 
 /// How many peers a node watches.
 pub const WATCHED_PEERS: usize = 8;

@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use crate::api::{ApiError, ErrorCode};
-use crate::intent::IntentError;
-use crate::model::{Availability, MacAddr, Name};
+use overlay_api::model::{Availability, MacAddr, Name};
+use overlay_api::{ApiError, ErrorCode};
+
+use crate::cluster::intent::IntentError;
 
 /// The reason why an endpoint can't be attached or found.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::api::EndpointAttach;
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{Attachment, Endpoint, EndpointId, Name, NodeId};
+use overlay_api::EndpointAttach;
+use overlay_api::model::{Attachment, Endpoint, EndpointId, Name, NodeId};
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
 
 /// Whether a request replaces a missing endpoint. It does if the user chose the endpoint's name, MAC address or IP
 /// address.
@@ -51,10 +52,11 @@ pub fn is_replaced(
 
 #[cfg(test)]
 mod tests {
-    use crate::api::EndpointAttach;
-    use crate::attach::tests::{attach, refused};
+    use overlay_api::EndpointAttach;
+    use overlay_api::model::Attachment;
+
+    use crate::containers::attach::tests::{attach, refused};
     use crate::fixtures::{World, attach_request, attachment};
-    use crate::model::Attachment;
 
     /// Node 1 has the missing endpoint `c5` with the address 10.1.0.5.
     fn with_missing_endpoint() -> (World, Attachment) {

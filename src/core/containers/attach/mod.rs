@@ -12,17 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-use self::names::Names;
-use crate::api;
-use crate::declared::Members;
-use crate::facts::View;
-use crate::health;
-use crate::intent::{Command, GrantBlock, GrantMac, Grants, Intent, IntentError};
-use crate::model::{
+use overlay_api::model::{
     Attachment, Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, MacAddr, NetnsRef,
     Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceMembership, Subnet, by_family,
     check_ifname,
 };
+
+use self::names::Names;
+use crate::cluster::facts::View;
+use crate::cluster::intent::{Command, GrantBlock, GrantMac, Grants, Intent, IntentError};
+use crate::services::declared::Members;
+use crate::services::health;
 
 pub use error::AttachError;
 pub use missing::{is_replaced, replaces};
@@ -81,7 +81,7 @@ pub enum AttachDecision {
 /// # Errors
 /// Returns the reason why the endpoint can't be attached.
 pub fn plan(
-    request: &api::EndpointAttach,
+    request: &overlay_api::EndpointAttach,
     netns: NetnsRef,
     context: &AttachContext<'_>,
     random: Random,
@@ -151,7 +151,7 @@ pub fn plan(
 }
 
 /// The ports of this host that the request asks for.
-fn host_ports(request: &api::EndpointAttach) -> Vec<Publish> {
+fn host_ports(request: &overlay_api::EndpointAttach) -> Vec<Publish> {
     request.publish.iter().map(|port| port.in_mode(PublishMode::Host)).collect()
 }
 
@@ -161,7 +161,7 @@ fn host_ports(request: &api::EndpointAttach) -> Vec<Publish> {
 /// Returns the reason why it can't be changed.
 pub fn update(
     attachment: &Attachment,
-    change: &api::EndpointUpdate,
+    change: &overlay_api::EndpointUpdate,
     context: &AttachContext<'_>,
 ) -> Result<Attachment, AttachError> {
     let mut attachment = attachment.clone();
@@ -171,12 +171,12 @@ pub fn update(
     let unready_before = unready(endpoint);
     let network = context.intent.network(&endpoint.network.to_string())?;
     let name = change.name.as_ref().unwrap_or(&endpoint.name).clone();
-    let request = api::EndpointAttach {
+    let request = overlay_api::EndpointAttach {
         aliases: change.aliases.as_ref().unwrap_or(&endpoint.aliases).clone(),
         labels: endpoint.labels.clone(),
         service: change.service.clone().filter(|service| !service.is_empty()),
         container_info: change.container_info.as_ref().or(endpoint.container_info.as_ref()).cloned(),
-        ..api::EndpointAttach::new("", "", name)
+        ..overlay_api::EndpointAttach::new("", "", name)
     };
     let Names { name, aliases, container_info } = context.names(network, &request)?;
     (endpoint.name, endpoint.aliases, endpoint.container_info) = (name, aliases, container_info);
@@ -212,7 +212,7 @@ impl<'a> AttachContext<'a> {
         &self,
         network: &Network,
         netns: &NetnsRef,
-        request: &api::EndpointAttach,
+        request: &overlay_api::EndpointAttach,
         service: Option<&ServiceMembership>,
     ) -> Option<&'a Attachment> {
         self.attachments.values().find(|attachment| {
@@ -247,7 +247,7 @@ impl<'a> AttachContext<'a> {
     fn membership(
         &self,
         network: &Network,
-        request: &api::EndpointAttach,
+        request: &overlay_api::EndpointAttach,
     ) -> Result<Option<ServiceMembership>, AttachError> {
         let Some(reference) = &request.service else {
             return if request.weight.is_some() { Err(AttachError::WeightWithoutService) } else { Ok(None) };
@@ -291,7 +291,7 @@ impl<'a> AttachContext<'a> {
     /// Returns the requested interface name, or the first free one of `eth0`, `eth1`, … Names of interfaces that the
     /// reconciler has not created yet are not free. In Docker's containers they are `ovl0` and so on: Docker takes `eth0` for an
     /// interface of its own, without a look at others.
-    fn ifname(&self, request: &api::EndpointAttach, netns: &NetnsRef) -> Result<String, AttachError> {
+    fn ifname(&self, request: &overlay_api::EndpointAttach, netns: &NetnsRef) -> Result<String, AttachError> {
         let in_same_netns = self.attachments.values().filter(|attachment| attachment.netns.id == netns.id);
         let taken: BTreeSet<&str> = in_same_netns
             .map(|attachment| attachment.ifname.as_str())
@@ -315,7 +315,7 @@ impl<'a> AttachContext<'a> {
     fn check_ports(
         &self,
         network: &Network,
-        request: &api::EndpointAttach,
+        request: &overlay_api::EndpointAttach,
         netns: &NetnsRef,
     ) -> Result<(), AttachError> {
         let mut wanted = host_ports(request);

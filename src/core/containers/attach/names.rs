@@ -7,9 +7,10 @@
 
 use std::iter;
 
+use overlay_api::EndpointAttach;
+use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, Endpoint, Name, Network, NodeId};
+
 use super::{AttachContext, AttachError};
-use crate::api::EndpointAttach;
-use crate::model::{CONNECTION_LABEL, ContainerInfo, Endpoint, Name, Network, NodeId};
 
 /// The fields of an endpoint that have its names.
 pub(super) struct Names {
@@ -86,10 +87,11 @@ impl<'a> AttachContext<'a> {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::EndpointUpdate;
+
     use super::*;
-    use crate::api::EndpointUpdate;
-    use crate::attach::tests::attach;
-    use crate::attach::{is_replaced, update};
+    use crate::containers::attach::tests::attach;
+    use crate::containers::attach::{is_replaced, update};
     use crate::fixtures::{World, attach_request, attachment};
 
     /// Node 2 has the endpoint `c5` with the alias `db`.

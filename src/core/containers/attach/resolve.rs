@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::{Attachment, Endpoint, EndpointId, NodeId, Service};
+
 use super::AttachError;
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{Attachment, Endpoint, EndpointId, NodeId, Service};
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
 
 /// An endpoint and its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,11 @@
+use overlay_api::model::{NetworkOptions, Weight};
+
 use super::tests::{attach, random, refused};
 use super::*;
+use crate::cluster::intent::{Command, CreateNetwork, NodeChange};
 use crate::fixtures::{
     World, apply, attach_request, create, create_service, netns, network, node_id, publish, service,
 };
-use crate::intent::{Command, CreateNetwork, NodeChange};
-use crate::model::{NetworkOptions, Weight};
 
 fn for_service(network: &str, name: &str, service: &str) -> api::EndpointAttach {
     api::EndpointAttach { service: Some(service.to_owned()), ..attach_request(network, name) }

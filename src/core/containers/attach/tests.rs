@@ -1,9 +1,9 @@
+use overlay_api::model::NetworkOptions;
 use proptest::prelude::*;
 
 use super::*;
+use crate::cluster::intent::{Command, Reply};
 use crate::fixtures::{World, apply, attach_request, attachment, cluster, create, netns, network, node_id};
-use crate::intent::{Command, Reply};
-use crate::model::NetworkOptions;
 
 pub(super) fn random(n: u8) -> Random {
     Random { id: [n; 16], mac: [n; 6] }
@@ -167,7 +167,8 @@ fn conflicts_with_existing_objects_are_refused() {
 fn a_namespace_can_be_attached_to_a_network_only_once() {
     let mut world = World::new();
     let options = NetworkOptions { allow_overlap: true, ..NetworkOptions::default() };
-    let overlapping = crate::intent::CreateNetwork { options, ..create(2, "twin", &["10.1.0.0/25"]) };
+    let overlapping =
+        crate::cluster::intent::CreateNetwork { options, ..create(2, "twin", &["10.1.0.0/25"]) };
     network(&mut world.intent, overlapping).unwrap();
     network(&mut world.intent, create(3, "other", &["10.2.0.0/24"])).unwrap();
     attach(&mut world, &attach_request("mynet", "web"), 9).unwrap();

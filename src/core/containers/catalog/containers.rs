@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{
+use overlay_api::model::{
     Attachment, Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, EndpointId,
     ExposedPort, HealthState, LabelPrefixes, Labels, MacAddr, Name, Network, NetworkId, NodeId, Service,
 };
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
 
 /// The label with the host name of a container's node.
 const NODE_LABEL: &str = "overlay.node";

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::catalog::{Catalog, Container};
+use super::containers::{Catalog, Container};
 use super::error::DockerApiError;
 use super::filters::Filters;
 

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::Labels;
 use regex_lite::{Regex, RegexBuilder};
 use serde::Deserialize;
 
 use super::error::DockerApiError;
-use crate::model::Labels;
 
 /// The longest parameter, in bytes.
 const MAX_LENGTH: usize = 8 << 10;

@@ -3,10 +3,10 @@
 
 use std::net::IpAddr;
 
+use overlay_api::model::{HealthState, Network};
 use serde_json::{Map, Value, json};
 
-use super::catalog::{Catalog, Container, Interface};
-use crate::model::{HealthState, Network};
+use super::containers::{Catalog, Container, Interface};
 
 /// The version of Docker's API that the answers follow. Requests may name any.
 pub const API_VERSION: &str = "1.44";

@@ -11,7 +11,7 @@
 //! | `query` | the requests that have one answer |
 //! | `request` | the routes |
 
-mod catalog;
+mod containers;
 mod error;
 mod events;
 mod filters;
@@ -21,7 +21,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Catalog, CatalogInput};
+pub use containers::{Catalog, CatalogInput};
 pub use error::DockerApiError;
 pub use events::Subscription;
 pub use json::{API_VERSION, version};

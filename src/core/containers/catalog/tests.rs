@@ -1,15 +1,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
-
-use super::*;
-use crate::facts::Presence;
-use crate::fixtures::{self, World, node_id};
-use crate::model::{
+use overlay_api::model::{
     Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, EndpointId, ExposedPort, Health,
     HealthState, LabelPrefixes, Labels, Protocol,
 };
+use serde_json::{Value, json};
+
+use super::*;
+use crate::cluster::facts::Presence;
+use crate::fixtures::{self, World, node_id};
 
 /// Node 1 has the plain endpoint c1, a backend of the service s1. Node 2 has Docker's container c2, which is also in the
 /// internal network `back`, as c3.

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::net::IpAddr;
 
-use crate::intent::Intent;
-use crate::model::{CONTAINER_LABEL, Endpoint, EndpointId, Name, NetworkId, NodeId, Service};
+use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, Name, NetworkId, NodeId, Service};
+
+use crate::cluster::intent::Intent;
 
 /// The containers that Docker runs on this host, by their ids.
 pub type DockerContainers = BTreeMap<String, DockerContainer>;

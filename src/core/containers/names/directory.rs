@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::facts::{NodeView, Presence, View};
-use crate::intent::Intent;
-use crate::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service, ServiceId};
-use crate::reachability::RoundTrips;
+use overlay_api::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service, ServiceId};
+
+use crate::cluster::facts::{NodeView, Presence, View};
+use crate::cluster::intent::Intent;
+use crate::cluster::reachability::RoundTrips;
 
 /// An endpoint and its node.
 type Holder = (NodeId, EndpointId);

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_api::model::{
+    ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service,
+};
 
 use super::asker::{Asker, Scope, Source};
 use super::directory::Directory;
-use crate::facts::Presence;
-use crate::model::{
-    ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service,
-};
-use crate::preference::keep_preferred;
+use crate::cluster::facts::Presence;
+use crate::services::preference::keep_preferred;
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
 const TASKS: &str = "tasks.";

@@ -22,7 +22,7 @@ pub use self::asker::{Asker, DockerConnection, DockerContainer, DockerContainers
 pub use self::directory::Directory;
 pub use self::lookup::{Owners, ServicePort};
 pub use self::resolv_conf::{NameServer, ResolvConf};
-use crate::model::{Endpoint, NetworkId, NodeId};
+use overlay_api::model::{Endpoint, NetworkId, NodeId};
 
 /// A name that several endpoints of a network have.
 #[derive(Debug, Clone, PartialEq, Eq)]

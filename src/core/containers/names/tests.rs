@@ -1,14 +1,15 @@
 use std::sync::Arc;
 
-use super::*;
-use crate::facts::{NodeView, Presence, View};
-use crate::fixtures::{
-    World, apply, attachment, create, create_service, membership, network, node_id, publish, service,
-};
-use crate::intent::Command;
-use crate::model::{
+use overlay_api::model::{
     Attachment, CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, EndpointId, EndpointMode,
     Health, Name, Protocol, ServiceOptions,
+};
+
+use super::*;
+use crate::cluster::facts::{NodeView, Presence, View};
+use crate::cluster::intent::Command;
+use crate::fixtures::{
+    World, apply, attachment, create, create_service, membership, network, node_id, publish, service,
 };
 
 /// What node 1 knows, and what it can look up.
@@ -275,7 +276,7 @@ fn a_name_with_names_below_it_is_a_parent() {
 fn a_service_that_labels_have_left_behind_hides_no_container() {
     let mut world = World::new();
     let mut request = create_service(1, "c5", &[1], &[]);
-    let (key, value) = crate::model::Service::FOLLOWS_LABELS;
+    let (key, value) = overlay_api::model::Service::FOLLOWS_LABELS;
     request.labels.insert(key.to_owned(), value.to_owned());
     let vip = service(&mut world.intent, request).unwrap().vips[0].address.to_string();
     let mut lookups = Lookups::new(world);
@@ -314,7 +315,7 @@ fn replicas(options: ServiceOptions) -> Lookups {
     let options = ServiceOptions { endpoint_mode: EndpointMode::Dnsrr, ..options };
     service(
         &mut world.intent,
-        crate::intent::CreateService { options, ..create_service(1, "s1", &[1], &[]) },
+        crate::cluster::intent::CreateService { options, ..create_service(1, "s1", &[1], &[]) },
     )
     .unwrap();
     for n in 1..=3 {

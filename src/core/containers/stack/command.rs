@@ -4,7 +4,7 @@
 use std::mem::take;
 
 use super::variables::{self, Part};
-use crate::yaml::Value;
+use crate::services::yaml::Value;
 
 /// The characters that Swarm and Compose treat differently.
 const DISPUTED: [char; 10] = [';', '&', '|', '<', '>', '(', ')', '`', '#', '\\'];

@@ -6,7 +6,7 @@ use indexmap::IndexSet;
 
 use super::error::StackError;
 use super::variables::{self, Part};
-use crate::yaml::Value;
+use crate::services::yaml::Value;
 
 /// The environment variables with which the stack was deployed.
 pub type Environment = BTreeMap<String, String>;

@@ -2,7 +2,7 @@
 
 use super::conversion::Conversion;
 use super::error::StackError;
-use crate::yaml::{Map, Value};
+use crate::services::yaml::{Map, Value};
 
 /// What `deploy` and `restart` say about a service.
 pub(super) struct Deploy {

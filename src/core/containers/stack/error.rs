@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::yaml::YamlError;
+use crate::services::yaml::YamlError;
 
 const SAME_FILE: &str =
     "give the file that you have given to `docker stack deploy`, with the same environment variables";

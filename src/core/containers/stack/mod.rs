@@ -29,8 +29,9 @@ pub use error::StackError;
 use networks::Networks;
 pub use networks::RESERVED_NETWORKS;
 
-use crate::model::Name;
-use crate::yaml::{self, Map, Value};
+use overlay_api::model::Name;
+
+use crate::services::yaml::{self, Map, Value};
 
 /// What `docker stack deploy` knew besides the file.
 #[derive(Debug, Default)]

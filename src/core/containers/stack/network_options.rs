@@ -5,7 +5,7 @@ use ipnet::IpNet;
 use super::conversion::Conversion;
 use super::error::StackError;
 use super::pairs;
-use crate::yaml::{Value, is_printable};
+use crate::services::yaml::{Value, is_printable};
 
 pub(super) const INTERNAL: &str = "--internal";
 

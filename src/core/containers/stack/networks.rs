@@ -1,12 +1,12 @@
 //! Networks: Swarm's overlay networks become Overlay's, under the same names. Those of other drivers stay on their host.
 
 use indexmap::IndexMap;
+use overlay_api::model::Name;
 
 use super::conversion::Conversion;
 use super::error::StackError;
 use super::{network_options, storage, variables};
-use crate::model::Name;
-use crate::yaml::{Map, Value, map};
+use crate::services::yaml::{Map, Value, map};
 
 /// The names that Docker keeps for itself. It creates no network with one of them.
 pub const RESERVED_NETWORKS: [&str; 4] = ["bridge", "default", "host", "none"];

@@ -1,7 +1,7 @@
 //! Labels and environment variables, which a file writes as a mapping, or as a list of `KEY=VALUE`.
 
 use super::variables;
-use crate::yaml::{Map, Value};
+use crate::services::yaml::{Map, Value};
 
 /// Reads either form. The keys are spelled as in a list, where Docker replaces variables in them.
 pub(super) fn read(value: Option<&Value>) -> Map {

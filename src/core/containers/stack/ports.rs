@@ -2,13 +2,13 @@
 //! container's host, as Docker has also published them for Swarm.
 
 use indexmap::IndexSet;
+use overlay_api::model::{PortRange, Protocol, Publish};
 
 use super::conversion::Conversion;
 use super::error::StackError;
 use super::variables;
-use crate::intent::MAX_PUBLISHED;
-use crate::model::{PortRange, Protocol, Publish};
-use crate::yaml::Value;
+use crate::cluster::intent::MAX_PUBLISHED;
+use crate::services::yaml::Value;
 
 /// The ports of a service.
 #[derive(Default)]

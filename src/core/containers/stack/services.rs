@@ -1,13 +1,14 @@
 //! Services: Swarm started and replaced their containers. Now Compose starts them, and labels make them backends.
 
+use overlay_api::model::{Name, Publish};
+
 use super::conversion::Conversion;
 use super::error::StackError;
 use super::networks::Networks;
-use super::ports::Ports;
+use super::ports::{self, Ports};
 use super::templates::{self, Place};
-use super::{command, deploy, pairs, ports, storage, traefik, variables};
-use crate::model::{Name, Publish};
-use crate::yaml::{Map, Value, map};
+use super::{command, deploy, pairs, storage, traefik, variables};
+use crate::services::yaml::{Map, Value, map};
 
 /// Makes a container a backend of a service.
 const SERVICE: &str = "overlay.service";

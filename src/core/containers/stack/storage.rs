@@ -6,7 +6,7 @@ use super::conversion::Conversion;
 use super::error::StackError;
 use super::templates::{self, Place};
 use super::variables;
-use crate::yaml::{Map, Value, map};
+use crate::services::yaml::{Map, Value, map};
 
 /// The name of a network, volume, secret or config that exists outside of the stack, if it is such a one. Older files
 /// write the name below `external`.

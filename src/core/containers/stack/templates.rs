@@ -2,7 +2,7 @@
 //! task. What is the same for all tasks is written out, and the rest becomes a variable of Compose.
 
 use super::conversion::Conversion;
-use crate::yaml::Value;
+use crate::services::yaml::Value;
 
 /// Where a template is used.
 #[derive(Clone, Copy)]

@@ -4,7 +4,7 @@ use super::command::Words;
 use super::conversion::Conversion;
 use super::networks::Networks;
 use super::{pairs, storage};
-use crate::yaml::{Map, Value};
+use crate::services::yaml::{Map, Value};
 
 /// The folder of the agent's socket with Docker's API. It stays while the agent restarts.
 const MOUNT: &str = "/run/overlay-docker:/run/overlay-docker:ro";

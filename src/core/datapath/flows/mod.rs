@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::api::{FlowProtocol, FlowScope, FlowState};
+use overlay_api::model::{EndpointId, MacAddr, ServiceId, Vni};
+use overlay_api::{FlowProtocol, FlowScope, FlowState};
+
 use crate::config::FlowTimeouts;
-use crate::lb::{BackendSlot, Generation, ServiceSlot};
-use crate::model::{EndpointId, MacAddr, ServiceId, Vni};
-use crate::reconcile::tables::BackendEntry;
+use crate::datapath::reconcile::tables::BackendEntry;
+use crate::services::lb::{BackendSlot, Generation, ServiceSlot};
 
 /// An entry of the flow table. It covers one direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

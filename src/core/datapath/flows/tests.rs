@@ -1,7 +1,8 @@
+use overlay_api::model::Weight;
+
 use super::*;
-use crate::lb::Slot as _;
-use crate::model::Weight;
-use crate::reconcile::tables::BackendLocation;
+use crate::datapath::reconcile::tables::BackendLocation;
+use crate::services::lb::Slot as _;
 
 fn service(byte: u8) -> ServiceId {
     ServiceId::from_bytes([byte; 16])

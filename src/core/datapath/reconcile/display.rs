@@ -6,7 +6,7 @@ use super::links::LinkAction;
 use super::tables::{
     BackendEntry, BackendLocation, Destination, PortKey, Program, ServiceAction, TableAction, TablesByFamily,
 };
-use crate::lb::{MaglevTable, Region};
+use crate::services::lb::{MaglevTable, Region};
 
 impl fmt::Display for LinkAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

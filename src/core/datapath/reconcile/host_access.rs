@@ -1,7 +1,7 @@
 //! What the host's own network stack does for endpoints: it routes, filters and masquerades their packets to the host
 //! and to the outside.
 
-use crate::model::{PortRange, Protocol};
+use overlay_api::model::{PortRange, Protocol};
 
 use super::tables::{PortKey, ServiceTables, Tables};
 

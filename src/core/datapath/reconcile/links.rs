@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_api::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
 
-use crate::model::{DefaultRoute, MacAddr, NetnsRef, PortRange, TunnelStage, UnderlayFamily};
-use crate::tunnel;
+use crate::datapath::tunnel;
 
 /// The size in bytes up to which the kernel keeps TCP's segments in one frame, unless a device allows more (BIG TCP).
 pub const USUAL_GSO_MAX_SIZE: u32 = 1 << 16;

@@ -106,7 +106,7 @@ pub fn is_turn(earlier: usize, nodes: usize, now: Duration) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reconcile::links::{USUAL_GSO_MAX_SIZE, Vpn};
+    use crate::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Vpn};
 
     fn underlay(kind: Option<&str>, driver: &str) -> Underlay {
         Underlay {
@@ -122,7 +122,7 @@ mod tests {
             mtu: 1500,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
-            tunnel: crate::model::TunnelStage::Off,
+            tunnel: overlay_api::model::TunnelStage::Off,
         }
     }
 

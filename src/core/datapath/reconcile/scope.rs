@@ -1,8 +1,9 @@
 //! Decides how much of a pass new facts and the passing of time need.
 
+use overlay_api::model::NodeId;
+
 use super::tables::Tables;
-use crate::facts::View;
-use crate::model::NodeId;
+use crate::cluster::facts::View;
 
 /// So many entries are read from the kernel and compared for each resync, on average. That takes some milliseconds.
 const ENTRIES_PER_RESYNC: usize = 5_000;
@@ -39,8 +40,9 @@ impl Resyncs {
 mod tests {
     use std::net::Ipv4Addr;
 
+    use overlay_api::model::{MacAddr, Vni};
+
     use super::*;
-    use crate::model::{MacAddr, Vni};
 
     #[test]
     fn larger_tables_are_read_less_often() {

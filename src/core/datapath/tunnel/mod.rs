@@ -20,8 +20,9 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 pub use self::peers::Peers;
-use crate::intent::Intent;
-use crate::model::{Node, NodeId, TunnelKey, UnderlayFamily};
+use overlay_api::model::{Node, NodeId, TunnelKey, UnderlayFamily};
+
+use crate::cluster::intent::Intent;
 
 /// The address of a device that needs none. It is never granted.
 pub const UNUSED_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(241, 0, 0, 0));

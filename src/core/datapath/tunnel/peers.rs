@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use overlay_api::model::{Node, NodeId, ReservedAddress, Tunnel, TunnelKey, TunnelStage};
 
 use super::{Device, Step};
-use crate::intent::Intent;
-use crate::model::{Node, NodeId, ReservedAddress, Tunnel, TunnelKey, TunnelStage};
+use crate::cluster::intent::Intent;
 
 /// How long a peer may be silent before its next address is tried. WireGuard repeats a handshake every five seconds, and a
 /// peer answers an echo about as often.

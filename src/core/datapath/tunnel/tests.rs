@@ -1,7 +1,8 @@
+use overlay_api::model::TunnelStage;
+
 use super::*;
+use crate::cluster::intent::Command;
 use crate::fixtures::{apply, encrypted, joins, node_id};
-use crate::intent::Command;
-use crate::model::TunnelStage;
 
 /// A node's device, and the agent that plans for it.
 struct Agent {

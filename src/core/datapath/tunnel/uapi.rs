@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use ipnet::IpNet;
+use overlay_api::hex;
 
 use super::{Device, Peer, SecretKey, Step};
-use crate::hex;
 
 /// The request for a device's state.
 pub const GET: &str = "get=1\n\n";

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use overlay_api::model::ServiceId;
 use serde::{Deserialize, Serialize};
 
-use crate::flows::Backend;
-use crate::model::ServiceId;
-use crate::traffic::Traffic;
+use crate::datapath::flows::Backend;
+use crate::datapath::traffic::Traffic;
 
 /// The time between two readings of the counters.
 pub const STEP: Duration = Duration::from_secs(5);
@@ -136,9 +136,10 @@ impl History {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::Counts;
+    use overlay_api::model::EndpointId;
+
     use super::*;
-    use crate::model::EndpointId;
-    use crate::traffic::Counts;
 
     const SERVICE: ServiceId = ServiceId::from_bytes([1; 16]);
 

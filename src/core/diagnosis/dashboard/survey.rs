@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use overlay_api::PathRow;
+use overlay_api::model::{NodeId, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::history::{Rate, Recent, STEP, STEPS};
-use crate::api::PathRow;
-use crate::flows::Backend;
-use crate::model::{NodeId, ServiceId};
-use crate::traffic::Traffic;
+use crate::datapath::flows::Backend;
+use crate::datapath::traffic::Traffic;
 
 /// The most nodes that one round asks.
 const ROUND_SIZE: usize = 64;
@@ -156,7 +156,7 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::codec;
+    use crate::cluster::codec;
     use crate::fixtures::node_id;
 
     const SERVICE: ServiceId = ServiceId::from_bytes([1; 16]);

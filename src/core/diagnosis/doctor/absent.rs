@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::Finding;
+use overlay_api::model::{Availability, NodeId, Severity};
+
 use super::Examination;
 use super::text::list;
-use crate::api::Finding;
-use crate::facts::{Knock, Path};
-use crate::model::{Availability, NodeId, Severity};
+use crate::cluster::facts::{Knock, Path};
 
 /// Why a node does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

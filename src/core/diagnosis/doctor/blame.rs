@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::NodeId;
+
 use super::probing::MAX_PROBED;
-use crate::model::NodeId;
 
 /// Where a fault is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{Name, Severity};
+use overlay_api::{Finding, Place};
+
 use super::Examination;
 use super::text::list;
-use crate::api::{Finding, Place};
-use crate::intent::{Constrained, UnmetConstraint};
-use crate::model::{Name, Severity};
+use crate::cluster::intent::{Constrained, UnmetConstraint};
 
 pub(super) fn findings(Examination { intent, view, .. }: &Examination<'_>) -> Vec<Finding> {
     let services = intent.services.values().filter(|service| !service.options.constraints.is_empty());

@@ -5,15 +5,15 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
+use overlay_api::model::{
+    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service, Severity,
+};
 
 use super::host::symptom;
 use super::text::list;
-use crate::facts::Symptom;
-use crate::health::{Checks, Probe};
-use crate::intent::Intent;
-use crate::model::{
-    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service, Severity,
-};
+use crate::cluster::facts::Symptom;
+use crate::cluster::intent::Intent;
+use crate::services::health::{Checks, Probe};
 
 /// A backend that has just started may take this many seconds to open its ports in the right order.
 const START_GRACE: u64 = 5;

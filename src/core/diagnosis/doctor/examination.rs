@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::api::Place;
-use crate::facts::{Path, Report, View};
-use crate::intent::Intent;
-use crate::model::NodeId;
+use overlay_api::Place;
+use overlay_api::model::NodeId;
+
+use crate::cluster::facts::{Path, Report, View};
+use crate::cluster::intent::Intent;
 
 /// For this many seconds, a data port that gives no replies may be that of a host which is not yet known to be down.
 const SILENCE_GRACE: u64 = 10;

@@ -4,7 +4,7 @@
 use super::Depth;
 use super::host::{NO_MAJORITY, NO_MANAGER};
 use super::text::first_lines;
-use crate::facts::{Path, Report, Symptom};
+use crate::cluster::facts::{Path, Report, Symptom};
 
 /// How many endpoints an announced symptom names.
 const MAX_ENDPOINTS: usize = 10;

@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use overlay_api::model::{Name, Protocol, Seconds, Severity};
+use overlay_api::{DockerStatus, FailedAction, FirewallProblem, IgnoredLabels};
+
 use super::text::list;
-use crate::api::{DockerStatus, FailedAction, FirewallProblem, IgnoredLabels};
-use crate::facts::Symptom;
-use crate::model::{Name, Protocol, Seconds, Severity};
+use crate::cluster::facts::Symptom;
 
 pub(super) const NO_MANAGER: &str = "no_manager";
 pub(super) const NO_MAJORITY: &str = "no_majority";

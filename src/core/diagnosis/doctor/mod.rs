@@ -17,7 +17,7 @@
 //! | `versions` | finds agents that do not support the cluster's level |
 //! | `text` | names, lists and limits for texts |
 //!
-//! [`Report`]: crate::facts::Report
+//! [`Report`]: crate::cluster::facts::Report
 
 mod absent;
 mod blame;
@@ -46,10 +46,11 @@ pub use self::host::{Certificate, Disk, HeldPort, HostObservation, Usage};
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;
-use crate::api::Finding;
-use crate::facts::{Report, View};
-use crate::intent::Intent;
-use crate::model::NodeId;
+use overlay_api::Finding;
+use overlay_api::model::NodeId;
+
+use crate::cluster::facts::{Report, View};
+use crate::cluster::intent::Intent;
 
 /// The faults of the cluster, the worst first.
 pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {

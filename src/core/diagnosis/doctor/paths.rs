@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::Finding;
+use overlay_api::model::{Node, NodeId, Seconds, Severity};
+
 use super::Examination;
 use super::absent::Absent;
 use super::blame::{Blamed, Spot, blame};
 use super::host::TUNNEL_MISSING;
 use super::text::list;
-use crate::api::Finding;
-use crate::facts::{Knock, Path};
-use crate::intent::Intent;
-use crate::model::{Node, NodeId, Seconds, Severity};
+use crate::cluster::facts::{Knock, Path};
+use crate::cluster::intent::Intent;
 
 type Paths = BTreeMap<(NodeId, NodeId), Path>;
 

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::model::NodeId;
-use crate::reachability::WATCHED_PEERS;
+use overlay_api::model::NodeId;
+
+use crate::cluster::reachability::WATCHED_PEERS;
 
 /// How many peers a node probes at a time.
 pub(super) const MAX_PROBED: usize = 32;

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::{Network, Severity, Subnet};
+use overlay_api::{Finding, Place};
+
 use super::Examination;
 use super::text::list;
-use crate::api::{Finding, Place};
-use crate::model::{Network, Severity, Subnet};
 
 pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
     let subnets = examination.intent.networks.values().flat_map(|network| {

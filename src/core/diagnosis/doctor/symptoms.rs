@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::Severity;
+use overlay_api::{Finding, Place};
+
 use super::Examination;
 use super::absent::Absent;
 use super::host::{CERTIFICATE_EXPIRES, NO_MAJORITY, NO_MANAGER};
 use super::text::{list, printable};
-use crate::api::{Finding, Place};
-use crate::facts::{Report, Symptom};
-use crate::model::Severity;
+use crate::cluster::facts::{Report, Symptom};
 
 /// The kinds of findings that keep a node from the managers, or the managers from each other.
 const SEPARATING: [&str; 10] = [

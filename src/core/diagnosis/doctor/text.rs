@@ -1,6 +1,6 @@
 //! The texts of findings: lists of names, and limits.
 
-use crate::api::{Finding, Place};
+use overlay_api::{Finding, Place};
 
 /// How many names a sentence has, and how many lines the evidence.
 const MAX_ITEMS: usize = 5;

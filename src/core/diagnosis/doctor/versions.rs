@@ -1,9 +1,10 @@
 //! Agents that do not support the cluster's level. Those of release 98b5dfd start all the same, and call themselves ready.
 
+use overlay_api::Finding;
+use overlay_api::model::{Level, Severity};
+
 use super::Examination;
 use super::text::list;
-use crate::api::Finding;
-use crate::model::{Level, Severity};
 
 pub(super) fn finding(examination: &Examination<'_>) -> Option<Finding> {
     let Examination { intent, view, alive, .. } = examination;

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::api::{EncryptionState, Event, EventKind};
-use crate::facts::{NodeView, Presence, View};
-use crate::intent::Intent;
-use crate::model::{ContainerState, Endpoint, HealthState, Node, NodeId, Service};
+use overlay_api::model::{ContainerState, Endpoint, HealthState, Node, NodeId, Service};
+use overlay_api::{EncryptionState, Event, EventKind};
+
+use crate::cluster::facts::{NodeView, Presence, View};
+use crate::cluster::intent::Intent;
 
 /// The cluster as one node knows it at one moment.
 #[derive(Debug, Clone, Default)]

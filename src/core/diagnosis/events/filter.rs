@@ -1,11 +1,11 @@
 //! The events that a reader wants. A filter has names and no ids, so it also finds what is gone, or has yet to come.
 
+use overlay_api::model::Name;
+use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery};
 use serde::{Deserialize, Serialize};
 
 use super::roster::Roster;
-use crate::api::{ApiError, ErrorCode, Event, EventKind, EventQuery};
-use crate::attach::resolve_endpoint;
-use crate::model::Name;
+use crate::containers::attach::resolve_endpoint;
 
 /// An event must match every field that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Turns what a node observes into [events](crate::api::Event), with names in the place of addresses.
+//! Turns what a node observes into [events](overlay_api::Event), with names in the place of addresses.
 //!
 //! | module | has |
 //! |---|---|

@@ -3,9 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use overlay_api::model::Protocol;
 use serde::{Deserialize, Serialize};
-
-use crate::model::Protocol;
 
 /// Numbers of IP protocols.
 pub mod protocol {

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::attach::ResolvedEndpoint;
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{
+use overlay_api::model::{
     Attachment, Endpoint, EndpointId, Network, NetworkId, NodeId, Protocol, Publish, Service,
 };
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::containers::attach::ResolvedEndpoint;
 
 /// The nodes, networks, services and endpoints of a cluster, by their addresses.
 pub struct Roster<'a> {

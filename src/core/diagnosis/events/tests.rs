@@ -3,12 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_api::model::{
+    Endpoint, EndpointId, Health, HealthState, ServiceMembership, Tunnel, TunnelKey, Weight,
+};
+use overlay_api::{Event, EventKind, EventQuery};
+
 use super::*;
-use crate::api::{Event, EventKind, EventQuery};
-use crate::facts::{Presence, View};
+use crate::cluster::facts::{Presence, View};
+use crate::cluster::intent::Encryption;
 use crate::fixtures::{self, World, attachment, create, create_service, node_id, publish};
-use crate::intent::Encryption;
-use crate::model::{Endpoint, EndpointId, Health, HealthState, ServiceMembership, Tunnel, TunnelKey, Weight};
 
 /// `c1` is on this node. `c2` on host-2 is the backend of `db`, which publishes 8080:80. `c3` on host-3 is in `other`.
 pub(crate) fn world() -> World {

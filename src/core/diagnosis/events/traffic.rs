@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use overlay_api::model::{Endpoint, Network, Service};
+use overlay_api::{Event, EventKind};
+
 use super::packet::{Fate, Headers, Origin, PacketEvent};
 use super::roster::Roster;
-use crate::api::{Event, EventKind};
-use crate::attach::ResolvedEndpoint;
-use crate::model::{Endpoint, Network, Service};
+use crate::containers::attach::ResolvedEndpoint;
 
 /// A DNS query of an endpoint on this node, and what became of it.
 #[derive(Debug, Clone, PartialEq, Eq)]

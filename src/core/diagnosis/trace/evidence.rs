@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use overlay_api::model::{EndpointId, NodeId, Protocol};
 use serde::{Deserialize, Serialize};
 
-use crate::events::{Headers, PacketEvent, tcp};
-use crate::model::{EndpointId, NodeId, Protocol};
+use crate::diagnosis::events::{Headers, PacketEvent, tcp};
 
 /// Probes come from the ports that start here. The programs recognize them by that.
 pub const FIRST_PROBE_PORT: u16 = 64_512;

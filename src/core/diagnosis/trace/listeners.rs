@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use overlay_api::model::{Endpoint, Protocol};
+
 use super::evidence::Inspection;
 use super::report::{Fault, list};
-use crate::model::{Endpoint, Protocol};
 
 /// Returns the socket that gets a packet for `to`; none for a ping.
 ///

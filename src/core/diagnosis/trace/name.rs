@@ -5,14 +5,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_api::model::{Endpoint, Name, NetworkId, NodeId};
+use overlay_api::{Trace, TraceStage, TraceVerdict};
+
 use super::evidence::Lookup;
 use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use super::target::{Host, Target};
-use crate::api::{Trace, TraceStage, TraceVerdict};
-use crate::facts::NodeView;
-use crate::model::{Endpoint, Name, NetworkId, NodeId};
-use crate::names::{Asker, Directory};
+use crate::cluster::facts::NodeView;
+use crate::containers::names::{Asker, Directory};
 
 /// How similar a name must be to be suggested (Jaro-Winkler).
 const SIMILAR: f64 = 0.85;

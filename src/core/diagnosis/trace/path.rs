@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use overlay_api::TraceStage;
+use overlay_api::model::{EndpointId, NodeId};
+
 use super::evidence::{Sent, Sightings, Source};
 use super::plan::{Goal, Plan};
-use crate::api::TraceStage;
-use crate::attach::ResolvedEndpoint;
-use crate::events::{Fate, Headers, Origin, PacketEvent, Roster, tcp};
-use crate::model::{EndpointId, NodeId};
+use crate::containers::attach::ResolvedEndpoint;
+use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, Roster, tcp};
 
 /// How many backends are examined if none gets the packet.
 const MAX_EXAMINED: usize = 8;

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use overlay_api::model::{Network, NodeId, Protocol, Publish, Service};
+use overlay_api::{ApiError, ErrorCode};
+
 use super::evidence::{FIRST_PROBE_PORT, Probe, Source};
 use super::report::Report;
 use super::sender::Sender;
 use super::target::{Host, Target};
-use crate::api::{ApiError, ErrorCode};
-use crate::attach::ResolvedEndpoint;
-use crate::backends::is_published;
-use crate::model::{Network, NodeId, Protocol, Publish, Service};
+use crate::containers::attach::ResolvedEndpoint;
+use crate::services::backends::is_published;
 
 /// What a trace sends, and where.
 #[derive(Debug)]

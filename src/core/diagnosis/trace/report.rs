@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use overlay_api::model::{Endpoint, NodeId};
+use overlay_api::{Trace, TraceStage, TraceStep, TraceVerdict};
+
 use super::sender::{DOWN_HINT, Sender, down_nodes};
-use crate::api::{Trace, TraceStage, TraceStep, TraceVerdict};
-use crate::events::Roster;
-use crate::model::{Endpoint, NodeId};
+use crate::diagnosis::events::Roster;
 
 /// A trace that is under way.
 pub struct Report<'a> {
@@ -102,5 +103,5 @@ impl<'a> Report<'a> {
 
 /// Joins words as findings do.
 pub(super) fn list<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
-    crate::doctor::list(&items.into_iter().collect::<Vec<_>>())
+    crate::diagnosis::doctor::list(&items.into_iter().collect::<Vec<_>>())
 }

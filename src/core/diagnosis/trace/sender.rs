@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
+use overlay_api::model::{Endpoint, Network, Node, NodeId};
+use overlay_api::{ApiError, ErrorCode};
+
 use super::evidence::Inspection;
 use super::target;
-use crate::api::{ApiError, ErrorCode};
-use crate::attach::{ResolvedEndpoint, resolve_endpoint};
-use crate::doctor::list;
-use crate::events::Roster;
-use crate::model::{Endpoint, Network, Node, NodeId};
+use crate::containers::attach::{ResolvedEndpoint, resolve_endpoint};
+use crate::diagnosis::doctor::list;
+use crate::diagnosis::events::Roster;
 
 /// What to do about [`down_nodes`].
 pub(super) const DOWN_HINT: &str =

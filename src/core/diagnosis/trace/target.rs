@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use crate::api::{ApiError, ErrorCode};
-use crate::model::{Protocol, split_protocol};
+use overlay_api::model::{Protocol, split_protocol};
+use overlay_api::{ApiError, ErrorCode};
 
 /// The longest name in DNS (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use overlay_api::model::{EndpointId, Protocol};
+use overlay_api::{Trace, TraceVerdict};
+
 use super::*;
-use crate::api::{Trace, TraceVerdict};
-use crate::events::tests::{dropped, roster, seen, syn, vip, world};
-use crate::events::{Fate, Headers, Origin, PacketEvent, tcp};
+use crate::diagnosis::events::tests::{dropped, roster, seen, syn, vip, world};
+use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, tcp};
 use crate::fixtures::{World, attachment, node_id};
-use crate::model::{EndpointId, Protocol};
 
 const CLIENT: &str = "10.1.0.101:64512";
 const SERVER: &str = "10.1.0.102:80";
@@ -95,7 +96,7 @@ fn what_is_absent_may_be_on_a_node_that_is_down() {
 fn each_step_has_a_line_and_a_time_by_the_senders_clock() {
     let case = Case::new();
     let trace = case.trace("c1", "db:80");
-    let line = |step: &crate::api::TraceStep| format!("{} {:?} {}", step.stage, step.micros, step.message);
+    let line = |step: &overlay_api::TraceStep| format!("{} {:?} {}", step.stage, step.micros, step.message);
     let lines: Vec<_> =
         trace.steps.iter().map(|step| line(step).replace(&vip(&case.world).to_string(), "VIP")).collect();
     let expected = [

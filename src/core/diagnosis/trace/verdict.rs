@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use overlay_api::model::{HealthState, NodeId, Protocol, PublishMode, Service};
+use overlay_api::{Trace, TraceStage, TraceVerdict};
+
 use super::evidence::{Inspections, Outcome, Sent, Source};
 use super::listeners::listener;
 use super::path::{End, Leg, Path};
 use super::plan::{Goal, Plan};
 use super::report::{Fault, Report, list};
 use super::sender::Sender;
-use crate::api::{Trace, TraceStage, TraceVerdict};
-use crate::attach::ResolvedEndpoint;
-use crate::model::{HealthState, NodeId, Protocol, PublishMode, Service};
+use crate::containers::attach::ResolvedEndpoint;
 
 /// The names of the drop reasons that get an explanation of their own.
 const NO_BACKEND: &str = "no_backend";

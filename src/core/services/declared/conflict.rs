@@ -1,9 +1,10 @@
 //! Tells applications apart. Two of them may well call a service `web`, and neither may get the other's clients.
 
+use overlay_api::model::{Endpoint, Name, NetworkId, NodeId, Service, ServiceDeclaration};
+use overlay_api::{ApiError, ErrorCode};
+
 use super::members::{Members, networks_of};
-use crate::error::{ApiError, ErrorCode};
-use crate::intent::Intent;
-use crate::model::{Endpoint, Name, NetworkId, NodeId, Service, ServiceDeclaration};
+use crate::cluster::intent::Intent;
 
 /// The service that a container declares belongs to another application.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -1,8 +1,9 @@
 //! Explains why a service is not as a running container declares it.
 
+use overlay_api::model::{Endpoint, NodeId, PREFER_LABEL, Preference, Publish, Service};
+
 use super::members::ports_of;
-use crate::intent::Intent;
-use crate::model::{Endpoint, NodeId, PREFER_LABEL, Preference, Publish, Service};
+use crate::cluster::intent::Intent;
 
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
 /// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.

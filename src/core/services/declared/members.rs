@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::intent::Intent;
-use crate::model::{Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration};
+use overlay_api::model::{Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration};
+
+use crate::cluster::intent::Intent;
 
 /// The endpoints that name a service, as one node knows them.
 pub struct Members<'a> {

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::ApiError;
+use overlay_api::model::{
+    Endpoint, NetworkId, NodeId, Preference, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+};
+
 use super::conflict::{self, Conflict};
 use super::members::{Members, networks_of, ports_of};
 use super::prefer;
-use crate::error::ApiError;
-use crate::intent::{
+use crate::cluster::intent::{
     Command, CreateService, Intent, IntentError, ServiceChange, ServiceError, State, UnmetConstraint, apply,
-};
-use crate::model::{
-    Endpoint, NetworkId, NodeId, Preference, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 
 /// What to do before a container starts.

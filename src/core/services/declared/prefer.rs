@@ -1,7 +1,8 @@
 //! The preference that the label of a container chooses for its service. The container that has started last has its way.
 
-use crate::intent::ServiceChange;
-use crate::model::{Labels, PREFER_LABEL, Preference, Service, ServiceOptionsChange};
+use overlay_api::model::{Labels, PREFER_LABEL, Preference, Service, ServiceOptionsChange};
+
+use crate::cluster::intent::ServiceChange;
 
 /// The label that marks a service's preference as the choice of its containers.
 pub(super) fn mark(prefer: Preference) -> Labels {

@@ -1,10 +1,11 @@
-use super::*;
-use crate::fixtures::{World, apply, attachment, create, create_service, network, service, set_zone, zone_a};
-use crate::intent::{Command, CreateNetwork, ServiceChange};
-use crate::model::{
+use overlay_api::model::{
     ContainerInfo, EndpointId, NetworkOptions, Preference, ServiceDeclaration, ServiceId, ServiceMembership,
     Weight,
 };
+
+use super::*;
+use crate::cluster::intent::{Command, CreateNetwork, ServiceChange};
+use crate::fixtures::{World, apply, attachment, create, create_service, network, service, set_zone, zone_a};
 
 /// A cluster with the networks `mynet`, `other`, `proxy` and the internal `back`.
 struct Cluster(World);
@@ -247,7 +248,7 @@ fn the_newest_container_chooses_the_preference_unless_an_operator_has() {
     {
         assert_eq!(start(&mut cluster, n, prefer), prefer);
     }
-    let exported = crate::manifest::export(&cluster.0.intent, None);
+    let exported = crate::services::manifest::export(&cluster.0.intent, None);
     assert!(!exported.contains("web"), "{exported}");
 
     cluster.0.intent.services.values_mut().for_each(|it| it.options.prefer = Preference::Nearest);

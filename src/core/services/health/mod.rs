@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
+use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
 
 /// The longest time between two checks of a backend that has just started. So it gets traffic soon after it is ready.
 const START_INTERVAL: Duration = Duration::from_millis(250);

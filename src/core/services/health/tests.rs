@@ -1,6 +1,7 @@
+use overlay_api::model::{PublishMode, ServiceOptions};
+
 use super::*;
 use crate::fixtures::{bare_service, publish};
-use crate::model::{PublishMode, ServiceOptions};
 
 /// A backend of a service with the default options that publishes port 80.
 struct Backend {

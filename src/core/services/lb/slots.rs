@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
+use overlay_api::model::{EndpointId, Publish, ServiceId};
+
 use super::hash::{HashDomain, hash};
-use crate::model::{EndpointId, Publish, ServiceId};
 
 /// An index of an array whose first index is 1.
 pub trait Slot: Copy + Ord {

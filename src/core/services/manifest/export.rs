@@ -1,11 +1,12 @@
 //! Writes the manifest that a cluster fulfils.
 
+use overlay_api::ServiceCreate;
+use overlay_api::model::{Labels, Name, PREFER_LABEL, Preference, Service, ServiceOptions};
+
 use super::file::OWNER;
 use super::settings::{Settings, network_request, service_request};
-use crate::api::ServiceCreate;
-use crate::intent::Intent;
-use crate::model::{Labels, Name, PREFER_LABEL, Preference, Service, ServiceOptions};
-use crate::yaml::{self, Map, Value};
+use crate::cluster::intent::Intent;
+use crate::services::yaml::{self, Map, Value};
 
 /// Writes the networks and services of `intent`. With a `name`, these are only the ones that a manifest of this name has
 /// created.

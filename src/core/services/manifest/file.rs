@@ -1,8 +1,9 @@
 //! A manifest, and the errors that point into its file.
 
-use crate::api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
-use crate::model::Name;
-use crate::yaml::{self, Lines, YamlError};
+use overlay_api::model::Name;
+use overlay_api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
+
+use crate::services::yaml::{self, Lines, YamlError};
 
 /// The label that has the name of the manifest which has created a network or a service.
 pub(super) const OWNER: &str = "overlay.apply";

@@ -2,15 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{
+    Labels, Name, Network, NetworkId, PREFER_LABEL, Preference, Publish, Service, ServiceId,
+};
+use overlay_api::{
+    ApiError, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind, ServiceCreate,
+};
+
 use super::existing::differs;
 use super::file::{Manifest, OWNER, invalid};
 use super::settings::{Settings, completed, keep_owner, network_request, service_request};
-use crate::api::{
-    ApiError, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind, ServiceCreate,
-};
-use crate::declared::Members;
-use crate::intent::{Batch, CreateNetwork, CreateService, Intent, UpdateNetwork};
-use crate::model::{Labels, Name, Network, NetworkId, PREFER_LABEL, Preference, Publish, Service, ServiceId};
+use crate::cluster::intent::{Batch, CreateNetwork, CreateService, Intent, UpdateNetwork};
+use crate::services::declared::Members;
 
 /// The settings that endpoints have built on. A network with other values is another network.
 const FIXED: [&str; 3] = ["subnets", "gateways", "internal"];

@@ -3,15 +3,15 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
+use overlay_api::model::{Labels, Name, NetworkOptions, Publish, ServiceOptions};
+use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
 use super::file::{Manifest, Source, invalid, not_yaml};
 use super::settings::fields;
-use crate::api::{ApiError, NetworkCreate, ServiceCreate};
-use crate::model::{Labels, Name, NetworkOptions, Publish, ServiceOptions};
-use crate::yaml::{self, Value};
+use crate::services::yaml::{self, Value};
 
 const EXAMPLE: &str = "`overlayctl apply --help` shows an example";
 

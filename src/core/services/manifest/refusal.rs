@@ -1,10 +1,11 @@
 //! Tries the changes of a manifest, and tells which of its lines an obstacle concerns.
 
+use overlay_api::ApiError;
+use overlay_api::model::{Name, Network, Publish};
+
 use super::file::{Manifest, invalid};
-use crate::api::ApiError;
-use crate::codec;
-use crate::intent::{Batch, BatchPart, Intent, IntentError, ServiceError};
-use crate::model::{Name, Network, Publish};
+use crate::cluster::codec;
+use crate::cluster::intent::{Batch, BatchPart, Intent, IntentError, ServiceError};
 
 /// The limits of one batch. The managers execute nothing else meanwhile, and take requests of up to 1 MiB.
 const MAX_CHANGES: usize = 2000;

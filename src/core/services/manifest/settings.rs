@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
+use overlay_api::model::{Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
+use overlay_api::{Difference, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::file::OWNER;
-use crate::api::{Difference, NetworkCreate, ServiceCreate};
-use crate::intent::Intent;
-use crate::model::{Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
-use crate::yaml::{Map, Value};
+use crate::cluster::intent::Intent;
+use crate::services::yaml::{Map, Value};
 
 /// The request that makes this network.
 pub(super) fn network_request(network: &Network) -> NetworkCreate {

@@ -1,13 +1,13 @@
+use overlay_api::model::{Level, NetworkOptions, Node, Service, ServiceMembership, ServiceOptions, Weight};
+use overlay_api::{ApplyResult, NetworkCreate, ServiceCreate};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 
 use super::settings::fields;
 use super::*;
-use crate::api::{ApplyResult, NetworkCreate, ServiceCreate};
-use crate::declared::Members;
+use crate::cluster::intent::{Batch, Command, Intent, State};
 use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node, publish, service};
-use crate::intent::{Batch, Command, Intent, State};
-use crate::model::{Level, NetworkOptions, Node, Service, ServiceMembership, ServiceOptions, Weight};
+use crate::services::declared::Members;
 
 /// It has each option with another value than its default.
 const EVERYTHING: &str = r#"
@@ -140,7 +140,7 @@ fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_cho
     cluster.declare("web", "front", "80");
     for service in cluster.intent.services.values_mut() {
         service.options.prefer = "local".parse().unwrap();
-        service.labels.insert(crate::model::PREFER_LABEL.to_owned(), "local".to_owned());
+        service.labels.insert(overlay_api::model::PREFER_LABEL.to_owned(), "local".to_owned());
     }
     assert_eq!(
         cluster.apply("services: {web: {networks: front, labels: [overlay.follows=labels]}}").unwrap(),

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use overlay::redact;
+use overlay_core::diagnosis::redact;
 
 use crate::args::SupportArgs;
 use crate::cmd::subprocess::run;

@@ -1,6 +1,6 @@
 //! CHECK: whether a container still has what ADD gave it.
 
-use overlay::api::{EndpointInterface, EndpointRow};
+use overlay_api::{EndpointInterface, EndpointRow};
 
 use super::config::Outcome;
 

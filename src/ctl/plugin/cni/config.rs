@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use overlay::config::Config as AgentConfig;
-use overlay::model::MacAddr;
+use overlay_api::model::MacAddr;
+use overlay_core::config::Config as AgentConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;

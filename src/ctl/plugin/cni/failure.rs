@@ -1,6 +1,6 @@
 //! The errors that the plugin returns to a runtime.
 
-use overlay::api::ErrorCode;
+use overlay_api::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::error::Error;

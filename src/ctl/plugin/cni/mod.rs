@@ -15,7 +15,7 @@ use std::env;
 use std::io::{self, Read as _};
 use std::process::ExitCode;
 
-use overlay::api::{EndpointRow, ErrorCode, NetworkDetail, Status};
+use overlay_api::{EndpointRow, ErrorCode, NetworkDetail, Status};
 use serde_json::{Value, json};
 
 use super::{ContainerInterface, attach, detach, endpoints_of};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use overlay::api::EndpointAttach;
-use overlay::model::MacAddr;
+use overlay_api::EndpointAttach;
+use overlay_api::model::MacAddr;
 
 use super::config::{Config, Header};
 use super::failure::{Code, Failure};

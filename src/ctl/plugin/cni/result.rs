@@ -1,6 +1,6 @@
 //! The result of ADD.
 
-use overlay::api::EndpointRow;
+use overlay_api::EndpointRow;
 use serde_json::{Value, json};
 
 use super::config::{Config, Dns};

@@ -1,6 +1,6 @@
 //! What the plugin sends to the agent and returns to the runtime, without an agent.
 
-use overlay::api::EndpointAttach;
+use overlay_api::EndpointAttach;
 
 use super::*;
 

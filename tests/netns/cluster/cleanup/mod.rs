@@ -4,7 +4,7 @@ mod foreign_files;
 
 use anyhow::{Result, ensure};
 use nix::mount::{MsFlags, mount};
-use overlay::api::NodeRow;
+use overlay_api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually};
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay::api::{ManagerState, NodeRow};
+use overlay_api::{ManagerState, NodeRow};
 use overlay_harness::{Node, eventually};
 use rand::RngExt as _;
 use rand::rngs::StdRng;

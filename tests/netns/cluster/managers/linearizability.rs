@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::EndpointRow;
-use overlay::model::{Network, Service};
+use overlay_api::EndpointRow;
+use overlay_api::model::{Network, Service};
 use overlay_harness::{Lab, Node, ProbeMesh, Topology};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

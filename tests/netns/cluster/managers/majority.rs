@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use overlay::api::Majority;
+use overlay_api::Majority;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually};
 

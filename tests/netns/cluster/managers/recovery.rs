@@ -4,8 +4,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::NodeRow;
-use overlay::model::Service;
+use overlay_api::NodeRow;
+use overlay_api::model::Service;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
 

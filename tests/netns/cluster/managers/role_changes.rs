@@ -1,7 +1,7 @@
 //! The manager role moves to other nodes: the cluster accepts changes afterwards, and traffic continues.
 
 use anyhow::{Result, ensure};
-use overlay::api::NodeRow;
+use overlay_api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
 

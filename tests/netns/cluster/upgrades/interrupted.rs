@@ -5,11 +5,11 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
-use overlay::intent::Intent;
+use overlay_core::cluster::intent::Intent;
 use overlay_harness::{Lab, Node, Topology, binaries};
-use overlayd::intent_follower::stored_intent;
-use overlayd::managers::force_new_cluster;
-use overlayd::store::{FILE, LOG_FILE, Store};
+use overlayd_cluster::follower::stored_intent;
+use overlayd_cluster::managers::force_new_cluster;
+use overlayd_cluster::store::{FILE, LOG_FILE, Store};
 
 use super::unpack;
 

@@ -3,7 +3,7 @@
 use std::process::{Child, Command, Stdio};
 
 use anyhow::ensure;
-use overlay::api::NodeRow;
+use overlay_api::NodeRow;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
     EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, Tunnel, binaries, command, eventually,
@@ -11,7 +11,7 @@ use overlay_harness::{
 };
 
 use super::agreed_state;
-use crate::mesh::{TARGET_PORT, targets, wait_for_backends};
+use crate::services::mesh::{TARGET_PORT, targets, wait_for_backends};
 use crate::steps::{attach_each, create_network, wait_for_ping};
 
 #[test]

@@ -9,14 +9,14 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{Backup, EndpointRow, NodeRow};
-use overlay::intent::State;
+use overlay_api::{Backup, EndpointRow, NodeRow};
+use overlay_core::cluster::intent::State;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, Node, Topology, binaries, command, eventually};
 use serde_json::Value;
 
-use crate::mesh::{TARGET_PORT, targets, wait_for_backends};
+use crate::services::mesh::{TARGET_PORT, targets, wait_for_backends};
 use crate::steps::TIMEOUT;
 
 #[test]

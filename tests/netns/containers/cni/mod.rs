@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ExpectedSource};
 use overlay_harness::dns::DnsClient;
 use overlay_harness::lab::READY_TIMEOUT;

@@ -5,12 +5,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::{EncryptionState, NodeDetail};
+use overlay_api::{EncryptionState, NodeDetail};
 use overlay_harness::traffic::Ping;
 use overlay_harness::{ExternalNetwork, Lab, Node, Topology, Tunnel, eventually};
 
 use super::{Application, drops, turn, turn_on_and_off, wait_for_state, wire};
-use crate::mesh::Hook;
+use crate::services::mesh::Hook;
 use crate::steps::{TIMEOUT, expect_error};
 
 /// Creates an encrypted cluster of these nodes. The first one is its manager.

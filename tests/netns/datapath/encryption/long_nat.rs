@@ -1,13 +1,13 @@
 //! Workers behind home routers.
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::EncryptionState;
+use overlay_api::EncryptionState;
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Home, Lab, Node, Topology, Tunnel, eventually};
 
 use super::long::form_encrypted;
 use super::{Application, PORT, wait_for_state, wire};
-use crate::mesh::{attach_backend, create_service, wait_for_backends};
+use crate::services::mesh::{attach_backend, create_service, wait_for_backends};
 use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_ping};
 
 /// Joins as users do: without an address.
@@ -92,7 +92,7 @@ fn workers_behind_routers_meet_where_they_can() {
         join(n5, &token, n1)?;
         eventually("n5 knows the service", TIMEOUT, || n5.ctl(&["service", "inspect", "web"]))?;
         let _d = attach_backend(lab, n5, "web", "n5", "1")?;
-        let tcp = |node: &Node| [(overlay::model::Protocol::Tcp, (node.addr(), PORT).into())];
+        let tcp = |node: &Node| [(overlay_api::model::Protocol::Tcp, (node.addr(), PORT).into())];
         wait_for_backends(&external, &tcp(n1), &["n2", "n3", "n4", "n5"])?;
         eventually("doctor names the nodes that cannot meet", 6 * TIMEOUT, || {
             let said = String::from_utf8(n1.ctl_output(&["doctor"])?.stdout)?;
@@ -106,7 +106,7 @@ fn workers_behind_routers_meet_where_they_can() {
         eventually("no client of n2 is sent to n5", 2 * TIMEOUT, || {
             let counts = overlay_harness::client::ask_often(
                 &caller.netns,
-                overlay::model::Protocol::Tcp,
+                overlay_api::model::Protocol::Tcp,
                 (vip, 80).into(),
                 64,
             )?;

@@ -9,12 +9,14 @@ mod wire;
 use std::net::{SocketAddr, UdpSocket};
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::EncryptionState;
-use overlay::model::Protocol;
+use overlay_api::EncryptionState;
+use overlay_api::model::Protocol;
 use overlay_harness::conversations::LongConversations;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Node, Topology, Tunnel, capture, eventually};
 
-use crate::mesh::{PROTOCOLS, RunningBackend, TARGET_PORT, attach_backend, create_service, targets};
+use crate::services::mesh::{
+    PROTOCOLS, RunningBackend, TARGET_PORT, attach_backend, create_service, targets,
+};
 use crate::steps::{TIMEOUT, create_network, expect_error};
 
 const PORT: u16 = 8080;

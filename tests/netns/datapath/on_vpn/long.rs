@@ -4,17 +4,17 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::ensure;
-use overlay::api::TraceVerdict;
+use overlay_api::TraceVerdict;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
 use overlay_harness::world::{VpnSetup, WireGuard};
 use overlay_harness::{Capture, ExternalNetwork, Lab, Topology, World, eventually};
 
 use super::{cluster, exchange};
-use crate::doctor::{expect_finding, expect_quiet};
-use crate::mesh::{attach_backend, create_service};
+use crate::diagnosis::doctor::{expect_finding, expect_quiet};
+use crate::diagnosis::tracing::expect;
+use crate::services::mesh::{attach_backend, create_service};
 use crate::steps::wait_until_told;
-use crate::tracing::expect;
 
 /// WireGuard forgets a peer that has restarted only after 15 seconds without an answer.
 const RECOVERY: Duration = Duration::from_secs(40);

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::api::Backup;
-use overlay::intent::State;
+use overlay_api::Backup;
+use overlay_core::cluster::intent::State;
 use overlay_harness::{Lab, Node, command};
-use overlayd::identity::Identity;
-use overlayd::store::{Key, Store};
+use overlayd_cluster::identity::Identity;
+use overlayd_cluster::store::{Key, Store};
 use serde_json::json;
 
 use crate::steps::expect_error;

@@ -8,13 +8,15 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::mount::{MsFlags, mount};
-use overlay::api::Severity;
+use overlay_api::Severity;
 use overlay_harness::dns::Dnsmasq;
 use overlay_harness::{Lab, Node, Topology, binaries, command, eventually, firewall};
 
 use super::{examine, expect_finding, expect_in_status, expect_quiet};
-use crate::handover::set_max_flows;
-use crate::mesh::{attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
+use crate::datapath::handover::set_max_flows;
+use crate::services::mesh::{
+    attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
+};
 use crate::steps::{TIMEOUT, create_network};
 
 /// Makes the switch drop the packets from each first node to the second one that match `selector`.

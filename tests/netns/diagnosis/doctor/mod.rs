@@ -7,7 +7,7 @@ mod long;
 use std::net::{Ipv4Addr, TcpListener};
 
 use anyhow::{Result, ensure};
-use overlay::api::{Diagnosis, Finding};
+use overlay_api::{Diagnosis, Finding};
 use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
 
 use crate::steps::{TIMEOUT, create_network, wait_for_ping};

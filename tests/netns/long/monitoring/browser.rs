@@ -9,7 +9,7 @@ use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Netns, eventually};
 use serde_json::{Value, json};
 
-use crate::dashboard::{Running, get};
+use crate::diagnosis::dashboard::{Running, get};
 
 const DRIVER: &str = "http://127.0.0.1:9515";
 

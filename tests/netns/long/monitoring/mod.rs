@@ -7,11 +7,11 @@ mod prometheus;
 use std::net::SocketAddr;
 
 use anyhow::Result;
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::ask_often;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, eventually};
 
-use crate::mesh::{TARGET_PORT, cluster_with_client, create_service};
+use crate::services::mesh::{TARGET_PORT, cluster_with_client, create_service};
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;

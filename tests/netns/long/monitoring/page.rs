@@ -8,8 +8,8 @@ use overlay_harness::{Lab, Node, Topology, eventually, release};
 
 use super::Application;
 use super::browser::Browser;
-use crate::dashboard::{get, open_dashboard};
-use crate::reachability::filter;
+use crate::datapath::reachability::filter;
+use crate::diagnosis::dashboard::{get, open_dashboard};
 
 /// A host name that must stay text.
 const MARKUP: &str = "<i>n3</i>&amp;";

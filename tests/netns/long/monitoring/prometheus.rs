@@ -10,8 +10,8 @@ use overlay_harness::{Lab, Netns, Topology, binaries, command, eventually};
 use serde_json::Value;
 
 use super::Application;
-use crate::dashboard::{Running, get};
-use crate::reachability::filter;
+use crate::datapath::reachability::filter;
+use crate::diagnosis::dashboard::{Running, get};
 
 /// The alerts that are tested wait for a minute.
 const ALERT_TIMEOUT: Duration = Duration::from_secs(150);

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay::api::ServiceRow;
-use overlay::model::Protocol;
+use overlay_api::ServiceRow;
+use overlay_api::model::Protocol;
 use overlay_harness::client::ask_often;
 use overlay_harness::{ExternalNetwork, Lab, Node, eventually};
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ExpectedSource};
 use overlay_harness::{Lab, Netns, Node, eventually};
 
@@ -13,7 +13,7 @@ use super::{
     Hook, PROTOCOLS, TARGET_PORT, attach_backend, cluster_with_client, create_service, targets,
     wait_for_backends,
 };
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use overlay::api::BackendState;
-use overlay::model::Protocol;
+use overlay_api::BackendState;
+use overlay_api::model::Protocol;
 use overlay_harness::client::ask_often;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, Netns, Topology, eventually};
 
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::TIMEOUT;
 
 /// With so many conversations, each of two backends gets at least one.

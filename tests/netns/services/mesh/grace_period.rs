@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use overlay::api::BackendState;
-use overlay::model::Protocol;
+use overlay_api::BackendState;
+use overlay_api::model::Protocol;
 use overlay_harness::conversations::{ConversationReport, LongConversations};
 use overlay_harness::{Lab, Node, eventually};
 
 use super::{Hook, attach_backend, cluster_with_client, create_service, targets, wait_for_backends};
-use crate::services::backend_state;
+use crate::services::commands::backend_state;
 
 const WEB: u16 = 8080;
 const OTHER: u16 = 8081;

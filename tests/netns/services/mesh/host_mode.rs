@@ -55,7 +55,7 @@ fn wait_until_refused(external: &ExternalNetwork, nodes: &[&Node]) -> Result<()>
 
 fn expect_refused(
     external: &ExternalNetwork,
-    protocol: overlay::model::Protocol,
+    protocol: overlay_api::model::Protocol,
     target: SocketAddr,
 ) -> Result<()> {
     let request = || Conversation::open(protocol, target, REQUEST_TIMEOUT)?.ask(b"anyone?");

@@ -30,7 +30,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ExpectedSource, ask_often_expecting};
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 

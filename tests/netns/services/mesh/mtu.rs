@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::socket::{getsockopt, sockopt};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::Conversation;
 use overlay_harness::{ExternalNetwork, Lab, Netns, Node, eventually};
 
 use super::{
     Hook, TARGET_PORT, attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
-use crate::services::inspect_service;
+use crate::services::commands::inspect_service;
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;

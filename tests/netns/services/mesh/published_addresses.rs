@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{ExpectedSource, ask_often_expecting};
 use overlay_harness::world::add_second_card;
 use overlay_harness::{EchoServer, Lab, Netns, Node, eventually};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ExpectedSource, ask_often_expecting};
 use overlay_harness::traffic::tcp_transfer_via;
 use overlay_harness::world::{add_second_card, drop_foreign_sources};

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
-use overlay::model::Protocol;
+use overlay_api::model::Protocol;
 use overlay_harness::client::ExpectedSource;
 use overlay_harness::traffic::tcp_transfer_via;
 use overlay_harness::{Lab, Netns, Node};

@@ -7,15 +7,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::intent::{Command, Intent};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, Intent};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::confirmation::unconfirmed;
-use crate::cluster_api::Peers;
-use crate::intent_follower::IntentLog;
+use crate::follower::IntentLog;
+use crate::peers::Peers;
 
 /// The pause before the nodes are asked again, or a failed command is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
-use overlay::intent::{CaKeys, State, apply};
+use overlay_core::cluster::intent::{CaKeys, State, apply};
 
 use super::*;
-use crate::intent_follower::testing::initial;
+use crate::follower::testing::initial;
 
 /// The state of a cluster with one manager and one worker.
 fn two_nodes() -> State {

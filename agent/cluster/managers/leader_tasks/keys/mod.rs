@@ -10,18 +10,18 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay::hex;
-use overlay::intent::{Command, GossipKeys, Intent, SecretString};
-use overlay::model::NodeId;
+use overlay_api::hex;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, GossipKeys, Intent, SecretString};
+use overlayd_kernel::clock::unix_seconds;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::confirmation::unconfirmed;
-use crate::clock::unix_seconds;
-use crate::cluster_api::Peers;
+use crate::follower::IntentLog;
 use crate::gossip::Snapshot;
-use crate::intent_follower::IntentLog;
+use crate::peers::Peers;
 
 /// How long a key is used, in seconds.
 const KEY_LIFETIME: u64 = 12 * 60 * 60;

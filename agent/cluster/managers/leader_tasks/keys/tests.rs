@@ -2,17 +2,17 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use futures_util::future::BoxFuture;
-use overlay::intent::{Cluster, Reply, State, apply};
-use overlay::model::Node;
+use overlay_api::model::Node;
+use overlay_core::cluster::intent::{Cluster, Reply, State, apply};
 
 use super::*;
-use crate::cluster_api::RaftGroupStatus;
-use crate::intent_follower::testing::{initial, node};
-use crate::intent_follower::{ManagerLink, ProposeError};
+use crate::follower::testing::{initial, node};
+use crate::follower::{ManagerLink, ProposeError};
 use crate::managers::init_cluster;
 use crate::managers::raft::read_state;
 use crate::managers::tests::peers::serve_worker;
 use crate::managers::tests::{Manager, credentials_of, wait_until};
+use crate::peers::RaftGroupStatus;
 use crate::store::Store;
 
 const KEY: &str = "new";

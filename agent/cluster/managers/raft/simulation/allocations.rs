@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay::intent::{Block, Command, Intent, Reply};
-use overlay::model::{Network, NetworkId, Protocol, Service, ServiceId, Vip};
+use overlay_api::model::{Network, NetworkId, Protocol, Service, ServiceId, Vip};
+use overlay_core::cluster::intent::{Block, Command, Intent, Reply};
 
 /// What the managers have allocated and not released, according to the replies so far.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;

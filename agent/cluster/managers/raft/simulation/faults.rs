@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::error::Fatal;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use tokio::time::timeout;

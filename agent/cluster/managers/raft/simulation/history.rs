@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::{Entry, EntryPayload, LogId};
-use overlay::intent::{Command, Intent, State};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{Command, Intent, State};
 use ring::digest::{SHA256, digest};
 
 use super::allocations::Allocations;

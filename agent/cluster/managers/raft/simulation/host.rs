@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use openraft::Raft;
-use overlay::intent::Intent;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::Intent;
 use tokio::sync::watch;
 
 use super::disk::{Disk, PowerSwitch};

@@ -13,7 +13,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{EmptyNode, Raft, RaftNetwork, RaftNetworkFactory};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use tokio::time::{Instant, sleep};

@@ -1,11 +1,11 @@
 //! Random commands. They use only a few names, ports and addresses, so that they often conflict.
 
-use overlay::intent::{
-    Command, CreateNetwork, CreateService, GrantBlock, Intent, ReleaseBlock, ServiceChange,
-};
-use overlay::model::{
+use overlay_api::model::{
     EndpointMode, Labels, Network, NetworkId, NetworkOptions, PortRange, Protocol, Publish, PublishMode,
     Service, ServiceId, ServiceOptions, ServiceOptionsChange,
+};
+use overlay_core::cluster::intent::{
+    Command, CreateNetwork, CreateService, GrantBlock, Intent, ReleaseBlock, ServiceChange,
 };
 use rand::RngExt as _;
 use rand::rngs::SmallRng;

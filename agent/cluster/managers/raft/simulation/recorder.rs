@@ -4,7 +4,7 @@ use std::io::Cursor;
 
 use openraft::storage::RaftStateMachine;
 use openraft::{EmptyNode, LogId, OptionalSend, Snapshot, SnapshotMeta, StorageError, StoredMembership};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
 
 use super::history::History;
 use super::runtime::SimulatedTypeConfig;

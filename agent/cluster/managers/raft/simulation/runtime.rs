@@ -5,8 +5,8 @@ use std::io::Cursor;
 use std::time::Duration;
 
 use openraft::{EmptyNode, Entry};
-use overlay::intent::Command;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::Command;
 
 use crate::managers::raft::runtime::Runtime;
 use crate::managers::raft::types::{BlockingRuntime, CommandResult};

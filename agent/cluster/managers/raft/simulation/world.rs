@@ -8,8 +8,8 @@ use std::time::Duration;
 use openraft::error::Fatal;
 use openraft::storage::RaftStateMachine;
 use openraft::{ChangeMembers, Config, EmptyNode, Raft, SnapshotPolicy};
-use overlay::intent::{Cluster, Command, GossipKeys, Secrets, State, apply};
-use overlay::model::{Level, Node, NodeId};
+use overlay_api::model::{Level, Node, NodeId};
+use overlay_core::cluster::intent::{Cluster, Command, GossipKeys, Secrets, State, apply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
@@ -244,13 +244,7 @@ fn initial() -> State {
     };
     let node = |number: u8| {
         let (hostname, addr) = (format!("n{number}"), [192, 0, 2, number].into());
-        Node {
-            id: id(number),
-            hostname,
-            addr,
-            manager: number == 1,
-            ..crate::intent_follower::testing::node()
-        }
+        Node { id: id(number), hostname, addr, manager: number == 1, ..crate::follower::testing::node() }
     };
     let init =
         Command::InitCluster { cluster: cluster.into(), node: node(1), secrets: Secrets::default().into() };

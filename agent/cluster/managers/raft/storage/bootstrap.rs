@@ -6,8 +6,8 @@ use std::path::Path;
 use openraft::{
     CommittedLeaderId, EmptyNode, Entry, EntryPayload, LogId, Membership, StoredMembership, Vote,
 };
-use overlay::intent::{State, apply};
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::intent::{State, apply};
 
 use super::journal::{Journal, JournalKey};
 use super::snapshot::SnapshotContents;

@@ -1,12 +1,13 @@
 //! The binary format of a snapshot, on disk and on the way to a manager that is far behind.
 //!
 //! A snapshot consists of one byte for the format's version, the SHA-256 digest of the rest, and the rest: a
-//! [`SnapshotContents`], encoded by [`overlay::codec`].
+//! [`SnapshotContents`], encoded by [`overlay_core::cluster::codec`].
 
 use openraft::{LogId, NodeId, SnapshotMeta, StoredMembership};
-use overlay::intent::State;
-use overlay::model::Level;
-use overlay::{codec, hex};
+use overlay_api::hex;
+use overlay_api::model::Level;
+use overlay_core::cluster::codec;
+use overlay_core::cluster::intent::State;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 

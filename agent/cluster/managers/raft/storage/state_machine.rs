@@ -11,7 +11,7 @@ use openraft::{
     AnyError, EntryPayload, LogId, OptionalSend, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
     StorageIOError, StoredMembership,
 };
-use overlay::intent::{Intent, Reply, Secrets, State, apply};
+use overlay_core::cluster::intent::{Intent, Reply, Secrets, State, apply};
 use tokio::sync::watch;
 
 use super::journal::Journal;

@@ -5,9 +5,9 @@ use std::io::Cursor;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::{StoreBuilder, Suite, blank_ent};
 use openraft::{EmptyNode, Entry, RaftSnapshotBuilder as _, StorageError, Vote};
-use overlay::codec;
-use overlay::intent::Command;
-use overlay::model::NodeId;
+use overlay_api::model::NodeId;
+use overlay_core::cluster::codec;
+use overlay_core::cluster::intent::Command;
 use redb::{ReadableDatabase as _, ReadableTable as _};
 use tempfile::TempDir;
 

@@ -3,7 +3,7 @@
 //!
 //! Whatever has an unexpected form stays as it is, and today's reader reports it.
 
-use overlay::model::EndpointId;
+use overlay_api::model::EndpointId;
 use serde_json::{Map, Value, json};
 
 use crate::store::migration::contents::Contents;

@@ -2,7 +2,7 @@
 //! different entries, and only Raft can tell which of them count.
 
 use anyhow::{Context as _, Result, ensure};
-use overlay::codec;
+use overlay_core::cluster::codec;
 use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use overlay::model::{EndpointId, Level};
+use overlay_api::model::{EndpointId, Level};
 use serde::{Deserialize, Serialize};
 
 type Map<T> = BTreeMap<String, T>;

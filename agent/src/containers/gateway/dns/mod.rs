@@ -7,8 +7,8 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::{PTR, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable as _, BinEncoder};
-use overlay::model::Protocol;
-use overlay::names::{Asker, Directory, Owners};
+use overlay_api::model::Protocol;
+use overlay_core::containers::names::{Asker, Directory, Owners};
 use rand::seq::SliceRandom as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -156,7 +156,7 @@ impl Zone {
     fn records(&self, name: &str, asker: &Asker, directory: &Directory) -> Option<Vec<RData>> {
         if let Some((service, protocol, network)) = service_and_protocol(name) {
             let ports = directory.ports(asker, &format!("{service}{network}"), protocol)?;
-            let record = |port: overlay::names::ServicePort| {
+            let record = |port: overlay_core::containers::names::ServicePort| {
                 Some(RData::SRV(SRV::new(0, 0, port.port, self.absolute(&port.host)?)))
             };
             return Some(ports.into_iter().filter_map(record).collect());

@@ -1,5 +1,5 @@
 use super::*;
-use crate::gateway::fuzzing::respond_alone;
+use crate::containers::gateway::fuzzing::respond_alone;
 
 /// Asks for a name in a cluster without networks.
 fn respond(query: &Message) -> Response {

@@ -4,20 +4,23 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use overlay::api::{BackendRow, EncryptionState, EndpointRow, NodeRow};
-use overlay::dashboard::{Path, Rate, STEP, STEPS, Sums};
-use overlay::flows::Backend;
-use overlay::intent::Intent;
-use overlay::model::{Network, NodeId, Service};
-use overlay::traffic::Counts;
+use overlay_api::model::{Network, NodeId, Service};
+use overlay_api::{BackendRow, Counts, EncryptionState, EndpointRow, NodeRow};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::datapath::flows::Backend;
+use overlay_core::diagnosis::dashboard::{Path, Rate, STEP, STEPS, Sums};
+use overlayd_cluster::version;
+use overlayd_kernel::clock;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::Sources;
 use super::reading::subnets;
-use crate::localapi::{Context, endpoints, services};
-use crate::member::description::hostname;
-use crate::{clock, doctor, version};
+use crate::diagnosis::doctor;
+use crate::localapi::Context;
+use crate::localapi::containers::endpoints;
+use crate::localapi::services::manage;
+use crate::node::member::description::hostname;
 
 pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> {
     let state = sources.context.state();
@@ -45,7 +48,7 @@ pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> 
             let row: BackendRow = row;
             backend(service, &row, snapshot.view.presence(row.node).doubt(), &sums)
         };
-        let backends: Vec<_> = services::backends(&intent, &rows, service).into_iter().map(backend).collect();
+        let backends: Vec<_> = manage::backends(&intent, &rows, service).into_iter().map(backend).collect();
         self::service(&intent, service, &backends, &sums)
     };
     Ok(serde_json::to_vec(&json!({

@@ -12,20 +12,22 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use overlay::api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
-use overlay::dashboard::{STEP, Survey};
+use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
+use overlay_core::diagnosis::dashboard::{STEP, Survey};
+use overlayd_cluster::limits::connections::PermitHolder;
+use overlayd_kernel::clock;
 use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::consistency::RaftStatus;
-use super::{ApiResult, Context, ErrorResponse, Json, nodes, status};
-use crate::clock;
-use crate::dashboard::meter::Meter;
-use crate::dashboard::{Document, Server};
+use super::status;
+use crate::diagnosis::dashboard::meter::Meter;
+use crate::diagnosis::dashboard::{Document, Server};
+use crate::diagnosis::metrics;
 use crate::error::internal;
-use crate::limits::connections::PermitHolder;
-use crate::metrics;
+use crate::localapi::cluster::nodes;
+use crate::localapi::consistency::RaftStatus;
+use crate::localapi::{ApiResult, Context, ErrorResponse, Json};
 
 /// How long a document waits for the other nodes. Later answers get into the next one.
 const ROUND_WAIT: Duration = Duration::from_millis(500);
@@ -34,7 +36,7 @@ const ROUND_WAIT: Duration = Duration::from_millis(500);
 type Upgraded = Response;
 
 /// Tells where the agent serves the dashboard and the metrics.
-pub(super) async fn address(State(context): State<Context>) -> ApiResult<Dashboard> {
+pub(crate) async fn address(State(context): State<Context>) -> ApiResult<Dashboard> {
     let url = context.config.dashboard_listen.map(|listen| {
         let own = context.member().ok().map(|member| member.address.borrow().addresses.listen);
         let own = own.filter(|own| own.is_ipv4() || listen.is_ipv6()).unwrap_or(Ipv4Addr::LOCALHOST.into());
@@ -46,7 +48,7 @@ pub(super) async fn address(State(context): State<Context>) -> ApiResult<Dashboa
 
 /// Hands the connection to the dashboard's server. The request needs HTTP/1.1 and the header `Upgrade: overlay-dashboard`. The
 /// client then sends one request for the page or for `/metrics`; nothing on the connection reaches the local API any more.
-pub(super) async fn connect(Extension(server): Extension<Arc<Server>>, request: Request) -> Upgraded {
+pub(crate) async fn connect(Extension(server): Extension<Arc<Server>>, request: Request) -> Upgraded {
     if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != DASHBOARD_PROTOCOL) {
         let error = ApiError::new(
             ErrorCode::Invalid,
@@ -64,7 +66,7 @@ pub(super) async fn connect(Extension(server): Extension<Arc<Server>>, request: 
 }
 
 /// Begins to keep this node's history, and serves the clients of `listener`.
-pub(super) fn start(context: &Context, listener: Option<TcpListener>) -> Arc<Server> {
+pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Arc<Server> {
     let meter = Meter::new(Arc::clone(&context.observer), context.config.idle);
     let sources = Arc::new(Sources { context: context.clone(), meter, survey: Mutex::default() });
     tokio::spawn(Arc::clone(&sources).keep_history());

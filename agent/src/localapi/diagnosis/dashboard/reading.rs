@@ -3,21 +3,22 @@
 use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
-use overlay::api::{EncryptionState, EndpointRow, Majority, Status};
-use overlay::flows::Backend;
-use overlay::intent::Intent;
-use overlay::model::{Network, Node, Service};
-use overlay::traffic::{Counts, Traffic};
 use overlay_abi::DropReason;
+use overlay_api::model::{Network, Node, Service};
+use overlay_api::{Counts, EncryptionState, EndpointRow, Majority, Status};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::datapath::flows::Backend;
+use overlay_core::datapath::traffic::Traffic;
 use x509_parser::pem::parse_x509_pem;
 
 use super::Sources;
-use crate::dashboard::meter::FlowCount;
-use crate::doctor;
-use crate::gateway::counters;
-use crate::localapi::{endpoints, services};
-use crate::metrics::{BackendReading, Managers, Reading, ServiceReading, SubnetReading};
-use crate::state::MemberHandle;
+use crate::containers::gateway::counters;
+use crate::diagnosis::dashboard::meter::FlowCount;
+use crate::diagnosis::doctor;
+use crate::diagnosis::metrics::{BackendReading, Managers, Reading, ServiceReading, SubnetReading};
+use crate::localapi::containers::endpoints;
+use crate::localapi::services::manage;
+use crate::node::state::MemberHandle;
 
 pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) -> Result<Reading> {
     let (state, flows) = (context.state(), meter.flows()?);
@@ -70,7 +71,7 @@ fn service(
     traffic: &Traffic,
     flows: &FlowCount,
 ) -> ServiceReading {
-    let backends = services::backends(intent, rows, service).into_iter().map(|row| {
+    let backends = manage::backends(intent, rows, service).into_iter().map(|row| {
         let (mut counts, mut open) = (Counts::default(), 0);
         for backend in row.endpoint_ids().map(|endpoint| Backend { service: service.id, endpoint }) {
             counts += traffic.backends.get(&backend).copied().unwrap_or_default();

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use overlay::api::{DataPortStatus, UnreachablePair};
-use overlay::facts::View;
-use overlay::intent::Intent;
-use overlay::model::NodeId;
-use overlay::reachability::ReachabilityReport;
+use overlay_api::model::NodeId;
+use overlay_api::{DataPortStatus, UnreachablePair};
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::reachability::ReachabilityReport;
 
 use super::join_names;
 

@@ -1,21 +1,20 @@
 //! Reports whether the managers can accept changes, as far as this node knows.
 
-use overlay::api;
+use overlayd_cluster::follower::{Majority, ManagerLink};
+use overlayd_cluster::managers::Recall;
+use overlayd_cluster::store::Store;
 
-use crate::intent_follower::{Majority, ManagerLink};
-use crate::managers::Recall;
-use crate::state::MemberHandle;
-use crate::store::Store;
+use crate::node::state::MemberHandle;
 
 /// Returns whether a majority of the managers answers. The followed manager reports this. If it reported a lost
 /// majority before the connection was lost, the result stays "lost".
-pub(super) fn majority(link: &ManagerLink, now: u64) -> api::Majority {
+pub(super) fn majority(link: &ManagerLink, now: u64) -> overlay_api::Majority {
     match link.majority {
         Majority::Lost { since, .. } => {
-            api::Majority::Lost { seconds: now.saturating_sub(since).try_into().unwrap_or(u32::MAX) }
+            overlay_api::Majority::Lost { seconds: now.saturating_sub(since).try_into().unwrap_or(u32::MAX) }
         }
-        Majority::Answers if link.reachable => api::Majority::Answers,
-        Majority::Answers | Majority::Unknown => api::Majority::Unknown,
+        Majority::Answers if link.reachable => overlay_api::Majority::Answers,
+        Majority::Answers | Majority::Unknown => overlay_api::Majority::Unknown,
     }
 }
 

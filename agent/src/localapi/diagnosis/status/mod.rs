@@ -7,37 +7,37 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use axum::extract::State;
-use overlay::api::{
+use overlay_api::model::{Endpoint, Node, NodeId};
+use overlay_api::{
     DropCount, EvictedFlows, GossipStatus, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints,
     RoleStatus, SharedName, Status, UnderlayStatus,
 };
-use overlay::facts::UngrantedEndpoints;
-use overlay::flows::FlowUser;
-use overlay::intent::{Claim, Intent};
-use overlay::model::{Endpoint, Node, NodeId};
-use overlay::names;
-use overlay::reconcile::mesh::Mesh;
+use overlay_core::cluster::facts::UngrantedEndpoints;
+use overlay_core::cluster::intent::{Claim, Intent};
+use overlay_core::containers::names;
+use overlay_core::datapath::flows::FlowUser;
+use overlay_core::datapath::reconcile::mesh::Mesh;
+use overlayd_cluster::follower::ManagerLink;
+use overlayd_cluster::gossip::{Counters, Snapshot};
+use overlayd_cluster::version;
+use overlayd_kernel::{clock, firewall};
 
 use self::managers::{majority, waiting_for_managers};
-use super::{ApiResult, Context, Json, encryption, first_join, flows};
-use crate::attachments::Endpoints;
-use crate::clock;
-use crate::docker;
-use crate::doctor;
+use super::flows;
+use crate::diagnosis::doctor;
 use crate::error::internal;
 use crate::eventloop::Request;
-use crate::gossip::{Counters, Snapshot};
-use crate::intent_follower::ManagerLink;
-use crate::kernel::firewall;
-use crate::member::description::hostname;
-use crate::state::{AgentState, LocalState, MemberHandle};
-use crate::version;
+use crate::localapi::cluster::{encryption, first_join};
+use crate::localapi::{ApiResult, Context, Json};
+use crate::node::attachments::Endpoints;
+use crate::node::member::description::hostname;
+use crate::node::state::{AgentState, LocalState, MemberHandle};
 
 /// The maximum number of nodes or endpoints that one message names.
 const MAX_NAMES: usize = 5;
 
 /// Returns the state of this node.
-pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> {
+pub(crate) async fn status(State(context): State<Context>) -> ApiResult<Status> {
     context.ask(Request::Refresh).await?;
     let state = context.state();
     let member = state.member.as_ref();
@@ -92,7 +92,7 @@ pub(super) async fn status(State(context): State<Context>) -> ApiResult<Status> 
             .zip(state.local.tunnel.as_ref())
             .map(|(member, tunnel)| encryption::status(&intent, member.node, tunnel)),
         mesh: mesh(&state.local.mesh),
-        docker: docker::status().await,
+        docker: overlayd_docker::status().await,
         failures: state.local.failures.clone(),
         drops: drops(&state.local, too_many),
         refused: member.map(|member| refused_endpoints(member, &intent, &snapshot)).unwrap_or_default(),

@@ -1,9 +1,9 @@
 use std::collections::BTreeSet;
 
-use overlay::model::Availability;
+use overlay_api::model::Availability;
+use overlayd_cluster::follower::Majority;
 
 use super::*;
-use crate::intent_follower::Majority;
 
 fn node(number: u8) -> Node {
     Node {
@@ -19,7 +19,7 @@ fn node(number: u8) -> Node {
         facts_key: String::new(),
         availability: Availability::Active,
         drained_at: 0,
-        labels: overlay::model::Labels::new(),
+        labels: overlay_api::model::Labels::new(),
         ca_generation: 0,
         key: String::new(),
         tunnel: None,

@@ -11,9 +11,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use overlay_api::model::{Endpoint, NetworkId, NodeId};
+
 use super::{NodeView, View};
-use crate::intent::{Claim, Intent};
-use crate::model::{Endpoint, NetworkId, NodeId};
+use crate::cluster::intent::{Claim, Intent};
 
 /// The granted view, and the intent and facts that it was computed from.
 #[derive(Debug, Clone, Default)]

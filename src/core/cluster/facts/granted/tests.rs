@@ -1,15 +1,16 @@
+use overlay_api::model::{EndpointId, MacAddr};
+
 use super::*;
-use crate::attach::{AttachDecision, plan};
+use crate::cluster::intent::{Command, GrantMac, ReleaseBlock};
+use crate::containers::attach::{AttachDecision, plan};
 use crate::fixtures::{World, apply, attach_request, netns, node_id, set_zone, zone_a};
-use crate::intent::{Command, GrantMac, ReleaseBlock};
-use crate::model::{EndpointId, MacAddr};
 
 /// Attaches an endpoint on node `n`, applies the grants that this needs, and announces the endpoint.
 fn attach(world: &mut World, n: u8, name: &str) -> Endpoint {
     let here = World { me: node_id(n), attachments: BTreeMap::new(), view: View::default(), ..world.clone() };
     let mut here = here;
     loop {
-        let random = crate::attach::Random { id: [n; 16], mac: [n; 6] };
+        let random = crate::containers::attach::Random { id: [n; 16], mac: [n; 6] };
         match plan(&attach_request("mynet", name), netns(n.into()), &here.attach_context(), random).unwrap() {
             AttachDecision::Ready(attachment) => {
                 world.intent = here.intent;
@@ -65,13 +66,13 @@ fn endpoints_with_claims_of_another_node_are_left_out() {
 fn an_ipv6_address_gives_no_claim_on_a_mac_address_derived_from_ipv4() {
     let mut world = World::new();
     world.intent.networks.values_mut().for_each(|network| {
-        network.subnets.push(crate::model::Subnet::new("fd00::/64".parse().unwrap(), None).unwrap());
+        network.subnets.push(overlay_api::model::Subnet::new("fd00::/64".parse().unwrap(), None).unwrap());
     });
     let victim = attach(&mut world, 2, "victim");
     let mut thief = attach(&mut world, 1, "thief");
     let ipv6 = std::net::Ipv6Addr::from_bits(0xfd00 << 112 | u128::from(victim.ip4.unwrap().to_bits()));
     let subnet = "fd00::/64".parse().unwrap();
-    let grant = crate::intent::GrantBlock {
+    let grant = crate::cluster::intent::GrantBlock {
         network: victim.network,
         node: node_id(1),
         subnet,

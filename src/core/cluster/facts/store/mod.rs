@@ -5,10 +5,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use overlay_api::model::{Endpoint, NodeId};
+
 use super::digest::{self, Version};
 use super::generation::GenerationRecords;
 use super::{Delta, NodeFact, NodeView, Pull, View, endpoint, node, report, restart};
-use crate::model::{Endpoint, NodeId};
 
 /// How long a node keeps tombstones, and the facts of nodes that are not alive.
 pub const RETENTION: Duration = Duration::from_secs(3600);

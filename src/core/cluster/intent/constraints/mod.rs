@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use overlay_api::model::{Constraint, Endpoint, Name, Network, NetworkId, NodeId, Service};
+use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Intent, IntentError};
-use crate::error::{ApiError, ErrorCode};
-use crate::model::{Constraint, Endpoint, Name, Network, NetworkId, NodeId, Service};
 
 /// A node does not meet a constraint of a network or a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]

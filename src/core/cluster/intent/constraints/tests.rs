@@ -1,11 +1,12 @@
+use overlay_api::model::{Level, Preference, ServiceId};
+
 use super::*;
-use crate::attach::{self, Random};
-use crate::codec;
+use crate::cluster::codec;
+use crate::cluster::intent::{Batch, CreateService, GrantBlock, GrantMac, ServiceChange, UpdateNetwork};
+use crate::containers::attach::{self, Random};
 use crate::fixtures::{
     World, apply, attach_request, create, create_service, netns, network, node_id, service, set_zone, zone_a,
 };
-use crate::intent::{Batch, CreateService, GrantBlock, GrantMac, ServiceChange, UpdateNetwork};
-use crate::model::{Level, Preference, ServiceId};
 
 const WEB: ServiceId = ServiceId::from_bytes([1; 16]);
 const CLOSED: NetworkId = NetworkId::from_bytes([2; 16]);
@@ -56,7 +57,7 @@ fn the_managers_grant_nothing_to_a_node_outside_the_constraints() {
 fn a_node_refuses_an_endpoint_and_names_the_constraint_and_the_cure() {
     let mut world = world();
     let backend =
-        crate::api::EndpointAttach { service: Some("web".to_owned()), ..attach_request("mynet", "c") };
+        overlay_api::EndpointAttach { service: Some("web".to_owned()), ..attach_request("mynet", "c") };
     let attach = |world: &World, request| {
         attach::plan(request, netns(1), &world.attach_context(), Random { id: [1; 16], mac: [2; 6] })
     };

@@ -14,11 +14,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use overlay_api::model::{Network, NetworkId, Node, NodeId, Service, ServiceId, serde_as_text};
 use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
 use super::{Block, Cluster, Grants, Intent};
-use crate::model::{Network, NetworkId, Node, NodeId, Service, ServiceId, serde_as_text};
 
 /// The revision of an intent, written `EPOCH.VERSION`. Within a cluster, intents of the same revision are equal, and
 /// the one with the higher revision is newer.

@@ -1,9 +1,9 @@
 use proptest::prelude::*;
 
-use super::super::properties::{check, command, with_existing_block};
 use super::*;
+use crate::cluster::intent::tests::properties::{check, command, with_existing_block};
+use crate::cluster::intent::{Command, GrantBlock, State, apply};
 use crate::fixtures::{create, create_service, init, node, node_id};
-use crate::intent::{Command, GrantBlock, State, apply};
 
 /// Applies the commands to an empty state, ignores errors, and returns the intent.
 fn intent(commands: &[Command]) -> Intent {

@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use overlay_api::EncryptionState;
+use overlay_api::model::{Nat, Node, NodeId, Tunnel, TunnelKey, TunnelStage, UnderlayFamily};
 use serde::{Deserialize, Serialize};
 
 use super::{EncryptionError, Intent, IntentError, services};
-use crate::api::EncryptionState;
-use crate::model::{Nat, Node, NodeId, Tunnel, TunnelKey, TunnelStage, UnderlayFamily};
 
 /// The state of a cluster's encryption.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,9 +1,10 @@
+use overlay_api::model::Publish;
+
 use super::*;
+use crate::cluster::intent::{AdmitNode, Command, ServiceError};
 use crate::fixtures::{
     apply, cluster, create, create_service, encrypted, joins, network, node, node_id, tunnel,
 };
-use crate::intent::{AdmitNode, Command, ServiceError};
-use crate::model::Publish;
 
 fn refusal(intent: &mut Intent, command: &Command) -> EncryptionError {
     match apply(intent, command) {

@@ -1,13 +1,17 @@
 //! Errors of commands on networks, nodes and grants.
 
+pub(crate) mod encryption;
+pub(crate) mod service;
+pub(crate) mod trust;
+
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_api::model::{Level, MacAddr, Name, NodeId, Subnet};
+use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
 use super::{EncryptionError, ServiceError, TrustError, UnmetConstraint};
-use crate::error::{ApiError, ErrorCode};
-use crate::model::{Level, MacAddr, Name, NodeId, Subnet};
 
 /// The reason why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

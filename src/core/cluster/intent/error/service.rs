@@ -3,10 +3,9 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_api::model::{Name, PortRange, Protocol};
+use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
-
-use crate::error::{ApiError, ErrorCode};
-use crate::model::{Name, PortRange, Protocol};
 
 /// The reason why a command on a service was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

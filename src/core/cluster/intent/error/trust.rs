@@ -1,8 +1,7 @@
 //! Errors of commands about certificates, keys, and the creation and recovery of the cluster.
 
+use overlay_api::ErrorCode;
 use serde::{Deserialize, Serialize};
-
-use crate::error::ErrorCode;
 
 /// The reason why a command about certificates, keys or the cluster itself was refused. Such a command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

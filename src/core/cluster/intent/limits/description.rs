@@ -2,10 +2,11 @@
 
 use std::net::IpAddr;
 
+use overlay_api::model::{Labels, Level, Node, NodeId, ReservedAddress};
+
 use super::refusal;
-use crate::codec;
-use crate::intent::{Intent, IntentError};
-use crate::model::{Labels, Level, Node, NodeId, ReservedAddress};
+use crate::cluster::codec;
+use crate::cluster::intent::{Intent, IntentError};
 
 /// The largest encoded description, in bytes. It has room for some thousand subnets.
 const MAX_SIZE: usize = 64 << 10;
@@ -82,7 +83,7 @@ impl Intent {
 
     /// Checks that no member but `except` has the address of `node`. Packets of endpoints are sent to that address, so
     /// other ports do not help.
-    pub(in crate::intent) fn check_sole_user(
+    pub(in crate::cluster::intent) fn check_sole_user(
         &self,
         node: &Node,
         except: Option<NodeId>,

@@ -1,10 +1,11 @@
 //! The ports that workers may publish.
 
-use super::refusal;
-use crate::intent::{Command, Intent, IntentError};
-use crate::model::{PortRange, Publish};
+use overlay_api::model::{PortRange, Publish};
 
-pub(in crate::intent) fn set_worker_ports(
+use super::refusal;
+use crate::cluster::intent::{Command, Intent, IntentError};
+
+pub(in crate::cluster::intent) fn set_worker_ports(
     intent: &mut Intent,
     ports: Option<&[PortRange]>,
 ) -> Result<bool, IntentError> {

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use overlay_api::model::{NetworkId, NodeId, Service};
 
 use super::refusal;
-use crate::codec;
-use crate::intent::{Command, Intent, IntentError, State, apply};
-use crate::model::{NetworkId, NodeId, Service};
+use crate::cluster::codec;
+use crate::cluster::intent::{Command, Intent, IntentError, State, apply};
 
 /// The addresses that a worker may have in a subnet of any size. One real host can fill a /24.
 const MIN_ADDRESSES: usize = 256;

@@ -1,13 +1,14 @@
 use std::net::IpAddr;
 
-use crate::fixtures::{
-    apply, cluster, create, create_service, encrypted, network, node, node_id, publish, service, tunnel,
+use overlay_api::model::{
+    EndpointId, EndpointMode, Level, MacAddr, Nat, NetworkId, Node, NodeId, PortRange, ServiceId, Tunnel,
 };
-use crate::intent::{
+
+use crate::cluster::intent::{
     Block, Command, CreateService, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, ServiceChange,
 };
-use crate::model::{
-    EndpointId, EndpointMode, Level, MacAddr, Nat, NetworkId, Node, NodeId, PortRange, ServiceId, Tunnel,
+use crate::fixtures::{
+    apply, cluster, create, create_service, encrypted, network, node, node_id, publish, service, tunnel,
 };
 
 const NETWORK: NetworkId = NetworkId::from_bytes([1; 16]);

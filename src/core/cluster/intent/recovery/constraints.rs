@@ -1,10 +1,11 @@
 //! What the constraints of recovered networks and services depend on: the cluster's level, and the labels of the nodes.
 
+use overlay_api::model::{Labels, Level};
+
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Candidate, Sources};
-use crate::intent::levels::NeedsLevel as _;
-use crate::intent::{Intent, Revision};
-use crate::model::{Labels, Level};
+use crate::cluster::intent::levels::NeedsLevel as _;
+use crate::cluster::intent::{Intent, Revision};
 
 /// Checks that the cluster can have the level that a candidate needs. The versions of nodes that are down may be outdated, so
 /// the word of two witnesses counts for more.

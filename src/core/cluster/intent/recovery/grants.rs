@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::{Network, NetworkId, NodeId, Service};
+
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Candidate, Sources};
-use crate::intent::{Block, Grants, Intent};
-use crate::model::{Network, NetworkId, NodeId, Service};
+use crate::cluster::intent::{Block, Grants, Intent};
 
 /// Why a block is believed, from the best reason to the weakest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{Endpoint, Name, Network, NetworkId, NodeId, Service, Vni};
 use serde::{Deserialize, Serialize};
 
-use crate::intent::{Command, CreateNetwork, CreateService, Grants, Intent, Revision, services};
-use crate::model::{Endpoint, Name, Network, NetworkId, NodeId, Service, Vni};
+use crate::cluster::intent::{Command, CreateNetwork, CreateService, Grants, Intent, Revision, services};
 
 /// For this long, in seconds, a node still accepts addresses that other nodes had in the previous epoch. Their nodes ask
 /// for them again as soon as they follow the new one.

@@ -23,12 +23,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::leftovers::Leftovers;
 pub use self::sources::Witness;
+use overlay_api::model::{Level, Name, Network, Node, NodeId, Service, Subnet};
+use overlay_api::{RecoveryReport, hex};
+
 use self::sources::{Candidate, Sources};
 use super::levels::NeedsLevel as _;
 use super::{Encryption, Intent, Revision, services, subnets};
-use crate::api::RecoveryReport;
-use crate::hex;
-use crate::model::{Level, Name, Network, Node, NodeId, Service, Subnet};
 
 /// The result of [`recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     if sources.best().worker_ports() != old.worker_ports() {
         report.unrecovered.push(format!(
             "the ports that workers may publish; if it is right, run `overlayctl cluster update --worker-ports {}`",
-            crate::model::PortRange::describe(sources.best().worker_ports())
+            overlay_api::model::PortRange::describe(sources.best().worker_ports())
         ));
     }
 

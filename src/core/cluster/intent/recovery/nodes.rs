@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{Availability, Node, NodeId};
+
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Witness};
-use crate::intent::{Intent, members};
-use crate::model::{Availability, Node, NodeId};
+use crate::cluster::intent::{Intent, members};
 
 /// The nodes that two members of `old` know as members, and that nobody knows as removed.
 pub(super) fn vouched_for(old: &Intent, me: NodeId, witnesses: &[&Witness]) -> BTreeSet<NodeId> {

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use crate::intent::{Intent, Revision};
-use crate::model::NodeId;
+use overlay_api::model::NodeId;
+
+use crate::cluster::intent::{Intent, Revision};
 
 /// The weight from which a statement counts as confirmed.
 pub(super) const CONFIRMED: usize = 2;

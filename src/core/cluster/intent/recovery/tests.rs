@@ -1,12 +1,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use overlay_api::model::{Endpoint, NetworkId, Node, ServiceId};
+
 use super::*;
+use crate::cluster::intent::{Block, Command, GrantBlock, ReleaseBlock, Reply};
 use crate::fixtures::{
     apply, attachment, cluster, create, create_service, network, node, node_id, publish, service,
 };
-use crate::intent::{Block, Command, GrantBlock, ReleaseBlock, Reply};
-use crate::model::{Endpoint, NetworkId, Node, ServiceId};
 
 const NOW: u64 = 1_000_000;
 /// The restoring host, which is new to the cluster.
@@ -238,9 +239,9 @@ fn a_leftover_gives_way_to_what_was_made_since() {
 
 #[test]
 fn a_node_that_is_down_stays_drained_if_two_others_know_it() {
-    use crate::model::Availability::{Active, Drain};
+    use overlay_api::model::Availability::{Active, Drain};
     let mut drained = backup();
-    let change = crate::intent::NodeChange { availability: Some(Drain), ..Default::default() };
+    let change = crate::cluster::intent::NodeChange { availability: Some(Drain), ..Default::default() };
     apply(&mut drained, &Command::UpdateNode { node: node_id(4), change, at: 7 }).unwrap();
     let after = |witnesses: &[_]| recover_from(&backup(), witnesses).intent.nodes[&node_id(4)].availability;
     assert_eq!([after(&[(2, &drained)]), after(&[(2, &drained), (3, &drained)])], [Active, Drain]);

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::*;
+use crate::cluster::intent::*;
 use crate::fixtures::{cluster, create, network, node, node_id};
 
 /// Assigns an address to one more endpoint of `node`, and requests a new block if the node has no free address. Returns

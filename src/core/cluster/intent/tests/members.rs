@@ -1,6 +1,7 @@
-use super::*;
+use overlay_api::model::{Availability, Labels};
+
+use crate::cluster::intent::*;
 use crate::fixtures::{apply, cluster, create, network, node, node_id};
-use crate::model::{Availability, Labels};
 
 fn admit(n: u8, change: impl FnOnce(&mut AdmitNode)) -> Command {
     let node = Node { key: "its key".to_owned(), ..node(n) };

@@ -1,8 +1,15 @@
+mod blocks;
+mod members;
+mod properties;
+mod services;
+mod trust;
+
 use std::net::IpAddr;
+
+use overlay_api::model::NetworkOptions;
 
 use super::*;
 use crate::fixtures::{apply, cluster, create, init, network, node, node_id};
-use crate::model::NetworkOptions;
 
 fn grant(intent: &mut Intent, network: &Network, n: u8, address: Option<&str>) -> Result<Block, IntentError> {
     let request = GrantBlock {

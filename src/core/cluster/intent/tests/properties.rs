@@ -2,15 +2,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Range;
 
-use proptest::prelude::*;
-use proptest::sample::select;
-
-use super::*;
-use crate::fixtures::{apply, create, create_service, init, node, node_id};
-use crate::model::{
+use overlay_api::model::{
     Availability, EndpointId, EndpointMode, MacAddr, NetworkOptions, Protocol, Publish, PublishMode,
     ServiceOptions, ServiceOptionsChange,
 };
+use proptest::prelude::*;
+use proptest::sample::select;
+
+use crate::cluster::intent::*;
+use crate::fixtures::{apply, create, create_service, init, node, node_id};
 
 /// Subnets that overlap, and that are small enough to run out of addresses.
 const NETS: [&str; 9] = [
@@ -28,7 +28,7 @@ const NETS: [&str; 9] = [
 /// Subnets with few addresses, one per address family.
 const SMALL: [&str; 2] = ["10.1.0.0/29", "fd00::/126"];
 
-pub(super) fn command() -> impl Strategy<Value = Command> {
+pub(crate) fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         1 => Just(init()),
         2 => put_node(),
@@ -258,7 +258,7 @@ fn grant_mac(networks: Range<u8>) -> impl Strategy<Value = Command> {
 }
 
 /// Makes a `ReleaseBlock` command release the block that exists at its address, if there is one. Other commands stay.
-pub(super) fn with_existing_block(intent: &Intent, command: &Command) -> Command {
+pub(crate) fn with_existing_block(intent: &Intent, command: &Command) -> Command {
     match command {
         Command::ReleaseBlock(release) => {
             let existing = intent.block_of(release.network, release.block.first);
@@ -270,7 +270,7 @@ pub(super) fn with_existing_block(intent: &Intent, command: &Command) -> Command
 }
 
 /// Checks the invariants of networks, grants and nodes.
-pub(super) fn check(intent: &Intent) {
+pub(crate) fn check(intent: &Intent) {
     let networks: Vec<&Network> = intent.networks.values().collect();
     assert_eq!(networks.iter().map(|network| network.vni).collect::<BTreeSet<_>>().len(), networks.len());
     assert_eq!(networks.iter().map(|network| &network.name).collect::<BTreeSet<_>>().len(), networks.len());
@@ -381,7 +381,7 @@ fn check_update_keeps_addresses(before: &Intent, after: &Intent) {
     for (id, old) in &before.services {
         let Some(new) = after.services.get(id) else { continue };
         assert_eq!((&old.id, &old.name), (&new.id, &new.name));
-        let still = |vip: &&crate::model::Vip| new.networks.contains(&vip.network);
+        let still = |vip: &&overlay_api::model::Vip| new.networks.contains(&vip.network);
         if new.options.endpoint_mode == EndpointMode::Vip {
             assert!(old.vips.iter().filter(still).all(|vip| new.vips.contains(vip)), "{old:?} {new:?}");
         }
@@ -394,12 +394,12 @@ proptest! {
     #[test]
     fn every_sequence_of_commands_keeps_the_invariants(commands in prop::collection::vec(command(), 1..80)) {
         let mut state = State::default();
-        super::apply(&mut state, &init()).unwrap();
+        crate::cluster::intent::apply(&mut state, &init()).unwrap();
         let mut replay = state.clone();
         for command in &commands {
             let (before, command) = (state.clone(), with_existing_block(&state.intent, command));
-            let reply = super::apply(&mut state, &command);
-            prop_assert_eq!(&reply, &super::apply(&mut replay, &command));
+            let reply = crate::cluster::intent::apply(&mut state, &command);
+            prop_assert_eq!(&reply, &crate::cluster::intent::apply(&mut replay, &command));
             let mut as_before = before.clone();
             as_before.intent.version = state.intent.version;
             prop_assert_eq!(state.intent.version, before.intent.version + u64::from(as_before != state));
@@ -415,8 +415,8 @@ proptest! {
 
         let json = serde_json::to_vec(&state).unwrap();
         prop_assert_eq!(&serde_json::from_slice::<State>(&json).unwrap(), &state);
-        let binary = crate::codec::encode(&state).unwrap();
-        prop_assert_eq!(&crate::codec::decode::<State>(&binary).unwrap(), &state);
+        let binary = crate::cluster::codec::encode(&state).unwrap();
+        prop_assert_eq!(&crate::cluster::codec::decode::<State>(&binary).unwrap(), &state);
     }
 
     #[test]

@@ -1,11 +1,12 @@
 use std::time::Duration;
 
-use super::*;
-use crate::fixtures::{apply, cluster, create, create_service, network, node, node_id, publish, service};
-use crate::model::{
+use overlay_api::model::{
     Affinity, Availability, EndpointId, EndpointMode, Protocol, Publish, PublishMode, Seconds,
     ServiceOptions, ServiceOptionsChange, Vip,
 };
+
+use crate::cluster::intent::*;
+use crate::fixtures::{apply, cluster, create, create_service, network, node, node_id, publish, service};
 
 /// A cluster of two nodes with network 1 (10.1.0.0/24 and fd00:1::/64) and network 2 (10.2.0.0/24).
 fn cluster_with_two_networks() -> Intent {

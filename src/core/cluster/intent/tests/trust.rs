@@ -1,6 +1,7 @@
-use super::*;
+use overlay_api::model::Seconds;
+
+use crate::cluster::intent::*;
 use crate::fixtures::{init, node, node_id};
-use crate::model::Seconds;
 
 fn state() -> State {
     let mut state = State::default();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{EndpointId, NodeId};
+use overlay_api::model::{EndpointId, NodeId};
 
 /// Who claims a key. If there are several, the first one in this order gets the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

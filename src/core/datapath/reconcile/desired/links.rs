@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{Attachment, EndpointId, Network, PortRange, Protocol, Publish};
+
 use super::{Host, effective_mtu};
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{Attachment, EndpointId, Network, PortRange, Protocol, Publish};
-use crate::reconcile::links::{FarEnd, GatewayDevice, USUAL_GSO_MAX_SIZE, Underlay, VethSpec, Vxlan};
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::datapath::reconcile::links::{
+    FarEnd, GatewayDevice, USUAL_GSO_MAX_SIZE, Underlay, VethSpec, Vxlan,
+};
 
 /// The network devices that a node should have.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

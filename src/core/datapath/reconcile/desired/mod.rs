@@ -13,12 +13,13 @@ pub use tables::DesiredTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::{Network, NodeId, TunnelStage, UnderlayFamily};
+
 use super::links::{HostDevice, Links, Underlay};
 use super::mesh::Mesh;
 use super::tables::Program;
+use crate::cluster::facts::View;
 use crate::config::Config;
-use crate::facts::View;
-use crate::model::{Network, NodeId, TunnelStage, UnderlayFamily};
 
 /// The MTU of an endpoint while the underlay is unknown: the MTU of Ethernet less the overhead of VXLAN over IPv4.
 const MTU_UNKNOWN: u16 = 1500 - UnderlayFamily::V4.overhead();

@@ -9,14 +9,15 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use super::claims::{Claimant, Claims};
-use super::{Host, effective_mtu};
-use crate::facts::{NodeFact, NodeView, View};
-use crate::intent::Intent;
-use crate::model::{
+use overlay_api::model::{
     Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, TunnelStage, UnderlayFamily, Vni,
 };
-use crate::reconcile::tables::{
+
+use super::claims::{Claimant, Claims};
+use super::{Host, effective_mtu};
+use crate::cluster::facts::{NodeFact, NodeView, View};
+use crate::cluster::intent::Intent;
+use crate::datapath::reconcile::tables::{
     Destination, Keys, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
 };
 
@@ -138,7 +139,7 @@ impl DesiredTables {
     }
 
     /// Returns where the tables have changed since the last call.
-    pub(in crate::reconcile) fn take_changes(&mut self) -> Keys {
+    pub(in crate::datapath::reconcile) fn take_changes(&mut self) -> Keys {
         std::mem::take(&mut self.changes)
     }
 

@@ -12,11 +12,12 @@ pub use services::plan_services;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::{MacAddr, Vni};
+
 use super::desired::DesiredLinks;
 use super::links::{FarEnd, LinkAction, Links, VethSpec};
 use super::tables::{Destination, Keys, TableAction, Tables};
-use crate::intent::Intent;
-use crate::model::{MacAddr, Vni};
+use crate::cluster::intent::Intent;
 
 /// Returns the steps from the observed devices to the desired ones.
 ///

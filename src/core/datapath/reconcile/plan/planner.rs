@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::{Attachment, EndpointId, NodeId};
+
 use super::{differences, steps};
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{Attachment, EndpointId, NodeId};
-use crate::reconcile::desired::{DesiredTables, Host};
-use crate::reconcile::tables::{Keys, TableAction, Tables};
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::datapath::reconcile::desired::{DesiredTables, Host};
+use crate::datapath::reconcile::tables::{Keys, TableAction, Tables};
 
 /// The desired tables, and the keys at which the kernel may differ from them. Its plans equal those of [`super::plan_tables`],
 /// but only these keys are compared.

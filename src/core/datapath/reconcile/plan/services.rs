@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{changed, removed};
-use crate::lb::{MaglevTable, maglev};
-use crate::reconcile::desired::DesiredServices;
-use crate::reconcile::tables::{ServiceAction, ServiceTables};
+use crate::datapath::reconcile::desired::DesiredServices;
+use crate::datapath::reconcile::tables::{ServiceAction, ServiceTables};
+use crate::services::lb::{MaglevTable, maglev};
 
 /// Returns the steps from the observed service tables to the desired ones.
 ///

@@ -6,20 +6,20 @@ mod services;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use overlay_api::model::{Attachment, MacAddr, Vip, Vni};
 use proptest::prelude::*;
 
+use crate::cluster::facts::NodeView;
 use crate::config::{Config, FlowTimeouts};
-use crate::facts::NodeView;
-use crate::fixtures::{World, attachment, bare_service, create, fact, netns, network, node_id};
-use crate::model::{Attachment, MacAddr, Vip, Vni};
-use crate::reconcile::desired::{DesiredLinks, DesiredTables, Host};
-use crate::reconcile::links::{
+use crate::datapath::reconcile::desired::{DesiredLinks, DesiredTables, Host};
+use crate::datapath::reconcile::links::{
     GatewayDevice, LinkAction, Links, USUAL_GSO_MAX_SIZE, Underlay, Veth, VethSpec, Vxlan,
 };
-use crate::reconcile::plan::{plan_links, plan_tables};
-use crate::reconcile::tables::{
+use crate::datapath::reconcile::plan::{plan_links, plan_tables};
+use crate::datapath::reconcile::tables::{
     Destination, NetworkEntry, NodeEntry, Source, TableAction, Tables, VtepEntry,
 };
+use crate::fixtures::{World, attachment, bare_service, create, fact, netns, network, node_id};
 
 /// Applies a step to the model, as strictly as the kernel: an existing device can't be created again, and a missing one
 /// can't be changed or removed.
@@ -275,7 +275,7 @@ fn two_networks() -> (World, Underlay) {
         mtu: 1500,
         gso_max_size: USUAL_GSO_MAX_SIZE,
         ipsec: false,
-        tunnel: crate::model::TunnelStage::Off,
+        tunnel: overlay_api::model::TunnelStage::Off,
     };
     (world, underlay)
 }

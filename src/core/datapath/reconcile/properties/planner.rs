@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::{ServiceMembership, Vip, Weight};
 use proptest::prelude::*;
 
 use super::{Change, change, claims, tables, two_networks};
 use crate::config::Config;
+use crate::datapath::reconcile::desired::{self, DesiredTables, Host, ObservedHost};
+use crate::datapath::reconcile::plan::{Planner, plan_tables};
+use crate::datapath::reconcile::scope;
+use crate::datapath::reconcile::tables::{ServiceTables, Tables};
 use crate::fixtures::{World, bare_service, node_id};
-use crate::model::{ServiceMembership, Vip, Weight};
-use crate::reconcile::desired::{self, DesiredTables, Host, ObservedHost};
-use crate::reconcile::plan::{Planner, plan_tables};
-use crate::reconcile::scope;
-use crate::reconcile::tables::{ServiceTables, Tables};
 
 /// What happens before a pass.
 #[derive(Debug, Clone)]

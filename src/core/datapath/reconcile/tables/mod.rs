@@ -11,8 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::num::NonZeroU32;
 
+use overlay_api::model::{MacAddr, TunnelStage, Vni};
+
 use crate::config::FlowTimeouts;
-use crate::model::{MacAddr, TunnelStage, Vni};
 
 /// The tables of endpoints, networks and peers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

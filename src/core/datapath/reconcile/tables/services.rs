@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
+use overlay_api::model::{
+    Affinity, EndpointId, MacAddr, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight,
+};
 
-use crate::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot};
-use crate::model::{Affinity, EndpointId, MacAddr, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
+use crate::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot};
 
 /// The service tables, either desired or observed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

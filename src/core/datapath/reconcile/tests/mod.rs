@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 
+use overlay_api::model::{Attachment, MacAddr, Vni};
+
 use crate::config::Config;
-use crate::fixtures::{World, attachment, create, fact, network, node_id};
-use crate::model::{Attachment, MacAddr, Vni};
-use crate::reconcile::desired::{DesiredTables, Host, effective_mtu, hooks, links};
-use crate::reconcile::links::{
+use crate::datapath::reconcile::desired::{DesiredTables, Host, effective_mtu, hooks, links};
+use crate::datapath::reconcile::links::{
     GatewayDevice, HostDevice, LinkAction, Links, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth, VethSpec, Vxlan,
 };
-use crate::reconcile::mesh::Mesh;
-use crate::reconcile::plan::{plan_links, plan_tables};
-use crate::reconcile::tables::{Destination, Program, TableAction, Tables, VtepEntry};
+use crate::datapath::reconcile::mesh::Mesh;
+use crate::datapath::reconcile::plan::{plan_links, plan_tables};
+use crate::datapath::reconcile::tables::{Destination, Program, TableAction, Tables, VtepEntry};
+use crate::fixtures::{World, attachment, create, fact, network, node_id};
 
 /// Node 1's underlay.
 fn underlay(mtu: u16) -> Underlay {
@@ -32,7 +33,7 @@ fn underlay(mtu: u16) -> Underlay {
         mtu,
         gso_max_size: USUAL_GSO_MAX_SIZE,
         ipsec: false,
-        tunnel: crate::model::TunnelStage::Off,
+        tunnel: overlay_api::model::TunnelStage::Off,
     }
 }
 
@@ -337,7 +338,7 @@ fn the_steps_for_devices_are_readable() {
         tunnel: None,
     };
     let gateway = Some(GatewayDevice { name: "overlay-gw".to_owned(), up: true });
-    let desired = crate::reconcile::desired::DesiredLinks { vxlan: Some(wanted), gateway, veths };
+    let desired = crate::datapath::reconcile::desired::DesiredLinks { vxlan: Some(wanted), gateway, veths };
     let mut plan = plan_links(&desired, &observed, true);
     plan.extend([LinkAction::SetMtu(spec.clone()), LinkAction::SetUp(spec.host_ifname)]);
     let plan: Vec<String> = plan.iter().map(ToString::to_string).collect();
@@ -409,7 +410,7 @@ fn the_entry_of_an_endpoint_that_moves_is_replaced() {
 fn endpoints_send_big_frames_only_without_encryption() {
     let big = Underlay { gso_max_size: 3 * USUAL_GSO_MAX_SIZE, ..underlay(1500) };
     assert_eq!(big.gso_max_size_of_endpoints(), big.gso_max_size);
-    for encrypted in [big.clone().with_ipsec(), big.with_tunnel(crate::model::TunnelStage::Sending)] {
+    for encrypted in [big.clone().with_ipsec(), big.with_tunnel(overlay_api::model::TunnelStage::Sending)] {
         assert_eq!(encrypted.gso_max_size_of_endpoints(), USUAL_GSO_MAX_SIZE);
     }
 }

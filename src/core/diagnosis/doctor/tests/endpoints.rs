@@ -1,12 +1,13 @@
 //! Faults inside containers.
 
-use super::NOW;
-use crate::doctor::{EndpointObservation, Interface, Listener};
-use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node_id, service};
-use crate::intent::{Command, GrantBlock, Intent};
-use crate::model::{
+use overlay_api::model::{
     Availability, Endpoint, EndpointId, Health, HealthState, Protocol, ServiceMembership, Weight,
 };
+
+use super::NOW;
+use crate::cluster::intent::{Command, GrantBlock, Intent};
+use crate::diagnosis::doctor::{EndpointObservation, Interface, Listener};
+use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node_id, service};
 
 /// A backend of a service whose targets are TCP port 80 and UDP port 53.
 fn backend() -> (Intent, Endpoint) {

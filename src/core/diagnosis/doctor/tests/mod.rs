@@ -6,12 +6,13 @@ mod paths;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::Finding;
+use overlay_api::model::NodeId;
+
 use super::{Examination, diagnose};
-use crate::api::Finding;
-use crate::facts::{Knock, Path, Report, View};
+use crate::cluster::facts::{Knock, Path, Report, View};
+use crate::cluster::intent::Intent;
 use crate::fixtures::{cluster, fact, node_id};
-use crate::intent::Intent;
-use crate::model::NodeId;
 
 const NOW: u64 = 1_000_000;
 

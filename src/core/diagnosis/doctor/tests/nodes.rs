@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use overlay_api::DockerStatus;
+use overlay_api::model::{Level, Severity};
+
 use super::{Cluster, NOW};
-use crate::api::DockerStatus;
-use crate::doctor::{Certificate, Depth, Disk, History, HostObservation, Usage, diagnose_without_agent};
-use crate::facts::{Knock, Path, Report, Symptom};
+use crate::cluster::facts::{Knock, Path, Report, Symptom};
+use crate::diagnosis::doctor::{
+    Certificate, Depth, Disk, History, HostObservation, Usage, diagnose_without_agent,
+};
 use crate::fixtures::{fact, node_id};
-use crate::model::{Level, Severity};
 
 const GIB: u64 = 1 << 30;
 

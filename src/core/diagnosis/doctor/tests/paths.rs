@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use overlay_api::FailedAction;
+
 use super::{Cluster, NOW};
-use crate::api::FailedAction;
-use crate::doctor::{BURST, Depth, HostObservation, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
-use crate::facts::{Knock, Path, Presence};
+use crate::cluster::facts::{Knock, Path, Presence};
+use crate::diagnosis::doctor::{
+    BURST, Depth, HostObservation, SAMPLE, clock_ahead, loss_percent, peers_to_probe,
+};
 use crate::fixtures::{apply, encrypted, joins, node_id};
 
 fn at(n: u8) -> impl Fn(u8, u8) -> bool {

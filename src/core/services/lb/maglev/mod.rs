@@ -11,9 +11,10 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::{EndpointId, ServiceId, Weight};
+
 use super::hash::{HashDomain, hash};
 use super::slots::{BackendSlot, Slot as _};
-use crate::model::{EndpointId, ServiceId, Weight};
 
 /// The possible table sizes. They are primes, so a permutation with any step reaches every entry.
 pub const SIZES: [u32; 5] = [251, 1021, 4093, 16_381, 65_521];

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use overlay::codec;
-use overlay::model::Level;
+use overlay_api::model::Level;
+use overlay_core::cluster::codec;
 use redb::backends::FileBackend;
 use redb::{Database, Durability, ReadableDatabase as _, ReadableTable as _, StorageBackend};
 use serde::Serialize;

@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use crate::backends::{self, Fitness};
-use crate::facts::{Presence, View};
-use crate::intent::{DrainState, Intent};
-use crate::lb::{Generation, ServiceSlot};
-use crate::model::{Attachment, Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId};
-use crate::reconcile::desired::tables::{peers, vteps};
-use crate::reconcile::desired::{Host, ObservedHost};
-use crate::reconcile::tables::{BackendEntry, BackendLocation};
+use overlay_api::model::{
+    Attachment, Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId,
+};
+
+use crate::cluster::facts::{Presence, View};
+use crate::cluster::intent::{DrainState, Intent};
+use crate::datapath::reconcile::desired::tables::{peers, vteps};
+use crate::datapath::reconcile::desired::{Host, ObservedHost};
+use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
+use crate::services::backends::{self, Fitness};
+use crate::services::lb::{Generation, ServiceSlot};
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;

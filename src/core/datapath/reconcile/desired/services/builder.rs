@@ -2,22 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::{
+    NetworkId, NodeId, Publish, PublishMode, Service, ServiceId, ServiceOptions, Unavailable,
+};
+
 use super::backends::Candidate;
 use super::{DesiredServices, MaglevInputs, Shortage};
-use crate::backends::Fitness;
-use crate::intent::Intent;
-use crate::lb::{
+use crate::cluster::intent::Intent;
+use crate::cluster::reachability::RoundTrips;
+use crate::datapath::reconcile::tables::{
+    BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, TablesByFamily, VipEntry,
+};
+use crate::services::backends::Fitness;
+use crate::services::lb::{
     BackendSlot, MaglevBackend, MaglevBackends, MaglevTable, ServiceSlot, Slot as _, SlotAllocator,
     TableAllocator, id_of_port, maglev,
 };
-use crate::model::{
-    NetworkId, NodeId, Publish, PublishMode, Service, ServiceId, ServiceOptions, Unavailable,
-};
-use crate::preference::keep_preferred;
-use crate::reachability::RoundTrips;
-use crate::reconcile::tables::{
-    BackendEntry, BackendLocation, PortEntry, PortKey, ServiceEntry, TablesByFamily, VipEntry,
-};
+use crate::services::preference::keep_preferred;
 
 pub(super) struct ServiceBuilder<'a> {
     pub(super) service: &'a Service,

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::declared::Members;
-use crate::facts::View;
-use crate::intent::Intent;
-use crate::model::{
+use overlay_api::model::{
     Attachment, EndpointId, Labels, NodeId, Publish, PublishMode, Service, ServiceId, ServiceMembership,
     ServiceOptions, Weight,
 };
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::services::declared::Members;
 
 /// Returns the cluster's state and the attachments with these services, if there are any. A port that a service of the
 /// cluster publishes belongs to that service.

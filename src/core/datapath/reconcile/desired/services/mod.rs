@@ -11,16 +11,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use overlay_api::model::{Attachment, EndpointId, MacAddr, NetworkId, Publish, PublishMode, ServiceId, Vni};
+
 use self::builder::ServiceBuilder;
 use super::Host;
-use crate::declared::Members;
-use crate::facts::{Presence, View};
-use crate::intent::Intent;
-use crate::lb::{BackendSlot, MaglevBackends, MaglevTable, ServiceSlot, SlotAllocator, TableAllocator};
-use crate::model::{Attachment, EndpointId, MacAddr, NetworkId, Publish, PublishMode, ServiceId, Vni};
-use crate::reachability::RoundTrips;
-use crate::reconcile::tables::{
+use crate::cluster::facts::{Presence, View};
+use crate::cluster::intent::Intent;
+use crate::cluster::reachability::RoundTrips;
+use crate::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, PortKey, ServiceTables,
+};
+use crate::services::declared::Members;
+use crate::services::lb::{
+    BackendSlot, MaglevBackends, MaglevTable, ServiceSlot, SlotAllocator, TableAllocator,
 };
 
 /// The service tables that a node should have.

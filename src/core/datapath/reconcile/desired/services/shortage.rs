@@ -1,6 +1,6 @@
 //! Full arrays of the data path. Everything that still fits into them works.
 
-use crate::model::Name;
+use overlay_api::model::Name;
 
 /// An array of the data path is full.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]

@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use overlay_api::model::{
+    Attachment, Availability, EndpointId, Network, Protocol, Publish, PublishMode, ServiceId, Vip,
+};
 use proptest::prelude::*;
 
 use crate::fixtures::{World, attachment, bare_service, create, membership, network, node_id};
-use crate::model::{
-    Attachment, Availability, EndpointId, Network, Protocol, Publish, PublishMode, ServiceId, Vip,
-};
 
 /// Something that changes the desired service tables.
 #[derive(Debug, Clone)]

@@ -3,15 +3,15 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_api::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
 use proptest::prelude::*;
 
-use crate::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
-use crate::model::{Affinity, EndpointId, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight};
-use crate::reconcile::properties::mac;
-use crate::reconcile::tables::{
+use crate::datapath::reconcile::properties::mac;
+use crate::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, PortEntry, PortKey, ServiceEntry, ServiceTables,
     TablesByFamily, VipEntry,
 };
+use crate::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 
 /// Service tables with arbitrary entries, as if other software had written them.
 pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {

@@ -10,11 +10,11 @@ use proptest::sample::Index;
 
 use self::events::{Event, apply_event, event, initial_world};
 use self::garbage::garbage;
-use crate::lb::{BackendSlot, MaglevTable, Region, ServiceSlot};
-use crate::reconcile::desired::DesiredServices;
-use crate::reconcile::plan::plan_services;
-use crate::reconcile::tables::{ServiceAction, ServiceTables};
-use crate::reconcile::tests::services::desired;
+use crate::datapath::reconcile::desired::DesiredServices;
+use crate::datapath::reconcile::plan::plan_services;
+use crate::datapath::reconcile::tables::{ServiceAction, ServiceTables};
+use crate::datapath::reconcile::tests::services::desired;
+use crate::services::lb::{BackendSlot, MaglevTable, Region, ServiceSlot};
 
 /// A model of the data path: the tables, and the array that holds the Maglev tables.
 #[derive(Default)]

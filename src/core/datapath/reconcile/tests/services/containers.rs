@@ -1,11 +1,12 @@
 //! Which containers get the clients of each port.
 
-use super::*;
-use crate::backends::changed_primaries;
-use crate::intent::CreateNetwork;
-use crate::model::{
+use overlay_api::model::{
     ContainerInfo, ContainerState, Endpoint, Health, HealthState, NetworkOptions, ServiceDeclaration,
 };
+
+use super::*;
+use crate::cluster::intent::CreateNetwork;
+use crate::services::backends::changed_primaries;
 
 /// The numbers of the endpoints that get a port's clients, or `None` if the port is closed.
 fn backends_of(desired: &DesiredServices, protocol: Protocol, port: u16) -> Option<Vec<u8>> {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use overlay_api::model::ServiceId;
+
 use super::{after, backend, desired, only, world};
-use crate::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
-use crate::model::ServiceId;
-use crate::reconcile::desired::Shortage;
-use crate::reconcile::tables::{BackendEntry, ServiceEntry, ServiceTables};
+use crate::datapath::reconcile::desired::Shortage;
+use crate::datapath::reconcile::tables::{BackendEntry, ServiceEntry, ServiceTables};
+use crate::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot, Slot as _};
 
 #[test]
 fn a_table_is_smaller_if_the_array_has_too_little_room() {

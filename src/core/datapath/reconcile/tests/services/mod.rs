@@ -8,25 +8,26 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::underlay;
-use crate::config::Config;
-use crate::fixtures::{World, attachment, bare_service, create, membership, network, node_id};
-use crate::lb::MaglevTable;
-use crate::model::{
+use overlay_api::model::{
     Attachment, Availability, EndpointId, MacAddr, Network, Protocol, Publish, PublishMode, Seconds, Service,
     ServiceId, ServiceOptions, Vip,
 };
-use crate::reconcile::desired::{DesiredServices, Host, ObservedHost, services};
-use crate::reconcile::links::Underlay;
-use crate::reconcile::plan::plan_services;
-use crate::reconcile::tables::{AddressEntry, Lookups, ServiceAction, ServiceTables};
+
+use super::underlay;
+use crate::config::Config;
+use crate::datapath::reconcile::desired::{DesiredServices, Host, ObservedHost, services};
+use crate::datapath::reconcile::links::Underlay;
+use crate::datapath::reconcile::plan::plan_services;
+use crate::datapath::reconcile::tables::{AddressEntry, Lookups, ServiceAction, ServiceTables};
+use crate::fixtures::{World, attachment, bare_service, create, membership, network, node_id};
+use crate::services::lb::MaglevTable;
 
 /// The node's addresses. Other hosts can reach only the first two.
 const ADDRESSES: [&str; 6] = ["192.0.2.1", "2001:db8::1", "127.0.0.1", "::1", "169.254.0.1", "fe80::1"];
 
 /// The desired service tables of the world's node, given the `observed` ones. Its endpoints have the interface indexes
 /// 100 and up, in the order of their ids.
-pub(in crate::reconcile) fn desired(
+pub(in crate::datapath::reconcile) fn desired(
     world: &World,
     observed: &ServiceTables,
     complete: bool,

@@ -1,13 +1,14 @@
 //! Who gets clients if a service has a preference, or if it or its network has constraints.
 
+use overlay_api::model::{HealthState, Preference};
+
 use super::containers::set_health;
 use super::presence::{chosen, kept};
 use super::*;
-use crate::facts::Presence;
+use crate::cluster::facts::Presence;
+use crate::datapath::reconcile::plan::{plan_tables, spare_peers};
+use crate::datapath::reconcile::tables::{Destination, Tables};
 use crate::fixtures::{set_zone, zone_a};
-use crate::model::{HealthState, Preference};
-use crate::reconcile::plan::{plan_tables, spare_peers};
-use crate::reconcile::tables::{Destination, Tables};
 
 #[test]
 fn preferred_backends_get_new_clients_while_they_are_healthy_and_all_keep_their_flows() {

@@ -1,9 +1,10 @@
 //! Who gets clients when a node fails, shuts down or loses its agent.
 
+use overlay_api::model::HealthState;
+
 use super::containers::{numbers, set_health, tcp_backends};
 use super::*;
-use crate::facts::Presence;
-use crate::model::HealthState;
+use crate::cluster::facts::Presence;
 
 /// The backends that get the new clients of the published port. They must get those of the virtual address, too.
 pub(super) fn chosen(world: &World) -> Vec<u8> {
@@ -40,7 +41,7 @@ fn a_node_in_doubt_gets_clients_only_if_no_better_one_is_left() {
 #[test]
 fn a_host_that_shuts_down_gives_its_own_clients_to_others() {
     let mut world = world();
-    let own = crate::facts::NodeFact { shuts_down: true, ..crate::fixtures::fact(1, 1500) };
+    let own = crate::cluster::facts::NodeFact { shuts_down: true, ..crate::fixtures::fact(1, 1500) };
     world.view.node_view_mut(world.me).fact = Some(own);
     assert_eq!((chosen(&world), kept(&world)), (vec![12], vec![11, 12]));
 }

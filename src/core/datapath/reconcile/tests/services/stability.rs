@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use overlay_api::model::{EndpointId, Protocol, PublishMode, Service, ServiceId};
+
 use super::{after, backend, backends_in, desired, endpoint, only, publish, put, service_mut, world};
+use crate::datapath::reconcile::desired::DesiredServices;
+use crate::datapath::reconcile::plan::plan_services;
+use crate::datapath::reconcile::tables::ServiceTables;
 use crate::fixtures::{World, bare_service, node_id};
-use crate::lb::maglev;
-use crate::model::{EndpointId, Protocol, PublishMode, Service, ServiceId};
-use crate::reconcile::desired::DesiredServices;
-use crate::reconcile::plan::plan_services;
-use crate::reconcile::tables::ServiceTables;
+use crate::services::lb::maglev;
 
 #[test]
 fn a_restart_keeps_remote_backends() {

@@ -1,0 +1,4 @@
+//! What the kernel knows and hears about the largest packets that a path carries.
+
+pub mod path_mtus;
+pub mod too_big;

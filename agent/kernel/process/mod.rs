@@ -1,0 +1,8 @@
+//! The agent's own process: its timers, its memory, its supervisor, and the programs that it starts.
+
+pub mod alarm;
+pub mod fd_store;
+pub mod heap;
+pub(crate) mod host_program;
+pub mod user_names;
+pub mod watchdog;

@@ -1,0 +1,13 @@
+//! Keeps the kernel as the core plans it, and listens to the BPF programs.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`reconciler`] | applies the core's plans to the kernel |
+//! | [`encryption`] | keeps the tunnel's key, and turns encryption on and off |
+//! | [`reachability`] | checks which peers VXLAN packets reach |
+//! | [`events`] | collects drops, flows, DNS queries and changes for those who ask |
+
+pub mod encryption;
+pub mod events;
+pub mod reachability;
+pub mod reconciler;

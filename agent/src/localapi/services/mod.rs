@@ -1,0 +1,4 @@
+//! Requests about services and manifests.
+
+pub(crate) mod manage;
+pub(crate) mod manifests;

@@ -1,0 +1,13 @@
+//! What this node is and has.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`member`] | runs this node's membership in a cluster: identity, intent and gossip together |
+//! | [`attachments`] | keeps this node's endpoints, and checks whether their network namespaces exist |
+//! | [`resolv_conf`] | tells the programs in those namespaces to use the gateways as resolvers |
+//! | [`state`] | what the event loop publishes for all other modules |
+
+pub mod attachments;
+pub mod member;
+pub mod resolv_conf;
+pub mod state;

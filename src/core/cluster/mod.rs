@@ -1,0 +1,15 @@
+//! What the nodes of a cluster share.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`intent`] | the state that users asked for: commands, `apply()`, address allocation |
+//! | [`facts`] | what each node announces about itself, its encoding and its merge rule |
+//! | [`reachability`] | whether VXLAN packets reach the other nodes |
+//! | [`address`] | whether a host is its node, a clone, or has a new address |
+//! | [`codec`] | the encoding of what nodes store and send to each other |
+
+pub mod address;
+pub mod codec;
+pub mod facts;
+pub mod intent;
+pub mod reachability;

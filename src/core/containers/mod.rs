@@ -1,0 +1,15 @@
+//! Containers in networks: their endpoints, their names, and what runtimes see of them.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
+//! | [`names`] | what the names that containers look up lead to |
+//! | [`removal`] | whether a network may be removed |
+//! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
+//! | [`stack`] | the conversion of Swarm's stack files into Compose files |
+
+pub mod attach;
+pub mod catalog;
+pub mod names;
+pub mod removal;
+pub mod stack;

@@ -1,0 +1,15 @@
+//! What the kernel should hold, and what its tables mean.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`reconcile`] | the desired state of the kernel, and the steps from the observed state to it |
+//! | [`tunnel`] | the WireGuard device of an encrypted cluster: its peers, and where they are |
+//! | [`firewall`] | what the host's firewall does to endpoints' packets, and where the agent's rules belong |
+//! | [`flows`] | the entries of a node's flow table: their backends, and filters |
+//! | [`traffic`] | the traffic counters of services |
+
+pub mod firewall;
+pub mod flows;
+pub mod reconcile;
+pub mod traffic;
+pub mod tunnel;

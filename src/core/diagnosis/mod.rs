@@ -1,0 +1,15 @@
+//! What is wrong, and where. This wing only explains: no decision of the other wings depends on it.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`doctor`] | findings, from what the nodes observe |
+//! | [`trace`] | the way of one packet, and why it ends where it does |
+//! | [`events`] | drops, flows, DNS queries and changes of the cluster, with names |
+//! | [`dashboard`] | the history of traffic, and the sums over all nodes that the dashboard shows |
+//! | [`redact`] | what an archive for a bug report must not have |
+
+pub mod dashboard;
+pub mod doctor;
+pub mod events;
+pub mod redact;
+pub mod trace;

@@ -1,0 +1,25 @@
+//! The pure core of Overlay. It computes what the network should look like, and changes nothing itself.
+//!
+//! No module here uses the clock, the kernel, sockets or the layout of BPF maps. Time and randomness come in as
+//! arguments, and decisions go out as values. The agent (`overlayd`) carries them out. Each wing imports only from those
+//! above it in this table.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`config`] | the agent's settings: keys, defaults and validation |
+//! | [`cluster`] | what the nodes share: the intent, the facts, and who reaches whom |
+//! | [`services`] | which services there are, and which backends get clients |
+//! | [`containers`] | endpoints, their names, and what runtimes see of them |
+//! | [`datapath`] | what the kernel should hold, and the steps that lead there |
+//! | [`diagnosis`] | what is wrong, and where |
+#![forbid(unsafe_code)]
+
+pub mod cluster;
+pub mod config;
+pub mod containers;
+pub mod datapath;
+pub mod diagnosis;
+pub mod services;
+
+#[cfg(test)]
+mod fixtures;

@@ -1,0 +1,19 @@
+//! Which services there are, and which of their backends get clients.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`declared`] | services that the labels of containers declare |
+//! | [`backends`] | a container as one backend: its primary endpoint, and the ports that it is fit for |
+//! | [`health`] | whether a backend is able to serve clients |
+//! | [`preference`] | which backends a node prefers: its own, or the nearest |
+//! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
+//! | [`manifest`] | files that describe networks and services: reading, planning the changes, export |
+//! | [`yaml`] | YAML for stack files and manifests, and its limits |
+
+pub mod backends;
+pub mod declared;
+pub mod health;
+pub mod lb;
+pub mod manifest;
+pub mod preference;
+pub mod yaml;

@@ -1,0 +1,15 @@
+//! Nodes join, leave, fail, restart and are upgraded.
+
+pub(crate) mod at_rest;
+pub(crate) mod automation;
+pub(crate) mod boot;
+pub(crate) mod cleanup;
+pub(crate) mod clones;
+pub(crate) mod excluded_nodes;
+pub(crate) mod liveness;
+pub(crate) mod managers;
+pub(crate) mod membership;
+pub(crate) mod nodes;
+pub(crate) mod restart;
+pub(crate) mod upgrades;
+pub(crate) mod without_manager;

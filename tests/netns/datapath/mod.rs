@@ -1,0 +1,16 @@
+//! Packets between endpoints, on the underlays and behind the firewalls that hosts have.
+
+pub(crate) mod big_tcp;
+pub(crate) mod connectivity;
+pub(crate) mod data_port_guard;
+pub(crate) mod egress;
+pub(crate) mod encryption;
+pub(crate) mod firewalls;
+pub(crate) mod handover;
+pub(crate) mod host_traffic;
+pub(crate) mod on_vpn;
+pub(crate) mod reachability;
+pub(crate) mod repair;
+pub(crate) mod underlay;
+pub(crate) mod unusual_packets;
+pub(crate) mod vpn;

@@ -1,0 +1,6 @@
+//! What users learn about faults.
+
+pub(crate) mod bug_reports;
+pub(crate) mod dashboard;
+pub(crate) mod doctor;
+pub(crate) mod tracing;
