@@ -1,11 +1,12 @@
 //! The facts that other nodes announce, without the endpoints that claim addresses which the intent does not grant
 //! them, and without VTEPs that are not their nodes'. The whole agent reads facts through this filter.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::{CheckedVteps, GrantedView, UngrantedEndpoints};
 use overlay_core::cluster::intent::Intent;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::gossip::Snapshot;
@@ -28,8 +29,7 @@ impl GrantedFacts {
     /// The newest facts, filtered by the newest intent.
     pub fn snapshot(&self) -> Arc<Snapshot> {
         let (announced, intent) = (Arc::clone(&self.announced.borrow()), Arc::clone(&self.intent.borrow()));
-        let checked =
-            self.vteps.lock().unwrap_or_else(PoisonError::into_inner).update(&intent, &announced.view);
+        let checked = self.vteps.lock().update(&intent, &announced.view);
         let view = self.with_view(|view| view.update(&intent, &checked));
         if Arc::ptr_eq(&view, &announced.view) {
             return announced;
@@ -62,6 +62,6 @@ impl GrantedFacts {
 
     fn with_view<T>(&self, access: impl FnOnce(&mut GrantedView) -> T) -> T {
         // A panic may leave the view incomplete. The next update makes it complete again.
-        access(&mut self.view.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.view.lock())
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
@@ -13,6 +13,7 @@ use overlay_api::model::{
 };
 use overlay_api::{DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow};
 use overlayd_kernel::netns;
+use parking_lot::{Mutex, MutexGuard};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -22,7 +23,7 @@ use super::follower::Follower;
 use super::hosts::HostsFiles;
 use super::removal::Removals;
 use super::way_out::{self, FIRST_LABEL, Options};
-use super::{DRIVER, NETWORK_OPTION, containers, lock};
+use super::{DRIVER, NETWORK_OPTION, containers};
 
 /// The label of endpoints that lists the addresses which the user has chosen with `--ip` and `--ip6`, separated by commas.
 pub(super) const STATIC_LABEL: &str = "docker.static-addresses";
@@ -148,11 +149,11 @@ impl Driver {
     }
 
     pub(super) fn status(&self) -> DockerStatus {
-        lock(&self.status).clone()
+        self.status.lock().clone()
     }
 
     pub(super) fn set_status(&self, status: DockerStatus) {
-        *lock(&self.status) = status;
+        *self.status.lock() = status;
     }
 
     /// The cluster's network with this id.
@@ -175,18 +176,18 @@ impl Driver {
             );
         };
         let network = self.network(id).await?;
-        lock(&self.networks).insert(request.network, network.id);
+        self.networks.lock().insert(request.network, network.id);
         Ok(json!({}))
     }
 
     /// Docker's networks, as their list shows them.
     pub(super) fn set_networks(&self, networks: BTreeMap<String, NetworkId>) {
-        *lock(&self.networks) = networks;
+        *self.networks.lock() = networks;
     }
 
     pub(super) async fn create_endpoint(&self, request: CreateEndpoint) -> Result<Value> {
         self.check_ports(&request.options.unwrap_or_default().host_ports()).await?;
-        lock(&self.connections).insert(request.connection, request.interface.unwrap_or_default());
+        self.connections.lock().insert(request.connection, request.interface.unwrap_or_default());
         Ok(json!({"Interface": {}}))
     }
 
@@ -208,14 +209,14 @@ impl Driver {
     }
 
     pub(super) async fn join(&self, request: Join) -> Result<Value> {
-        let interface = lock(&self.connections).remove(&request.connection).unwrap_or_default();
+        let interface = self.connections.lock().remove(&request.connection).unwrap_or_default();
         let namespace = netns::resolve(&request.sandbox)
             .map_err(|error| anyhow!("{}; hint: this driver needs Docker 28 or newer", error.error))?;
         let (id, process) = containers::in_netns(namespace.id)?;
         let addresses = [&interface.address, &interface.address6].into_iter();
         let addresses: Vec<_> =
             addresses.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr())).collect();
-        let network = lock(&self.networks).get(&request.network).copied();
+        let network = self.networks.lock().get(&request.network).copied();
         let network = network.or_else(|| self.network_of(&addresses)).context("an unknown network")?;
         let mut rows = self.agent.endpoints().await?;
         rows.retain(|row| row.endpoint.labels.get(CONTAINER_LABEL) == Some(&id));
@@ -254,7 +255,7 @@ impl Driver {
         let row = self.agent.attach(&attach).await?;
         self.keep_promise(&row);
         self.hosts.join(&request.connection, &id, &process, &addresses);
-        lock(&self.handovers).insert(request.connection, row.endpoint.id);
+        self.handovers.lock().insert(request.connection, row.endpoint.id);
         self.follower.joined(&id);
         Ok(way_out::join_answer(row.local.as_ref(), &attach.default_route))
     }
@@ -263,7 +264,7 @@ impl Driver {
     /// starts. No other call comes at that moment.
     pub(super) async fn complete(&self, request: OfConnection) -> Result<Value> {
         self.hosts.correct(&request.connection);
-        let endpoint = lock(&self.handovers).remove(&request.connection);
+        let endpoint = self.handovers.lock().remove(&request.connection);
         if let Some(endpoint) = endpoint {
             self.agent
                 .update(endpoint, &EndpointUpdate { handed_over: true, ..EndpointUpdate::default() })
@@ -330,9 +331,9 @@ impl Driver {
     /// Detaches the container, but keeps its name and addresses for its next start. Docker needs the interface until this call, to
     /// move it out again. It does not wait for an agent that is away: it has locked the container.
     pub(super) async fn delete_endpoint(self: &Arc<Self>, request: OfConnection) -> Result<Value> {
-        lock(&self.connections).remove(&request.connection);
-        lock(&self.handovers).remove(&request.connection);
-        lock(&self.ended).insert(request.connection);
+        self.connections.lock().remove(&request.connection);
+        self.handovers.lock().remove(&request.connection);
+        self.ended.lock().insert(request.connection);
         let driver = Arc::clone(self);
         let kept = tokio::spawn(async move { driver.keep_ended().await });
         drop(timeout(SHORT_TIMEOUT, kept).await);
@@ -346,7 +347,7 @@ impl Driver {
 
     /// Makes reservations of the endpoints whose connections have ended.
     pub(super) async fn reserve_ended(&self) -> Result<()> {
-        let ended = lock(&self.ended).clone();
+        let ended = self.ended.lock().clone();
         if ended.is_empty() {
             return Ok(());
         }
@@ -368,7 +369,7 @@ impl Driver {
             // It may go on running in other networks.
             endpoint.labels.get(CONTAINER_LABEL).into_iter().for_each(|id| self.follower.update(id));
         }
-        lock(&self.ended).retain(|connection| !ended.contains(connection));
+        self.ended.lock().retain(|connection| !ended.contains(connection));
         Ok(())
     }
 
@@ -408,6 +409,6 @@ impl Driver {
     }
 
     pub(super) fn promised(&self) -> MutexGuard<'_, BTreeMap<(NetworkId, IpAddr), ChosenBy>> {
-        lock(&self.promised)
+        self.promised.lock()
     }
 }

@@ -1,19 +1,20 @@
 //! Tells the agent what Docker says about the containers on its networks: their names, labels, health and state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
 use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, ContainerState};
 use overlay_api::{EndpointRow, EndpointUpdate};
+use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::api::{Agent, Dockerd, Event, is_missing, is_transient};
 use super::details::Details;
 use super::names::Names;
-use super::{containers, labels, lock};
+use super::{containers, labels};
 
 /// The pause before Docker or the agent is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +66,7 @@ impl Follower {
             .for_each(|id| self.update(id));
         while let Some(Event { action, subject, .. }) = events.next().await? {
             match (action.as_str(), subject.signal()) {
-                ("die", _) => drop(lock(&self.signals).remove(&subject.id)),
+                ("die", _) => drop(self.signals.lock().remove(&subject.id)),
                 ("kill", Some(signal)) => self.signalled(subject.id, signal),
                 _ => self.update(&subject.id),
             }
@@ -75,13 +76,13 @@ impl Follower {
 
     /// Docker has no event for the beginning of `docker stop`, only for its signal.
     fn signalled(self: &Arc<Self>, container: String, signal: i32) {
-        lock(&self.signals).entry(container.clone()).or_default().insert(signal);
+        self.signals.lock().entry(container.clone()).or_default().insert(signal);
         self.update(&container);
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let details = this.dockerd.inspect::<Details>(&container).await;
             sleep(details.map_or(Duration::ZERO, |details| details.config.stop_timeout() + KILL_TIME)).await;
-            if lock(&this.signals).remove(&container).is_some() {
+            if this.signals.lock().remove(&container).is_some() {
                 this.update(&container);
             }
         });
@@ -89,7 +90,7 @@ impl Follower {
 
     /// Docker starts the container. The event of its last signal can come after the event of its end.
     pub(super) fn joined(self: &Arc<Self>, container: &str) {
-        lock(&self.signals).remove(container);
+        self.signals.lock().remove(container);
         self.update(container);
     }
 
@@ -97,7 +98,7 @@ impl Follower {
     pub(super) fn update(self: &Arc<Self>, container: &str) {
         let (this, container) = (Arc::clone(self), container.to_owned());
         let turn = {
-            let mut updating = lock(&self.updating);
+            let mut updating = self.updating.lock();
             updating.retain(|_, turn| turn.strong_count() > 0);
             let turn = updating.get(&container).and_then(Weak::upgrade).unwrap_or_default();
             updating.insert(container.clone(), Arc::downgrade(&turn));
@@ -148,7 +149,7 @@ impl Follower {
     /// Once a container's program has ended, Docker says nothing about it until it has removed its interfaces. That can take
     /// seconds, in which the container would still get clients. So a signal to stop needs no question.
     async fn details(&self, container: &str) -> Result<Arc<Details>> {
-        let known = lock(&self.known).get(container).cloned();
+        let known = self.known.lock().get(container).cloned();
         match known.filter(|known| self.is_told_to_stop(known)) {
             Some(known) => Ok(known),
             None => self.dockerd.inspect(container).await.map(Arc::new),
@@ -158,13 +159,13 @@ impl Follower {
     /// Also forgets the containers that have none of these endpoints.
     fn remember(&self, details: &Arc<Details>, endpoints: &[EndpointRow]) {
         let attached: BTreeSet<_> = endpoints.iter().filter_map(containers::joined).collect();
-        let mut known = lock(&self.known);
+        let mut known = self.known.lock();
         known.insert(details.id.clone(), Arc::clone(details));
         known.retain(|container, _| attached.contains(container));
     }
 
     fn is_told_to_stop(&self, details: &Details) -> bool {
-        let signals = lock(&self.signals);
+        let signals = self.signals.lock();
         signals.get(&details.id).into_iter().flatten().any(|signal| details.config.is_stopped_by(*signal))
     }
 

@@ -8,13 +8,11 @@ use std::fs::{self, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 
 use anyhow::Result;
 use overlay_api::model::by_family;
+use parking_lot::Mutex;
 use tracing::warn;
-
-use super::lock;
 
 /// A container can write to its file. One that is longer than this stays as it is.
 const MAX_LENGTH: u64 = 1 << 20;
@@ -27,20 +25,20 @@ impl HostsFiles {
     /// Remembers a new connection of the container with this id and this process.
     pub(super) fn join(&self, connection: &str, id: &str, process: &Path, addresses: &[IpAddr]) {
         if let ((Some(address), _), Some(file)) = (by_family(addresses), find(id, process)) {
-            lock(&self.0).insert(connection.to_owned(), (file, address));
+            self.0.lock().insert(connection.to_owned(), (file, address));
         }
     }
 
     /// Corrects the line that Docker has written for the connection.
     pub(super) fn correct(&self, connection: &str) {
-        if let Some((file, address)) = lock(&self.0).get(connection) {
+        if let Some((file, address)) = self.0.lock().get(connection) {
             replace(file, address.to_ipv6_mapped().into(), (*address).into());
         }
     }
 
     /// Gives the line its form again. Docker is about to remove it, and knows it only in this form.
     pub(super) fn leave(&self, connection: &str) {
-        if let Some((file, address)) = lock(&self.0).remove(connection) {
+        if let Some((file, address)) = self.0.lock().remove(connection) {
             replace(&file, address.into(), address.to_ipv6_mapped().into());
         }
     }

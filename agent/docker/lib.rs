@@ -42,7 +42,7 @@ mod way_out;
 use std::os::fd::FromRawFd as _;
 use std::os::unix::net::UnixListener as StdUnixListener;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use axum::Router;
@@ -167,9 +167,4 @@ where
 
 fn answer(value: Value) -> Response {
     axum::Json(value).into_response()
-}
-
-/// Another task that panicked has left the value whole.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

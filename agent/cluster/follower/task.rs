@@ -5,8 +5,8 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -14,6 +14,7 @@ use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
 use overlay_core::cluster::intent::{Command, Intent, IntentError, Leftovers, Reply, Revision};
+use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -330,7 +331,7 @@ impl Shared {
         if order.is_gt() || was_from_disk && intent != own {
             let leftovers = self.next_leftovers(&own, &intent).await;
             let (replica, new) = (Arc::clone(&self.replica), Arc::clone(&intent));
-            let write = move || replica.lock().unwrap_or_else(PoisonError::into_inner).write(new);
+            let write = move || replica.lock().write(new);
             let written = tokio::task::spawn_blocking(write).await;
             last_error = match written {
                 Ok(Ok(())) => None,

@@ -2,9 +2,10 @@
 //! valid. A host that must not speak for its node rejects everybody.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use overlay_api::model::NodeId;
+use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -30,18 +31,18 @@ pub struct Suspension {
 
 impl RevokedNodes {
     pub(super) fn set(&self, nodes: &BTreeSet<NodeId>) {
-        let mut revoked = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut revoked = self.0.write();
         if *revoked != *nodes {
             revoked.clone_from(nodes);
         }
     }
 
     pub(super) fn suspend(&self, suspension: Option<Suspension>) {
-        *self.1.write().unwrap_or_else(PoisonError::into_inner) = suspension;
+        *self.1.write() = suspension;
     }
 
     pub(super) fn suspension(&self) -> Option<Suspension> {
-        self.1.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.1.read().clone()
     }
 
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
@@ -50,7 +51,7 @@ impl RevokedNodes {
             return Err(Error::General(suspension.cause));
         }
         let node = node_of(certificate).ok_or(CertificateError::ApplicationVerificationFailure)?;
-        let revoked = self.0.read().unwrap_or_else(PoisonError::into_inner).contains(&node);
+        let revoked = self.0.read().contains(&node);
         if revoked { Err(CertificateError::Revoked.into()) } else { Ok(()) }
     }
 }

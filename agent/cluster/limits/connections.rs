@@ -4,9 +4,10 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use overlay_api::model::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The part of a source address that identifies one host: a whole IPv4 address, or the /64 prefix of an IPv6 address,
@@ -64,7 +65,7 @@ impl ConnectionLimit {
 
     /// Returns a permit at once. If all permits are in use, the holder of the most permits loses its oldest one.
     pub fn acquire(&self, holder: PermitHolder) -> ConnectionPermit {
-        let mut permits = lock(&self.permits);
+        let mut permits = self.permits.lock();
         if permits.in_use.len() >= self.max {
             permits.evict_one();
         }
@@ -99,15 +100,11 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let in_use = &mut lock(&self.permits).in_use;
+        let in_use = &mut self.permits.lock().in_use;
         if let Ok(index) = in_use.binary_search_by_key(&self.number, |(number, ..)| *number) {
             in_use.remove(index);
         }
     }
-}
-
-fn lock(permits: &Mutex<Permits>) -> MutexGuard<'_, Permits> {
-    permits.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
+use parking_lot::Mutex;
 use rustls::CertificateError;
 
 use super::connections::SourcePrefix;
@@ -128,19 +128,19 @@ impl RateLimits {
     }
 
     fn may_log(&self, reason: RejectReason, from: IpAddr, now: Instant) -> bool {
-        lock(&self.logged).increment((from.into(), reason), now) == Some(1)
+        self.logged.lock().increment((from.into(), reason), now) == Some(1)
     }
 
     /// Whether the source has no guess left for now.
     pub fn guesses_exhausted(&self, from: IpAddr, now: Instant) -> bool {
-        lock(&self.wrong_guesses).get(&from.to_canonical(), now) >= MAX_GUESSES
+        self.wrong_guesses.lock().get(&from.to_canonical(), now) >= MAX_GUESSES
     }
 
     /// Whether the source may learn if the token that it showed is right. It may not once its guesses are exhausted,
     /// even if it shows many tokens at once on several connections. A wrong token counts as a guess.
     pub fn allow_guess(&self, from: IpAddr, is_right: bool, now: Instant) -> bool {
         // The lock is held until the guess is counted, so that simultaneous guesses can't pass the check together.
-        let (mut guesses, from) = (lock(&self.wrong_guesses), from.to_canonical());
+        let (mut guesses, from) = (self.wrong_guesses.lock(), from.to_canonical());
         if guesses.get(&from, now) >= MAX_GUESSES {
             return false;
         }
@@ -181,10 +181,6 @@ impl<K: Eq + Hash> RecentCounts<K> {
         let recent = self.0.get(key).filter(|(since, _)| now.duration_since(*since) < WINDOW);
         recent.map_or(0, |(_, count)| *count)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -229,8 +225,8 @@ mod tests {
             limits.may_log(RejectReason::JoinRefused, IpAddr::from(n.to_be_bytes()), now);
         }
         assert!(!limits.guesses_exhausted(v4(1), now) && limits.allow_guess(v4(1), true, now));
-        assert_eq!(lock(&limits.wrong_guesses).0.len(), MAX_SOURCES);
-        assert_eq!(lock(&limits.logged).0.len(), MAX_SOURCES);
+        assert_eq!(limits.wrong_guesses.lock().0.len(), MAX_SOURCES);
+        assert_eq!(limits.logged.lock().0.len(), MAX_SOURCES);
         assert!(limits.may_log(RejectReason::JoinRefused, v4(1), now + WINDOW));
     }
 

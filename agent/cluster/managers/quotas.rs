@@ -4,11 +4,12 @@
 //! sends many at once gets past a quota by at most one command for each other manager.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, Intent};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
@@ -42,7 +43,7 @@ impl WorkerQueues {
     }
 
     fn queue_of(&self, worker: NodeId) -> Arc<Queue> {
-        let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.0.lock();
         queues.retain(|_, queue| queue.strong_count() > 0);
         let queue = queues.get(&worker).and_then(Weak::upgrade).unwrap_or_default();
         queues.insert(worker, Arc::downgrade(&queue));

@@ -16,10 +16,11 @@ pub(crate) mod testing;
 use std::fmt;
 use std::fs::File;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use overlay_api::model::Level;
+use parking_lot::RwLock;
 use redb::{Database, ReadableDatabase as _, ReadableTable as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -168,7 +169,7 @@ impl Store {
         &self,
         operation: impl Fn(&Database) -> Result<T, E>,
     ) -> Result<T, StoreError> {
-        let held = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.database.read();
         if let Some(database) = held.as_ref() {
             match operation(database).map_err(Into::into) {
                 Err(redb::Error::PreviousIo) => {}
@@ -176,7 +177,7 @@ impl Store {
             }
         }
         drop(held);
-        let mut held = self.database.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.database.write();
         // An open database locks its file, so the old one must be closed first.
         drop(held.take());
         let database = held.insert((self.open)()?);

@@ -1,7 +1,6 @@
 //! Lists the devices, addresses, routes and rules of a namespace.
 
 use std::io;
-use std::sync::PoisonError;
 
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
@@ -53,7 +52,7 @@ impl Netlink {
 
     fn dump<T>(&self, request: Message, unwrap: fn(Message) -> Option<T>) -> io::Result<Vec<T>> {
         // A socket carries one dump at a time.
-        let messages = self.dumps.lock().unwrap_or_else(PoisonError::into_inner).list(request)?;
+        let messages = self.dumps.lock().list(request)?;
         Ok(messages.into_iter().filter_map(unwrap).collect())
     }
 }

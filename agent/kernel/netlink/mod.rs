@@ -41,7 +41,6 @@ mod vxlan;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Mutex;
 
 use anyhow::{Context as _, Result};
 use futures_util::TryStreamExt as _;
@@ -50,6 +49,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use overlay_api::model::NetnsRef;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::{LinkAction, Underlay};
+use parking_lot::Mutex;
 use rtnetlink::{Handle, LinkGetRequest, LinkUnspec};
 
 use super::netns;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
@@ -16,6 +16,7 @@ use overlayd_kernel::clock;
 use overlayd_kernel::mtu::path_mtus::PathMtus;
 use overlayd_kernel::mtu::too_big::{TooBig, TooBigSocket};
 use overlayd_kernel::process::alarm::Alarm;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
@@ -129,8 +130,7 @@ impl Monitor {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        // The state is usable after a panic, so requests continue.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Node, NodeId};
 use overlay_core::cluster::intent::Intent;
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,7 +49,7 @@ struct Manager {
 
 impl Manager {
     fn put_back(&self, connection: Connection) {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         if idle.len() < MAX_IDLE {
             idle.push(connection);
             self.returned.notify_one();
@@ -56,7 +57,7 @@ impl Manager {
     }
 
     fn take_idle(&self, tls: &Arc<ClientConfig>, addr: SocketAddr) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         idle.retain(|connection| connection.is_usable(tls) && connection.addr() == addr);
         idle.pop()
     }
@@ -76,12 +77,12 @@ impl ManagerConnections {
         path: &str,
         query: &Q,
     ) -> Result<A, ClientError> {
-        let manager = Arc::clone(lock(&self.0.managers).entry(to).or_default());
+        let manager = Arc::clone(self.0.managers.lock().entry(to).or_default());
         let mut connection = self.connection(to, &manager).await?;
         let response = connection.post(path, query).await;
         // A node whose manager role does not run responds with an error, and does not count as reachable.
         if response.is_ok() {
-            *lock(&manager.last_answer) = Some(Instant::now());
+            *manager.last_answer.lock() = Some(Instant::now());
         }
         if let Ok(_) | Err(ClientError::Status { .. }) = &response {
             manager.put_back(connection);
@@ -96,9 +97,9 @@ impl ManagerConnections {
 
     /// Whether a manager has successfully answered a request of this manager recently.
     pub(super) fn is_reachable(&self, node: NodeId) -> bool {
-        let manager = lock(&self.0.managers).get(&node).cloned();
+        let manager = self.0.managers.lock().get(&node).cloned();
         manager.is_some_and(|manager| {
-            lock(&manager.last_answer).is_some_and(|answered| answered.elapsed() < UNREACHABLE_AFTER)
+            manager.last_answer.lock().is_some_and(|answered| answered.elapsed() < UNREACHABLE_AFTER)
         })
     }
 
@@ -113,15 +114,15 @@ impl ManagerConnections {
 
     /// See [`super::ManagerRole::note_address`].
     pub(super) fn note_address(&self, node: NodeId, addr: SocketAddr) {
-        let manager = Arc::clone(lock(&self.0.managers).entry(node).or_default());
-        *lock(&manager.moved) = self.addr(node).ok().map(|listed| (listed, addr));
+        let manager = Arc::clone(self.0.managers.lock().entry(node).or_default());
+        *manager.moved.lock() = self.addr(node).ok().map(|listed| (listed, addr));
     }
 
     /// Returns an idle connection or a new one, whichever comes first. A new one takes two round trips, and is kept for the
     /// next request if it comes too late.
     async fn connection(&self, to: NodeId, manager: &Arc<Manager>) -> Result<Connection, ClientError> {
         let (tls, listed) = (self.0.credentials.client_config(), self.addr(to)?);
-        let addr = lock(&manager.moved).filter(|(from, _)| *from == listed).map_or(listed, |(_, to)| to);
+        let addr = manager.moved.lock().filter(|(from, _)| *from == listed).map_or(listed, |(_, to)| to);
         if let Some(suspension) = self.0.credentials.suspension() {
             return Err(ClientError::NotSent(suspension.cause));
         }
@@ -159,9 +160,4 @@ async fn open(to: NodeId, addr: SocketAddr, tls: &Arc<ClientConfig>) -> Result<C
         Some(node) if node == to => Ok(connection),
         _ => Err(ClientError::NotSent(format!("another node answers at {addr}"))),
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics while it holds one of these locks, so the data is consistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

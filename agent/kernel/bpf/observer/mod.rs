@@ -6,7 +6,7 @@ mod usage;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::fd::AsFd as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
@@ -22,6 +22,7 @@ use overlay_core::datapath::flows::{Backend, BackendIndex, FlowEntry, FlowUser};
 use overlay_core::datapath::reconcile::tables::{BackendEntry, ServiceEntry};
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::services::lb::{BackendSlot, ServiceSlot};
+use parking_lot::Mutex;
 
 pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot};
@@ -69,12 +70,12 @@ impl Observer {
 
     /// Reads the maps of this object from now on.
     pub(super) fn follow(&self, ebpf: &Ebpf) -> Result<()> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(Maps::of(ebpf)?);
+        *self.0.lock() = Arc::new(Maps::of(ebpf)?);
         Ok(())
     }
 
     fn maps(&self) -> Arc<Maps> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.lock())
     }
 
     /// Returns the size and state of the flow table. This does not block.

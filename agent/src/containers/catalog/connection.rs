@@ -1,7 +1,7 @@
 //! Answers the requests of one client.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -17,6 +17,7 @@ use overlay_core::containers::catalog::{
 };
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
@@ -73,7 +74,7 @@ impl Connection {
         let Self { mut catalogs, listed } = self;
         let answer = catalogs.read(move |catalog| {
             if query.lists_containers() {
-                *listed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(catalog));
+                *listed.lock() = Some(Arc::clone(catalog));
             }
             query.answer(catalog)
         });
@@ -82,7 +83,7 @@ impl Connection {
 
     async fn subscribe(self, subscription: Subscription) -> Response {
         let Self { mut catalogs, listed } = self;
-        let listed = listed.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let listed = listed.lock().take();
         let known = match listed {
             Some(listed) => listed,
             None => catalogs.read(Arc::clone).await,

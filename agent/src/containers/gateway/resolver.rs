@@ -1,7 +1,7 @@
 //! Answers the DNS queries of this node's containers: from the cluster's names, or else by asking other resolvers.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
@@ -9,6 +9,7 @@ use overlay_abi::gateway_port;
 use overlay_api::model::NetnsRef;
 use overlay_core::config::Config;
 use overlay_core::containers::names::{Directory, DockerContainers};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
@@ -177,7 +178,7 @@ impl Resolver {
         read: impl FnOnce(&Client, &Clients, &Directory) -> Option<T>,
     ) -> Option<T> {
         // A panic may leave the state incomplete. The next update makes it complete again.
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let (directory, clients) = &mut *known;
         let (state, docker) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.docker.borrow()));
         let member = state.member.as_ref()?;

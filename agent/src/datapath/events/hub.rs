@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -12,6 +12,7 @@ use overlay_core::diagnosis::events::{DnsQuery, Filter, History, PacketEvent};
 use overlay_core::diagnosis::trace::Probe;
 use overlayd_kernel::bpf::{PacketEvents, PacketKinds, Reported};
 use overlayd_kernel::clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::outlet::Outlet;
@@ -224,8 +225,7 @@ impl Events {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // After a panic, some events may be missing.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

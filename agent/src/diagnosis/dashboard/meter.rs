@@ -1,7 +1,7 @@
 //! Measures this node's traffic for the dashboard and the metrics. All methods block.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
@@ -12,6 +12,7 @@ use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::dashboard::{History, NodeReport};
 use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::clock;
+use parking_lot::Mutex;
 
 use crate::diagnosis::doctor;
 use crate::node::state::AgentState;
@@ -45,7 +46,7 @@ impl Meter {
     pub(crate) fn record(&self, state: &AgentState) -> Result<()> {
         let has_services = state.member.as_ref().is_some_and(|member| !member.intent().services.is_empty());
         let traffic = if has_services { self.observer.traffic()? } else { Traffic::default() };
-        self.history.lock().unwrap_or_else(PoisonError::into_inner).record(clock::since_boot(), traffic);
+        self.history.lock().record(clock::since_boot(), traffic);
         Ok(())
     }
 
@@ -55,13 +56,13 @@ impl Meter {
             paths: doctor::paths(state).iter().map(|(node, row)| (*node, row.into())).collect(),
             traffic: self.observer.traffic()?,
             open: self.flows()?.open.clone(),
-            recent: self.history.lock().unwrap_or_else(PoisonError::into_inner).recent(clock::since_boot()),
+            recent: self.history.lock().recent(clock::since_boot()),
         })
     }
 
     /// Counts the flows, or returns a recent count.
     pub(crate) fn flows(&self) -> Result<Arc<FlowCount>> {
-        let mut latest = self.flows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.flows.lock();
         let start = Instant::now();
         if let Some((_, count)) = latest.as_ref().filter(|(until, _)| start < *until) {
             return Ok(Arc::clone(count));

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io::{self, BufWriter, Write};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use overlay_api::Capture;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use pcap_file::Endianness;
 use pcap_file::pcap::{PcapHeader, PcapPacket, PcapWriteError, PcapWriter};
 
@@ -79,14 +79,14 @@ impl Queue {
     }
 
     fn pop(&self) -> Vec<PcapPacket<'static>> {
-        let state =
-            self.changed.wait_while(self.state(), |state| state.packets.is_empty() && !state.is_closed);
-        let packets = &mut state.unwrap_or_else(PoisonError::into_inner).packets;
+        let mut state = self.state();
+        self.changed.wait_while(&mut state, |state| state.packets.is_empty() && !state.is_closed);
+        let packets = &mut state.packets;
         packets.drain(..packets.len().min(BATCH)).collect()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

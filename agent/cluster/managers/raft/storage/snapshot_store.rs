@@ -1,8 +1,9 @@
 //! The place of the last snapshot in the journal.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use openraft::{LogId, NodeId};
+use parking_lot::Mutex;
 use redb::Durability;
 
 use super::journal::{Journal, JournalKey};
@@ -35,7 +36,7 @@ impl<N: NodeId> SnapshotWriter<N> {
         last: Option<LogId<N>>,
         bytes: &[u8],
     ) -> Result<(), StoreError> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         if last >= *newest {
             journal.put_bytes(JournalKey::Snapshot, bytes, Durability::Immediate)?;
             *newest = last;

@@ -4,7 +4,7 @@ mod documents;
 mod reading;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -16,6 +16,7 @@ use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
 use overlay_core::diagnosis::dashboard::{STEP, Survey};
 use overlayd_cluster::limits::connections::PermitHolder;
 use overlayd_kernel::clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -166,6 +167,6 @@ impl Sources {
     }
 
     fn survey(&self) -> MutexGuard<'_, Survey> {
-        self.survey.lock().unwrap_or_else(PoisonError::into_inner)
+        self.survey.lock()
     }
 }
