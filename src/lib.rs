@@ -10,7 +10,7 @@ pub use overlay_core::cluster::{address, codec, facts, reachability};
 pub use overlay_core::config;
 pub use overlay_core::containers::{attach, catalog as docker_api, names, removal, stack};
 pub use overlay_core::datapath::{firewall, reconcile, tunnel};
-pub use overlay_core::diagnosis::{dashboard, doctor, events, redact, trace};
+pub use overlay_core::diagnosis::{dashboard, doctor, events, redact};
 pub use overlay_core::services::{backends, declared, health, lb, manifest, preference, yaml};
 
 /// The error that a user sees.
@@ -28,6 +28,11 @@ pub mod flows {
 pub mod intent {
     pub use overlay_api::RecoveryReport;
     pub use overlay_core::cluster::intent::*;
+}
+
+/// The way of one packet.
+pub mod trace {
+    pub use overlay_core::diagnosis::trace::{ProbeSource as Source, *};
 }
 
 /// The traffic counters of services.

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::table::{Source, Table};
+use super::table::{Table, TableOwner};
 use crate::hint::with_hint;
 use crate::process::host_program;
 
@@ -28,7 +28,7 @@ pub(super) fn accept(tables: &[Table], device: &str) -> Result<bool> {
     };
     match run(&format!("--change-interface={device}")) {
         // People save its rules of iptables and then do without it. These are like any others.
-        Err(error) if matches!(table.source, Source::Iptables(_)) => {
+        Err(error) if matches!(table.source, TableOwner::Iptables(_)) => {
             tracing::debug!(
                 error = format!("{error:#}"),
                 "iptables has rules of firewalld, which does not answer"
@@ -51,8 +51,8 @@ pub(super) fn remove(tables: &[Table], device: &str) -> Result<()> {
 /// Whether the device is in the zone; `None` if the table is not firewalld's.
 fn is_in_zone(table: &Table, device: &str) -> Option<bool> {
     let is_of_firewalld = match &table.source {
-        Source::Iptables(_) => CHAINS.iter().any(|chain| table.rules.has_chain(chain)),
-        Source::Nftables { name, .. } => name.family == "inet" && name.name == "firewalld",
+        TableOwner::Iptables(_) => CHAINS.iter().any(|chain| table.rules.has_chain(chain)),
+        TableOwner::Nftables { name, .. } => name.family == "inet" && name.name == "firewalld",
     };
     is_of_firewalld.then(|| table.rules.leads_to(device, &format!("_{ZONE}")))
 }

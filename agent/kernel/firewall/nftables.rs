@@ -7,7 +7,7 @@ use overlay_core::datapath::firewall::Family;
 use overlay_core::datapath::firewall::nftables::{self, Listed, TableName};
 
 use super::iptables::{self, Backend, Listing};
-use super::table::{Source, Table};
+use super::table::{Table, TableOwner};
 use super::{legacy, nft, own_table};
 
 /// The families whose chains see forwarded packets.
@@ -37,7 +37,7 @@ pub(super) fn read(device: &str) -> Result<Vec<Table>> {
             let (mut is_read, mut may_be_of_iptables) = (false, false);
             match listing.transpose()? {
                 Some(Listing::Read(program, rules)) => {
-                    tables.push(Table { source: Source::Iptables(program), family, rules });
+                    tables.push(Table { source: TableOwner::Iptables(program), family, rules });
                     outline.ignore(&OF_IPTABLES);
                     is_read = true;
                 }
@@ -58,8 +58,10 @@ pub(super) fn read(device: &str) -> Result<Vec<Table>> {
                 // A rule that nft has written would make iptables refuse the table, also the copy that k3s brings along.
                 may_be_of_iptables |= listed.has_xtables && like_iptables.is_some();
             }
-            let source =
-                Source::Nftables { name: name.clone(), is_writable: !listed.is_owned && !may_be_of_iptables };
+            let source = TableOwner::Nftables {
+                name: name.clone(),
+                is_writable: !listed.is_owned && !may_be_of_iptables,
+            };
             tables.push(Table { source, family, rules: listed.table });
         }
     }

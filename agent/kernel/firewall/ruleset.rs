@@ -4,7 +4,7 @@ use anyhow::Result;
 use overlay_core::datapath::firewall::{Family, Route};
 
 use super::iptables::{self, Backend, Listing};
-use super::table::{Source, Table};
+use super::table::{Table, TableOwner};
 use super::{Wanted, firewalld, legacy, nftables, own_table};
 use crate::Problem;
 
@@ -66,7 +66,7 @@ fn read(device: &str, problems: &mut Vec<Problem>) -> Result<Vec<Table>> {
         for name in legacy::tables(family) {
             match iptables::read(Backend::Legacy, family, name, device)? {
                 Listing::Read(program, rules) => {
-                    tables.push(Table { source: Source::Iptables(program), family: Some(family), rules });
+                    tables.push(Table { source: TableOwner::Iptables(program), family: Some(family), rules });
                 }
                 _ if name == "filter" => problems.push(Problem::new(
                     format!("{program} has a table {name} that may drop endpoints' packets, but the program is not installed"),

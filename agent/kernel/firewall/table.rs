@@ -9,13 +9,13 @@ use super::nft;
 use crate::Problem;
 
 pub(super) struct Table {
-    pub(super) source: Source,
+    pub(super) source: TableOwner,
     /// `None` if it is for IPv4 and IPv6.
     pub(super) family: Option<Family>,
     pub(super) rules: firewall::Table,
 }
 
-pub(super) enum Source {
+pub(super) enum TableOwner {
     Iptables(Iptables),
     Nftables { name: TableName, is_writable: bool },
 }
@@ -24,8 +24,8 @@ impl Table {
     /// Whether the agent may add rules. firewalld has further tables, which drop everything during a reload and in its panic mode.
     pub(super) fn is_writable(&self) -> bool {
         match &self.source {
-            Source::Iptables(_) => true,
-            Source::Nftables { name, is_writable } => *is_writable && !name.name.starts_with("firewalld"),
+            TableOwner::Iptables(_) => true,
+            TableOwner::Nftables { name, is_writable } => *is_writable && !name.name.starts_with("firewalld"),
         }
     }
 
@@ -38,22 +38,24 @@ impl Table {
             return Ok(());
         }
         match &self.source {
-            Source::Iptables(program) => program.write(&self.rules, device, places),
-            Source::Nftables { name, .. } => nft::apply(&nftables::script(name, &self.rules, device, places)),
+            TableOwner::Iptables(program) => program.write(&self.rules, device, places),
+            TableOwner::Nftables { name, .. } => {
+                nft::apply(&nftables::script(name, &self.rules, device, places))
+            }
         }
     }
 
     /// Names a rule as its author would list it, and the cure.
     pub(super) fn describe(&self, Blocker { chain, rule, drops_replies }: &Blocker, device: &str) -> Problem {
         let (table, cure) = match (&self.source, drops_replies) {
-            (Source::Iptables(program), false) => (program.to_string(), format!("-i {device} -j ACCEPT")),
-            (Source::Iptables(program), true) => {
+            (TableOwner::Iptables(program), false) => (program.to_string(), format!("-i {device} -j ACCEPT")),
+            (TableOwner::Iptables(program), true) => {
                 (program.to_string(), "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned())
             }
-            (Source::Nftables { name, .. }, false) => {
+            (TableOwner::Nftables { name, .. }, false) => {
                 (format!("nftables, table {name}"), format!("iifname \"{device}\" accept"))
             }
-            (Source::Nftables { name, .. }, true) => {
+            (TableOwner::Nftables { name, .. }, true) => {
                 (format!("nftables, table {name}"), "ct state established,related accept".to_owned())
             }
         };
@@ -77,10 +79,10 @@ impl Table {
             (RuleId::Line(line), _) => line.clone(),
             (RuleId::Handle(handle), source) => {
                 let text = match source {
-                    Source::Nftables { name, .. } => nft::ruleset(&name.family)
+                    TableOwner::Nftables { name, .. } => nft::ruleset(&name.family)
                         .ok()
                         .and_then(|ruleset| nftables::rule_text(&ruleset, name, *handle).map(str::to_owned)),
-                    Source::Iptables(_) => None,
+                    TableOwner::Iptables(_) => None,
                 };
                 format!("{} # handle {handle}", text.unwrap_or_default())
             }

@@ -37,12 +37,12 @@ pub struct Monitor {
 }
 
 struct Shared {
-    state: Mutex<State>,
+    state: Mutex<EchoState>,
     /// Wakes the task when there are new peers to ask, or new MTUs to try.
     wake: Notify,
 }
 
-struct State {
+struct EchoState {
     echo: EchoClient,
     /// The mark of the data path's own packets.
     mark: u32,
@@ -62,7 +62,7 @@ impl Monitor {
     /// The kernel refuses a timer.
     pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> io::Result<Self> {
         let (underlay, peers, kernel_mtus, boot_time) = Default::default();
-        let state = State { echo, mark, data_port, underlay, peers, kernel_mtus, boot_time };
+        let state = EchoState { echo, mark, data_port, underlay, peers, kernel_mtus, boot_time };
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
         let mut tasks = JoinSet::new();
@@ -129,7 +129,7 @@ impl Monitor {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, EchoState> {
         self.state.lock()
     }
 }
@@ -180,7 +180,7 @@ fn log_changes(before: &ReachabilityReport, now: &ReachabilityReport) {
     }
 }
 
-impl State {
+impl EchoState {
     /// Reads replies and sends the requests that are due. Returns the results and the delay until the next round.
     fn poll(&mut self) -> (ReachabilityReport, Option<Duration>) {
         // Replies contain the time in milliseconds.

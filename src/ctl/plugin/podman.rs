@@ -54,7 +54,7 @@ struct PodmanNetwork {
 /// A container's connection to a network. `teardown` reads no `Options` but [`Interface`]: it also follows a `setup` that has
 /// refused the others.
 #[derive(Debug, Deserialize)]
-struct Connection<Options> {
+struct NetavarkRequest<Options> {
     container_id: String,
     container_name: String,
     port_mappings: Option<Vec<PortMapping>>,
@@ -191,8 +191,8 @@ fn create(mut stored: Value) -> Result<Value, Error> {
     Ok(stored)
 }
 
-fn setup(netns: &str, connection: &Connection<ConnectionOptions>) -> Result<Value, Error> {
-    let Connection { container_id, container_name, port_mappings, network, network_options: options } =
+fn setup(netns: &str, connection: &NetavarkRequest<ConnectionOptions>) -> Result<Value, Error> {
+    let NetavarkRequest { container_id, container_name, port_mappings, network, network_options: options } =
         connection;
     let aliases = options.aliases.iter().flatten().map(String::as_str);
     let names = Names::new(container_id, Some(container_name), aliases)
@@ -245,8 +245,8 @@ fn status(row: &EndpointRow) -> Value {
 }
 
 /// Detaches the container. It is no error if that has happened already.
-fn teardown(connection: &Connection<Interface>) -> Result<(), Error> {
-    let Connection { container_id, network, network_options, .. } = connection;
+fn teardown(connection: &NetavarkRequest<Interface>) -> Result<(), Error> {
+    let NetavarkRequest { container_id, network, network_options, .. } = connection;
     let client = network.client();
     let wanted = network.interface(container_id, &network_options.interface_name);
     for (interface, row) in endpoints_of(&client, PLUGIN, &network.name)? {

@@ -31,7 +31,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 const BUFFER_SIZE: usize = 64 << 10;
 
 #[derive(Clone)]
-struct Connection {
+struct CatalogClient {
     catalogs: Catalogs,
     /// The catalog that the client has last listed. Proxies ask for events only after that, and would miss the changes
     /// in between.
@@ -40,7 +40,7 @@ struct Connection {
 
 /// Runs until the client closes the connection.
 pub(super) async fn serve(stream: UnixStream, catalogs: Catalogs) -> hyper::Result<()> {
-    let connection = Connection { catalogs, listed: Arc::default() };
+    let connection = CatalogClient { catalogs, listed: Arc::default() };
     let service = service_fn(move |request| {
         let (connection, (head, _)) = (connection.clone(), request.into_parts());
         async move {
@@ -57,7 +57,7 @@ pub(super) async fn serve(stream: UnixStream, catalogs: Catalogs) -> hyper::Resu
         .await
 }
 
-impl Connection {
+impl CatalogClient {
     async fn respond(self, method: &Method, uri: &Uri) -> Result<Response, DockerApiError> {
         let response = async {
             match Request::parse(method.as_str(), uri.path(), uri.query().unwrap_or_default())? {

@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::stack::{Connection, Stack};
+use super::stack::{Stack, TcpConnection};
 use super::upstream::root_query;
 use crate::eventloop::Request;
 use crate::node::state::AgentState;
@@ -184,7 +184,7 @@ impl Backend {
         }
     }
 
-    async fn connect(&self, port: u16, checks: &Checks) -> Result<Connection, Failure> {
+    async fn connect(&self, port: u16, checks: &Checks) -> Result<TcpConnection, Failure> {
         let to = SocketAddr::new(self.address, port);
         match timeout(checks.timeout, self.stack.connect(to, self.mac.bytes())).await {
             Ok(Ok(connection)) => Ok(connection),
@@ -199,7 +199,7 @@ impl Backend {
     }
 
     /// Asks for a path, and returns the status code.
-    async fn http_status(&self, connection: &mut Connection, port: u16, path: &str) -> Option<u16> {
+    async fn http_status(&self, connection: &mut TcpConnection, port: u16, path: &str) -> Option<u16> {
         let host = SocketAddr::new(self.address, port);
         let request = format!(
             "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: overlay-health\r\nConnection: close\r\n\r\n"

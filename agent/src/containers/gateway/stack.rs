@@ -56,7 +56,7 @@ struct StackState {
 }
 
 /// A TCP connection with an endpoint.
-pub(super) struct Connection {
+pub(super) struct TcpConnection {
     stack: Arc<Stack>,
     socket: SocketHandle,
     /// The endpoint's MAC address.
@@ -64,7 +64,7 @@ pub(super) struct Connection {
 }
 
 /// A socket that takes one connection.
-pub(super) struct Listener(Connection);
+pub(super) struct Listener(TcpConnection);
 
 impl Stack {
     /// Makes the stack for a network with these gateway addresses. [`Stack::run`] sends its packets.
@@ -137,14 +137,14 @@ impl Stack {
         socket.listen(port).expect("a new socket can listen on any port but 0");
         let socket = self.lock().sockets.add(socket);
         // From here on, dropping the connection removes the socket.
-        Listener(Connection { stack: Arc::clone(self), socket, mac: [0; 6] })
+        Listener(TcpConnection { stack: Arc::clone(self), socket, mac: [0; 6] })
     }
 
     /// Connects to an endpoint with this MAC address.
     ///
     /// # Errors
     /// The endpoint refuses the connection. If it does not answer, this waits.
-    pub(super) async fn connect(self: &Arc<Self>, to: SocketAddr, mac: [u8; 6]) -> io::Result<Connection> {
+    pub(super) async fn connect(self: &Arc<Self>, to: SocketAddr, mac: [u8; 6]) -> io::Result<TcpConnection> {
         let mut socket = new_socket();
         // The caller decides how long the endpoint may take.
         socket.set_timeout(None);
@@ -156,7 +156,7 @@ impl Stack {
             state.sockets.add(socket)
         };
         self.changed.notify_one();
-        let connection = Connection { stack: Arc::clone(self), socket, mac };
+        let connection = TcpConnection { stack: Arc::clone(self), socket, mac };
         connection.established().await?;
         Ok(connection)
     }
@@ -241,7 +241,7 @@ impl Listener {
     ///
     /// # Errors
     /// The endpoint gave up before the connection was complete.
-    pub(super) async fn accept(self) -> io::Result<Connection> {
+    pub(super) async fn accept(self) -> io::Result<TcpConnection> {
         let Self(mut connection) = self;
         connection.established().await?;
         let state = connection.stack.lock();
@@ -253,7 +253,7 @@ impl Listener {
     }
 }
 
-impl Connection {
+impl TcpConnection {
     /// Waits until the three-way handshake is complete.
     async fn established(&self) -> io::Result<()> {
         std::future::poll_fn(|context| {
@@ -281,7 +281,7 @@ impl Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for TcpConnection {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -299,7 +299,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for TcpConnection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
         self.with_socket(context.waker(), |socket| {
             if socket.can_send() {
@@ -321,7 +321,7 @@ impl AsyncWrite for Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for TcpConnection {
     fn drop(&mut self) {
         let mut state = self.stack.lock();
         let socket = state.sockets.get_mut::<Socket>(self.socket);

@@ -64,18 +64,19 @@ pub(crate) enum Document {
 }
 
 /// Makes a document.
-pub(crate) type Source = Box<dyn Fn(Document) -> BoxFuture<'static, Result<Vec<u8>, ApiError>> + Send + Sync>;
+pub(crate) type MakeDocument =
+    Box<dyn Fn(Document) -> BoxFuture<'static, Result<Vec<u8>, ApiError>> + Send + Sync>;
 
 /// The HTTP server.
 pub(crate) struct Server {
     config: Arc<Config>,
-    source: Source,
+    source: MakeDocument,
     documents: [(&'static str, &'static str, Document, Cache); 4],
     limit: ConnectionLimit,
 }
 
 impl Server {
-    pub(crate) fn new(config: Arc<Config>, source: Source) -> Arc<Self> {
+    pub(crate) fn new(config: Arc<Config>, source: MakeDocument) -> Arc<Self> {
         const JSON: &str = "application/json";
         let documents = [
             ("/metrics", prometheus_text::CONTENT_TYPE, Document::Metrics, Cache::default()),

@@ -8,7 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_abi::gateway_port;
 use overlay_api::model::{Attachment, EndpointId};
 use overlay_core::diagnosis::events::PacketEvent;
-use overlay_core::diagnosis::trace::{FIRST_PROBE_PORT, Inspection, Lookup, Probe, Sent, Source, visible_to};
+use overlay_core::diagnosis::trace::{
+    FIRST_PROBE_PORT, Inspection, Lookup, Probe, ProbeSource, Sent, visible_to,
+};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{docker_dns, netns, ports};
 use serde::{Deserialize, Serialize};
@@ -105,7 +107,7 @@ impl Question for Watch {
 /// Send this probe, and wait for the reply.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SendProbe {
-    pub(super) source: Source,
+    pub(super) source: ProbeSource,
     pub(super) probe: Probe,
 }
 
@@ -119,12 +121,12 @@ impl Question for SendProbe {
         let Self { source, probe } = self;
         tracing::info!(asker = %asker.node.hostname, ?source, to = %probe.to, "sending the packet of a trace");
         match source {
-            Source::Endpoint(endpoint) => {
+            ProbeSource::Endpoint(endpoint) => {
                 let state = events.state()?;
                 netns::run_in(&attachment(&state, endpoint)?.netns, move || probe::from_socket(probe)).await
             }
-            Source::Host => tokio::task::spawn_blocking(move || probe::from_socket(probe)).await?,
-            Source::Client(client) => probe::from_client(events, client, probe).await,
+            ProbeSource::Host => tokio::task::spawn_blocking(move || probe::from_socket(probe)).await?,
+            ProbeSource::Client(client) => probe::from_client(events, client, probe).await,
         }
     }
 }

@@ -52,13 +52,13 @@ pub struct Asker {
 pub(super) struct Scope {
     /// In lower case.
     pub(super) name: String,
-    pub(super) source: Source,
+    pub(super) source: NameSource,
     links: BTreeMap<String, String>,
 }
 
 /// Who has the names of a network.
 #[derive(Debug, Clone)]
-pub(super) enum Source {
+pub(super) enum NameSource {
     Cluster(NetworkId),
     /// One of Docker's networks that only this host has.
     Bridge(BTreeMap<String, Vec<IpAddr>>),
@@ -69,7 +69,7 @@ impl Asker {
     pub fn new(node: NodeId, endpoints: &[&Endpoint], intent: &Intent) -> Self {
         let scope = |endpoint: &&Endpoint| {
             let name = intent.networks.get(&endpoint.network)?.name.as_str().to_ascii_lowercase();
-            Some(Scope { name, source: Source::Cluster(endpoint.network), links: BTreeMap::new() })
+            Some(Scope { name, source: NameSource::Cluster(endpoint.network), links: BTreeMap::new() })
         };
         let unhealthy = endpoints.iter().filter(|endpoint| !endpoint.is_healthy());
         Self {
@@ -101,11 +101,12 @@ impl Asker {
             let connection =
                 endpoint.is_joined_by_docker().then(|| connections.remove(network.name.as_str()));
             let DockerConnection { links, priority, .. } = connection.flatten().unwrap_or_default();
-            let scope = Scope { name: network.name.to_string(), source: Source::Cluster(network.id), links };
+            let scope =
+                Scope { name: network.name.to_string(), source: NameSource::Cluster(network.id), links };
             scopes.push(((Reverse(priority), true, network.options.internal), scope));
         }
         for (name, DockerConnection { links, priority, has_gateway, .. }) in connections {
-            let scope = Scope { source: Source::Bridge(names_in(&name, docker)), name, links };
+            let scope = Scope { source: NameSource::Bridge(names_in(&name, docker)), name, links };
             scopes.push(((Reverse(priority), false, !has_gateway), scope));
         }
         scopes.sort_by_cached_key(|(rank, scope)| (*rank, scope.name.clone()));
@@ -145,8 +146,8 @@ impl Asker {
 impl Scope {
     pub(super) const fn network(&self) -> Option<NetworkId> {
         match self.source {
-            Source::Cluster(network) => Some(network),
-            Source::Bridge(_) => None,
+            NameSource::Cluster(network) => Some(network),
+            NameSource::Bridge(_) => None,
         }
     }
 }

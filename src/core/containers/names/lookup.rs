@@ -8,7 +8,7 @@ use overlay_api::model::{
     ContainerState, Endpoint, EndpointMode, NetworkId, NodeId, Preference, Protocol, Service,
 };
 
-use super::asker::{Asker, Scope, Source};
+use super::asker::{Asker, NameSource, Scope};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
 use crate::services::preference::keep_preferred;
@@ -42,8 +42,8 @@ impl Directory {
     /// several networks of the asker is taken from the first.
     pub fn addresses(&self, asker: &Asker, name: &str) -> Option<Vec<IpAddr>> {
         asker.search(name, |scope, name| match &scope.source {
-            Source::Cluster(network) => self.addresses_in(*network, name, asker),
-            Source::Bridge(names) => names.get(name).cloned(),
+            NameSource::Cluster(network) => self.addresses_in(*network, name, asker),
+            NameSource::Bridge(names) => names.get(name).cloned(),
         })
     }
 

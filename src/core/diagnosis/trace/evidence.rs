@@ -45,7 +45,7 @@ impl Probe {
 
 /// Where on a node a probe starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Source {
+pub enum ProbeSource {
     /// At a socket in this endpoint's network namespace.
     Endpoint(EndpointId),
     /// At a socket of the host.

@@ -27,7 +27,8 @@ mod tests;
 mod verdict;
 
 pub use self::evidence::{
-    FIRST_PROBE_PORT, Inspection, Inspections, Lookup, Outcome, Probe, Sent, Sightings, Source, visible_to,
+    FIRST_PROBE_PORT, Inspection, Inspections, Lookup, Outcome, Probe, ProbeSource, Sent, Sightings,
+    visible_to,
 };
 pub use self::path::Path;
 pub use self::plan::Plan;

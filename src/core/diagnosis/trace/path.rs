@@ -7,7 +7,7 @@ use std::time::Duration;
 use overlay_api::TraceStage;
 use overlay_api::model::{EndpointId, NodeId};
 
-use super::evidence::{Sent, Sightings, Source};
+use super::evidence::{ProbeSource, Sent, Sightings};
 use super::plan::{Goal, Plan};
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, Roster, tcp};
@@ -76,7 +76,7 @@ impl<'a> Path<'a> {
         sightings: &Sightings,
     ) -> Self {
         let first = match (plan.source, plan.goal) {
-            (Source::Host, Goal::Node(ingress, _)) => ingress,
+            (ProbeSource::Host, Goal::Node(ingress, _)) => ingress,
             _ => plan.node,
         };
         let walk = |is_reply| Walk { roster, plan, sightings, is_reply, used: Vec::new(), hops: Vec::new() };

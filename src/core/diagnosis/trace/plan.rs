@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use overlay_api::model::{Network, NodeId, Protocol, Publish, Service};
 use overlay_api::{ApiError, ErrorCode};
 
-use super::evidence::{FIRST_PROBE_PORT, Probe, Source};
+use super::evidence::{FIRST_PROBE_PORT, Probe, ProbeSource};
 use super::report::Report;
 use super::sender::Sender;
 use super::target::{Host, Target};
@@ -21,7 +21,7 @@ pub struct Plan<'a> {
     /// The node that sends it.
     pub node: NodeId,
     /// Where on that node it starts.
-    pub source: Source,
+    pub source: ProbeSource,
     pub(super) goal: Goal<'a>,
     /// The endpoints that may get it.
     pub(super) receivers: Vec<ResolvedEndpoint<'a>>,
@@ -103,10 +103,10 @@ impl<'a> Report<'a> {
             _ => Goal::Outside,
         };
         let (node, source) = match (&self.sender, goal) {
-            (Sender::Container { node, endpoint, .. }, _) => (*node, Source::Endpoint(endpoint.id)),
-            (Sender::Host(node), _) => (*node, Source::Host),
-            (Sender::Client(client), Goal::Node(node, _)) => (node, Source::Client(*client)),
-            (Sender::Client(client), _) => (roster.me, Source::Client(*client)),
+            (Sender::Container { node, endpoint, .. }, _) => (*node, ProbeSource::Endpoint(endpoint.id)),
+            (Sender::Host(node), _) => (*node, ProbeSource::Host),
+            (Sender::Client(client), Goal::Node(node, _)) => (node, ProbeSource::Client(*client)),
+            (Sender::Client(client), _) => (roster.me, ProbeSource::Client(*client)),
         };
         self.check_outsider(address, port)?;
         let is_receiver = |found: &ResolvedEndpoint<'_>| match goal {

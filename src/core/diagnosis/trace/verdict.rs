@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use overlay_api::model::{HealthState, NodeId, Protocol, PublishMode, Service};
 use overlay_api::{Trace, TraceStage, TraceVerdict};
 
-use super::evidence::{Inspections, Outcome, Sent, Source};
+use super::evidence::{Inspections, Outcome, ProbeSource, Sent};
 use super::listeners::listener;
 use super::path::{End, Leg, Path};
 use super::plan::{Goal, Plan};
@@ -109,10 +109,10 @@ impl Report<'_> {
             None => format!("a ping to {}", probe.to.ip()),
         };
         match source {
-            Source::Client(client) => {
+            ProbeSource::Client(client) => {
                 format!("{what} arrives on the underlay device, in the name of {client}")
             }
-            Source::Endpoint(_) | Source::Host => format!("{} sends {what}", self.from),
+            ProbeSource::Endpoint(_) | ProbeSource::Host => format!("{} sends {what}", self.from),
         }
     }
 
@@ -181,7 +181,7 @@ impl Report<'_> {
             return self.answered(plan, sent, None);
         }
         let last = path.reply.as_ref().map_or(node, |reply| reply.node);
-        let is_client = matches!(plan.source, Source::Client(_));
+        let is_client = matches!(plan.source, ProbeSource::Client(_));
         match end {
             Some(End::Dropped { reason, meaning }) => {
                 self.fail(TraceStage::Reply, last, self.dropped(last, "the reply", reason, meaning))
@@ -231,7 +231,9 @@ impl Report<'_> {
         let cause = match &sent.outcome {
             Outcome::Refused => format!("{to} refuses it"),
             Outcome::Error(error) => format!("the sender's kernel says: {error}"),
-            _ if matches!(plan.source, Source::Client(_)) || plan.probe.protocol == Some(Protocol::Udp) => {
+            _ if matches!(plan.source, ProbeSource::Client(_))
+                || plan.probe.protocol == Some(Protocol::Udp) =>
+            {
                 return self.unknown(Fault::new("the packet could not be followed to its end", hint));
             }
             _ => format!("no reply comes from {}", to.ip()),
@@ -298,8 +300,8 @@ impl Report<'_> {
     fn refusal(&self, plan: &Plan<'_>) -> Option<Fault> {
         let Goal::Node(_, Some((service, _))) = plan.goal else { return None };
         let (client, who): (IpAddr, _) = match plan.source {
-            Source::Client(client) => (client, client.to_string()),
-            Source::Endpoint(_) | Source::Host => {
+            ProbeSource::Client(client) => (client, client.to_string()),
+            ProbeSource::Endpoint(_) | ProbeSource::Host => {
                 let address = self.roster.intent.nodes.get(&plan.node)?.addr;
                 (address, format!("{}, which has its node's address {address} there", self.from))
             }
@@ -324,7 +326,7 @@ impl Report<'_> {
             // A process of the host may have got the datagram.
             if protocol == Protocol::Udp
                 && sent.outcome == Outcome::Silence
-                && !matches!(plan.source, Source::Client(_))
+                && !matches!(plan.source, ProbeSource::Client(_))
             {
                 return None;
             }

@@ -15,17 +15,17 @@ pub struct Manifest {
     pub name: Option<Name>,
     pub(super) networks: Vec<NetworkCreate>,
     pub(super) services: Vec<ServiceCreate>,
-    pub(super) source: Source,
+    pub(super) source: ManifestSource,
 }
 
 /// Where a manifest comes from.
 #[derive(Debug)]
-pub(super) struct Source {
+pub(super) struct ManifestSource {
     pub(super) file: String,
     pub(super) lines: Lines,
 }
 
-impl Source {
+impl ManifestSource {
     /// Puts the file, the line and the key in front of an error. `item` is a position in the list that the key has.
     pub(super) fn locate(&self, keys: &[&str], item: Option<usize>, error: ApiError) -> ApiError {
         let item = item.map(|item| item.to_string());

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 
-use super::file::{Manifest, Source, invalid, not_yaml};
+use super::file::{Manifest, ManifestSource, invalid, not_yaml};
 use super::settings::fields;
 use crate::services::yaml::{self, Value};
 
@@ -36,7 +36,7 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     if value == Value::Null {
         return Err(invalid(format!("{file}: the file is empty"), EXAMPLE));
     }
-    let mut source = Source { file: file.to_owned(), lines };
+    let mut source = ManifestSource { file: file.to_owned(), lines };
     let (mut name, mut networks, mut services) = (None, Vec::new(), Vec::new());
     let top = Entry { source: &source, keys: Vec::new(), item: None, value: &value };
     for (key, entry) in top.settings(&["name", "networks", "services"])? {
@@ -150,7 +150,7 @@ fn set_option<T: Serialize + DeserializeOwned>(
 
 /// A value, and where it stands.
 struct Entry<'a> {
-    source: &'a Source,
+    source: &'a ManifestSource,
     keys: Vec<&'a str>,
     /// Its position, if it is in a list.
     item: Option<usize>,

@@ -15,12 +15,12 @@ const BATCH: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Queue {
-    state: Mutex<State>,
+    state: Mutex<Backlog>,
     changed: Condvar,
 }
 
 #[derive(Default)]
-struct State {
+struct Backlog {
     packets: VecDeque<PcapPacket<'static>>,
     /// The memory of these packets and of those that are being written.
     bytes: usize,
@@ -74,7 +74,7 @@ impl Queue {
 
     /// The line for the end of a capture. What has not been written by now is lost.
     pub(super) fn summary(&self) -> String {
-        let State { received, written, lost_before, .. } = *self.state();
+        let Backlog { received, written, lost_before, .. } = *self.state();
         format!("{written} packets captured, {} lost", lost_before.saturating_add(received - written))
     }
 
@@ -85,7 +85,7 @@ impl Queue {
         packets.drain(..packets.len().min(BATCH)).collect()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Backlog> {
         self.state.lock()
     }
 }

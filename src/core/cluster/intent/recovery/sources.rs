@@ -43,14 +43,14 @@ impl Witness {
 }
 
 /// An intent, and the witnesses that have exactly this one.
-pub(super) struct Source<'a> {
+pub(super) struct WitnessedIntent<'a> {
     pub(super) intent: &'a Intent,
     pub(super) nodes: Vec<NodeId>,
     pub(super) weight: usize,
 }
 
 /// The old intent, which comes first and has no weight, and those of the witnesses.
-pub(super) struct Sources<'a>(Vec<Source<'a>>);
+pub(super) struct Sources<'a>(Vec<WitnessedIntent<'a>>);
 
 /// One version of a network or a service.
 pub(super) struct Candidate<'a, T> {
@@ -64,11 +64,11 @@ pub(super) struct Candidate<'a, T> {
 
 impl<'a> Sources<'a> {
     pub(super) fn new(old: &'a Intent, me: NodeId, witnesses: &[&'a Witness]) -> Self {
-        let source = |intent| Source { intent, nodes: Vec::new(), weight: 0 };
+        let source = |intent| WitnessedIntent { intent, nodes: Vec::new(), weight: 0 };
         let mut sources = vec![source(old)];
         for witness in witnesses {
             let intent = &*witness.intent;
-            let is_same = |it: &Source<'_>| std::ptr::eq(it.intent, intent) || it.intent == intent;
+            let is_same = |it: &WitnessedIntent<'_>| std::ptr::eq(it.intent, intent) || it.intent == intent;
             let index = sources[1..].iter().position(is_same).map_or(sources.len(), |index| index + 1);
             if index == sources.len() {
                 sources.push(source(intent));
@@ -83,13 +83,13 @@ impl<'a> Sources<'a> {
         self.0[0].intent
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Source<'a>> {
+    pub(super) fn all(&self) -> impl Iterator<Item = &WitnessedIntent<'a>> {
         self.0.iter()
     }
 
     /// The intent that ranks first.
     pub(super) fn best(&self) -> &'a Intent {
-        let rank = |source: &&Source<'_>| (source.weight >= CONFIRMED, Revision::of(source.intent));
+        let rank = |source: &&WitnessedIntent<'_>| (source.weight >= CONFIRMED, Revision::of(source.intent));
         self.all().max_by_key(rank).map_or(self.old(), |source| source.intent)
     }
 
