@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use overlayd_kernel::hint::with_hint;
+use overlay_api::text::Hinted;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
@@ -44,7 +44,7 @@ pub(crate) fn of_setting(
 ) -> anyhow::Result<Option<TcpListener>> {
     let Some(addr) = addr else { return Ok(None) };
     let explain = |error| {
-        with_hint(format!("cannot {purpose} on {addr}: {error}"), format!("set {setting} to a free port"))
+        Hinted::new(format!("cannot {purpose} on {addr}: {error}"), format!("set {setting} to a free port"))
     };
     tcp(addr).map(Some).map_err(explain)
 }

@@ -4,11 +4,10 @@ use std::io;
 use std::os::fd::AsRawFd as _;
 
 use anyhow::{Context as _, Result};
+use overlay_api::text::Hinted;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tun_tap::{Iface, Mode};
-
-use super::Problem;
 
 nix::ioctl_write_int!(
     /// Keeps a TAP device when the process that created it ends (linux/if_tun.h).
@@ -36,7 +35,7 @@ pub(super) fn create(name: &str) -> Result<()> {
 
 fn attach(name: &str) -> Result<Iface> {
     Iface::without_packet_info(name, Mode::Tap).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => Problem::new(
+        io::ErrorKind::NotFound => Hinted::new(
             format!("/dev/net/tun: {error}"),
             "load the kernel module tun; if the agent runs in a container, start it with `--privileged`",
         )

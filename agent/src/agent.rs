@@ -11,7 +11,6 @@ use overlay_core::config::Config;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::{listen, version};
 use overlayd_kernel::bpf::{self, DataPath};
-use overlayd_kernel::hint::with_hint;
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::preflight;
 use overlayd_kernel::process::heap;
@@ -163,9 +162,9 @@ async fn preflight_checks(config: &Config) -> anyhow::Result<()> {
     let mut problems = preflight::check(config).await;
     let Some(last) = problems.pop() else { return Ok(()) };
     for problem in problems {
-        crate::error::print(&with_hint(problem.cause, problem.hint));
+        crate::error::print(&problem.into());
     }
-    Err(with_hint(last.cause, last.hint))
+    Err(last.into())
 }
 
 /// Raises the limit of open files to the hard limit: a manager has a connection from every other node, and the data

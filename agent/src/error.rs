@@ -2,29 +2,35 @@
 //! local API share.
 
 use overlay_api::model::{EndpointId, Seconds};
+use overlay_api::text::split_hint;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::ConfigError;
 use overlayd_cluster::store::StoreError;
 use overlayd_kernel::clock;
-use overlayd_kernel::hint::HintedError;
 
 /// Prints `error:` with the whole chain of causes, and `hint:` if an error in the chain has one.
 pub fn print(error: &anyhow::Error) {
-    eprintln!("error: {error:#}");
-    if let Some(hint) = find_hint(error) {
+    let (cause, hint) = cause_and_hint(error);
+    eprintln!("error: {cause}");
+    if let Some(hint) = hint {
         eprintln!("hint: {hint}");
     }
 }
 
-fn find_hint(error: &anyhow::Error) -> Option<String> {
-    error.chain().find_map(|cause| {
-        let hinted = cause.downcast_ref::<HintedError>().map(|error| error.hint.clone());
-        let api = cause.downcast_ref::<ApiError>().and_then(|error| error.hint.clone());
-        let config = cause.downcast_ref::<ConfigError>().map(ConfigError::hint);
-        let store = cause.downcast_ref::<StoreError>().map(|error| error.hint().to_owned());
-        hinted.or(api).or(config).or(store)
-    })
+/// The outermost hint counts.
+fn cause_and_hint(error: &anyhow::Error) -> (String, Option<String>) {
+    let (mut causes, mut first_hint) = (Vec::new(), None);
+    for link in error.chain() {
+        let text = link.to_string();
+        let (cause, hint) = split_hint(&text);
+        causes.push(cause.to_owned());
+        let api = link.downcast_ref::<ApiError>().and_then(|error| error.hint.clone());
+        let config = link.downcast_ref::<ConfigError>().map(ConfigError::hint);
+        let store = link.downcast_ref::<StoreError>().map(|error| error.hint().to_owned());
+        first_hint = first_hint.or(api).or(config).or(store).or(hint.map(str::to_owned));
+    }
+    (causes.join(": "), first_hint)
 }
 
 /// The node is not a member of a cluster.
@@ -64,4 +70,21 @@ pub fn attach_failed(cause: &str) -> ApiError {
 /// The agent itself failed.
 pub fn internal(error: impl Into<anyhow::Error>) -> ApiError {
     ApiError::new(ErrorCode::Internal, format!("{:#}", error.into())).hint("see the agent's log")
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::text::Hinted;
+
+    use super::*;
+
+    #[test]
+    fn a_hint_in_the_middle_of_a_chain_comes_last() {
+        let error = anyhow::anyhow!("no permission")
+            .context(Hinted::new("mounting", "give it CAP_SYS_ADMIN"))
+            .context("starting");
+        let expected =
+            ("starting: mounting: no permission".to_owned(), Some("give it CAP_SYS_ADMIN".to_owned()));
+        assert_eq!(cause_and_hint(&error), expected);
+    }
 }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand};
 use overlay_api::model::{HostAddress, ManagerAddress};
+use overlay_api::text::Hinted;
 use overlay_core::config::{Config, ConfigError, LogFilter, MeshHook, Overrides};
 use tracing_subscriber::EnvFilter;
 
@@ -132,7 +133,7 @@ fn read(file: &Path) -> anyhow::Result<Config> {
     let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let text = String::from_utf8(bytes).map_err(|error| {
         let cause = format!("cannot read {}: {error}", file.display());
-        overlayd_kernel::hint::with_hint(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
+        Hinted::new(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")
     })?;
     Config::from_toml(&text).with_context(|| format!("in {}", file.display()))
 }
@@ -175,7 +176,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
     match cli.command {
         None => {
             if let Err(cause) = overlayd::agent::raise_priority() {
-                tracing::warn!(%cause, "cannot raise the agent's priority; hint: give it CAP_SYS_NICE");
+                tracing::warn!(%cause, hint = "give it CAP_SYS_NICE", "cannot raise the agent's priority");
             }
             runtime()?.block_on(overlayd::agent::run(config))
         }

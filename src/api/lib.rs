@@ -23,6 +23,7 @@ mod node;
 mod service;
 mod stats;
 mod status;
+pub mod text;
 mod trace;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};

@@ -10,6 +10,7 @@ use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
 use overlay_abi::{ABI_VERSION, SAME_LAYOUTS, map};
+use overlay_api::text::Hinted;
 use tracing::warn;
 
 use super::links::remove_filters;
@@ -99,8 +100,9 @@ pub fn ensure_bpffs(dir: &Path) -> Result<()> {
 }
 
 fn mount_bpffs(on: &Path) -> Result<()> {
-    mount(Some("bpf"), on, Some("bpf"), MsFlags::empty(), None::<&str>)
-        .with_context(|| format!("mounting a bpffs on {}; hint: the agent needs CAP_SYS_ADMIN", on.display()))
+    mount(Some("bpf"), on, Some("bpf"), MsFlags::empty(), None::<&str>).with_context(|| {
+        Hinted::new(format!("mounting a bpffs on {}", on.display()), "the agent needs CAP_SYS_ADMIN")
+    })
 }
 
 /// Detaches all programs and removes the agent's pins below `dir`, which stops the data path. Links are removed before

@@ -14,6 +14,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
 use overlay_abi::{Address, VtepKey, mark_to_route};
 use overlay_api::model::TunnelStage;
+use overlay_api::text::Hinted;
 use overlay_core::cluster::reachability::{Reply, Requests};
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI};
@@ -56,7 +57,7 @@ impl EchoClient {
         let socket = unsafe { libc::socket(libc::AF_PACKET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
         if socket < 0 {
             return Err(io::Error::last_os_error())
-                .context("opening a packet socket; hint: the agent needs CAP_NET_RAW");
+                .context(Hinted::new("opening a packet socket", "the agent needs CAP_NET_RAW"));
         }
         // SAFETY: the descriptor was just opened, and nothing else owns it.
         let socket = unsafe { OwnedFd::from_raw_fd(socket) };

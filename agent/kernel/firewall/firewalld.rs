@@ -7,9 +7,9 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_api::text::Hinted;
 
 use super::table::{Table, TableOwner};
-use crate::hint::with_hint;
 use crate::process::host_program;
 
 /// The zone that accepts all packets.
@@ -62,7 +62,9 @@ fn run(action: &str) -> Result<()> {
     let output = match host_program::run("firewall-cmd", &[&zone, action], "") {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let hint = "install it, or remove the table `inet firewalld` if firewalld is gone";
-            return Err(with_hint("firewall-cmd is not installed, but there are rules of firewalld", hint));
+            return Err(
+                Hinted::new("firewall-cmd is not installed, but there are rules of firewalld", hint).into()
+            );
         }
         output => output.context("firewall-cmd")?,
     };

@@ -6,13 +6,13 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use overlay_api::text::Hinted;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::nfnetlink::Generation;
 use super::own_table::{self, OwnTable};
 use super::{Wanted, legacy, ruleset};
-use crate::Problem;
 
 /// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
 /// firewall rule by rule.
@@ -39,7 +39,7 @@ pub(super) struct Report {
     /// The number of the request.
     pub(super) number: u64,
     pub(super) error: Option<String>,
-    pub(super) problems: Vec<Problem>,
+    pub(super) problems: Vec<Hinted>,
 }
 
 /// Equal versions stand for equal rules.

@@ -31,10 +31,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
-use super::Problem;
 use keeper::{Report, Request};
 pub use own_table::refused_connections;
 
@@ -122,7 +122,7 @@ impl Firewall {
     }
 
     /// The rules of others that keep endpoints from the outside.
-    pub fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<Hinted> {
         self.report().problems
     }
 

@@ -6,8 +6,8 @@
 use std::io::{self, ErrorKind};
 
 use anyhow::{Result, ensure};
+use overlay_api::text::Hinted;
 
-use crate::hint::with_hint;
 use crate::process::host_program;
 
 /// Returns the text of all tables of a family, with handles and without the values of counters.
@@ -46,7 +46,7 @@ fn run(arguments: &[&str], input: &str) -> Result<String> {
 
 fn explain(error: io::Error) -> anyhow::Error {
     if error.kind() == ErrorKind::NotFound {
-        return with_hint("nft is not installed", "install the package nftables");
+        return Hinted::new("nft is not installed", "install the package nftables");
     }
     anyhow::Error::new(error).context("nft")
 }

@@ -1,18 +1,18 @@
 //! Keeps the tables of others from dropping endpoints' packets, and names the rules that do so all the same.
 
 use anyhow::Result;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::{Family, Route};
 
 use super::iptables::{self, Backend, Listing};
 use super::table::{Table, TableOwner};
 use super::{Wanted, firewalld, legacy, nftables, own_table};
-use crate::Problem;
 
 /// Accepts endpoints' packets before each catch-all. What still drops them is added to `problems`.
 ///
 /// # Errors
 /// A program fails. The other tables are changed all the same.
-pub(super) fn accept(Wanted { access, outside }: &Wanted, problems: &mut Vec<Problem>) -> Result<()> {
+pub(super) fn accept(Wanted { access, outside }: &Wanted, problems: &mut Vec<Hinted>) -> Result<()> {
     let device = &access.device;
     let mut tables = read(device, problems)?;
     let in_zone = firewalld::accept(&tables, device);
@@ -60,7 +60,7 @@ pub(super) fn remove(device: &str) -> Result<()> {
     firewalld::remove(&tables, device)
 }
 
-fn read(device: &str, problems: &mut Vec<Problem>) -> Result<Vec<Table>> {
+fn read(device: &str, problems: &mut Vec<Hinted>) -> Result<Vec<Table>> {
     let mut tables = nftables::read(device)?;
     for (family, program) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {
         for name in legacy::tables(family) {
@@ -68,7 +68,7 @@ fn read(device: &str, problems: &mut Vec<Problem>) -> Result<Vec<Table>> {
                 Listing::Read(program, rules) => {
                     tables.push(Table { source: TableOwner::Iptables(program), family: Some(family), rules });
                 }
-                _ if name == "filter" => problems.push(Problem::new(
+                _ if name == "filter" => problems.push(Hinted::new(
                     format!("{program} has a table {name} that may drop endpoints' packets, but the program is not installed"),
                     "install it, so that the agent can read the table",
                 )),

@@ -1,12 +1,12 @@
 //! One table of somebody else's firewall, whichever program has made it.
 
 use anyhow::Result;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::nftables::{self, TableName};
 use overlay_core::datapath::firewall::{self, Blocker, Family, Place, RuleId};
 
 use super::iptables::Iptables;
 use super::nft;
-use crate::Problem;
 
 pub(super) struct Table {
     pub(super) source: TableOwner,
@@ -46,7 +46,7 @@ impl Table {
     }
 
     /// Names a rule as its author would list it, and the cure.
-    pub(super) fn describe(&self, Blocker { chain, rule, drops_replies }: &Blocker, device: &str) -> Problem {
+    pub(super) fn describe(&self, Blocker { chain, rule, drops_replies }: &Blocker, device: &str) -> Hinted {
         let (table, cure) = match (&self.source, drops_replies) {
             (TableOwner::Iptables(program), false) => (program.to_string(), format!("-i {device} -j ACCEPT")),
             (TableOwner::Iptables(program), true) => {
@@ -68,7 +68,7 @@ impl Table {
         } else {
             "what endpoints send to the outside"
         };
-        Problem::new(
+        Hinted::new(
             format!("{table}, chain {chain}: {what} drops {packets}"),
             format!("if that is not intended, add the rule `{cure}` {place}"),
         )

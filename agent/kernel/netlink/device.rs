@@ -3,9 +3,8 @@
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
+use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, USUAL_GSO_MAX_SIZE};
-
-use crate::Problem;
 
 /// A network device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -87,10 +86,10 @@ impl Device {
     ///
     /// # Errors
     /// The device is of another kind.
-    pub(crate) fn overlay_vxlan_port(&self) -> Result<u16, Problem> {
+    pub(crate) fn overlay_vxlan_port(&self) -> Result<u16, Hinted> {
         match self.vxlan {
             Some(VxlanDevice { port, external: true }) => Ok(port),
-            _ => Err(Problem::new(
+            _ => Err(Hinted::new(
                 format!(
                     "{} exists, but is not a VXLAN device in external mode, so it is not Overlay's",
                     self.name
@@ -104,11 +103,11 @@ impl Device {
     ///
     /// # Errors
     /// The device is of another kind.
-    pub(crate) fn check_gateway(&self) -> Result<(), Problem> {
+    pub(crate) fn check_gateway(&self) -> Result<(), Hinted> {
         if self.kind == Some(InfoKind::Tun) {
             return Ok(());
         }
-        Err(Problem::new(
+        Err(Hinted::new(
             format!("{} exists, but is not a TAP device, so it is not Overlay's", self.name),
             "set gateway_device to an unused name, or remove that device",
         ))

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, TunnelStage};
+use overlay_api::text::Hinted;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::{
     GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth, Vpn, Vxlan,
@@ -17,7 +18,6 @@ use overlay_core::datapath::reconcile::links::{
 use super::routes::{Address, RoutedDevices};
 use super::{Device, Netlink, NetlinkEvent};
 use crate::driver;
-use crate::hint::with_hint;
 
 /// The length of an Ethernet device's address.
 const MAC_LENGTH: usize = 6;
@@ -160,13 +160,14 @@ impl Interfaces {
                 vpns.push((device, &no_vteps));
             }
         } else if device.mac.len() != MAC_LENGTH {
-            return Err(with_hint(
+            return Err(Hinted::new(
                 format!(
                     "{address} is on {}, whose headers are not Ethernet's, so it cannot be the underlay",
                     device.name
                 ),
                 "use an address of a network card, or of a VPN such as WireGuard",
-            ));
+            )
+            .into());
         }
         let others = cards.iter().filter(|other| other.index != device.index);
         let all = cards.iter().copied().chain(vpns.iter().map(|(vpn, _)| *vpn));

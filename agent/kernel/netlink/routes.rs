@@ -10,6 +10,7 @@ use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteType};
 use nix::net::if_::if_indextoname;
+use overlay_api::text::Hinted;
 use rtnetlink::RouteMessageBuilder;
 
 use super::{Interfaces, Netlink, to_io_error};
@@ -38,9 +39,10 @@ impl Netlink {
         if let Ok(source) = self.source_to(ipv4).await {
             return Ok(source);
         }
-        self.source_to(ipv6).await.context(
-            "this machine has no default route to tell which of its addresses to use; hint: set advertise_addr",
-        )
+        self.source_to(ipv6).await.context(Hinted::new(
+            "this machine has no default route to tell which of its addresses to use",
+            "set advertise_addr",
+        ))
     }
 
     /// Returns whether the kernel delivers packets to this address locally.

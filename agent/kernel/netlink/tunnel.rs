@@ -7,11 +7,12 @@ use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope};
 use netlink_packet_route::link::InfoKind;
 use overlay_api::model::Nat;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::tunnel::UNUSED_ADDRESS;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec};
 
 use super::{Netlink, is_errno, to_io_error};
-use crate::{Problem, wireguard};
+use crate::wireguard;
 
 impl Netlink {
     /// Creates the device in the kernel.
@@ -25,7 +26,7 @@ impl Netlink {
             Err(error) if is_errno(&error, libc::EOPNOTSUPP) => Err(wireguard::missing(name).into()),
             Err(error) if is_errno(&error, libc::EEXIST) => {
                 let cause = format!("{name} exists, but is not a WireGuard device, so it is not Overlay's");
-                Err(Problem::new(cause, "set tunnel_device to an unused name, or remove that device").into())
+                Err(Hinted::new(cause, "set tunnel_device to an unused name, or remove that device").into())
             }
             result => Ok(result?),
         }

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressHeaderFlags};
 use netlink_packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
 use overlay_api::model::DefaultRoute;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::links::VethSpec;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
@@ -29,7 +30,7 @@ impl Netlink {
         }
         let inside = Self::open_in(&spec.netns).await?;
         if let Some(host) = self.find(&spec.host_ifname).await? {
-            ensure!(host.is_veth(), "a device of another kind has that name; hint: set veth_prefix");
+            ensure!(host.is_veth(), Hinted::new("a device of another kind has that name", "set veth_prefix"));
             match inside.far_end(&host).await? {
                 Some(far) if far.name == spec.ifname && far.mac == spec.mac.bytes() => {
                     return self.configure_veth(spec, &inside).await;
@@ -130,11 +131,14 @@ impl Netlink {
     pub(super) async fn add_veth(&self, spec: &VethSpec) -> Result<()> {
         let target = netns::open(&spec.netns)?;
         match self.add(pair(spec, &spec.ifname, Some(target.as_raw_fd()))).await {
-            Err(error) if is_errno(&error, libc::EEXIST) => bail!(
-                "the namespace {} already has an interface named {}; hint: give another name",
-                spec.netns.path.display(),
-                spec.ifname
-            ),
+            Err(error) if is_errno(&error, libc::EEXIST) => bail!(Hinted::new(
+                format!(
+                    "the namespace {} already has an interface named {}",
+                    spec.netns.path.display(),
+                    spec.ifname
+                ),
+                "give another name"
+            )),
             result => result.context("creating the pair"),
         }
     }

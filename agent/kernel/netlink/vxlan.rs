@@ -4,11 +4,11 @@ use std::io;
 
 use anyhow::{Context as _, Result, ensure};
 use netlink_packet_route::link::InfoKind;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::links::Vxlan;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVxlan};
 
 use super::{Netlink, is_errno};
-use crate::Problem;
 
 /// The largest MTU that a device accepts. The data path checks for each peer which packets fit.
 const MTU: u32 = 65_535;
@@ -68,7 +68,7 @@ impl Netlink {
 fn explain_port_error(error: io::Error, port: u16) -> anyhow::Error {
     if is_errno(&error, libc::EADDRINUSE) || is_errno(&error, libc::EEXIST) {
         let what = format!("UDP port {port} is in use ({error})");
-        return Problem::new(what, "free the port, or set data_port to another port, the same on every node")
+        return Hinted::new(what, "free the port, or set data_port to another port, the same on every node")
             .into();
     }
     error.into()

@@ -3,8 +3,7 @@
 
 use aya::programs::ProgramType;
 use aya::sys::{BpfHelper, is_helper_supported};
-
-use super::Problem;
+use overlay_api::text::Hinted;
 
 /// The newest functions that the programs call, each with the release of Linux that brought it.
 const HELPERS: [(ProgramType, BpfHelper, &str); 5] = [
@@ -20,17 +19,17 @@ const HELPERS: [(ProgramType, BpfHelper, &str); 5] = [
 const TUNNEL_SOURCE: (&[u8], &str) = (b"\0local_ipv4\0", "a source address in bpf_tunnel_key (5.19)");
 
 /// Names the missing features. `btf` is the kernel's type information, if it has any.
-pub(super) fn check(btf: Option<&[u8]>) -> Option<Problem> {
+pub(super) fn check(btf: Option<&[u8]>) -> Option<Hinted> {
     // A probe fails without privileges, which is reported otherwise.
     missing(|program, helper| is_helper_supported(program, helper).unwrap_or(true), btf)
 }
 
-fn missing(has_helper: impl Fn(ProgramType, BpfHelper) -> bool, btf: Option<&[u8]>) -> Option<Problem> {
+fn missing(has_helper: impl Fn(ProgramType, BpfHelper) -> bool, btf: Option<&[u8]>) -> Option<Hinted> {
     let helpers = HELPERS.into_iter().filter(|(program, helper, _)| !has_helper(*program, *helper));
     let member = btf.filter(|btf| !contains(btf, TUNNEL_SOURCE.0)).map(|_| TUNNEL_SOURCE.1);
     let missing: Vec<&str> = helpers.map(|(.., name)| name).chain(member).collect();
     (!missing.is_empty()).then(|| {
-        Problem::new(
+        Hinted::new(
             format!("the kernel's BPF lacks {}", missing.join(", ")),
             "use Linux 6.1 or later, or a kernel to which its distribution has added these features",
         )

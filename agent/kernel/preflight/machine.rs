@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use super::{Problem, features};
+use overlay_api::text::Hinted;
+
+use super::features;
 
 const BTF: &str = "/sys/kernel/btf/vmlinux";
 
@@ -13,7 +15,7 @@ const CAPABILITIES: [(&str, u64); 3] =
     [("CAP_NET_ADMIN", 1 << 12), ("CAP_SYS_ADMIN", 1 << 21), ("CAP_BPF", 1 << 39 | 1 << 21)];
 
 /// Runs all checks but the one for VXLAN, which needs netlink.
-pub(super) fn check() -> Vec<Problem> {
+pub(super) fn check() -> Vec<Hinted> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     [
         check_capabilities(&read("/proc/thread-self/status")),
@@ -26,14 +28,14 @@ pub(super) fn check() -> Vec<Problem> {
     .collect()
 }
 
-pub(super) fn vxlan_missing() -> Problem {
-    Problem::new(
+pub(super) fn vxlan_missing() -> Hinted {
+    Hinted::new(
         "the kernel does not support VXLAN",
         "load the module vxlan (`modprobe vxlan`), or use a kernel with CONFIG_VXLAN",
     )
 }
 
-fn check_capabilities(status: &str) -> Option<Problem> {
+fn check_capabilities(status: &str) -> Option<Hinted> {
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"))?;
     let effective = u64::from_str_radix(effective.trim(), 16).ok()?;
     let lacking: Vec<&str> = CAPABILITIES
@@ -44,25 +46,25 @@ fn check_capabilities(status: &str) -> Option<Problem> {
     if lacking.is_empty() {
         return None;
     }
-    Some(Problem::new(
+    Some(Hinted::new(
         format!("overlayd lacks {}", lacking.join(", ")),
         "run it as root, or in a container with --privileged --network host --pid host",
     ))
 }
 
-fn check_btf(path: &Path) -> Option<Problem> {
+fn check_btf(path: &Path) -> Option<Hinted> {
     (!path.exists()).then(|| {
-        Problem::new(
+        Hinted::new(
             format!("the kernel has no BTF type information: {} does not exist", path.display()),
             "mount sysfs at /sys, or use a kernel with CONFIG_DEBUG_INFO_BTF",
         )
     })
 }
 
-fn check_bpffs(filesystems: &str) -> Option<Problem> {
+fn check_bpffs(filesystems: &str) -> Option<Hinted> {
     let known = filesystems.lines().any(|line| line.split_whitespace().last() == Some("bpf"));
     (!known).then(|| {
-        Problem::new(
+        Hinted::new(
             "the kernel does not support the BPF file system",
             "use a kernel with CONFIG_BPF_SYSCALL; `bpf` must be listed in /proc/filesystems",
         )
@@ -73,7 +75,7 @@ fn check_bpffs(filesystems: &str) -> Option<Problem> {
 mod tests {
     use super::*;
 
-    fn cause(problem: Option<Problem>) -> String {
+    fn cause(problem: Option<Hinted>) -> String {
         problem.map(|problem| problem.cause).unwrap_or_default()
     }
 

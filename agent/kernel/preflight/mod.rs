@@ -11,14 +11,15 @@ use std::path::Path;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use overlay_api::model::Protocol;
+use overlay_api::text::Hinted;
 use overlay_core::config::Config;
 
-pub use super::Problem;
 use super::netlink::{Device, Netlink};
 use super::ports::{self, PortHolder};
+pub use Hinted;
 
 /// Finds all problems for an agent with this configuration. It must run before the agent binds any port.
-pub async fn check(config: &Config) -> Vec<Problem> {
+pub async fn check(config: &Config) -> Vec<Hinted> {
     let mut problems = machine::check();
     let devices = match Netlink::open() {
         Ok(netlink) => {
@@ -31,7 +32,7 @@ pub async fn check(config: &Config) -> Vec<Problem> {
     };
     match devices {
         Ok(devices) => problems.extend(conflicts(config, &devices)),
-        Err(error) => problems.push(Problem::new(
+        Err(error) => problems.push(Hinted::new(
             format!("{error:#}"),
             "the agent needs netlink: check whether a seccomp profile or a sandbox blocks it",
         )),
@@ -41,11 +42,11 @@ pub async fn check(config: &Config) -> Vec<Problem> {
 
 /// Finds another running agent, or devices and processes that use this agent's names and ports. If another agent runs,
 /// only that is reported, because the devices and ports are its own.
-fn conflicts(config: &Config, devices: &[Device]) -> Vec<Problem> {
+fn conflicts(config: &Config, devices: &[Device]) -> Vec<Hinted> {
     if let Some(problem) = other_agent(&config.socket) {
         return vec![problem];
     }
-    let mut problems: Vec<Problem> = devices
+    let mut problems: Vec<Hinted> = devices
         .iter()
         .filter_map(|device| match &device.name {
             name if *name == config.vxlan_device => device.overlay_vxlan_port().err(),
@@ -60,10 +61,10 @@ fn conflicts(config: &Config, devices: &[Device]) -> Vec<Problem> {
     problems
 }
 
-fn other_agent(socket: &Path) -> Option<Problem> {
+fn other_agent(socket: &Path) -> Option<Hinted> {
     let stream = UnixStream::connect(socket).ok()?;
     let process = getsockopt(&stream, PeerCredentials).map_or(0, |peer| peer.pid());
-    Some(Problem::new(
+    Some(Hinted::new(
         format!(
             "another overlayd is running: {} answers on {}",
             ports::describe_process(process),
@@ -75,7 +76,7 @@ fn other_agent(socket: &Path) -> Option<Problem> {
 
 /// Checks the data port, which a device or a process may use. If Overlay's own device is up, it is the user of the
 /// port.
-fn check_data_port(config: &Config, devices: &[Device]) -> Option<Problem> {
+fn check_data_port(config: &Config, devices: &[Device]) -> Option<Hinted> {
     let port = config.data_port;
     let mut on_port = devices.iter().filter(|device| device.vxlan.is_some_and(|vxlan| vxlan.port == port));
     let is_ours = |device: &Device| device.name == config.vxlan_device && device.overlay_vxlan_port().is_ok();
@@ -83,7 +84,7 @@ fn check_data_port(config: &Config, devices: &[Device]) -> Option<Problem> {
         return None;
     }
     if let Some(other) = on_port.find(|device| device.name != config.vxlan_device) {
-        return Some(Problem::new(
+        return Some(Hinted::new(
             format!("UDP port {port} is in use by another VXLAN device, {}", other.name),
             "remove it, or set data_port to another port, the same on every node",
         ));
@@ -95,21 +96,21 @@ fn check_data_port(config: &Config, devices: &[Device]) -> Option<Problem> {
             "if this host is in a Docker swarm, run `docker swarm leave --force`",
         ),
     };
-    Some(Problem::new(
+    Some(Hinted::new(
         format!("UDP port {port} is in use by {holder}"),
         format!("{hint}, or set data_port to another port, the same on every node"),
     ))
 }
 
 /// Checks a port for a process that uses it. `key` is the port's name in the configuration.
-fn check_port(protocol: Protocol, key: &str, port: u16) -> Option<Problem> {
+fn check_port(protocol: Protocol, key: &str, port: u16) -> Option<Hinted> {
     let (holder, hint) = match ports::find_holder(protocol, port)? {
         PortHolder::Process(process) => (ports::describe_process(process), how_to_stop(process)),
         PortHolder::Unknown => {
             ("a process outside this container".to_owned(), "`ss -lnp` outside names it: stop it")
         }
     };
-    Some(Problem::new(
+    Some(Hinted::new(
         format!("{} port {port} is in use by {holder}", protocol.upper()),
         format!("{hint}, or set {key}"),
     ))

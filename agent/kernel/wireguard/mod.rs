@@ -5,11 +5,11 @@ mod in_user_space;
 
 use anyhow::{Context as _, Result};
 use overlay_api::model::TunnelKey;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::links::TunnelDevice;
 use overlay_core::datapath::tunnel::{Device, SecretKey, Step};
 
 pub use self::in_kernel::is_available as kernel_has_it;
-use super::Problem;
 
 /// The public key of a private one.
 pub fn public_key(secret: &SecretKey) -> TunnelKey {
@@ -17,8 +17,8 @@ pub fn public_key(secret: &SecretKey) -> TunnelKey {
 }
 
 /// The problem of a host on which nothing can make the device `name`.
-pub fn missing(name: &str) -> Problem {
-    Problem::new(
+pub fn missing(name: &str) -> Hinted {
+    Hinted::new(
         "this host's kernel has no WireGuard",
         format!(
             "install the kernel's module and run `modprobe wireguard`; or, for a slower one, install wireguard-go and run \

@@ -6,12 +6,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use overlay_api::model::Attachment;
+use overlay_api::text::Hinted;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::LinkAction;
 use overlay_core::datapath::tunnel::Step;
 use overlayd_cluster::listen;
 use overlayd_cluster::store::{self, Key, Store, StoreError};
-use overlayd_kernel::hint::with_hint;
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{bpf, docker_dns, firewall, netns, wireguard};
 
@@ -29,16 +29,17 @@ const STOP_HINT: &str = "stop it first: `systemctl stop overlayd`, or `docker st
 /// The agent is running, or something could not be removed.
 pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     if std::os::unix::net::UnixStream::connect(&config.socket).is_ok() {
-        return Err(with_hint(
+        return Err(Hinted::new(
             format!("overlayd is running and answers on {}", config.socket.display()),
             STOP_HINT,
-        ));
+        )
+        .into());
     }
     // `Store::open` would create the file, and make the directory private.
     let has_state = config.state_dir.join(store::FILE).is_file();
     let store = match has_state.then(|| Store::open(&config.state_dir)).transpose() {
         Ok(store) => store,
-        Err(error @ StoreError::Busy { .. }) => return Err(with_hint(error.to_string(), STOP_HINT)),
+        Err(error @ StoreError::Busy { .. }) => return Err(Hinted::new(error.to_string(), STOP_HINT).into()),
         Err(error) => {
             println!(
                 "left the DNS settings of network namespaces, and did not tell the other nodes: {error}"
@@ -89,10 +90,11 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     if report.failed.is_empty() {
         return Ok(());
     }
-    Err(with_hint(
+    Err(Hinted::new(
         format!("could not remove {}", report.failed.join("; ")),
         "fix the causes, then run `overlayd cleanup` again",
-    ))
+    )
+    .into())
 }
 
 /// Prints the steps that succeed, and collects the others.

@@ -159,7 +159,7 @@ impl EventLoop {
                 (ContainerInfo::MAX_LABEL_BYTES, ContainerInfo::MAX_LABEL_BYTES_PER_NODE);
             warn!(
                 endpoint = %id.short(), %name, bytes, limit, node_limit,
-                "the container's labels are too large, so proxies do not get it; hint: shorten them"
+                hint = "shorten them", "the container's labels are too large, so proxies do not get it"
             );
         }
     }

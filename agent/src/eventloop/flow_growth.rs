@@ -24,7 +24,7 @@ pub(crate) async fn watch(
     requests: mpsc::Sender<Request>,
 ) {
     if let Err(error) = try_watch(&observer, most, idle, &requests).await {
-        warn!(error = format!("{error:#}"), "the flow table will not grow; hint: set max_flows");
+        warn!(error = format!("{error:#}"), hint = "set max_flows", "the flow table will not grow");
     }
 }
 

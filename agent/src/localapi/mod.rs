@@ -24,6 +24,7 @@ use axum::middleware::{from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use nix::unistd::{Gid, Group};
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
@@ -179,18 +180,20 @@ impl LocalApi {
             std::fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
         }
         if std::os::unix::net::UnixStream::connect(socket).is_ok() {
-            return Err(overlayd_kernel::hint::with_hint(
+            return Err(Hinted::new(
                 format!("another overlayd answers on {}", socket.display()),
                 "stop it first, or give this one a socket, a state directory and ports of its own",
-            ));
+            )
+            .into());
         }
         if !listen::remove_unused_socket(socket)
             .with_context(|| format!("cannot replace {}", socket.display()))?
         {
-            return Err(overlayd_kernel::hint::with_hint(
+            return Err(Hinted::new(
                 format!("{} exists, and is not a socket of overlayd", socket.display()),
                 "set `socket` to another path, or move this file away",
-            ));
+            )
+            .into());
         }
         let listener =
             UnixListener::bind(socket).with_context(|| format!("cannot bind {}", socket.display()))?;
@@ -330,7 +333,7 @@ fn router(context: Context) -> Router {
 fn group_id(name: &str) -> anyhow::Result<Gid> {
     let group = Group::from_name(name).with_context(|| format!("cannot look up the group {name:?}"))?;
     let no_such_group = || {
-        overlayd_kernel::hint::with_hint(
+        Hinted::new(
             format!("the group {name:?} of the setting socket_group does not exist"),
             format!(
                 "create it with `groupadd --system {name}`, or remove socket_group, so that only root can connect"

@@ -43,7 +43,10 @@ impl AgentState {
     pub fn ignored_labels(&self, intent: &Intent) -> Vec<IgnoredLabels> {
         let endpoints = self.attachments.values().map(|attachment| &attachment.endpoint);
         let ignored = endpoints.filter_map(|it| {
-            Some((it.name.to_string(), declared::ignored(intent, self.member.as_ref()?.node, it)?))
+            Some((
+                it.name.to_string(),
+                declared::ignored(intent, self.member.as_ref()?.node, it)?.to_string(),
+            ))
         });
         BTreeSet::from_iter(ignored)
             .into_iter()

@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{Invalid, Node, NodeId, Role, serde_as_text};
+use crate::text::Hinted;
 
 const LABELS: &str = "node.labels.";
 
@@ -123,7 +124,7 @@ impl FromStr for Constraint {
             length => Err(format!("a constraint has at most {} bytes, not {length}", Self::MAX_LENGTH)),
         };
         let hint = "write each one by itself, as in node.labels.zone==a or node.role!=worker";
-        parsed.map_err(|cause| Invalid::new(format!("{cause}\nhint: {hint}")))
+        parsed.map_err(|cause| Invalid::new(format!("{:#}", Hinted::new(cause, hint))))
     }
 }
 

@@ -104,7 +104,11 @@ impl FormerMaps {
         }
         info!(flows = flows.len(), from = %self.folder.display(), "carried flows over");
         if without_place > 0 {
-            warn!(flows = without_place, "the flow table has no room for some flows; hint: raise max_flows");
+            warn!(
+                flows = without_place,
+                hint = "raise max_flows",
+                "the flow table has no room for some flows"
+            );
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp, lo
 use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
 use overlay_abi::map::{self, STAMP};
+use overlay_api::text::Hinted;
 
 use super::bpffs::Staging;
 use super::sizes::Sizes;
@@ -82,9 +83,10 @@ fn open_with(staging: &Staging, map_pins: &Path, sizes: &Sizes, unpinned: &Unpin
         map.pin(&pin).with_context(|| format!("pinning {}", pin.display()))?;
         loader.map_pin_path(name, pin);
     }
-    let mut ebpf = loader.default_map_pin_directory(map_pins).load(OBJECT).context(
-        "creating the data path's maps; hint: the agent needs CAP_BPF and CAP_NET_ADMIN, and memory for max_flows",
-    )?;
+    let mut ebpf = loader.default_map_pin_directory(map_pins).load(OBJECT).context(Hinted::new(
+        "creating the data path's maps",
+        "the agent needs CAP_BPF and CAP_NET_ADMIN, and memory for max_flows",
+    ))?;
     debug_assert!(ebpf.maps().all(|(name, _)| name.starts_with(CONSTANTS) || name.len() <= MAX_NAME_LENGTH));
     let map = ebpf.map_mut(STAMP).context("the BPF object has no map STAMP")?;
     Array::try_from(map)?.set(0, stamp(map_pins)?, 0)?;
@@ -165,7 +167,10 @@ pub(super) fn load(ebpf: &mut Ebpf, name: &str) -> Result<()> {
             Err(ProgramError::LoadError { io_error, .. })
                 if io_error.kind() == ErrorKind::WouldBlock && attempts < MAX_LOAD_ATTEMPTS => {}
             result => result.with_context(|| {
-                format!("loading the BPF program {name}; hint: it needs the verifier of Linux 6.1 or later")
+                Hinted::new(
+                    format!("loading the BPF program {name}"),
+                    "it needs the verifier of Linux 6.1 or later",
+                )
             })?,
         }
     }

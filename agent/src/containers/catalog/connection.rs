@@ -126,5 +126,5 @@ fn json_stream(pieces: impl Stream<Item = String> + Send + 'static) -> Response 
 
 fn refuse(error: &DockerApiError) -> Response {
     let status = StatusCode::from_u16(error.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    (status, Json(json!({"message": error.to_string()}))).into_response()
+    (status, Json(json!({"message": error.message()}))).into_response()
 }

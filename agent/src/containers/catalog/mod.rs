@@ -35,7 +35,7 @@ pub fn start(config: &Config, state: watch::Receiver<Arc<AgentState>>) {
         Err(error) => warn!(
             socket = %config.docker_api_path().display(),
             error = format!("{error:#}"),
-            "proxies cannot find containers on this node; hint: check the settings docker_api_socket and docker_api_group"
+            hint = "check the settings docker_api_socket and docker_api_group", "proxies cannot find containers on this node"
         ),
     }
 }

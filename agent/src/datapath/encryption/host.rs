@@ -4,11 +4,12 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, UdpSocket};
 
 use overlay_api::model::Tunnel;
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::config::Config;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::netlink::Netlink;
-use overlayd_kernel::{Problem, wireguard};
+use overlayd_kernel::wireguard;
 
 use super::keys;
 use crate::error::internal;
@@ -20,12 +21,12 @@ use crate::error::internal;
 pub async fn check_host(config: &Config) -> Result<(), ApiError> {
     let interfaces = Netlink::open().map_err(internal)?.interfaces().await.map_err(internal)?;
     let (name, port) = (&config.tunnel_device, config.tunnel_port);
-    let refuse = |Problem { cause, hint }| Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint));
+    let refuse = |Hinted { cause, hint, .. }| Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint));
     let own_port = match interfaces.tunnel(name) {
         Some((device, _)) => match wireguard::read(&device) {
             Ok(state) => Some(state.port),
             Err(error) => {
-                return refuse(Problem::new(
+                return refuse(Hinted::new(
                     format!("{error:#}"),
                     "start its program again, or remove the device",
                 ));
@@ -33,7 +34,7 @@ pub async fn check_host(config: &Config) -> Result<(), ApiError> {
         },
         None if interfaces.index_of(name).is_some() => {
             let cause = format!("{name} exists, but is not a WireGuard device");
-            return refuse(Problem::new(cause, "set tunnel_device to an unused name"));
+            return refuse(Hinted::new(cause, "set tunnel_device to an unused name"));
         }
         None if wireguard::kernel_has_it() => None,
         None => return refuse(wireguard::missing(name)),
@@ -43,7 +44,7 @@ pub async fn check_host(config: &Config) -> Result<(), ApiError> {
     };
     if [config.data_port, config.gossip_port].contains(&port) || own_port != Some(port) && is_taken(port) {
         let cause = format!("UDP port {port}, which the tunnel needs, is in use");
-        return refuse(Problem::new(cause, "free it, or set tunnel_port to another port"));
+        return refuse(Hinted::new(cause, "free it, or set tunnel_port to another port"));
     }
     Ok(())
 }

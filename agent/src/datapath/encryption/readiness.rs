@@ -10,6 +10,7 @@ use axum::extract::{DefaultBodyLimit, State};
 use axum::response::Response;
 use axum::routing::post;
 use overlay_api::model::{Node, NodeId, Protocol, TunnelStage};
+use overlay_api::text;
 use overlay_core::cluster::intent::{Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
@@ -179,10 +180,9 @@ impl Readiness {
 }
 
 fn lacks(what: &str, hostnames: &[String], port: u16) -> Result<(), String> {
-    let nodes = match hostnames {
-        [] => return Ok(()),
-        [one] => one.clone(),
-        [one, rest @ ..] => format!("{one} and {} more", rest.len()),
-    };
+    if hostnames.is_empty() {
+        return Ok(());
+    }
+    let nodes = text::list(hostnames, 1);
     Err(format!("{what} {nodes}; allow UDP {port} between all nodes"))
 }

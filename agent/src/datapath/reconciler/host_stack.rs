@@ -1,10 +1,11 @@
 //! The reconciler's step that lets endpoints reach the host and the outside.
 
 use overlay_api::FirewallProblem;
+use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use overlay_core::datapath::reconcile::links::Links;
 use overlayd_kernel::firewall::Wanted;
-use overlayd_kernel::{Problem, host_access};
+use overlayd_kernel::host_access;
 
 use super::{Pass, Reconciler};
 
@@ -51,7 +52,7 @@ impl Reconciler {
         self.firewall
             .problems()
             .into_iter()
-            .map(|Problem { cause, hint }| FirewallProblem { cause, hint })
+            .map(|Hinted { cause, hint, .. }| FirewallProblem { cause, hint })
             .collect()
     }
 }

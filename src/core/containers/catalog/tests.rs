@@ -215,7 +215,7 @@ fn everything_else_is_refused_with_a_hint() {
         ("GET", "/events", "until=-1", 400),
     ] {
         let error = Request::parse(method, path, parameters).unwrap_err();
-        assert!(error.http_status() == status && error.to_string().contains("hint: "), "{path}: {error}");
+        assert!(error.http_status() == status && error.message().contains("hint: "), "{path}: {error}");
     }
 }
 

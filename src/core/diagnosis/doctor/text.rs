@@ -1,6 +1,6 @@
 //! The texts of findings: lists of names, and limits.
 
-use overlay_api::{Finding, Place};
+use overlay_api::{Finding, Place, text};
 
 /// How many names a sentence has, and how many lines the evidence.
 const MAX_ITEMS: usize = 5;
@@ -10,14 +10,7 @@ const MAX_LENGTH: usize = 600;
 
 /// Joins names as "a, b and c", or as "a, b, c, d, e and 7 more".
 pub(crate) fn list(names: &[impl ToString]) -> String {
-    let mut shown: Vec<String> = names.iter().take(MAX_ITEMS).map(ToString::to_string).collect();
-    if names.len() > MAX_ITEMS {
-        shown.push(format!("{} more", names.len() - MAX_ITEMS));
-    }
-    match shown.split_last() {
-        Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
-        _ => shown.concat(),
-    }
+    text::list(names, MAX_ITEMS)
 }
 
 /// The first few lines, and how many are left out.

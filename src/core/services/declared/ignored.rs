@@ -1,38 +1,46 @@
 //! Explains why a service is not as a running container declares it.
 
 use overlay_api::model::{Endpoint, NodeId, PREFER_LABEL, Preference, Publish, Service};
+use overlay_api::text::Hinted;
 
 use super::members::ports_of;
 use crate::cluster::intent::Intent;
 
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
 /// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.
-pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<String> {
+pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted> {
     let declaration = endpoint.declaration().filter(|_| intent.why_ignored(me, endpoint).is_none())?;
     let name = &declaration.service;
     let Some(service) = intent.service_named(name) else {
-        return Some(format!("the service {name} does not exist; hint: restart the container to create it"));
+        return Some(Hinted::new(
+            format!("the service {name} does not exist"),
+            "restart the container to create it",
+        ));
     };
     if endpoint.service.is_none()
         && (service.follows_labels() || service.networks.contains(&endpoint.network))
     {
-        return Some(format!(
-            "it is no backend of the service {name}; hint: restart it, and Docker tells the reason"
+        return Some(Hinted::new(
+            format!("it is no backend of the service {name}"),
+            "restart it, and Docker tells the reason",
         ));
     }
     if ports_of(intent, declaration).len() < declaration.publish.len() {
-        let hint = "add a network without --internal";
-        return Some(format!(
-            "its ports are not published, because all its networks are internal; hint: {hint}"
+        return Some(Hinted::new(
+            "its ports are not published, because all its networks are internal",
+            "add a network without --internal",
         ));
     }
     if ![Preference::None, service.options.prefer].contains(&declaration.prefer)
         && !service.leaves_preference_to_labels()
     {
         let prefer = declaration.prefer;
-        return Some(format!(
-            "an operator has chosen which backends the service {name} prefers; hint: remove the label {PREFER_LABEL}, or run \
+        return Some(Hinted::new(
+            format!("an operator has chosen which backends the service {name} prefers"),
+            format!(
+                "remove the label {PREFER_LABEL}, or run \
              `overlayctl service update {name} --prefer {prefer}`"
+            ),
         ));
     }
     let port = declaration.publish.iter().find(|port| !service.publish.contains(port))?;
@@ -41,21 +49,26 @@ pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Strin
     let lacks = format!("{lacks} for its port {}", port.targets());
     if !service.follows_labels() {
         let (key, value) = Service::FOLLOWS_LABELS;
-        return Some(format!(
-            "{lacks}, and an operator or an earlier release has made it; hint: let it follow the labels with \
+        return Some(Hinted::new(
+            format!("{lacks}, and an operator or an earlier release has made it"),
+            format!(
+                "let it follow the labels with \
              `overlayctl service update {name} --label-add {key}={value}`"
+            ),
         ));
     }
     let has_port = |other: &&Service| Publish::first_shared(&[*port], &other.publish).is_some();
     Some(match intent.services.values().find(has_port) {
-        Some(other) if other.id == service.id => {
-            format!("{lacks}, because a newer container has another target; hint: update this container")
-        }
+        Some(other) if other.id == service.id => Hinted::new(
+            format!("{lacks}, because a newer container has another target"),
+            "update this container",
+        ),
         Some(other) => {
-            format!("{lacks}, because the service {} has it; hint: publish another port", other.name)
+            Hinted::new(format!("{lacks}, because the service {} has it", other.name), "publish another port")
         }
-        None => format!(
-            "{lacks} yet; hint: check that a majority of the managers runs, and that they are upgraded"
+        None => Hinted::new(
+            format!("{lacks} yet"),
+            "check that a majority of the managers runs, and that they are upgraded",
         ),
     })
 }

@@ -80,6 +80,7 @@ impl Cluster {
 
     fn ignored(&self, n: u8) -> String {
         ignored(&self.0.intent, self.0.me, &self.0.attachments[&EndpointId::from_bytes([n; 16])].endpoint)
+            .map(|ignored| ignored.to_string())
             .unwrap_or_default()
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use overlay_api::model::{Labels, Name, NetworkOptions, Publish, ServiceOptions};
+use overlay_api::text::split_hint;
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -249,7 +250,8 @@ impl<'a> Entry<'a> {
     fn invalid_value(&self, cause: impl Display) -> ApiError {
         let cause = cause.to_string();
         let usual = "values are written as for the flags of `overlayctl network create` and `overlayctl service create`";
-        let (cause, hint) = cause.split_once("\nhint: ").unwrap_or((&cause, usual));
+        let (cause, hint) = split_hint(&cause);
+        let hint = hint.unwrap_or(usual);
         self.error(cause, hint)
     }
 

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use axum::extract::State;
 use overlay_api::model::{Endpoint, Node, NodeId};
+use overlay_api::text;
 use overlay_api::{
     DropCount, EvictedFlows, GossipStatus, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints,
     RoleStatus, SharedName, Status, UnderlayStatus,
@@ -170,9 +171,7 @@ fn waiting_for_facts(intent: &Intent, snapshot: &Snapshot, link: &ManagerLink) -
 /// Joins names for a message, or returns `None` if there are none.
 fn join_names(mut names: Vec<&str>) -> Option<String> {
     names.sort_unstable();
-    let more = names.split_off(names.len().min(MAX_NAMES)).len();
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    (!names.is_empty()).then(|| format!("{}{more}", names.join(", ")))
+    (!names.is_empty()).then(|| text::list(&names, MAX_NAMES))
 }
 
 /// Describes the names that two nodes have given away at the same moment.

@@ -46,7 +46,7 @@ fn message(missing: &[u8], alive: &[u8], [synced, settled, reachable]: [bool; 3]
 #[test]
 fn nodes_whose_facts_are_missing_are_named() {
     let all = message(&[1, 2, 3], &[9], [false, false, false]).unwrap();
-    assert!(all.starts_with("facts: none have arrived from n1, n2, n3;"), "{all}");
+    assert!(all.starts_with("facts: none have arrived from n1, n2 and n3;"), "{all}");
     let alive = message(&[1, 2, 3], &[2, 9], [false, true, false]).unwrap();
     assert!(alive.starts_with("facts: none have arrived from n2;"), "{alive}");
     let many = message(&[2, 3, 4, 5, 6, 7, 8], &[9], [false, false, true]).unwrap();

@@ -1,0 +1,75 @@
+//! The forms that all messages for users share: hints, and lists of names.
+
+use std::fmt;
+
+/// What stands between a cause and its hint in one line, and in two.
+const SEPARATORS: [&str; 2] = ["; hint: ", "\nhint: "];
+
+/// An error that says what to do about it.
+///
+/// Its text is one line, for logs and for programs that pass only a text on. With `{:#}`, the hint has a line of its own.
+/// [`split_hint`] takes both forms apart again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Hinted {
+    /// The cause, without a full stop.
+    pub cause: String,
+    /// What to do.
+    pub hint: String,
+}
+
+impl Hinted {
+    /// Makes the error.
+    pub fn new(cause: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { cause: cause.into(), hint: hint.into() }
+    }
+}
+
+impl fmt::Display for Hinted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = SEPARATORS[usize::from(f.alternate())];
+        write!(f, "{}{separator}{}", self.cause, self.hint)
+    }
+}
+
+impl std::error::Error for Hinted {}
+
+/// Returns the cause in the text of an error, and its hint if it has one.
+pub fn split_hint(text: &str) -> (&str, Option<&str>) {
+    let parts = SEPARATORS.iter().find_map(|separator| text.rsplit_once(separator));
+    parts.map_or((text, None), |(cause, hint)| (cause, Some(hint)))
+}
+
+/// Joins names as "a, b and c", or as "a, b and 7 more" if there are more than `limit`.
+pub fn list(names: &[impl ToString], limit: usize) -> String {
+    let mut shown: Vec<String> = names.iter().take(limit).map(ToString::to_string).collect();
+    if names.len() > limit {
+        shown.push(format!("{} more", names.len() - limit));
+    }
+    match shown.split_last() {
+        Some((last, others @ [_, ..])) => format!("{} and {last}", others.join(", ")),
+        _ => shown.concat(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_is_found_again_in_both_forms() {
+        let error = Hinted::new("the port is taken", "choose another");
+        assert_eq!(error.to_string(), "the port is taken; hint: choose another");
+        assert_eq!(format!("{error:#}"), "the port is taken\nhint: choose another");
+        for text in [format!("{error}"), format!("{error:#}")] {
+            assert_eq!(split_hint(&text), ("the port is taken", Some("choose another")));
+        }
+        assert_eq!(split_hint("the port is taken"), ("the port is taken", None));
+    }
+
+    #[test]
+    fn a_long_list_counts_the_rest() {
+        let lists = [0, 1, 2, 3, 4].map(|length| list(&["a", "b", "c", "d"][..length], 2));
+        assert_eq!(lists, ["", "a", "a and b", "a, b and 1 more", "a, b and 2 more"]);
+    }
+}
