@@ -159,10 +159,10 @@ fn without_raft_library(filter: &str) -> String {
 
 fn start(cli: Cli) -> anyhow::Result<()> {
     let config = cli.settings.config()?;
-    let LogFilter { directives, unknown } = LogFilter::parse(&config.log)?;
-    let filter = EnvFilter::try_new(without_raft_library(&directives))
+    let wanted = LogFilter::parse(&config.log)?;
+    let filter = EnvFilter::try_new(without_raft_library(&wanted.with_paths()))
         .map_err(|_| ConfigError::Log { filter: config.log.clone() })?;
-    for part in unknown {
+    for part in wanted.unknown {
         // The filter may leave warnings out.
         eprintln!("warning: {part:?} in the setting log is neither a level nor a module of the agent");
     }
@@ -200,4 +200,13 @@ fn start(cli: Cli) -> anyhow::Result<()> {
 #[test]
 fn the_reference_is_current() {
     overlay_reference::check_program(<Cli as clap::CommandFactory>::command().name("overlayd"), "8");
+}
+
+#[test]
+fn each_name_in_log_filters_leads_to_a_module() {
+    for (name, path) in overlay_core::config::LOG_TARGETS {
+        let path = path.replacen("overlayd::", "src/", 1).replacen("overlayd_", "", 1).replace("::", "/");
+        let module = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
+        assert!(module.is_dir() || module.with_extension("rs").is_file(), "{name} has moved");
+    }
 }

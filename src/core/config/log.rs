@@ -1,7 +1,7 @@
 //! The setting `log`. `tracing-subscriber` takes each word that it does not know for the name of a module, and then logs only
 //! that module: nothing.
 
-use super::ConfigError;
+use super::{ConfigError, log_targets};
 
 /// The levels, and what syslog, Docker and others call them.
 const LEVELS: [(&str, &[&str]); 6] = [
@@ -14,8 +14,11 @@ const LEVELS: [(&str, &[&str]); 6] = [
 ];
 
 /// The agent's crates that write to the log.
-const CRATES: [&str; 18] = [
+const CRATES: [&str; 21] = [
     "overlayd",
+    "overlayd_cluster",
+    "overlayd_docker",
+    "overlayd_kernel",
     "openraft",
     "axum",
     "aya",
@@ -75,6 +78,15 @@ impl LogFilter {
         }
         Ok(Self { directives: directives.join(","), unknown })
     }
+
+    /// The directives, and the same again for the paths of the modules that they name.
+    pub fn with_paths(&self) -> String {
+        let mut named: Vec<&str> = self.directives.split(',').collect();
+        // Of two directives for one path, the later one counts, and that must be the more specific one.
+        named.sort_by_key(|directive| directive.find(['=', '[']).unwrap_or(directive.len()));
+        let paths = named.into_iter().flat_map(log_targets::by_path);
+        paths.fold(self.directives.clone(), |all, directive| format!("{all},{directive}"))
+    }
 }
 
 fn level(word: &str) -> Option<&'static str> {
@@ -107,6 +119,23 @@ mod tests {
         }
         for silent in ["inof", "true", "level=debug", "gossip=debug", "loud,quiet"] {
             assert!(LogFilter::parse(silent).unwrap_err().hint().contains("info"), "{silent}");
+        }
+    }
+
+    #[test]
+    fn a_name_selects_its_module_wherever_that_is() {
+        for (text, added) in [
+            ("info,overlayd=debug", ""),
+            ("overlayd_cluster::gossip=debug", ""),
+            ("info,overlayd::gossip=debug", ",overlayd_cluster::gossip=debug"),
+            ("overlayd::gossip::node[tick]=off", ",overlayd_cluster::gossip::node[tick]=off"),
+            ("overlayd::gateway", ",overlayd::containers::gateway"),
+            (
+                "overlayd::gossip=off,overlayd::gos=debug",
+                ",overlayd_cluster::gossip=debug,overlayd_cluster::gossip=off",
+            ),
+        ] {
+            assert_eq!(LogFilter::parse(text).unwrap().with_paths(), format!("{text}{added}"));
         }
     }
 

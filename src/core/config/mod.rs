@@ -4,6 +4,7 @@
 mod error;
 mod flow_timeouts;
 mod log;
+mod log_targets;
 mod time;
 mod validate;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 pub use error::ConfigError;
 pub use flow_timeouts::FlowTimeouts;
 pub use log::LogFilter;
+pub use log_targets::LOG_TARGETS;
 
 /// The agent's configuration. Every key has a default. All ports, paths and interface names can be changed, because any
 /// of them may conflict with other software on the host.
