@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
-  rehearsal sim fuzz check bench clean record-interface reference
+  rehearsal affected sim fuzz check bench clean record-interface reference
 
 # Debug builds: the demo and the tests start seconds after a change.
 export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
@@ -25,7 +25,7 @@ FUZZ_SECONDS ?= 20
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
   scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
   scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version tests/rehearsal/application/*.sh \
-  tests/fixtures/make
+  tests/fixtures/make scripts/affected scripts/test-only
 
 help: ## Lists the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/\1|\2/p' Makefile | \
@@ -59,15 +59,15 @@ demo-etcd: build ## Shows a key-value store that loses a member and no key
 
 # With more tests at once, their nodes get too little CPU time.
 test: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 2)))
-test: build ## Runs all tests, with labs of network namespaces (needs root; ONLY=NAME: those with NAME in their name)
+test: $(if $(ONLY),,build) ## Runs the quick tests, with labs of network namespaces (needs root; ONLY=A,B: those with A or B in their names)
 	@scripts/setup test
-	cargo test --no-fail-fast -- $(ONLY)
+	$(if $(ONLY),scripts/test-only '$(ONLY)',cargo test --no-fail-fast)
 
 worlds: setup build ## Prints what works on which kinds of hosts and networks (needs root)
 	@cargo test --quiet --test netns --features overlay-netns/long worlds:: -- --show-output | scripts/worlds-table
 
-kernels: build ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (needs root)
-	@scripts/kernels
+kernels: build ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (KERNELS=6.1,7.3:igb: only these; needs root)
+	@scripts/kernels $$(tr , ' ' <<<'$(KERNELS)')
 
 arm64: setup ## Builds a package for arm64 without optimization, and lets containers ping in a virtual machine that has it
 	@scripts/setup arm64
@@ -77,23 +77,26 @@ arm64: setup ## Builds a package for arm64 without optimization, and lets contai
 fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as on a new machine (needs root)
 	@scripts/fresh
 
-test-long: setup build ## Runs the tests that take more than half a minute each (needs root)
+test-long: setup build ## Runs the tests that take more than half a minute each (ONLY as above; needs root)
 	@scripts/setup long
 	cargo build --features overlayd/next-abi --bin overlayd-next --examples
-	cargo test --no-fail-fast --lib --features overlay-netns/long -- long --show-output
-	for example in voting/run "voting/run haproxy" etcd/run; do examples/$$example </dev/null; done
+	scripts/test-only '$(ONLY)' long
+	[ -n '$(ONLY)' ] || for example in voting/run "voting/run haproxy" etcd/run; do examples/$$example </dev/null; done
 
 setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of its machines (needs root)
 	@scripts/setup runtimes
 
-test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (needs root)
-	cargo test --no-fail-fast --test netns --features overlay-netns/runtimes -- runtimes::
+test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (ONLY as above; needs root)
+	scripts/test-only '$(ONLY)' runtimes
 
 rehearsal: build ## Upgrades Overlay and redeploys applications under load, and counts what clients lose (STEP=name: one step; needs root)
 	@scripts/setup test
 	@scripts/setup traefik
 	@tests/rehearsal/application/image.sh
 	cargo test --bench rehearsal -- $(STEP)
+
+affected: ## Runs the long suites that the changes since a commit call for (SINCE=COMMIT; DRY=1: only says which, and why)
+	@scripts/affected $(if $(DRY),--dry) $(SINCE)
 
 record-interface: build ## Records new commands, flags, settings, routes and JSON fields, which then stay for good
 	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
@@ -132,6 +135,7 @@ check: setup build ## Checks format, lints, scripts, dependencies, called progra
 	scripts/check-page
 	scripts/check-deps
 	scripts/check-programs
+	scripts/affected --check
 	scripts/kernels load
 
 clean: ## Removes what was built

@@ -1,4 +1,4 @@
-//! Runs the scripts in `netns-scripts` as users do.
+//! Runs the scripts in `netns-scripts` as users do, and `make affected` as developers do.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -24,6 +24,36 @@ fn the_demo_runs_and_shows_its_results() -> Result<()> {
         ensure!(output_text.contains(text), "the demo does not show {text:?}:\n{output_text}");
     }
     expect_lab_removed(&unique("demo"))
+}
+
+#[test]
+fn changed_paths_call_for_their_suites() -> Result<()> {
+    let repository = tempfile::tempdir()?;
+    let after = |change: &str| {
+        let mut shell = Command::new("bash");
+        shell.env_clear().env("PATH", std::env::var("PATH")?).current_dir(repository.path());
+        let commands = format!(r#"{change}; "$0" --dry HEAD"#);
+        let printed =
+            output(shell.args(["-euc", &commands]).arg(binaries::workspace().join("scripts/affected")))?;
+        let runs: Vec<String> =
+            printed.lines().filter_map(|line| line.strip_prefix("  make ")).map(str::to_owned).collect();
+        anyhow::Ok((runs, printed))
+    };
+    let commit = "git add .; git -c user.name=test -c user.email= commit -q -m test";
+    let (runs, _) =
+        after(&format!("git init -q; mkdir -p agent/docker packaging; touch agent/docker/lib.rs; {commit}"))?;
+    ensure!(runs.is_empty() && after("touch agent/docker/README.md")?.0.is_empty(), "{runs:?}");
+
+    let (runs, _) = after("touch packaging/new")?;
+    ensure!(runs == ["test-runtimes ONLY=packages,quick_start", "rehearsal STEP=upgrades"], "{runs:?}");
+
+    let (runs, printed) = after("git mv agent/docker/lib.rs elsewhere.rs")?;
+    ensure!(runs == ["test-runtimes", "rehearsal STEP=applications", "rehearsal STEP=upgrades"], "{runs:?}");
+    ensure!(
+        printed.contains("agent/docker/lib.rs: ") && printed.contains("because only a real Docker"),
+        "{printed}"
+    );
+    Ok(())
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! that loses, delays and cuts messages, and on disks that lose or tear unsynced writes.
 //!
 //! Each run has one thread, a clock that jumps to the next event, and one seed from which all randomness comes. A run
-//! that fails is repeated with `OVERLAY_SIM_SEED=… cargo test -p overlayd managers_lose_nothing`. The seed determines
+//! that fails is repeated with `OVERLAY_SIM_SEED=… make test ONLY=managers_lose_nothing`. The seed determines
 //! everything but the order in which the asynchronous runtime handles events of the same instant.
 //!
 //! | module | is |
