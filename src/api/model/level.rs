@@ -23,7 +23,7 @@ impl Level {
 
     const IN_VERSION: &str = ".level";
 
-    /// The version of this build, like `0.1.0+98b5dfd.level2`. The level is part of this text and no field of its own,
+    /// The version of this build, like `0.2.0+1a2b3c4.level4`. The level is part of this text and no field of its own,
     /// because managers of release 98b5dfd would drop such a field.
     pub fn version_of_build(build_id: &str) -> String {
         format!("{}+{build_id}{}{}", env!("CARGO_PKG_VERSION"), Self::IN_VERSION, Self::SUPPORTED)

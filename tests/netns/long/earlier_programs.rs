@@ -46,6 +46,28 @@ fn this_overlayctl_works_with_the_agent_of_98b5dfd() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn the_overlayctl_of_0b44f1c_works_with_this_agent() -> Result<()> {
+    Programs {
+        ctl: release("0b44f1c")?.join("overlayctl"),
+        agent: binaries::overlayd()?,
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
+#[test]
+fn this_overlayctl_works_with_the_agent_of_0b44f1c() -> Result<()> {
+    Programs {
+        ctl: binaries::overlayctl()?,
+        agent: release("0b44f1c")?.join("overlayd"),
+        since_98b5dfd: true,
+    }
+    .test();
+    Ok(())
+}
+
 struct Programs {
     ctl: PathBuf,
     agent: PathBuf,

@@ -12,7 +12,10 @@ fn the_quick_start_works_as_written() {
         let external = ExternalNetwork::of(lab)?;
         let machines = Machine::boot_all::<3>(lab, System::Sid)?;
         for machine in &machines {
-            machine.copy(&binaries::package()?, "/root/overlayd_0.1.0_amd64.deb")?;
+            machine.copy(
+                &binaries::package()?,
+                concat!("/root/overlayd_", env!("CARGO_PKG_VERSION"), "_amd64.deb"),
+            )?;
         }
         let (installing, rest) =
             QuickStart::read("README.md", "## Set up three hosts")?.split("Create a cluster")?;

@@ -14,7 +14,7 @@ use crate::steps::TIMEOUT;
 
 /// Where the tests put the packages on a machine.
 const PACKAGE: &str = "/root/overlayd.deb";
-const IMAGE: &str = "/root/overlayd_0.1.0_image.tar";
+const IMAGE: &str = concat!("/root/overlayd_", env!("CARGO_PKG_VERSION"), "_image.tar");
 
 #[test]
 fn an_upgrade_of_the_debian_package_loses_no_packet() {
@@ -39,13 +39,12 @@ fn an_upgrade_of_the_debian_package_loses_no_packet() {
     });
 }
 
-/// Replaces the image's file by one whose agent differs in a byte.
+/// Builds an image whose agent differs in a byte.
 const NEXT_IMAGE: &str = r"
     mkdir /root/next; cd /root/next
     cp /usr/bin/overlayd .; echo >>overlayd
     printf 'FROM overlayd\nCOPY overlayd /usr/bin/\n' >Dockerfile
-    docker build --tag overlayd .
-    docker save --output /root/overlayd_0.1.0_image.tar overlayd";
+    docker build --tag overlayd .";
 
 /// People fetch it on each host.
 const MAX_IMAGE_BYTES: u64 = 30_000_000;
@@ -87,7 +86,7 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         let traffic = Traffic::start(&client, &web, address(n1, "web")?)?;
         for machine in &machines {
             let before = machine.run("docker inspect --format '{{.Id}}' overlayd")?;
-            machine.run(NEXT_IMAGE)?;
+            machine.run(&format!("{NEXT_IMAGE}; docker save --output {IMAGE} overlayd"))?;
             upgrade.run(std::slice::from_ref(machine))?;
             eventually("Docker's driver is the new program", TIMEOUT, || {
                 machine.run(

@@ -6,7 +6,6 @@ use overlay_harness::{Machine, eventually};
 use super::{backup, changes, redeploy};
 use crate::application::SHOP;
 use crate::package::Build;
-use crate::progress;
 use crate::stage::{OWN_SETTING, Stage, TIMEOUT};
 
 /// The stage has installed the former release. This step shows how that does under the same load and changes.
@@ -34,18 +33,13 @@ pub(super) fn all(stage: &mut Stage) -> Result<()> {
     [2, 0, 1].into_iter().try_for_each(|host| switch(stage, host, Build::Current))
 }
 
-/// The application that the former release has started gets a new image. Then the operator lets its service follow the
-/// labels, and changes the port.
+/// The application that the former release has started gets a new image, and then another port.
 pub(super) fn redeploy(stage: &mut Stage) -> Result<()> {
     // Alone, this step needs the upgrade before it.
     if Build::Former.expect_on(&stage.hosts[0]).is_ok() {
         all(stage)?;
     }
     redeploy::new_image(stage, &SHOP)?;
-    let command =
-        format!("overlayctl service update {} --label-add overlay.follows=labels", SHOP.web_service);
-    progress(&format!("  {}# {command}", stage.hosts[0].name()));
-    stage.hosts[0].run(&command)?;
     redeploy::new_port(stage, &SHOP)
 }
 

@@ -15,10 +15,19 @@ use crate::services::mesh::{TARGET_PORT, targets, wait_for_backends};
 use crate::steps::{attach_each, create_network, wait_for_ping};
 
 #[test]
+fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("0b44f1c");
+}
+
+#[test]
 fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("98b5dfd");
+}
+
+fn upgrade_and_take_back(former: &str) {
     Lab::run(Topology::of(4), |lab| {
         let nodes @ [n1, n2, n3, worker] = lab.nodes();
-        let (old, new) = (release("98b5dfd")?.join("overlayd"), binaries::overlayd()?);
+        let (old, new) = (release(former)?.join("overlayd"), binaries::overlayd()?);
         nodes.iter().for_each(|node| node.install(old.clone()));
         lab.form_cluster()?;
         n1.ctl(&["node", "promote", "n2", "n3"])?;
