@@ -29,6 +29,21 @@ fn the_forms_of_earlier_releases_work() {
     });
 }
 
+#[test]
+fn a_log_filter_selects_a_module_by_its_name() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, _] = lab.nodes();
+        let config = std::fs::read_to_string(n1.config())?;
+        let others = config.lines().filter(|line| !line.starts_with("log ="));
+        let lines: Vec<_> = [r#"log = "overlayd::managers=info""#].into_iter().chain(others).collect();
+        std::fs::write(n1.config(), lines.join("\n"))?;
+        lab.form_cluster()?;
+        let log = n1.log();
+        ensure!(log.contains("a node joined") && !log.contains("localapi"), "{log}");
+        Ok(())
+    });
+}
+
 fn networks(node: &Node) -> Result<()> {
     let options = json!({"mtu": 1300, "internal": true, "allow_overlap": true});
     let responses = [
