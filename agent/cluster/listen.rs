@@ -20,7 +20,7 @@ const BACKLOG: i32 = 1024;
 /// that joins has not measured any yet. A listening socket's limit holds for both directions.
 const MAX_SEGMENT: u32 = 1220;
 /// The pause after a connection could not be accepted.
-pub(crate) const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Listens on a TCP port.
 ///
@@ -37,7 +37,7 @@ pub fn tcp(addr: SocketAddr) -> io::Result<TcpListener> {
 }
 
 /// Listens at the address of a setting, if it has one. `purpose` says what the agent does there.
-pub(crate) fn of_setting(
+pub fn of_setting(
     setting: &str,
     addr: Option<SocketAddr>,
     purpose: &str,
@@ -46,7 +46,7 @@ pub(crate) fn of_setting(
     let explain = |error| {
         Hinted::new(format!("cannot {purpose} on {addr}: {error}"), format!("set {setting} to a free port"))
     };
-    tcp(addr).map(Some).map_err(explain)
+    Ok(Some(tcp(addr).map_err(explain)?))
 }
 
 /// Accepts the next connection. It mostly fails when the process has no file descriptor left, so it tries again after a
@@ -83,7 +83,7 @@ fn socket(addr: SocketAddr, kind: Type) -> io::Result<Socket> {
 }
 
 /// Removes the socket at `path` if no process uses it. Returns whether the path is free now.
-pub(crate) fn remove_unused_socket(path: &Path) -> io::Result<bool> {
+pub fn remove_unused_socket(path: &Path) -> io::Result<bool> {
     let kind = match path.symlink_metadata() {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(true);

@@ -182,6 +182,12 @@ impl Agent {
 #[derive(Clone)]
 pub struct Dockerd(Server);
 
+impl Default for Dockerd {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Dockerd {
     pub fn new() -> Self {
         let hint = "start it with `systemctl start docker`";

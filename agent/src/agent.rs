@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 use crate::containers::gateway::Gateway;
-use crate::containers::{catalog, health_check, network_users};
+use crate::containers::{attached, catalog, health_check, neighbours, network_users};
 use crate::datapath::encryption::{self, Readiness};
 use crate::datapath::events::{self, Events};
 use crate::datapath::reachability::Monitor;
@@ -117,11 +117,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     ));
     encryption::start(&readiness, (&config, &store), state.clone(), probes_in_clear, mark);
     events::start(&packet_events, state.clone());
-    let containers = overlayd_docker::neighbours::watch(state.clone());
+    let containers = neighbours::watch(state.clone());
     tokio::spawn(
         Gateway::new(&config, state.clone(), containers, requests.clone(), Arc::clone(&packet_events))?.run(),
     );
-    tokio::spawn(overlayd_docker::attached::follow(requests.clone(), state.clone()));
+    tokio::spawn(attached::follow(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
         tokio::spawn(health_check::serve(listener, state.clone()));

@@ -37,8 +37,8 @@ use crate::model::{
     Weight,
 };
 
+pub use crate::error::{ApiError, ErrorCode};
 pub use crate::model::Severity;
-pub use crate::{ApiError, ErrorCode};
 pub use capture::Capture;
 pub use cluster::{
     AddressQuery, Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,

@@ -2,6 +2,7 @@
 //! the tests compare every byte of the result. Other tests send real traffic between two nodes.
 //!
 //! The tests need root. Each test works in network and mount namespaces of its own, which disappear with it.
+#![cfg(test)]
 
 mod forgery;
 mod frames;

@@ -1,4 +1,5 @@
 //! Tests that run real agents in network namespaces, control them with `overlayctl`, and send real packets.
+#![cfg(test)]
 
 mod cluster;
 mod containers;

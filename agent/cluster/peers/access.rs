@@ -20,7 +20,7 @@ use crate::limits::rates::{RateLimits, RejectReason};
 
 /// The sender of a request. The server adds it to every request as an extension.
 #[derive(Clone)]
-pub(crate) struct Requester {
+pub struct Requester {
     /// The client's certificate, if it presented one. TLS has verified it.
     pub(crate) certificate: Option<Arc<NodeCertificate>>,
     /// The client's address.
@@ -28,7 +28,8 @@ pub(crate) struct Requester {
 }
 
 impl Requester {
-    pub(crate) fn node(&self) -> Option<NodeId> {
+    /// The node that its certificate names.
+    pub fn node(&self) -> Option<NodeId> {
         self.certificate.as_ref().map(|certificate| certificate.node)
     }
 

@@ -8,9 +8,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// A response with any status but 200: the status, and the cause as text.
-pub(crate) type HttpError = (StatusCode, String);
+pub type HttpError = (StatusCode, String);
 
-pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+/// Decodes the body of a request.
+pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
     codec::decode(body).map_err(|error| malformed(&error))
 }
 
@@ -23,7 +24,8 @@ fn malformed(error: &codec::DecodeError) -> HttpError {
     (StatusCode::BAD_REQUEST, format!("malformed body: {error}"))
 }
 
-pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Response, HttpError> {
+/// Makes the response with this body.
+pub fn encode<T: Serialize>(value: &T) -> Result<Response, HttpError> {
     let body =
         codec::encode(value).map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     Ok(([(CONTENT_TYPE, "application/octet-stream")], body).into_response())

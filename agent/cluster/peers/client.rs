@@ -34,7 +34,8 @@ const MAX_IDLE_TIME: Duration = HEADER_TIMEOUT.saturating_sub(Duration::from_sec
 
 /// Why a request has no result.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ClientError {
+#[allow(missing_docs, reason = "each message says what its fields are")]
+pub enum ClientError {
     /// The request was not sent, because there is no connection.
     #[error("{0}")]
     NotSent(String),
@@ -103,7 +104,7 @@ pub(super) async fn connect(addr: SocketAddr) -> std::io::Result<TcpStream> {
 
 /// A connection for one request after the other. It cannot be used any more after an error, except
 /// [`ClientError::Status`].
-pub(crate) struct Connection {
+pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     addr: SocketAddr,
     node: Option<NodeId>,
@@ -114,7 +115,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to a server whose certificate must contain `name`.
-    pub(crate) async fn open(
+    pub async fn open(
         addr: SocketAddr,
         tls: &Arc<ClientConfig>,
         name: ServerName<'static>,
@@ -155,7 +156,7 @@ impl Connection {
     }
 
     /// The server's node, from its certificate.
-    pub(crate) const fn node(&self) -> Option<NodeId> {
+    pub const fn node(&self) -> Option<NodeId> {
         self.node
     }
 

@@ -23,8 +23,13 @@ pub(crate) mod questions;
 pub(crate) mod server;
 pub(crate) mod wire;
 
+pub use access::Requester;
+pub use body::{HttpError, decode, encode};
+pub use client::{ClientError, Connection};
 pub use examination::{Examine, ExamineRequest, Examined};
 pub use exclusion::Exclusion;
-pub use questions::{LocalAnswers, NeedLookup, Peers, ReportLookup, ports_in_use, wait_until_applied};
+pub use questions::{
+    LocalAnswers, MAX_CONCURRENT, NeedLookup, Peers, ReportLookup, ports_in_use, wait_until_applied,
+};
 pub use server::{ListenError, Server};
-pub use wire::{NeedRequest, PortInUse, RaftGroupStatus};
+pub use wire::{MAX_QUERY, NeedRequest, PortInUse, RaftGroupStatus, TUNNEL};

@@ -34,7 +34,7 @@ use super::wire::{
 use crate::identity::{Credentials, server_name};
 
 /// How many nodes are asked at a time.
-pub(crate) const MAX_CONCURRENT: usize = 128;
+pub const MAX_CONCURRENT: usize = 128;
 /// How long a node may take to answer, in addition to the time that the request asks it to wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that a node waits before it answers, whatever the request asks for.
@@ -93,7 +93,7 @@ impl Peers {
     }
 
     /// Sends the same request to each of `nodes`. The answers are sorted by host name.
-    pub(crate) async fn ask<Q: Serialize, A: DeserializeOwned>(
+    pub async fn ask<Q: Serialize, A: DeserializeOwned>(
         &self,
         nodes: Vec<Node>,
         path: &str,

@@ -59,7 +59,8 @@ pub(crate) const TRAFFIC: &str = "/v1/traffic";
 pub(crate) const REPORT: &str = "/v1/dashboard";
 pub(crate) const NEED: &str = "/v1/need";
 pub(crate) const EXAMINE: &str = "/v1/examine";
-pub(crate) const TUNNEL: &str = "/v1/tunnel";
+/// The path at which a node is asked whether its tunnel works.
+pub const TUNNEL: &str = "/v1/tunnel";
 pub(crate) const TIME: &str = "/v1/time";
 
 /// The longest pause between two messages from a manager to a follower.
@@ -81,7 +82,7 @@ pub(crate) const MAX_JOIN_REQUEST: usize = 64 << 10;
 /// The largest body of a request for a new certificate, in bytes.
 pub(crate) const MAX_RENEW_REQUEST: usize = 16 << 10;
 /// The largest body of a query from one node to another, in bytes: all ports of a service fit into it.
-pub(crate) const MAX_QUERY: usize = 16 << 10;
+pub const MAX_QUERY: usize = 16 << 10;
 /// The largest response that a client reads, in bytes. The intent is the largest one.
 pub(crate) const MAX_RESPONSE: usize = 64 << 20;
 

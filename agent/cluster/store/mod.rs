@@ -32,7 +32,7 @@ pub(crate) use self::file::{
 };
 pub use self::format::{FILE, LOG_FILE, NewerFormat};
 use self::format::{FORMAT_KEY, VALUES, WRITER_KEY};
-pub(crate) use self::names::is_own;
+pub use self::names::is_own;
 use crate::version;
 
 /// The key of a stored value.

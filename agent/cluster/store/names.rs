@@ -19,7 +19,7 @@ pub(super) fn partial(database: &Path) -> PathBuf {
 }
 
 /// Whether this is a database, or one of the files of its migration.
-pub(crate) fn is_own(path: &Path) -> bool {
+pub fn is_own(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let Some(suffix) = [FILE, LOG_FILE].iter().find_map(|database| name.strip_prefix(database)) else {
         return false;

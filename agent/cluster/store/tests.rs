@@ -110,7 +110,7 @@ fn a_store_whose_file_system_was_unmounted_is_not_replaced_by_an_empty_one() {
     let store = Store::open(dir.path()).unwrap();
     store.put(Key::GuardMark, &1_u32).unwrap();
     // As after an I/O error.
-    drop(store.database.write().unwrap().take());
+    drop(store.database.write().take());
     std::fs::rename(&file, &elsewhere).unwrap();
     let error = store.get::<u32>(Key::GuardMark).unwrap_err();
     assert!(matches!(error, StoreError::Io { .. }), "{error}");

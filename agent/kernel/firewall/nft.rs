@@ -46,7 +46,7 @@ fn run(arguments: &[&str], input: &str) -> Result<String> {
 
 fn explain(error: io::Error) -> anyhow::Error {
     if error.kind() == ErrorKind::NotFound {
-        return Hinted::new("nft is not installed", "install the package nftables");
+        return Hinted::new("nft is not installed", "install the package nftables").into();
     }
     anyhow::Error::new(error).context("nft")
 }

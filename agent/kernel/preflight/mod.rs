@@ -16,7 +16,6 @@ use overlay_core::config::Config;
 
 use super::netlink::{Device, Netlink};
 use super::ports::{self, PortHolder};
-pub use Hinted;
 
 /// Finds all problems for an agent with this configuration. It must run before the agent binds any port.
 pub async fn check(config: &Config) -> Vec<Hinted> {

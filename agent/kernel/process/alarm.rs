@@ -12,6 +12,7 @@ use tokio::io::unix::AsyncFd;
 /// The kernel takes a delay of zero as the order to stop the timer.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 
+/// One timer of the kernel, which is set again for each wait.
 pub struct Alarm(AsyncFd<Timer>);
 
 struct Timer(TimerFd);
@@ -23,6 +24,7 @@ impl AsRawFd for Timer {
 }
 
 impl Alarm {
+    /// Makes a timer that is not set.
     pub fn new() -> io::Result<Self> {
         let timer =
             TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;

@@ -11,6 +11,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Watchdog(Option<Instant>);
 
 impl Watchdog {
+    /// Tells systemd that the agent works, unless it has just done so.
     pub fn feed(&mut self) {
         if self.0.is_none_or(|fed| fed.elapsed() >= MIN_INTERVAL) {
             self.0 = Some(Instant::now());

@@ -43,7 +43,7 @@ pub use service::options::{
     Unavailable,
 };
 pub use service::publish::{PortRange, Protocol, Publish, PublishMode};
-pub(crate) use service::publish_text::split_protocol;
+pub use service::publish_text::split_protocol;
 pub use service::{Service, ServiceMembership, Vip, Weight};
 pub use severity::Severity;
 pub use tunnel::{Nat, Tunnel, TunnelKey, TunnelStage};
@@ -69,6 +69,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Implements `Serialize` and `Deserialize` through `Display` and `FromStr`: every format holds the text that users
 /// write.
+#[macro_export]
 macro_rules! serde_as_text {
     ($type:ty) => {
         impl serde::Serialize for $type {
@@ -85,5 +86,5 @@ macro_rules! serde_as_text {
         }
     };
 }
-pub(crate) use serde_as_text;
+pub use serde_as_text;
 pub(crate) use text_enum::text_enum;

@@ -9,9 +9,7 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, Extension};
 use axum::routing::post;
 use overlay_api::model::{Node, NodeId};
-use overlayd_cluster::peers::access::Requester;
-use overlayd_cluster::peers::body::{decode, encode};
-use overlayd_cluster::peers::wire::MAX_QUERY;
+use overlayd_cluster::peers::{MAX_QUERY, Requester, decode, encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

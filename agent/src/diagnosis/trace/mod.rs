@@ -18,7 +18,7 @@ use overlay_api::model::NodeId;
 use overlay_api::{ApiError, Trace, TraceQuery};
 use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
-use overlayd_cluster::peers::questions::MAX_CONCURRENT;
+use overlayd_cluster::peers::MAX_CONCURRENT;
 
 use self::questions::{Collect, Inspect, LookUp, SendProbe, Watch};
 use crate::datapath::events::Events;

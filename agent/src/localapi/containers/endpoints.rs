@@ -16,6 +16,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use super::{declared, ports};
+use crate::containers::attached;
 use crate::error::{internal, not_local};
 use crate::eventloop::{AttachOutcome, AttachRequest, Request};
 use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
@@ -56,7 +57,7 @@ pub(crate) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<
 pub(crate) async fn attach(State(context): State<Context>, body: Body) -> ApiResult<EndpointRow> {
     let mut request: EndpointAttach = parse(&body)?;
     let member = context.member()?;
-    overlayd_docker::attached::complete(&mut request).await?;
+    attached::complete(&mut request).await?;
     // The node may have got a label just now. A reservation is checked later.
     let network = consistency::find_local_first(&member, |intent| {
         let network = intent.network(&request.network)?;

@@ -12,7 +12,7 @@ use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::config::Config;
 use overlayd_cluster::follower::{Home, IntentLog, stored_intent};
 use overlayd_cluster::identity::{Credentials, Identity, server_name};
-use overlayd_cluster::peers::client::Connection;
+use overlayd_cluster::peers::Connection;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::netlink::Netlink;
 use tokio::sync::{Notify, watch};

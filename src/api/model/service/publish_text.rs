@@ -90,7 +90,7 @@ fn parse_ports(text: &str) -> Result<PortRange, String> {
 }
 
 /// Splits ports and their protocol, which is TCP if none is given.
-pub(crate) fn split_protocol(text: &str) -> Result<(&str, Protocol), String> {
+pub fn split_protocol(text: &str) -> Result<(&str, Protocol), String> {
     match text.split_once('/') {
         Some((ports, protocol)) => Ok((ports, protocol.parse().map_err(|error| format!("{error}"))?)),
         None => Ok((text, Protocol::default())),

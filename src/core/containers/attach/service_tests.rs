@@ -7,8 +7,8 @@ use crate::fixtures::{
     World, apply, attach_request, create, create_service, netns, network, node_id, publish, service,
 };
 
-fn for_service(network: &str, name: &str, service: &str) -> api::EndpointAttach {
-    api::EndpointAttach { service: Some(service.to_owned()), ..attach_request(network, name) }
+fn for_service(network: &str, name: &str, service: &str) -> overlay_api::EndpointAttach {
+    overlay_api::EndpointAttach { service: Some(service.to_owned()), ..attach_request(network, name) }
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn a_backend_has_the_name_and_weight_of_its_membership() {
     assert!(web.is_backend(&attached.endpoint));
 
     let by_id = for_service("mynet", "c2", &web.id.short());
-    let request = api::EndpointAttach { weight: Some(Weight::new(9).unwrap()), ..by_id };
+    let request = overlay_api::EndpointAttach { weight: Some(Weight::new(9).unwrap()), ..by_id };
     let attached = attach(&mut world, &request, 2).unwrap();
     assert_eq!(
         attached.endpoint.service,
@@ -34,11 +34,11 @@ fn a_backend_has_the_name_and_weight_of_its_membership() {
         refused(&world, &for_service("other", "c9", "web")),
         refused(
             &world,
-            &api::EndpointAttach { weight: Some(Weight::default()), ..attach_request("mynet", "c9") },
+            &overlay_api::EndpointAttach { weight: Some(Weight::default()), ..attach_request("mynet", "c9") },
         ),
         refused(
             &world,
-            &api::EndpointAttach {
+            &overlay_api::EndpointAttach {
                 ip: web.vips[0].address.to_string().parse().ok(),
                 ..attach_request("mynet", "c9")
             },
@@ -113,7 +113,7 @@ fn a_port_of_the_host_leads_to_one_endpoint() {
     };
     network(&mut world.intent, inside).unwrap();
     service(&mut world.intent, create_service(1, "web", &[1], &[publish("8080", 80)])).unwrap();
-    let with_port = |network: &str, name: &str, port: &str| api::EndpointAttach {
+    let with_port = |network: &str, name: &str, port: &str| overlay_api::EndpointAttach {
         publish: vec![publish(port, 80)],
         ..attach_request(network, name)
     };
@@ -121,7 +121,7 @@ fn a_port_of_the_host_leads_to_one_endpoint() {
     assert_eq!(attached.ports, [publish("8081", 80).in_mode(PublishMode::Host)]);
     assert_eq!(attach(&mut world, &with_port("mynet", "c1", "8081"), 1).unwrap(), attached);
     let of_backend =
-        api::EndpointAttach { service: Some("web".to_owned()), ..with_port("mynet", "c9", "8082") };
+        overlay_api::EndpointAttach { service: Some("web".to_owned()), ..with_port("mynet", "c9", "8082") };
     let refusals = [
         refused(&world, &with_port("mynet", "c9", "8080")),
         refused(&world, &with_port("mynet", "c9", "8000-8100")),

@@ -13,7 +13,7 @@ pub(super) fn random(n: u8) -> Random {
 /// agent.
 pub(super) fn attach(
     world: &mut World,
-    request: &api::EndpointAttach,
+    request: &overlay_api::EndpointAttach,
     n: u8,
 ) -> Result<Attachment, AttachError> {
     attach_in(world, request, n.into(), n)
@@ -21,7 +21,7 @@ pub(super) fn attach(
 
 fn attach_in(
     world: &mut World,
-    request: &api::EndpointAttach,
+    request: &overlay_api::EndpointAttach,
     namespace: u64,
     n: u8,
 ) -> Result<Attachment, AttachError> {
@@ -39,7 +39,7 @@ fn attach_in(
     }
 }
 
-pub(super) fn refused(world: &World, request: &api::EndpointAttach) -> String {
+pub(super) fn refused(world: &World, request: &overlay_api::EndpointAttach) -> String {
     let error = plan(request, netns(9), &world.attach_context(), random(9)).unwrap_err();
     error.to_string()
 }
@@ -59,7 +59,7 @@ fn values_that_the_user_left_out_are_chosen() {
 #[test]
 fn values_that_the_user_gave_are_used() {
     let mut world = World::new();
-    let request = api::EndpointAttach {
+    let request = overlay_api::EndpointAttach {
         ip: Some("10.1.0.9".parse().unwrap()),
         mac: Some("02:00:00:00:00:09".parse().unwrap()),
         ifname: Some("net0".to_owned()),
@@ -85,9 +85,11 @@ fn a_new_block_is_requested_only_if_no_block_has_a_free_address() {
             address: address.map(|address| address.parse().unwrap()),
         }))
     };
-    let with_address =
-        api::EndpointAttach { ip: Some("10.1.0.9".parse().unwrap()), ..attach_request("mynet", "web") };
-    let ask = |world: &World, request: &api::EndpointAttach| {
+    let with_address = overlay_api::EndpointAttach {
+        ip: Some("10.1.0.9".parse().unwrap()),
+        ..attach_request("mynet", "web")
+    };
+    let ask = |world: &World, request: &overlay_api::EndpointAttach| {
         plan(request, netns(99), &world.attach_context(), random(99)).unwrap()
     };
     assert_eq!(ask(&world, &with_address), needed(Some("10.1.0.9")));
@@ -121,10 +123,11 @@ fn conflicts_with_existing_objects_are_refused() {
     .unwrap();
 
     let base = attach_request("mynet", "web");
-    let ip = |text: &str| api::EndpointAttach { ip: Some(text.parse().unwrap()), ..base.clone() };
-    let mac = |mac| api::EndpointAttach { mac: Some(mac), ..base.clone() };
-    let ifname = |name: &str| api::EndpointAttach { ifname: Some(name.to_owned()), ..base.clone() };
-    let alias = |name: &str| api::EndpointAttach { aliases: vec![name.parse().unwrap()], ..base.clone() };
+    let ip = |text: &str| overlay_api::EndpointAttach { ip: Some(text.parse().unwrap()), ..base.clone() };
+    let mac = |mac| overlay_api::EndpointAttach { mac: Some(mac), ..base.clone() };
+    let ifname = |name: &str| overlay_api::EndpointAttach { ifname: Some(name.to_owned()), ..base.clone() };
+    let alias =
+        |name: &str| overlay_api::EndpointAttach { aliases: vec![name.parse().unwrap()], ..base.clone() };
     let messages = [
         attach_request("nonet", "web"),
         attach_request("mynet", "c2"),
@@ -135,7 +138,7 @@ fn conflicts_with_existing_objects_are_refused() {
         ip("10.1.0.3"),
         ip("10.1.0.1"),
         ip("10.2.0.5"),
-        api::EndpointAttach { ip6: Some("fd00::5".parse().unwrap()), ..base.clone() },
+        overlay_api::EndpointAttach { ip6: Some("fd00::5".parse().unwrap()), ..base.clone() },
         mac(there.endpoint.mac),
         mac(MacAddr::gateway(mynet.vni)),
         ifname("net0"),
@@ -159,7 +162,8 @@ fn conflicts_with_existing_objects_are_refused() {
     "a/b" is not a valid interface name: it must not contain '/', ':', '%' or white space
     "#);
     // Another network may have an endpoint with the same name and MAC address.
-    let elsewhere = api::EndpointAttach { mac: Some(there.endpoint.mac), ..attach_request("other", "c2") };
+    let elsewhere =
+        overlay_api::EndpointAttach { mac: Some(there.endpoint.mac), ..attach_request("other", "c2") };
     attach(&mut world, &elsewhere, 9).unwrap();
 }
 
@@ -189,15 +193,17 @@ fn a_namespace_can_be_attached_to_a_network_only_once() {
 #[test]
 fn a_repeated_request_returns_the_existing_endpoint() {
     let mut world = World::new();
-    let request =
-        api::EndpointAttach { aliases: vec!["www".parse().unwrap()], ..attach_request("mynet", "web") };
+    let request = overlay_api::EndpointAttach {
+        aliases: vec!["www".parse().unwrap()],
+        ..attach_request("mynet", "web")
+    };
     let attached = attach(&mut world, &request, 9).unwrap();
     assert_eq!(
         plan(&request, netns(9), &world.attach_context(), random(8)),
         Ok(AttachDecision::Ready(attached)),
         "a script that attaches at each boot must not fail"
     );
-    let otherwise = api::EndpointAttach { ip: Some("10.1.0.99".parse().unwrap()), ..request };
+    let otherwise = overlay_api::EndpointAttach { ip: Some("10.1.0.99".parse().unwrap()), ..request };
     assert!(refused(&world, &otherwise).contains("already in the network mynet, as the endpoint web"));
 }
 
@@ -206,8 +212,10 @@ fn old_facts_about_this_node_are_ignored() {
     let mut world = World::new();
     let gone = attachment(2, &world.network("mynet"), [10, 1, 0, 2]);
     world.add_remote(1, gone);
-    let again =
-        api::EndpointAttach { ip: Some("10.1.0.2".parse().unwrap()), ..attach_request("mynet", "c2") };
+    let again = overlay_api::EndpointAttach {
+        ip: Some("10.1.0.2".parse().unwrap()),
+        ..attach_request("mynet", "c2")
+    };
     attach(&mut world, &again, 2).unwrap();
 }
 
@@ -216,8 +224,8 @@ fn errors_have_a_code_and_a_hint() {
     let world = World::new();
     let error =
         plan(&attach_request("nonet", "web"), netns(1), &world.attach_context(), random(1)).unwrap_err();
-    let error = api::ApiError::from(error);
-    assert_eq!(error.code, api::ErrorCode::NotFound);
+    let error = overlay_api::ApiError::from(error);
+    assert_eq!(error.code, overlay_api::ErrorCode::NotFound);
     assert_eq!(error.error, "no network is called \"nonet\"");
     assert_eq!(error.hint.unwrap(), "`overlayctl network ls` lists the networks");
 }
@@ -264,7 +272,7 @@ proptest! {
                 world.attachments.pop_first();
                 continue;
             }
-            let request = api::EndpointAttach {
+            let request = overlay_api::EndpointAttach {
                 ip: wanted.map(|last| [10, 1, 0, last].into()),
                 ..attach_request("mynet", &format!("c{index}"))
             };
@@ -292,8 +300,8 @@ proptest! {
     }
 }
 
-fn request_with_address() -> api::EndpointAttach {
-    api::EndpointAttach { ip: Some("10.1.0.9".parse().unwrap()), ..attach_request("mynet", "web1") }
+fn request_with_address() -> overlay_api::EndpointAttach {
+    overlay_api::EndpointAttach { ip: Some("10.1.0.9".parse().unwrap()), ..attach_request("mynet", "web1") }
 }
 
 /// The commands of this node while a majority of the managers is available.
@@ -304,8 +312,10 @@ fn take_commands(unused: &mut UnusedGrants, world: &World) -> Vec<Command> {
 #[test]
 fn addresses_that_a_user_chose_are_returned_after_detaching() {
     let mut world = World::new();
-    let request =
-        api::EndpointAttach { mac: Some("02:00:00:00:00:09".parse().unwrap()), ..request_with_address() };
+    let request = overlay_api::EndpointAttach {
+        mac: Some("02:00:00:00:00:09".parse().unwrap()),
+        ..request_with_address()
+    };
     let attachment = attach(&mut world, &request, 1).unwrap();
     let mut unused = UnusedGrants::default();
     for _ in 0..3 {
@@ -414,7 +424,7 @@ fn unused_parts_of_blocks_are_returned_if_the_network_runs_out_of_addresses() {
 fn grants_that_a_restored_state_lacks_are_requested_again() {
     let mut world = World::new();
     let backup = world.intent.clone();
-    let request = api::EndpointAttach {
+    let request = overlay_api::EndpointAttach {
         mac: Some("02:00:00:00:00:09".parse().unwrap()),
         ..attach_request("mynet", "web")
     };
@@ -434,8 +444,10 @@ fn the_hint_for_an_address_in_another_nodes_block_lists_free_addresses() {
     attach(&mut world, &attach_request("mynet", "web"), 0).unwrap();
     world.me = node_id(2);
     world.attachments.clear();
-    let request =
-        api::EndpointAttach { ip: Some("10.1.0.130".parse().unwrap()), ..attach_request("mynet", "db") };
+    let request = overlay_api::EndpointAttach {
+        ip: Some("10.1.0.130".parse().unwrap()),
+        ..attach_request("mynet", "db")
+    };
     let error = plan(&request, netns(2), &world.attach_context(), random(2)).unwrap_err();
     assert!(!error.is_transient("host-2"));
     insta::assert_snapshot!(error.hint().unwrap(), @"choose one of 10.1.0.2 to 10.1.0.127 or 10.1.0.132 to 10.1.0.254, or leave it out to get a free one");

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::leftovers::Leftovers;
 pub use self::sources::Witness;
-use overlay_api::model::{Level, Name, Network, Node, NodeId, Service, Subnet};
+use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{Candidate, Sources};

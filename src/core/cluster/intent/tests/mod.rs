@@ -1,6 +1,6 @@
 mod blocks;
 mod members;
-mod properties;
+pub(super) mod properties;
 mod services;
 mod trust;
 
