@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, Severity};
 use overlay_core::containers::stack::StackError;
 
@@ -77,6 +78,15 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// The text for stderr: the cause, then the hint.
+    pub(crate) fn report(&self) -> String {
+        match (self, self.hint()) {
+            (Self::Several(errors), _) => errors.iter().map(Self::report).collect(),
+            (_, Some(hint)) => format!("error: {:#}\n", Hinted::new(self.to_string(), hint)),
+            (_, None) => format!("error: {self}\n"),
+        }
+    }
+
     /// What the user can do about the error, if there is anything.
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {

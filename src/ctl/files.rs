@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::error::Error;
 
 /// Reads a file, or the standard input for `-`. It reads no more than it takes to see that the file exceeds `limit`.
-pub(super) fn read(file: &Path, limit: usize) -> Result<Vec<u8>, Error> {
+pub(crate) fn read(file: &Path, limit: usize) -> Result<Vec<u8>, Error> {
     let read = || {
         let source: Box<dyn Read> =
             if file == "-" { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
@@ -19,6 +19,6 @@ pub(super) fn read(file: &Path, limit: usize) -> Result<Vec<u8>, Error> {
 }
 
 /// What messages call a file.
-pub(super) fn name(file: &Path) -> String {
+pub(crate) fn name(file: &Path) -> String {
     if file == "-" { "standard input".to_owned() } else { file.display().to_string() }
 }

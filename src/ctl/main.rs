@@ -1,23 +1,30 @@
 //! `overlayctl`, the command line tool. It sends requests to the local agent and prints the responses. It makes no
 //! decisions, stores no state, and never changes the kernel's configuration itself.
 
-mod args;
+mod cli;
 mod client;
-mod cmd;
+mod commands;
 mod error;
+mod files;
+mod output;
+mod parse;
 mod plugin;
-mod render;
+mod subprocess;
 #[cfg(test)]
 mod tests;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::Parser;
 use overlay_api::Severity;
+use overlay_api::model::Level;
 
-use crate::args::Cli;
+use crate::cli::Cli;
 use crate::error::Error;
+
+static VERSION: LazyLock<String> = LazyLock::new(|| Level::version_of_build(build_id::build_id!()));
 
 fn main() -> ExitCode {
     if let Some(run_plugin) = plugin::for_program(std::env::args_os().next().as_deref()) {
@@ -25,7 +32,7 @@ fn main() -> ExitCode {
     }
     let cli = Cli::parse();
     let mut stdout = io::stdout().lock();
-    let result = cmd::run(&cli, &mut stdout, &mut io::stderr()).and_then(|()| Ok(stdout.flush()?));
+    let result = cli::run(&cli, &mut stdout, &mut io::stderr()).and_then(|()| Ok(stdout.flush()?));
     match result {
         Ok(()) => ExitCode::SUCCESS,
         // The reader of a pipe may exit early, as in `overlayctl endpoint ls | head`. That is not an error.
@@ -33,7 +40,7 @@ fn main() -> ExitCode {
         Err(Error::Unhealthy(Severity::Warning)) => ExitCode::from(3),
         Err(Error::Unhealthy(Severity::Error)) => ExitCode::from(4),
         Err(error) => {
-            eprint!("{}", render::error(&error));
+            eprint!("{}", error.report());
             ExitCode::FAILURE
         }
     }

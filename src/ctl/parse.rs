@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
 use overlay_api::model::{Invalid, Name, parse_duration};
+use overlay_api::text::Hinted;
+
 
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,13 +17,18 @@ pub(crate) enum NetworkOption {
     Encrypted(bool),
 }
 
+/// The error of a parser, with a hint on a line of its own.
+pub(crate) fn with_hint(cause: impl Into<String>, hint: &str) -> String {
+    format!("{:#}", Hinted::new(cause, hint))
+}
+
 /// Parses a subnet in CIDR notation.
-pub(super) fn subnet(text: &str) -> Result<IpNet, String> {
+pub(crate) fn subnet(text: &str) -> Result<IpNet, String> {
     text.parse().map_err(|_| "expected a subnet such as 10.1.0.0/16 or fd00:1::/64".to_owned())
 }
 
 /// Parses a label, `KEY=VALUE`. As in Docker, a key alone has an empty value.
-pub(super) fn label(text: &str) -> Result<(String, String), String> {
+pub(crate) fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=').unwrap_or((text, "")) {
         (key, value) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("expected a label such as team=web".to_owned()),
@@ -28,7 +36,7 @@ pub(super) fn label(text: &str) -> Result<(String, String), String> {
 }
 
 /// Parses an option of a network, `KEY=VALUE`.
-pub(super) fn network_option(text: &str) -> Result<NetworkOption, String> {
+pub(crate) fn network_option(text: &str) -> Result<NetworkOption, String> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     match key {
         "encrypted" => match value {
@@ -40,21 +48,22 @@ pub(super) fn network_option(text: &str) -> Result<NetworkOption, String> {
             .parse()
             .map(NetworkOption::Mtu)
             .map_err(|_| format!("expected an MTU in bytes, at most {}, such as mtu=1400", u16::MAX)),
-        _ => Err(format!(
-            "unknown network option {key:?}\nhint: the options are encrypted and mtu, for example mtu=1400"
+        _ => Err(with_hint(
+            format!("unknown network option {key:?}"),
+            "the options are encrypted and mtu, for example mtu=1400",
         )),
     }
 }
 
 /// Parses the name or id of a container. A complete id becomes as short as `docker ps` shows it, so that it can be a name.
-pub(super) fn container(text: &str) -> Result<Name, String> {
+pub(crate) fn container(text: &str) -> Result<Name, String> {
     let is_id = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     text[..if is_id { 12 } else { text.len() }].parse().map_err(|error: Invalid| error.to_string())
 }
 
 /// Parses the name, path or process id of a network namespace. A relative path becomes absolute, because the agent has
 /// another working directory.
-pub(super) fn netns(text: &str) -> Result<String, String> {
+pub(crate) fn netns(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("expected a name as in `ip netns`, a path, or a process id".to_owned());
     }
@@ -66,7 +75,15 @@ pub(super) fn netns(text: &str) -> Result<String, String> {
 }
 
 /// Parses a time to wait, with units or in seconds.
-pub(super) fn seconds(text: &str) -> Result<Duration, String> {
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     let time = text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text));
     time.ok_or_else(|| "expected a time such as 30, 30s or 1m30s".to_owned())
+}
+
+/// Parses one of a fixed set of words. The help text and the shell completion show these words.
+pub(crate) fn words<T>(words: &'static [&'static str]) -> impl TypedValueParser<Value = T>
+where
+    T: std::str::FromStr<Err = Invalid> + Clone + Send + Sync + 'static,
+{
+    PossibleValuesParser::new(words).try_map(|word| word.parse::<T>())
 }

@@ -7,14 +7,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// How long a program may take.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// How many bytes of its output are read.
 const MAX_OUTPUT: u64 = 64 << 20;
 /// The interval at which a program is checked for its end, once it has closed its output.
 const EXIT_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns what the program has printed, and why it has failed, if it has.
-pub(super) fn run(command: &mut Command) -> (String, Option<String>) {
+pub(crate) fn run(command: &mut Command) -> (String, Option<String>) {
     let deadline = Instant::now() + TIMEOUT;
     let mut child = match command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
         Ok(child) => child,

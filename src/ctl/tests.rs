@@ -4,10 +4,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use clap::Parser;
 
-use crate::args::Cli;
+use crate::cli::{self, Cli};
 use crate::client::tests::{FakeAgent, http};
 use crate::error::Error;
-use crate::{cmd, render};
 
 /// The result of a command.
 struct Outcome {
@@ -25,7 +24,7 @@ fn run(line: &str, responses: Vec<String>) -> Outcome {
     let socket = agent.socket();
     let words = ["overlayctl", "--socket", socket.to_str().unwrap()].into_iter().chain(line.split(' '));
     let (mut stdout, mut progress) = (Vec::new(), Vec::new());
-    let result = cmd::run(&Cli::try_parse_from(words).unwrap(), &mut stdout, &mut progress);
+    let result = cli::run(&Cli::try_parse_from(words).unwrap(), &mut stdout, &mut progress);
     let requests = agent.requests();
     let body = requests.last().and_then(|request| request.split("\r\n\r\n").nth(1)).unwrap_or_default();
     Outcome {
@@ -88,10 +87,7 @@ fn network_rm_continues_after_an_error_of_the_agent() {
     let error = http(404, r#"{"code":"not_found","error":"no network is called \"b\"","hint":"look"}"#);
     let outcome = run("network rm a b c", vec![network("a"), error, network("c")]);
     assert_eq!(outcome.stdout, "a\nc\n");
-    assert_eq!(
-        render::error(&outcome.result.unwrap_err()),
-        "error: no network is called \"b\"\nhint: look\n"
-    );
+    assert_eq!(outcome.result.unwrap_err().report(), "error: no network is called \"b\"\nhint: look\n");
 }
 
 #[test]

@@ -29,7 +29,7 @@ const OVERLAYD_EXITS: &[&str] =
 
 pub(crate) fn lines(root: &Path) -> Result<Lines> {
     let mut aliases = HiddenAliases::default();
-    let source = Source::read(root, &["src/ctl/args", "agent/src/main.rs"])?;
+    let source = Source::read(root, &["src/ctl", "agent/src/main.rs"])?;
     source.items.iter().for_each(|item| aliases.visit_item(item));
 
     let (mut lines, empty) = (Lines::new(), tempfile::tempdir()?);

@@ -1,26 +1,39 @@
 //! Tests of the help texts, and of the error messages for wrong arguments.
 
-use clap::CommandFactory;
 use clap::builder::Resettable;
 
 use super::*;
+use crate::parse;
 
-/// Compares the output of `--help` of every command, with a width of 100 columns.
+const HELP_OPTION: &str = "  -h, --help\n          Print help";
+const GLOBAL_OPTIONS: &str = "
+Global options:
+      --socket <PATH>
+          Unix socket of the local agent, overlayd
+
+          [env: OVERLAY_SOCKET]
+          [default: /run/overlay/overlayd.sock]
+";
+
+/// The reference has the help texts, without what is checked here.
 #[test]
-fn help_texts() {
-    let mut command = Cli::command().term_width(100);
-    command.build();
-    snapshot_help(&mut command, "overlayctl");
-}
-
-fn snapshot_help(command: &mut clap::Command, path: &str) {
-    insta::assert_snapshot!(path.replace(' ', "_"), command.render_long_help().to_string());
-    for child in command.get_subcommands_mut().filter(|child| child.get_name() != "help") {
-        let path = format!("{path} {}", child.get_name());
-        snapshot_help(child, &path);
+fn each_help_shows_the_common_options_and_only_the_first_offers_the_command_help() {
+    let mut program = Cli::command().term_width(100);
+    program.build();
+    assert!(program.find_subcommand("help").is_some());
+    let mut pending = vec![program];
+    while let Some(command) = pending.pop() {
+        for child in command.get_subcommands().filter(|child| child.get_name() != "help") {
+            let help = child.clone().render_long_help().to_string();
+            let help: String = help.lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
+            assert!(help.contains(HELP_OPTION) && help.contains(GLOBAL_OPTIONS), "{help}");
+            assert!(!child.is_hide_set() && child.find_subcommand("help").is_none(), "{help}");
+            pending.push(child.clone());
+        }
     }
 }
 
+/// The reference is also the snapshot of the help texts.
 #[test]
 fn the_reference_is_current() {
     overlay_reference::check_program(Cli::command(), "1");

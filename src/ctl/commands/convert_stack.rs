@@ -3,20 +3,37 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use clap::Args;
+use overlay_api::model::Name;
 use overlay_core::containers::stack::{self, Deployment};
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
-use super::input;
-use crate::args::ConvertStackArgs;
 use crate::error::Error;
+use crate::files;
 
-pub(super) fn convert_stack(
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ConvertStackArgs {
+    /// Stack file, or "-" for the standard input
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Name that the stack had in Swarm; its services, networks and volumes are named after it [default: the file's "name",
+    /// or else its folder]
+    #[arg(long, value_name = "STACK")]
+    name: Option<Name>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  overlayctl convert-stack --name shop stack.yml > compose.yaml";
+
+pub(crate) fn run(
     args: &ConvertStackArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let file = &args.file;
-    let content = input::read(file, MAX_FILE_BYTES)?;
+    let content = files::read(file, MAX_FILE_BYTES)?;
     let folder = folder(file).unwrap_or_default();
     let variables = std::env::vars_os();
     let deployment = Deployment {

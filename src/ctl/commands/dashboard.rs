@@ -5,9 +5,9 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use clap::Args;
 use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
 
-use crate::args::DashboardArgs;
 use crate::client::Client;
 use crate::error::Error;
 
@@ -22,7 +22,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const NO_AGENT: &[u8] = b"HTTP/1.0 503 Service Unavailable\r\nContent-Type: text/plain\r\n\r\n\
     overlayd does not answer\nhint: run overlayctl doctor\n";
 
-pub(super) fn dashboard(
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct DashboardArgs {
+    /// Address and port to serve the page on; everybody who reaches it can read the page [default: 127.0.0.1:7948, or
+    /// another port if that is taken]
+    #[arg(long, value_name = "ADDR:PORT")]
+    listen: Option<SocketAddr>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  overlayctl dashboard
+  ssh -t -L 7948:127.0.0.1:7948 HOST sudo overlayctl dashboard    # for a browser on your own machine";
+
+pub(crate) fn run(
     client: &Client,
     args: &DashboardArgs,
     out: &mut dyn Write,

@@ -1,19 +1,24 @@
 //! `overlayctl endpoint …`
 
-use std::io::Write;
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args, Subcommand};
+use overlay_api::model::{MacAddr, Name, Publish, Weight};
 use overlay_api::{
     BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, IntentVersion,
     NetworkDetail, ServiceDetail,
 };
 
 use super::for_each;
-use crate::args::{AttachArgs, DetachArgs, EndpointInspectArgs, EndpointLsArgs, NewFormat};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{ListArgs, ListFormat, NewArgs, NewFormat, json, listing};
+use crate::parse;
 
 /// The time between two requests while waiting for a backend.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -21,7 +26,107 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time within which all nodes know that a backend is healthy.
 const SPREAD_TIME: Duration = Duration::from_secs(1);
 
-pub(super) fn attach(
+#[derive(Debug, Subcommand)]
+pub(crate) enum EndpointCommand {
+    /// Attach a container or a network namespace on this node to a network
+    ///
+    /// Creates an interface with the endpoint's addresses in the namespace, and prints the endpoint's id. The namespace
+    /// can be that of a container, whichever runtime runs the container.
+    #[command(after_help = ATTACH_EXAMPLES)]
+    Attach(Box<AttachArgs>),
+    /// Detach endpoints on this node
+    ///
+    /// Removes the interfaces of the endpoints, and prints each endpoint that was detached. If one endpoint cannot be
+    /// detached, the command continues with the others.
+    #[command(after_help = DETACH_EXAMPLES)]
+    Detach(DetachArgs),
+    /// List the endpoints on all nodes
+    #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
+    Ls(EndpointLsArgs),
+    /// Show the details of endpoints, as a JSON array
+    #[command(after_help = INSPECT_EXAMPLES)]
+    Inspect(EndpointInspectArgs),
+}
+
+pub(crate) fn run(
+    client: &Client,
+    command: &EndpointCommand,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    match command {
+        EndpointCommand::Attach(args) => attach(client, args, out, progress),
+        EndpointCommand::Detach(args) => detach(client, args, out, progress),
+        EndpointCommand::Ls(args) => ls(client, args, out),
+        EndpointCommand::Inspect(args) => inspect(client, args, out),
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("place").args(["container", "netns"]).required(true))]
+pub(crate) struct AttachArgs {
+    /// Docker container: a name or an id; it is attached again whenever it starts
+    #[arg(long, value_name = "NAME|ID", value_parser = parse::container)]
+    container: Option<Name>,
+    /// Network namespace: a name as in "ip netns", a path, or a process id
+    #[arg(long, value_name = "NAME|PATH|PID", value_parser = parse::netns)]
+    netns: Option<String>,
+    /// Network: a name, an id, or an id prefix
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    network: String,
+    /// Name of the endpoint, unique in the network [default: that of --container]
+    #[arg(long, required_unless_present = "container")]
+    name: Option<Name>,
+    /// IPv4 address [default: a free address]
+    #[arg(long)]
+    ip: Option<Ipv4Addr>,
+    /// IPv6 address [default: a free address]
+    #[arg(long)]
+    ip6: Option<Ipv6Addr>,
+    /// MAC address [default: derived from the IP address]
+    #[arg(long)]
+    mac: Option<MacAddr>,
+    /// Name of the interface in the namespace [default: the first free name of eth0, eth1, …; with --container ovl0, ovl1, …]
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    ifname: Option<String>,
+    /// Additional name, which other endpoints may have as well; may be repeated
+    #[arg(long = "alias", value_name = "NAME")]
+    aliases: Vec<Name>,
+    /// Label for your own use; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
+    labels: Vec<(String, String)>,
+    /// Allow the endpoint to forward packets like a router: it may send from any source address
+    #[arg(long)]
+    forward: bool,
+    /// Make the endpoint a backend of this service
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    service: Option<String>,
+    /// Share of the service's new flows, relative to other backends, from 1 to 1000 [default: 1]
+    #[arg(long, requires = "service")]
+    weight: Option<Weight>,
+    /// Port of this host that leads to the endpoint, such as 8080:80 or 53:53/udp; may be repeated
+    #[arg(short, long, value_name = "PORT:TARGET", conflicts_with = "service")]
+    publish: Vec<Publish>,
+    /// Wait until the endpoint is healthy and gets the service's clients
+    #[arg(long, requires = "service")]
+    wait_healthy: bool,
+    /// Maximum time to wait; after that, the command exits with 1, and the endpoint stays attached
+    #[arg(long, value_name = "TIME", default_value = "60", value_parser = parse::seconds, requires = "wait_healthy")]
+    timeout: Duration,
+    #[command(flatten)]
+    shown: NewArgs,
+}
+
+const ATTACH_EXAMPLES: &str = "\
+Examples:
+  overlayctl endpoint attach --netns blue --network mynet --name web
+  overlayctl endpoint attach --netns blue --network mynet --name web --ip 10.1.0.10
+  overlayctl endpoint attach --netns blue --network mynet --name web1 --service web --wait-healthy
+
+  For a Docker container that stays on its own networks:
+  overlayctl endpoint attach --container web --network mynet";
+
+fn attach(
     client: &Client,
     args: &AttachArgs,
     out: &mut dyn Write,
@@ -45,7 +150,7 @@ pub(super) fn attach(
     let row: EndpointRow = client.post(&["endpoints"], &request)?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", row.endpoint.id),
-        NewFormat::Json => render::json(&row)?,
+        NewFormat::Json => json(&row)?,
     };
     out.write_all(text.as_bytes())?;
     match &args.service {
@@ -103,7 +208,23 @@ fn find_backend(client: &Client, service: &str, row: &EndpointRow) -> Result<Opt
     }
 }
 
-pub(super) fn detach(
+#[derive(Debug, Args)]
+pub(crate) struct DetachArgs {
+    /// Endpoint: a name, NETWORK/NAME, an id, or an id prefix
+    #[arg(required = true, value_name = "ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
+    endpoints: Vec<String>,
+    /// First send no new clients to the endpoints, and wait for the grace period of their services
+    #[arg(long)]
+    drain: bool,
+}
+
+const DETACH_EXAMPLES: &str = "\
+Examples:
+  overlayctl endpoint detach web
+  overlayctl endpoint detach web1 --drain
+  overlayctl endpoint detach mynet/web mynet/db";
+
+fn detach(
     client: &Client,
     args: &DetachArgs,
     out: &mut dyn Write,
@@ -148,7 +269,25 @@ fn drain(client: &Client, endpoints: &[String], progress: &mut dyn Write) -> Res
     Ok(())
 }
 
-pub(super) fn ls(client: &Client, args: &EndpointLsArgs, out: &mut dyn Write) -> Result<(), Error> {
+#[derive(Debug, Args)]
+pub(crate) struct EndpointLsArgs {
+    /// List only endpoints in this network
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    network: Option<String>,
+    /// List only endpoints on this node
+    #[arg(long)]
+    local: bool,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+const LS_EXAMPLES: &str = "\
+Examples:
+  overlayctl endpoint ls
+  overlayctl endpoint ls --network mynet --local
+  overlayctl endpoint detach $(overlayctl endpoint ls --local -q)";
+
+fn ls(client: &Client, args: &EndpointLsArgs, out: &mut dyn Write) -> Result<(), Error> {
     let mut rows: Vec<EndpointRow> = match &args.network {
         // A request for the network fails if it does not exist. A filter on all endpoints would just return nothing.
         Some(network) => client.get::<NetworkDetail>(&["networks", network])?.endpoints,
@@ -157,12 +296,63 @@ pub(super) fn ls(client: &Client, args: &EndpointLsArgs, out: &mut dyn Write) ->
     if args.local {
         rows.retain(|row| row.local.is_some());
     }
-    Ok(out.write_all(render::endpoints(&rows, args.list)?.as_bytes())?)
+    Ok(out.write_all(endpoints(&rows, args.list)?.as_bytes())?)
 }
 
-pub(super) fn inspect(client: &Client, args: &EndpointInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
+/// `endpoint ls`.
+pub(super) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<String> {
+    let titles =
+        ["ENDPOINT ID", "NAME", "NETWORK", "NODE", "STATUS", "MAC ADDRESS", "ADDRESSES", "FROM HOST"];
+    let mut text = listing(
+        rows,
+        list,
+        titles,
+        |row| row.endpoint.id.to_string(),
+        |row, id| {
+            let addresses: Vec<_> = row.endpoint.addresses().map(|address| address.to_string()).collect();
+            let from_host = row.local.as_ref().and_then(|local| local.host_addresses.first());
+            [
+                id,
+                row.endpoint.name.to_string(),
+                row.network_name.to_string(),
+                row.hostname.clone(),
+                match row {
+                    row if row.is_reserved() => "Reserved",
+                    row if row.is_missing() => "Missing",
+                    row if row.ignored.is_some() => "Ignored",
+                    _ => "Attached",
+                }
+                .to_owned(),
+                row.endpoint.mac.to_string(),
+                addresses.join(", "),
+                from_host.map(ToString::to_string).unwrap_or_default(),
+            ]
+        },
+    )?;
+    if !list.quiet && matches!(list.format, ListFormat::Table) {
+        let causes: BTreeSet<&String> = rows.iter().filter_map(|row| row.ignored.as_ref()).collect();
+        text.extend(
+            causes.iter().map(|cause| format!("Ignored: {}\n", cause.replace(char::is_control, " "))),
+        );
+    }
+    Ok(text)
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EndpointInspectArgs {
+    /// Endpoint: a name, NETWORK/NAME, an id, or an id prefix
+    #[arg(required = true, value_name = "ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
+    endpoints: Vec<String>,
+}
+
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  overlayctl endpoint inspect web
+  overlayctl endpoint inspect mynet/web | jq -r '.[].ip4'";
+
+fn inspect(client: &Client, args: &EndpointInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (rows, result) =
         for_each(&args.endpoints, |endpoint| client.get::<EndpointRow>(&["endpoints", endpoint]));
-    out.write_all(render::json(&rows)?.as_bytes())?;
+    out.write_all(json(&rows)?.as_bytes())?;
     result
 }

@@ -1,16 +1,80 @@
 //! `overlayctl flow …`
 
-use std::io::Write;
+use std::io::{self, Write};
 
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
 use overlay_api::former::ProtocolFilter;
-use overlay_api::{FlowFlush, FlowList, FlowQuery, FlowsFlushed};
+use overlay_api::model::Seconds;
+use overlay_api::{
+    FlowFlush, FlowList, FlowProtocol, FlowQuery, FlowRow, FlowScope, FlowState, FlowsFlushed,
+};
 
-use crate::args::{FlowFlushArgs, FlowLsArgs};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{ListFormat, json, table};
+use crate::parse::words;
 
-pub(super) fn ls(
+/// The text of an empty cell.
+const NONE: &str = "-";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum FlowCommand {
+    /// List the entries of this node's flow table, the most recent first
+    ///
+    /// Each direction of a connection has its own flow. SCOPE is its type. On the node that an outside client connects
+    /// to, "ingress" is for packets to a published port, and "snat-reply" for replies if SNAT is used. On the backend's
+    /// node, "reply" is for replies to such a client. On an endpoint's node, "vip" and "vip-reply" are for packets to
+    /// and from a virtual address. IDLE is the time since the last packet. What endpoints exchange with the outside is in
+    /// the host's own table: see `conntrack -L`.
+    #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
+    Ls(FlowLsArgs),
+    /// Delete flows on this node, and print their number
+    ///
+    /// The next packet of a deleted flow creates a new one, for which the node selects a backend again. A connection
+    /// breaks if this is another backend than before.
+    #[command(after_help = FLUSH_EXAMPLES)]
+    Flush(FlowFlushArgs),
+}
+
+pub(crate) fn run(
+    client: &Client,
+    command: &FlowCommand,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    match command {
+        FlowCommand::Ls(args) => ls(client, args, out, progress),
+        FlowCommand::Flush(args) => flush(client, args, out),
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FlowLsArgs {
+    /// List only flows of this service: a name, an id, or an id prefix
+    #[arg(long, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
+    service: Option<String>,
+    /// List only flows of this backend: the service's name, a dot, and the endpoint's name or id
+    #[arg(long, value_name = "SERVICE.ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
+    backend: Option<String>,
+    /// List only flows of this protocol
+    #[arg(long, ignore_case = true, value_parser = words::<ProtocolFilter>(ProtocolFilter::VALUES))]
+    protocol: Option<ProtocolFilter>,
+    /// Maximum number of flows to list, up to 100000
+    #[arg(long, value_name = "NUMBER", default_value_t = FlowQuery::default().limit)]
+    limit: usize,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: ListFormat,
+}
+
+const LS_EXAMPLES: &str = "\
+Examples:
+  overlayctl flow ls --service web
+  overlayctl flow ls --backend web.web1 --protocol tcp
+  overlayctl flow ls -o json | jq 'map(select(.backend_gone))'";
+
+fn ls(
     client: &Client,
     args: &FlowLsArgs,
     out: &mut dyn Write,
@@ -26,9 +90,9 @@ pub(super) fn ls(
     // The request has still checked the other filters. An agent of 98b5dfd would refuse this one.
     if args.protocol == Some(ProtocolFilter::Icmp) {
         writeln!(progress, "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`")?;
-        return Ok(out.write_all(render::flows(&[], args.format)?.as_bytes())?);
+        return Ok(out.write_all(flow_list(&[], args.format)?.as_bytes())?);
     }
-    out.write_all(render::flows(&flows, args.format)?.as_bytes())?;
+    out.write_all(flow_list(&flows, args.format)?.as_bytes())?;
     if flows.len() < total {
         let shown = flows.len();
         writeln!(
@@ -39,7 +103,82 @@ pub(super) fn ls(
     Ok(())
 }
 
-pub(super) fn flush(client: &Client, args: &FlowFlushArgs, out: &mut dyn Write) -> Result<(), Error> {
+/// `flow ls`.
+pub(super) fn flow_list(flows: &[FlowRow], format: ListFormat) -> io::Result<String> {
+    match format {
+        ListFormat::Json => json(&flows),
+        ListFormat::Table => {
+            let titles = ["SCOPE", "PROTO", "FROM", "TO", "SERVICE", "BACKEND", "STATE", "IDLE"];
+            Ok(table(titles, flows.iter().map(cells)))
+        }
+    }
+}
+
+fn cells(flow: &FlowRow) -> [String; 8] {
+    let name = |name: &Option<String>| name.clone().unwrap_or_else(|| NONE.to_owned());
+    [
+        scope(flow.scope).to_owned(),
+        protocol(flow.protocol).to_owned(),
+        flow.from.to_string(),
+        flow.to.to_string(),
+        name(&flow.service),
+        if flow.backend_gone { "(gone)".to_owned() } else { name(&flow.backend) },
+        state(flow.state).to_owned(),
+        Seconds(flow.idle_seconds).to_string(),
+    ]
+}
+
+/// The same words as in the JSON output.
+const fn scope(scope: FlowScope) -> &'static str {
+    match scope {
+        FlowScope::Ingress => "ingress",
+        FlowScope::Reply => "reply",
+        FlowScope::Vip => "vip",
+        FlowScope::VipReply => "vip-reply",
+        FlowScope::SnatReply => "snat-reply",
+        FlowScope::SamePort => "same-port",
+    }
+}
+
+const fn protocol(protocol: FlowProtocol) -> &'static str {
+    match protocol {
+        FlowProtocol::Tcp => "tcp",
+        FlowProtocol::Udp => "udp",
+    }
+}
+
+/// The states of TCP have uppercase names, as in RFC 9293.
+const fn state(state: FlowState) -> &'static str {
+    match state {
+        FlowState::Syn => "SYN",
+        FlowState::Established => "ESTABLISHED",
+        FlowState::Fin => "FIN",
+        FlowState::Rst => "RST",
+        FlowState::New => "new",
+        FlowState::Stream => "stream",
+    }
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct FlowFlushArgs {
+    /// Delete the flows of this service: a name, an id, or an id prefix
+    #[arg(long, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
+    service: Option<String>,
+    /// Delete the flows of this backend: the service's name, a dot, and the endpoint's name or id
+    #[arg(long, value_name = "SERVICE.ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
+    backend: Option<String>,
+    /// Delete all flows
+    #[arg(long, conflicts_with_all = ["service", "backend"])]
+    all: bool,
+}
+
+const FLUSH_EXAMPLES: &str = "\
+Examples:
+  overlayctl flow flush --backend web.web1
+  overlayctl flow flush --all";
+
+fn flush(client: &Client, args: &FlowFlushArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = FlowFlush { all: args.all, service: args.service.clone(), backend: args.backend.clone() };
     let FlowsFlushed { flows } = client.post(&["flows", "flush"], &request)?;
     Ok(writeln!(out, "{flows}")?)

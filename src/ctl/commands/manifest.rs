@@ -1,33 +1,73 @@
 //! `overlayctl apply` and `overlayctl export`
 
 use std::io::Write;
+use std::path::PathBuf;
 
-use overlay_api::{Applied, Apply, ApplyResult, ObjectKind};
+use clap::Args;
+use overlay_api::model::Name;
+use overlay_api::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};
 use overlay_core::services::manifest;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::existing::objects;
-use super::{input, network, service, warn};
-use crate::args::{ApplyArgs, ExportArgs, StatusFormat};
+use super::{network, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::files;
+use crate::output::{StatusFormat, json, warn};
 
-pub(super) fn apply(
+#[derive(Debug, Args)]
+#[command(after_help = APPLY_EXAMPLES)]
+pub(crate) struct ApplyArgs {
+    /// Manifest in YAML or JSON, or "-" for the standard input
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// Name of the manifest, which marks what it creates [default: the file's "name"]
+    #[arg(long)]
+    name: Option<Name>,
+    /// Remove what a manifest of this name has created, if the file no longer has it
+    #[arg(long)]
+    prune: bool,
+    /// Show the differences, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+const APPLY_EXAMPLES: &str = "\
+A manifest:
+  name: shop
+  networks:
+    front:
+      subnets: [10.1.0.0/16]
+  services:
+    web:
+      networks: [front]
+      publish: [\"8080:80\"]
+      stop_grace_period: 30s
+
+Examples:
+  overlayctl apply -f cluster.yaml --dry-run
+  overlayctl apply -f cluster.yaml --prune
+  overlayctl apply -f cluster.yaml -o json | jq .changed";
+
+pub(crate) fn apply(
     client: &Client,
     args: &ApplyArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let file = input::name(&args.file);
-    let content = manifest::decode(&file, &input::read(&args.file, MAX_FILE_BYTES)?)?;
+    let file = files::name(&args.file);
+    let content = manifest::decode(&file, &files::read(&args.file, MAX_FILE_BYTES)?)?;
     // Mistakes in the file show without an agent too.
     manifest::read(&file, &content)?;
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
     let applied: Applied = client.post(&["apply"], &request)?;
     warn(&applied.warnings, progress)?;
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
-        service::warn_of_ignored(client, progress)?;
+        warn_of_ignored(client, progress)?;
     }
     for object in &applied.objects {
         if (object.kind, object.result) == (ObjectKind::Network, ApplyResult::Created) {
@@ -35,12 +75,49 @@ pub(super) fn apply(
         }
     }
     let text = match args.format {
-        StatusFormat::Text => render::applied(&applied),
-        StatusFormat::Json => render::json(&applied)?,
+        StatusFormat::Text => report(&applied),
+        StatusFormat::Json => json(&applied)?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }
 
-pub(super) fn export(client: &Client, args: &ExportArgs, out: &mut dyn Write) -> Result<(), Error> {
+/// One line for each object, and below it the settings that change. Those of a new object are shown only in a dry run.
+fn report(applied: &Applied) -> String {
+    let mut text = String::new();
+    for AppliedObject { kind, name, result, differences } in &applied.objects {
+        text += &format!("{kind} {name}: {result}\n");
+        if *result == ApplyResult::Created && !applied.dry_run {
+            continue;
+        }
+        for Difference { key, from, to } in differences {
+            for (sign, value) in [('-', from), ('+', to)] {
+                text.extend(
+                    value
+                        .iter()
+                        .map(|value| format!("  {sign} {}: {}\n", key.escape_debug(), value.escape_debug())),
+                );
+            }
+        }
+    }
+    if applied.dry_run {
+        text += "This was a dry run: the cluster stays as it is.\n";
+    }
+    text
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = EXPORT_EXAMPLES)]
+pub(crate) struct ExportArgs {
+    /// Print only what the manifest of this name has created
+    #[arg(long)]
+    name: Option<Name>,
+}
+
+const EXPORT_EXAMPLES: &str = "\
+Examples:
+  overlayctl export > cluster.yaml
+  overlayctl export --name shop";
+
+pub(crate) fn export(client: &Client, args: &ExportArgs, out: &mut dyn Write) -> Result<(), Error> {
     Ok(out.write_all(manifest::export(&objects(client)?, args.name.as_ref()).as_bytes())?)
 }

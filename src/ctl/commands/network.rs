@@ -1,21 +1,173 @@
 //! `overlayctl network …`
 
-use std::io::Write;
+use std::ffi::OsStr;
+use std::io::{self, Write};
+use std::net::IpAddr;
 
+use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, TypedValueParser};
+use clap::{Arg, Args, Command, Subcommand, ValueEnum};
+use ipnet::IpNet;
 use overlay_api::former::NetworkBody;
-use overlay_api::model::{Name, Network, NetworkOptions};
+use overlay_api::model::{Constraint, Name, Network, NetworkOptions};
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail};
 use overlay_core::containers::stack::RESERVED_NETWORKS;
 use overlay_core::services::manifest;
 
+use super::cluster::encryption;
 use super::existing::create_or_find;
-use super::{encryption, for_each};
-use crate::args::{CreateArgs, ListArgs, NetworkInspectArgs, NetworkOption, NewFormat, RmArgs};
+use super::for_each;
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{ListArgs, NewFormat, json, listing};
+use crate::parse::{self, NetworkOption};
 
-pub(super) fn create(
+#[derive(Debug, Subcommand)]
+pub(crate) enum NetworkCommand {
+    /// Create a network, which is available on every node
+    ///
+    /// Prints the network's id. If you give no IPv4 subnet, the network gets a free one from the cluster's default
+    /// pool. The network has IPv6 only if you give an IPv6 subnet.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(CreateArgs),
+    /// List networks
+    #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
+    Ls(ListArgs),
+    /// Show the details of networks, as a JSON array
+    #[command(after_help = INSPECT_EXAMPLES)]
+    Inspect(NetworkInspectArgs),
+    /// Remove networks
+    ///
+    /// Detach the endpoints of a network before you remove it, and remove its Docker containers, also those that do not
+    /// run. Prints each network that was removed. If one network cannot be removed, the command continues with the others.
+    #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
+    Rm(RmArgs),
+}
+
+pub(crate) fn run(
+    client: &Client,
+    command: &NetworkCommand,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    match command {
+        NetworkCommand::Create(args) => create(client, args, out, progress),
+        NetworkCommand::Ls(args) => ls(client, *args, out),
+        NetworkCommand::Inspect(args) => inspect(client, args, out),
+        NetworkCommand::Rm(args) => rm(client, args, out),
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Name of the network: letters, digits, "_", "." and "-"
+    name: Name,
+    /// Subnet of the network; may be given twice, for IPv4 and IPv6
+    #[arg(long = "subnet", value_name = "CIDR", value_parser = parse::subnet)]
+    subnets: Vec<IpNet>,
+    /// Address of the gateway, at most one for each subnet [default: first address of the subnet]
+    #[arg(long = "gateway", value_name = "IP")]
+    gateways: Vec<IpAddr>,
+    /// Network option: mtu=BYTES sets the MTU of the endpoints [default: depends on the underlay]; "encrypted" checks
+    /// that the cluster encrypts
+    #[arg(long = "opt", value_name = "KEY=VALUE", value_parser = parse::network_option)]
+    options: Vec<NetworkOption>,
+    /// Label for your own use; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
+    labels: Vec<(String, String)>,
+    /// Isolate the network: its endpoints reach nothing outside of it
+    #[arg(long)]
+    internal: bool,
+    /// Let endpoints ask the cloud's metadata service, which hands out the credentials of their host
+    #[arg(long, conflicts_with = "internal")]
+    metadata: bool,
+    /// Allow the subnets to overlap with those of other networks
+    #[arg(long)]
+    allow_overlap: bool,
+    /// Condition that a node must meet to have endpoints in the network: node.labels.KEY, node.role, node.id or node.hostname,
+    /// then == or !=, and a value; may be repeated, and all must hold
+    #[arg(long = "constraint", value_name = "CONSTRAINT")]
+    constraints: Vec<Constraint>,
+    /// Succeed if the network exists already, with these settings
+    #[arg(long)]
+    if_not_exists: bool,
+    /// Output format [default: id]; as in Docker, "-o KEY=VALUE" means --opt
+    #[arg(short = 'o', long = "format", alias = "output", value_name = "FORMAT", value_parser = FormatOrOptionParser)]
+    formats_and_options: Vec<FormatOrOption>,
+    /// Has no effect: there is one kind of network
+    #[arg(short, long, value_parser = ["overlay", "overlayd"], help_heading = DOCKER)]
+    driver: Option<String>,
+    /// Has no effect: containers can be attached to every network
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = DOCKER)]
+    attachable: Option<bool>,
+    /// Has no effect: every network is on all nodes
+    #[arg(long, value_parser = ["swarm", "global"], help_heading = DOCKER)]
+    scope: Option<String>,
+    /// Check that you give an IPv6 subnet
+    #[arg(long, help_heading = DOCKER)]
+    ipv6: bool,
+}
+
+const DOCKER: &str = "Options of \"docker network create\"";
+
+impl CreateArgs {
+    fn options(&self) -> impl Iterator<Item = NetworkOption> {
+        let short = self.formats_and_options.iter().filter_map(|given| match given {
+            FormatOrOption::Option(option) => Some(option),
+            FormatOrOption::Format(_) => None,
+        });
+        self.options.iter().chain(short).copied()
+    }
+
+    fn format(&self) -> NewFormat {
+        let format = self.formats_and_options.iter().rev().find_map(|given| match given {
+            FormatOrOption::Format(format) => Some(*format),
+            FormatOrOption::Option(_) => None,
+        });
+        format.unwrap_or_default()
+    }
+}
+
+/// A value of `-o`, which stands for `--format` in all commands, and for `--opt` in Docker.
+#[derive(Debug, Clone, Copy)]
+enum FormatOrOption {
+    Format(NewFormat),
+    Option(NetworkOption),
+}
+
+#[derive(Clone)]
+struct FormatOrOptionParser;
+
+impl TypedValueParser for FormatOrOptionParser {
+    type Value = FormatOrOption;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<FormatOrOption, clap::Error> {
+        if value.to_str().is_some_and(|text| text.contains('=') || text == "encrypted") {
+            parse::network_option.parse_ref(command, arg, value).map(FormatOrOption::Option)
+        } else {
+            EnumValueParser::<NewFormat>::new().parse_ref(command, arg, value).map(FormatOrOption::Format)
+        }
+    }
+
+    fn possible_values(&self) -> Option<Box<dyn Iterator<Item = PossibleValue> + '_>> {
+        Some(Box::new(NewFormat::value_variants().iter().filter_map(NewFormat::to_possible_value)))
+    }
+}
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  overlayctl network create mynet
+  overlayctl network create mynet --subnet 10.1.0.0/16 --gateway 10.1.0.254
+  overlayctl network create mynet --subnet 10.1.0.0/16 --subnet fd00:1::/64
+  overlayctl network create mynet --opt mtu=1400 --label team=web
+  overlayctl network create mynet --constraint node.labels.zone==a";
+
+fn create(
     client: &Client,
     args: &CreateArgs,
     out: &mut dyn Write,
@@ -55,35 +207,80 @@ pub(super) fn create(
     warn_if_reserved(&args.name, progress)?;
     let text = match args.format() {
         NewFormat::Id => format!("{}\n", network.id),
-        NewFormat::Json => render::json(&NetworkBody::from(network))?,
+        NewFormat::Json => json(&NetworkBody::from(network))?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }
 
 pub(super) fn warn_if_reserved(name: &Name, progress: &mut dyn Write) -> Result<(), Error> {
     if RESERVED_NETWORKS.contains(&name.as_str()) {
-        writeln!(
-            progress,
-            "warning: Docker reserves the name {name}, so its containers cannot use this network\n\
-             hint: for them, remove it with `overlayctl network rm {name}`, and choose another name"
-        )?;
+        let cause = format!("Docker reserves the name {name}, so its containers cannot use this network");
+        let hint =
+            format!("for them, remove it with `overlayctl network rm {name}`, and choose another name");
+        writeln!(progress, "warning: {:#}", Hinted::new(cause, hint))?;
     }
     Ok(())
 }
 
-pub(super) fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let networks: Vec<Network> = client.get(&["networks"])?;
-    Ok(out.write_all(render::networks(&networks, list)?.as_bytes())?)
+const LS_EXAMPLES: &str = "\
+Examples:
+  overlayctl network ls
+  overlayctl network ls --format json";
+
+fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let rows: Vec<Network> = client.get(&["networks"])?;
+    Ok(out.write_all(networks(&rows, list)?.as_bytes())?)
 }
 
-pub(super) fn inspect(client: &Client, args: &NetworkInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
+/// `network ls`.
+pub(super) fn networks(networks: &[Network], list: ListArgs) -> io::Result<String> {
+    let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNETS"];
+    let networks: Vec<_> = networks.iter().cloned().map(NetworkBody::from).collect();
+    listing(
+        &networks,
+        list,
+        titles,
+        |body| body.network.id.to_string(),
+        |NetworkBody { network, .. }, id| {
+            let subnets: Vec<_> = network.subnets.iter().map(|subnet| subnet.net.to_string()).collect();
+            let (driver, scope) = ("overlay".to_owned(), "cluster".to_owned());
+            [id, network.name.to_string(), driver, scope, subnets.join(", ")]
+        },
+    )
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NetworkInspectArgs {
+    /// Network: a name, an id, or an id prefix
+    #[arg(required = true, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
+    networks: Vec<String>,
+}
+
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  overlayctl network inspect mynet
+  overlayctl network inspect mynet | jq '.[].subnets'";
+
+fn inspect(client: &Client, args: &NetworkInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (networks, result) =
         for_each(&args.networks, |network| client.get::<NetworkDetail>(&["networks", network]));
-    out.write_all(render::json(&networks)?.as_bytes())?;
+    out.write_all(json(&networks)?.as_bytes())?;
     result
 }
 
-pub(super) fn rm(client: &Client, args: &RmArgs, out: &mut dyn Write) -> Result<(), Error> {
+#[derive(Debug, Args)]
+pub(crate) struct RmArgs {
+    /// Network: a name, an id, or an id prefix
+    #[arg(required = true, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
+    networks: Vec<String>,
+}
+
+const RM_EXAMPLES: &str = "\
+Examples:
+  overlayctl network rm mynet
+  overlayctl network rm mynet othernet";
+
+fn rm(client: &Client, args: &RmArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (_, result) = for_each(&args.networks, |network| {
         client.delete::<Network>(&["networks", network])?;
         Ok(writeln!(out, "{network}")?)

@@ -1,28 +1,199 @@
 //! `overlayctl node …`
 
-use std::io::Write;
+use std::io::{self, Write};
+use std::thread;
 
-use overlay_api::model::Role;
-use overlay_api::{IntentVersion, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeUpdate, ShutdownPrepared};
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use overlay_api::model::{Availability, Role, Tunnel};
+use overlay_api::{
+    IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
+    ShutdownPrepared,
+};
 
-use super::{confirm, for_each, service};
-use crate::args::{ListArgs, NodeRmArgs, NodeUpdateArgs, NodesArgs};
+use super::wait::{WaitArgs, wait_for_nodes};
+use super::{for_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{ListArgs, json, listing};
+use crate::parse::{self, words};
 
-pub(super) fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let nodes: Vec<NodeRow> = client.get(&["nodes"])?;
-    Ok(out.write_all(render::nodes(&nodes, list)?.as_bytes())?)
+#[derive(Debug, Subcommand)]
+pub(crate) enum NodeCommand {
+    /// List nodes
+    ///
+    /// The local node is marked with "*". A node is "Down" if its agent does not respond to the other nodes. It keeps its
+    /// endpoints while it still forwards packets.
+    #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
+    Ls(ListArgs),
+    /// Show the details of nodes, as a JSON array
+    #[command(after_help = INSPECT_EXAMPLES)]
+    Inspect(NodesArgs),
+    /// Change the availability and the labels of a node
+    ///
+    /// An active node accepts new endpoints. A paused node does not. A drained node does not either, and its backends
+    /// get no new flows. Existing flows continue for the grace period of their service, and then end. A worker can change
+    /// only its own availability.
+    #[command(after_help = UPDATE_EXAMPLES)]
+    Update(NodeUpdateArgs),
+    /// Drain this node because its host is about to shut down, and wait until that is safe
+    ///
+    /// The package runs this at each shutdown and reboot. It needs no manager. Other backends get the new clients, and the
+    /// health check for load balancers fails, until the agent starts again.
+    #[command(after_help = PREPARE_SHUTDOWN_EXAMPLES)]
+    PrepareShutdown,
+    /// Replace the key with which this node encrypts its packets
+    ///
+    /// Prints the new public key, in hexadecimal digits. The node's traffic pauses until the other nodes have it, and for up to
+    /// 15 seconds more.
+    #[command(after_help = ROTATE_KEY_EXAMPLES)]
+    RotateKey,
+    /// Promote workers to managers
+    ///
+    /// A cluster should have 1, 3 or 5 managers. It works as long as more than half of them are available.
+    #[command(after_help = PROMOTE_EXAMPLES)]
+    Promote(NodesArgs),
+    /// Demote managers to workers
+    #[command(after_help = DEMOTE_EXAMPLES)]
+    Demote(NodesArgs),
+    /// Remove nodes from the cluster
+    ///
+    /// The other nodes reject the certificate of a removed node, and the gossip key is replaced. For a node that is
+    /// alive, run "overlayctl cluster leave" on it instead.
+    #[command(after_help = RM_EXAMPLES)]
+    Rm(NodeRmArgs),
 }
 
-pub(super) fn inspect(client: &Client, args: &NodesArgs, out: &mut dyn Write) -> Result<(), Error> {
+pub(crate) fn run(
+    client: &Client,
+    command: &NodeCommand,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    match command {
+        NodeCommand::Ls(args) => ls(client, *args, out),
+        NodeCommand::Inspect(args) => inspect(client, args, out),
+        NodeCommand::Update(args) => update(client, args, out, progress),
+        NodeCommand::PrepareShutdown => prepare_shutdown(client, out, progress),
+        NodeCommand::RotateKey => rotate_key(client, out),
+        NodeCommand::Promote(args) => set_role(client, args, Role::Manager, out),
+        NodeCommand::Demote(args) => set_role(client, args, Role::Worker, out),
+        NodeCommand::Rm(args) => rm(client, args, out),
+    }
+}
+
+const LS_EXAMPLES: &str = "\
+Examples:
+  overlayctl node ls
+  overlayctl node ls --format json";
+
+fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let rows: Vec<NodeRow> = client.get(&["nodes"])?;
+    Ok(out.write_all(nodes(&rows, list)?.as_bytes())?)
+}
+
+/// `node ls`.
+pub(super) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
+    let titles = ["ID", "HOSTNAME", "ADDRESS", "STATUS", "AVAILABILITY", "MANAGER STATUS", "MTU", "VERSION"];
+    listing(
+        nodes,
+        list,
+        titles,
+        |node| node.id.to_string(),
+        |node, id| {
+            let mark = if node.this { " *" } else { "" };
+            let manager = match node.manager {
+                Some(ManagerState::Leader) => "Leader",
+                Some(ManagerState::Reachable) => "Reachable",
+                Some(ManagerState::Unreachable) => "Unreachable",
+                None => "",
+            };
+            [
+                format!("{id}{mark}"),
+                node.hostname.clone(),
+                node.addr.to_string(),
+                node_status(node),
+                if node.shuts_down { "Drain (shutdown)" } else { availability(node.availability) }.to_owned(),
+                manager.to_owned(),
+                node.mtu.map_or_else(|| "unknown".to_owned(), |mtu| mtu.to_string()),
+                node.version.clone(),
+            ]
+        },
+    )
+}
+
+fn node_status(node: &NodeRow) -> String {
+    match (node.status, node.answers, node.findings.first()) {
+        (NodeStatus::Ready, Some(false), _) => "Ready (no packets pass)".to_owned(),
+        (NodeStatus::Ready, _, Some(worst)) => {
+            let state = if worst.severity == Severity::Error { "Faulty" } else { "Ready" };
+            format!("{state} ({})", worst.kind.replace('_', " "))
+        }
+        (NodeStatus::Ready, _, None) => "Ready".to_owned(),
+        (NodeStatus::Restarting, ..) => "Restarting".to_owned(),
+        (NodeStatus::Down, Some(true), _) => "Down (still forwards)".to_owned(),
+        (NodeStatus::Down, ..) => "Down".to_owned(),
+    }
+}
+
+/// The words that Docker uses, too.
+const fn availability(availability: Availability) -> &'static str {
+    match availability {
+        Availability::Active => "Active",
+        Availability::Pause => "Pause",
+        Availability::Drain => "Drain",
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NodesArgs {
+    /// Node: a host name, an id, an id prefix, or "self"
+    #[arg(required = true, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    nodes: Vec<String>,
+}
+
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  overlayctl node inspect web-2 | jq -r '.[].labels'";
+
+fn inspect(client: &Client, args: &NodesArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (nodes, result) = for_each(&args.nodes, |node| client.get::<NodeDetail>(&["nodes", node]));
-    out.write_all(render::json(&nodes)?.as_bytes())?;
+    out.write_all(json(&nodes)?.as_bytes())?;
     result
 }
 
-pub(super) fn update(
+#[derive(Debug, Args)]
+pub(crate) struct NodeUpdateArgs {
+    /// Node: a host name, an id, an id prefix, or "self"
+    #[arg(value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: String,
+    #[command(flatten)]
+    change: NodeChangeArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct NodeChangeArgs {
+    /// New availability of the node
+    #[arg(long, ignore_case = true, value_parser = words::<Availability>(Availability::VALUES))]
+    availability: Option<Availability>,
+    /// Label to add or replace, for your own use; may be repeated
+    #[arg(long = "label-add", value_name = "KEY=VALUE", value_parser = parse::label)]
+    label_add: Vec<(String, String)>,
+    /// Key of a label to remove; may be repeated
+    #[arg(long = "label-rm", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    label_rm: Vec<String>,
+}
+
+const UPDATE_EXAMPLES: &str = "\
+Examples:
+  overlayctl node update web-2 --availability drain --wait
+  overlayctl node update self --availability active
+  overlayctl node update web-2 --label-add rack=b4";
+
+fn update(
     client: &Client,
     args: &NodeUpdateArgs,
     out: &mut dyn Write,
@@ -35,32 +206,44 @@ pub(super) fn update(
     };
     let changed: IntentVersion = client.post(&["nodes", &args.node], &request)?;
     if !request.labels_add.is_empty() || !request.labels_rm.is_empty() {
-        service::warn_of_ignored(client, progress)?;
+        warn_of_ignored(client, progress)?;
     }
-    confirm::wait(client, changed, args.wait, progress)?;
+    wait_for_nodes(client, changed, args.wait, progress)?;
     Ok(writeln!(out, "{}", args.node)?)
 }
 
-pub(super) fn prepare_shutdown(
-    client: &Client,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
+const PREPARE_SHUTDOWN_EXAMPLES: &str = "\
+Examples:
+  overlayctl node prepare-shutdown && poweroff";
+
+fn prepare_shutdown(client: &Client, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     let ShutdownPrepared { wait } = client.post(&["local", "prepare-shutdown"], &serde_json::Map::new())?;
     if wait.0 > 0 {
         writeln!(progress, "waiting {} s for open connections and load balancers", wait.0)?;
     }
-    std::thread::sleep(wait.duration());
+    thread::sleep(wait.duration());
     Ok(writeln!(out, "This host can shut down now.")?)
 }
 
+const ROTATE_KEY_EXAMPLES: &str = "\
+Examples:
+  overlayctl node rotate-key";
+
+fn rotate_key(client: &Client, out: &mut dyn Write) -> Result<(), Error> {
+    let tunnel: Tunnel = client.post(&["local", "rotate-key"], &serde_json::Map::new())?;
+    Ok(writeln!(out, "{}", tunnel.key)?)
+}
+
+const PROMOTE_EXAMPLES: &str = "\
+Examples:
+  overlayctl node promote web-2 web-3";
+
+const DEMOTE_EXAMPLES: &str = "\
+Examples:
+  overlayctl node demote web-3";
+
 /// Promotes or demotes nodes.
-pub(super) fn set_role(
-    client: &Client,
-    args: &NodesArgs,
-    role: Role,
-    out: &mut dyn Write,
-) -> Result<(), Error> {
+fn set_role(client: &Client, args: &NodesArgs, role: Role, out: &mut dyn Write) -> Result<(), Error> {
     let (_, result) = for_each(&args.nodes, |node| {
         let _: IntentVersion = client.post(&["nodes", node, "role"], &NodeRole { role })?;
         Ok(writeln!(out, "{node} is now a {role}")?)
@@ -68,7 +251,21 @@ pub(super) fn set_role(
     result
 }
 
-pub(super) fn rm(client: &Client, args: &NodeRmArgs, out: &mut dyn Write) -> Result<(), Error> {
+#[derive(Debug, Args)]
+pub(crate) struct NodeRmArgs {
+    /// Remove a node even if it is alive or a manager
+    #[arg(short, long)]
+    force: bool,
+    #[command(flatten)]
+    nodes: NodesArgs,
+}
+
+const RM_EXAMPLES: &str = "\
+Examples:
+  overlayctl node rm web-3
+  overlayctl node rm --force web-3";
+
+fn rm(client: &Client, args: &NodeRmArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = NodeRemove { force: args.force };
     let (_, result) = for_each(&args.nodes.nodes, |node| {
         let _: NodeRow = client.delete_with(&["nodes", node], &request)?;

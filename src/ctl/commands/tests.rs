@@ -10,15 +10,23 @@ use overlay_api::model::{
     Weight,
 };
 use overlay_api::{
-    ApiError, BackendHealth, BackendRow, BackendState, BackendStats, Counts, DataPortStatus, DockerStatus,
-    DropCount, EndpointLocal, EndpointRow, ErrorCode, EvictedFlows, FailedAction, FlowProtocol, FlowRow,
-    FlowScope, FlowState, GossipStatus, Majority, ManagerState, ManagerStatus, MeshStatus, NetworkDetail,
-    NetworkService, NodeRow, NodeStatus, RefusedEndpoints, RoleStatus, ServiceDetail, ServiceRow,
-    ServiceStats, SharedName, Stats, Status, UnderlayStatus, UnreachablePair,
+    ApiError, BackendHealth, BackendRow, BackendState, BackendStats, ClusterInitialized, ClusterJoined,
+    ClusterLeft, Counts, DataPortStatus, DockerStatus, DropCount, EndpointLocal, EndpointRow, ErrorCode,
+    EvictedFlows, FailedAction, FlowProtocol, FlowRow, FlowScope, FlowState, GossipStatus, JoinToken,
+    Majority, ManagerState, ManagerStatus, MeshStatus, NetworkDetail, NetworkService, NodeRow, NodeStatus,
+    RefusedEndpoints, RoleStatus, ServiceDetail, ServiceRow, ServiceStats, SharedName, Stats, Status,
+    UnderlayStatus, UnreachablePair,
 };
 
-use super::*;
-use crate::args::{ListArgs, ListFormat};
+use super::cluster::membership::{cluster_initialized, cluster_joined, cluster_left, join_instructions};
+use super::endpoint::endpoints;
+use super::flow::flow_list;
+use super::node::nodes;
+use super::service::stats::{counters, rates};
+use super::service::{backends, services};
+use super::status::text::status;
+use crate::error::Error;
+use crate::output::{ListArgs, ListFormat, json};
 
 const TABLE: ListArgs = ListArgs { format: ListFormat::Table, quiet: false, no_trunc: false };
 const JSON: ListArgs = ListArgs { format: ListFormat::Json, ..TABLE };
@@ -373,10 +381,10 @@ fn tables_of_nodes_networks_and_endpoints() {
     let networks =
         [network(0x4d, "mynet", &["10.1.0.0/24"]), network(0x7a, "b", &["10.2.0.0/24", "fd02::/64"])];
     insta::assert_snapshot!("node_ls", nodes(&node_rows(), TABLE).unwrap());
-    insta::assert_snapshot!("network_ls", super::networks(&networks, TABLE).unwrap());
+    insta::assert_snapshot!("network_ls", super::network::networks(&networks, TABLE).unwrap());
     insta::assert_snapshot!("endpoint_ls", endpoints(&endpoint_rows(), TABLE).unwrap());
     insta::assert_snapshot!("node_ls_no_trunc", nodes(&node_rows(), NO_TRUNC).unwrap());
-    insta::assert_snapshot!("network_ls_no_trunc", super::networks(&networks, NO_TRUNC).unwrap());
+    insta::assert_snapshot!("network_ls_no_trunc", super::network::networks(&networks, NO_TRUNC).unwrap());
     insta::assert_snapshot!("endpoint_ls_no_trunc", endpoints(&endpoint_rows(), NO_TRUNC).unwrap());
     insta::assert_snapshot!("endpoint_ls_empty", endpoints(&[], TABLE).unwrap());
 }
@@ -394,7 +402,7 @@ fn tables_of_services() {
 #[test]
 fn counters_and_rates_of_services() {
     let (before, now) = (stats_of(100, 3), stats_of(400, 9));
-    insta::assert_snapshot!("service_stats", stats(&now));
+    insta::assert_snapshot!("service_stats", counters(&now));
     insta::assert_snapshot!("service_stats_json", json(&now.services).unwrap());
     insta::assert_snapshot!("service_stats_watch", rates(&before, &now, Duration::from_millis(1500)));
     let without_drops = rates(&now, &now, Duration::from_secs(2));
@@ -406,8 +414,8 @@ fn counters_and_rates_of_services() {
 
 #[test]
 fn lists_of_flows() {
-    insta::assert_snapshot!("flow_ls", flows(&flow_rows(), ListFormat::Table).unwrap());
-    insta::assert_snapshot!("flow_ls_json", flows(&flow_rows()[1..2], ListFormat::Json).unwrap());
+    insta::assert_snapshot!("flow_ls", flow_list(&flow_rows(), ListFormat::Table).unwrap());
+    insta::assert_snapshot!("flow_ls_json", flow_list(&flow_rows()[1..2], ListFormat::Json).unwrap());
 }
 
 #[test]
@@ -432,7 +440,7 @@ fn quiet_lists_contain_only_ids() {
 fn json_of_lists() {
     let networks = [network(0x4d, "mynet", &["10.1.0.0/24"])];
     insta::assert_snapshot!("node_ls_json", nodes(&node_rows()[..1], JSON).unwrap());
-    insta::assert_snapshot!("network_ls_json", super::networks(&networks, JSON).unwrap());
+    insta::assert_snapshot!("network_ls_json", super::network::networks(&networks, JSON).unwrap());
     insta::assert_snapshot!("endpoint_ls_json", endpoints(&endpoint_rows(), JSON).unwrap());
     assert_eq!(nodes(&[], JSON).unwrap(), "[]\n");
 }
@@ -491,7 +499,7 @@ fn output_of_cluster_commands() {
     insta::assert_snapshot!("cluster_join", cluster_joined(&ClusterJoined { node, role: Role::Worker }));
     let token =
         JoinToken { role: Role::Manager, token: "TOKEN".into(), manager: "10.0.0.1:2377".parse().unwrap() };
-    insta::assert_snapshot!("cluster_join_token", join_token(&token));
+    insta::assert_snapshot!("cluster_join_token", join_instructions(&token));
     let left = |still_listed| cluster_left(&ClusterLeft { node, still_listed, only_locally: false });
     let both = left(None) + &left(Some("no manager can be reached: 10.0.0.1:2377: timed out".into()));
     insta::assert_snapshot!("cluster_leave", both);
@@ -521,5 +529,5 @@ fn errors() {
         Error::NotReady { waited: Duration::from_secs(30), missing: status_with_problems().waiting_for },
         Error::Output(io::ErrorKind::StorageFull.into()),
     ];
-    insta::assert_snapshot!("errors", errors.iter().map(error).collect::<Vec<_>>().join("\n"));
+    insta::assert_snapshot!("errors", errors.iter().map(Error::report).collect::<Vec<_>>().join("\n"));
 }

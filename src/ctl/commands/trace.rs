@@ -1,70 +1,72 @@
-//! `overlayctl trace` and `overlayctl monitor`
+//! `overlayctl trace`. Other nodes and containers have written parts of its text, so no control character gets through.
 
-use std::collections::BTreeSet;
-use std::io::{self, Write};
+use std::io::Write;
 
-use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, Trace, TraceQuery, TraceVerdict};
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use overlay_api::{Trace, TraceQuery, TraceStep, TraceVerdict};
 
-use crate::args::{MonitorArgs, MonitorFormat, StatusFormat, TraceArgs};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{self, StatusFormat, json, printable, table};
 
-pub(super) fn trace(client: &Client, args: &TraceArgs, out: &mut dyn Write) -> Result<(), Error> {
+#[derive(Debug, Args)]
+#[command(after_help = TRACE_EXAMPLES)]
+pub(crate) struct TraceArgs {
+    /// Sender: an endpoint (NAME, NETWORK/NAME, id or address), a node, or the address of a client outside
+    #[arg(value_name = "FROM", value_parser = NonEmptyStringValueParser::new())]
+    from: String,
+    /// Destination: a name, an address or a node, with ":PORT" for TCP or ":PORT/udp"; ":PORT" alone is a published port
+    /// of this node
+    #[arg(value_name = "TO[:PORT]", value_parser = NonEmptyStringValueParser::new())]
+    to: String,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+const TRACE_EXAMPLES: &str = "\
+The exit code is 0 if the packet arrives, and 1 if it does not or if that is unknown.
+
+Examples:
+  overlayctl trace web1 db:5432
+  overlayctl trace web1 dns:53/udp
+  overlayctl trace web1 10.0.0.7             without a port, it sends a ping
+  overlayctl trace 203.0.113.9 :8080         a client outside, and a published port";
+
+pub(crate) fn run(client: &Client, args: &TraceArgs, out: &mut dyn Write) -> Result<(), Error> {
     let trace: Trace =
         client.post(&["trace"], &TraceQuery { from: args.from.clone(), to: args.to.clone() })?;
     let text = match args.format {
-        StatusFormat::Text => render::trace(&trace),
-        StatusFormat::Json => render::json(&trace)?,
+        StatusFormat::Text => report(&trace),
+        StatusFormat::Json => json(&trace)?,
     };
     out.write_all(text.as_bytes())?;
     // The output has the reason.
     if trace.verdict == TraceVerdict::Ok { Ok(()) } else { Err(Error::Several(Vec::new())) }
 }
 
-pub(super) fn monitor(
-    client: &Client,
-    args: &MonitorArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    let query = EventQuery {
-        kinds: args.kind.clone(),
-        endpoint: args.endpoint.clone(),
-        service: args.service.clone(),
-        network: args.network.clone(),
-        node: args.node.clone(),
-        since_seconds: args.since.map(|time| time.as_secs()),
-        follow: args.follow || args.since.is_none(),
+/// The verdict, then the steps, then what to do.
+fn report(Trace { verdict, summary, hint, steps }: &Trace) -> String {
+    let row = |TraceStep { stage, verdict, hostname, message, micros }: &TraceStep| {
+        let time = micros.map(|micros| format!("{}.{:03} ms", micros / 1000, micros % 1000));
+        [
+            stage.to_string(),
+            word(*verdict).to_owned(),
+            printable(hostname),
+            time.unwrap_or_default(),
+            printable(message),
+        ]
     };
-    if !query.follow && !args.kind.is_empty() && !args.kind.contains(&EventKind::Change) {
-        let error =
-            ApiError::new(ErrorCode::Invalid, "the agent keeps only changes, and no past packets or queries");
-        return Err(error
-            .hint("leave out --since to see them as they happen; `overlayctl status` counts past drops")
-            .into());
+    let steps = table(["STEP", "RESULT", "NODE", "TIME", "WHAT HAPPENS"], steps.iter().map(row));
+    let hint = hint.as_deref().map(|text| format!("\n{}", output::hint(text))).unwrap_or_default();
+    format!("{}: {}\n\n{steps}{hint}", word(*verdict), printable(summary))
+}
+
+const fn word(verdict: TraceVerdict) -> &'static str {
+    match verdict {
+        TraceVerdict::Ok => "ok",
+        TraceVerdict::Failed => "FAILED",
+        TraceVerdict::Unknown => "unknown",
     }
-    let mut explained = BTreeSet::new();
-    client.post_lines(&["events"], &query, |event: Event| {
-        if event.kind == EventKind::Notice {
-            return Ok(progress.write_all(render::event(&event).as_bytes())?);
-        }
-        match args.format {
-            MonitorFormat::Json => {
-                writeln!(out, "{}", serde_json::to_string(&event).map_err(io::Error::from)?)?;
-            }
-            MonitorFormat::Text => out.write_all(render::event(&event).as_bytes())?,
-        }
-        if args.format == MonitorFormat::Text
-            && let Some(meaning) = event.meaning.filter(|_| explained.insert(event.reason))
-        {
-            progress.write_all(render::hint(&meaning).as_bytes())?;
-        }
-        Ok(out.flush()?)
-    })?;
-    if query.follow {
-        let error = ApiError::new(ErrorCode::Unavailable, "overlayd has stopped");
-        return Err(error.hint("run the command again when it is back").into());
-    }
-    Ok(())
 }

@@ -4,22 +4,35 @@ use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use overlay_api::model::Seconds;
 use overlay_api::{ConfirmRequest, ConfirmResponse, IntentVersion};
 
-use crate::args::WaitArgs;
 use crate::client::Client;
 use crate::error::Error;
+use crate::parse;
 
 /// How long the agent may wait for confirmations before it responds. Between two requests, the progress is printed.
 const REQUEST_WAIT: Seconds = Seconds(1);
+
 /// The minimum time between two requests, in case the agent responds at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The options for waiting until all nodes have applied a change.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct WaitArgs {
+    /// Wait until every node that is alive has applied the change
+    #[arg(long)]
+    wait: bool,
+    /// Maximum time to wait; after that, the command names the missing nodes and exits with 1
+    #[arg(long, value_name = "TIME", default_value = "30", value_parser = parse::seconds, requires = "wait")]
+    timeout: Duration,
+}
 
 /// With `--wait`, waits until every node that is alive has applied the change. If a node goes down during the wait
 /// without having confirmed the change, it still counts as missing, because its data path continues to run without the
 /// change.
-pub(super) fn wait(
+pub(super) fn wait_for_nodes(
     client: &Client,
     change: IntentVersion,
     args: WaitArgs,

@@ -12,6 +12,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use overlay_api::model::{MacAddr, Network};
+use overlay_api::text::Hinted;
 use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
 use overlay_core::config::Config;
 use serde::Deserialize;
@@ -82,10 +83,11 @@ pub(super) fn run() -> ExitCode {
     let (answer, code) = match execute(&arguments) {
         Ok(answer) => (answer, ExitCode::SUCCESS),
         Err(error) => {
-            let hint = hint(&error, "create the network with `-o socket=PATH`")
-                .map(|hint| format!("; hint: {hint}"))
-                .unwrap_or_default();
-            (Some(json!({ "error": format!("{error}{hint}") })), ExitCode::FAILURE)
+            let text = match hint(&error, "create the network with `-o socket=PATH`") {
+                Some(hint) => Hinted::new(error.to_string(), hint).to_string(),
+                None => error.to_string(),
+            };
+            (Some(json!({ "error": text })), ExitCode::FAILURE)
         }
     };
     if let Some(answer) = answer {

@@ -7,29 +7,57 @@ mod receive;
 use std::fs::OpenOptions;
 use std::io::{self, IsTerminal as _, Write};
 use std::net::Shutdown;
+use std::num::NonZeroU64;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, value_parser};
 use overlay_api::Capture;
+use overlay_api::text::Hinted;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use self::queue::Queue;
 use self::receive::End;
-use crate::args::CaptureArgs;
 use crate::client::Client;
 use crate::error::Error;
 
 /// For this time after a signal, the packets that are on their way still get into the file.
 const DRAIN_TIME: Duration = Duration::from_millis(250);
+
 /// After this further time, the program ends although the reader of its pipe has not taken them.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn capture(
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct CaptureArgs {
+    /// Endpoint on this node: a name, NETWORK/NAME, an id, or an id prefix
+    #[arg(value_name = "ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
+    endpoint: String,
+    /// File or named pipe to write to, or "-" for the standard output
+    #[arg(short, long, value_name = "FILE")]
+    write: PathBuf,
+    /// Stop after this number of packets
+    #[arg(short, long, value_name = "NUMBER")]
+    count: Option<NonZeroU64>,
+    /// Capture only the first bytes of each packet [default: the whole packet]
+    #[arg(short, long, value_name = "BYTES", value_parser = value_parser!(u32).range(..=i64::from(Capture::MAX_SNAPSHOT_LENGTH)))]
+    snapshot_length: Option<u32>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  overlayctl capture web1 -w web1.pcap
+  overlayctl capture web1 -w - | tcpdump -nr - port 5432
+  ssh node2 overlayctl capture mynet/web1 -w - | wireshark -k -i -";
+
+pub(crate) fn run(
     client: &Client,
     args: &CaptureArgs,
     out: &mut dyn Write,
@@ -81,7 +109,10 @@ fn end_at_signal(stream: UnixStream, queue: Arc<Queue>) -> io::Result<Arc<Atomic
         stream.shutdown(Shutdown::Read).ok();
         thread::sleep(EXIT_TIMEOUT);
         eprintln!("{}", queue.summary());
-        eprintln!("error: the last packets are lost, because nobody reads them\nhint: write to a file");
+        eprintln!(
+            "error: {:#}",
+            Hinted::new("the last packets are lost, because nobody reads them", "write to a file")
+        );
         std::process::exit(1);
     })?;
     Ok(interrupted)

@@ -1,26 +1,55 @@
-//! `overlayctl cluster encryption`, `overlayctl node rotate-key`, and what other commands say about encryption.
+//! `overlayctl cluster encryption`, and what other commands say about encryption.
 
 use std::io::Write;
 use std::net::IpAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use overlay_api::model::Tunnel;
-use overlay_api::{ApiError, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode};
+use clap::{Args, ValueEnum};
+use overlay_api::model::TunnelStage;
+use overlay_api::text::Hinted;
+use overlay_api::{
+    ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode, Status,
+    TunnelStatus,
+};
 use overlay_core::cluster::intent::EncryptionError;
 
-use crate::args::{EncryptionArgs, Switch};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
 
 const PATH: [&str; 2] = ["cluster", "encryption"];
 
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 /// A step that ends within this time has waited for nobody. A handshake that came before the peer was ready is repeated after five
 /// seconds.
 const USUAL_STEP: Duration = Duration::from_secs(8);
+
+/// The most nodes that a text names.
+const MAX_NODES: usize = 10;
+
+#[derive(Debug, Args)]
+pub(crate) struct EncryptionArgs {
+    /// New state [default: show the current one]
+    #[arg(value_name = "STATE", ignore_case = true)]
+    state: Option<Switch>,
+    /// Do not wait for the end of the change
+    #[arg(short, long, requires = "state")]
+    detach: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Switch {
+    On,
+    Off,
+}
+
+pub(super) const ENCRYPTION_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster encryption
+  overlayctl cluster encryption on
+  overlayctl cluster encryption off --detach";
 
 pub(super) fn change(
     client: &Client,
@@ -29,7 +58,7 @@ pub(super) fn change(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let Some(on) = args.state.map(|state| state == Switch::On) else {
-        return Ok(out.write_all(render::encryption(&client.get(&PATH)?).as_bytes())?);
+        return Ok(out.write_all(encryption(&client.get(&PATH)?).as_bytes())?);
     };
     let (changing, goal) = match on {
         true => (EncryptionState::TurningOn, EncryptionState::On),
@@ -45,11 +74,11 @@ pub(super) fn change(
     let (mut step, mut began, mut awaited) = (None, Instant::now(), Vec::new());
     while now.state == changing && !args.detach {
         if step.replace(now.stage) != Some(now.stage) {
-            writeln!(progress, "{}", render::encryption_step(&now))?;
+            writeln!(progress, "{}", encryption_step(&now))?;
             (began, awaited) = (Instant::now(), Vec::new());
         }
         if began.elapsed() > USUAL_STEP && now.waiting_for != awaited {
-            progress.write_all(render::awaited_nodes(&now.waiting_for).as_bytes())?;
+            progress.write_all(awaited_nodes(&now.waiting_for).as_bytes())?;
             awaited = now.waiting_for;
         }
         thread::sleep(POLL_INTERVAL);
@@ -59,16 +88,78 @@ pub(super) fn change(
         let error = ApiError::new(ErrorCode::Conflict, "another command has called the change off");
         return Err(error.hint("`overlayctl cluster encryption` shows the state").into());
     }
-    Ok(out.write_all(render::encryption(&now).as_bytes())?)
+    Ok(out.write_all(encryption(&now).as_bytes())?)
 }
 
-pub(super) fn rotate_key(client: &Client, out: &mut dyn Write) -> Result<(), Error> {
-    let tunnel: Tunnel = client.post(&["local", "rotate-key"], &serde_json::Map::new())?;
-    Ok(writeln!(out, "{}", tunnel.key)?)
+/// `cluster encryption`.
+fn encryption(progress: &EncryptionProgress) -> String {
+    match progress.state {
+        EncryptionState::Off => "Packets between the nodes travel in clear.\n".to_owned(),
+        EncryptionState::On => "Packets between the nodes are encrypted.\n".to_owned(),
+        EncryptionState::TurningOn | EncryptionState::TurningOff => format!(
+            "Encryption is being turned {}: {}\n{}",
+            if progress.state == EncryptionState::TurningOn { "on" } else { "off" },
+            encryption_step(progress),
+            awaited_nodes(&progress.waiting_for)
+        ),
+    }
+}
+
+/// What the nodes do in the current step of a change.
+fn encryption_step(progress: &EncryptionProgress) -> &'static str {
+    match (progress.state == EncryptionState::TurningOn, progress.stage) {
+        (true, TunnelStage::Off) => "step 1 of 4: the nodes make their keys",
+        (true, TunnelStage::Receiving) => "step 2 of 4: the nodes connect their tunnels",
+        (true, TunnelStage::Sending) => "step 3 of 4: the nodes send through the tunnel",
+        (true, TunnelStage::Exclusive) => "step 4 of 4: the nodes refuse packets in clear",
+        (false, TunnelStage::Exclusive) => "step 1 of 4: the nodes learn of the change",
+        (false, TunnelStage::Sending) => "step 2 of 4: the nodes accept packets in clear",
+        (false, TunnelStage::Receiving) => "step 3 of 4: the nodes send in clear",
+        (false, TunnelStage::Off) => "step 4 of 4: the nodes remove their tunnels",
+    }
+}
+
+/// A line for each node that a change waits for.
+fn awaited_nodes(nodes: &[AwaitedNode]) -> String {
+    let lines =
+        nodes.iter().take(MAX_NODES).map(|node| format!("waiting for {}: {}\n", node.hostname, node.cause));
+    let more =
+        (nodes.len() > MAX_NODES).then(|| format!("waiting for {} more nodes\n", nodes.len() - MAX_NODES));
+    lines.chain(more).collect()
+}
+
+/// The line of `status`. It has the word "encrypted" only if that holds for all nodes.
+pub(in crate::commands) fn traffic(status: &Status) -> String {
+    let state = match status.encryption {
+        EncryptionState::Off => return "in clear".to_owned(),
+        EncryptionState::On => "encrypted",
+        EncryptionState::TurningOn => "partly in clear, until `overlayctl cluster encryption on` has ended",
+        EncryptionState::TurningOff => "partly in clear, until `overlayctl cluster encryption off` has ended",
+    };
+    format!("{state}{}", status.tunnel.as_ref().map(tunnel).unwrap_or_default())
+}
+
+fn tunnel(tunnel: &TunnelStatus) -> String {
+    let kind = if tunnel.in_user_space { "WireGuard in user space" } else { "WireGuard" };
+    let mut text = format!(" ({kind}, {}", tunnel.device);
+    if let Some(announced) = &tunnel.announced {
+        text.push_str(&format!(", UDP {}", announced.port));
+        match announced.nat.as_ref().map(|nat| nat.public) {
+            Some(Some(public)) => text.push_str(&format!(", behind NAT at {}", public.ip())),
+            Some(None) => text.push_str(", behind NAT"),
+            None => {}
+        }
+    }
+    text.push(')');
+    match tunnel.without_session.as_slice() {
+        [] => text,
+        many if many.len() > MAX_NODES => format!("{text}; no handshake with {} nodes", many.len()),
+        few => format!("{text}; no handshake with {}", few.join(", ")),
+    }
 }
 
 /// Fails unless all nodes encrypt.
-pub(super) fn check_is_on(client: &Client) -> Result<(), Error> {
+pub(in crate::commands) fn check_is_on(client: &Client) -> Result<(), Error> {
     if client.get::<EncryptionProgress>(&PATH)?.state == EncryptionState::On {
         return Ok(());
     }
@@ -79,12 +170,10 @@ pub(super) fn check_is_on(client: &Client) -> Result<(), Error> {
 /// Warns of a new cluster that would send in clear across the internet.
 pub(super) fn warn_if_public(addr: IpAddr, progress: &mut dyn Write) -> Result<(), Error> {
     if is_public(addr) {
-        writeln!(
-            progress,
-            "warning: {addr} is a public address, and whoever is between the nodes can read the containers' packets\n\
-             hint: {}",
-            EncryptionError::NotEncrypted.hint()
-        )?;
+        let cause = format!(
+            "{addr} is a public address, and whoever is between the nodes can read the containers' packets"
+        );
+        writeln!(progress, "warning: {:#}", Hinted::new(cause, EncryptionError::NotEncrypted.hint()))?;
     }
     Ok(())
 }
@@ -96,11 +185,11 @@ pub(super) fn warn_if_behind_nat(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     if is_public(manager) && !is_public(own) {
-        writeln!(
-            progress,
-            "warning: this node has the private address {own}, and if it is behind NAT, the other nodes cannot reach it\n\
-             hint: then run `overlayctl cluster leave`, `overlayctl cluster encryption on` on a manager, and join again"
-        )?;
+        let cause = format!(
+            "this node has the private address {own}, and if it is behind NAT, the other nodes cannot reach it"
+        );
+        let hint = "then run `overlayctl cluster leave`, `overlayctl cluster encryption on` on a manager, and join again";
+        writeln!(progress, "warning: {:#}", Hinted::new(cause, hint))?;
     }
     Ok(())
 }

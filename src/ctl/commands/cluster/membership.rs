@@ -1,31 +1,66 @@
-//! `overlayctl cluster …`
+//! `overlayctl cluster init`, `join`, `join-token`, `leave` and `set-address`
 
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
-use std::thread;
-use std::time::Duration;
+use std::io::Write;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 
-use overlay_api::model::{PortRange, Role};
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use overlay_api::model::{HostAddress, ManagerAddress, Role, Seconds};
 use overlay_api::{
-    Backup, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave,
-    ClusterLeft, ClusterRestore, ClusterSetAddress, ClusterSettings, ClusterUpdate, EncryptionState,
-    JoinToken, JoinTokenQuery, Rotation, Status,
+    AddressQuery, ApiError, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
+    ClusterLeave, ClusterLeft, ClusterSetAddress, EncryptionState, ErrorCode, JoinToken, JoinTokenQuery,
+    RecoveryReport, Status,
 };
 
-use super::existing::{Outcome, create_or_find};
-use super::{encryption, enter};
-use crate::args::{
-    BackupArgs, ClusterUpdateArgs, InitArgs, JoinArgs, JoinTokenArgs, LeaveArgs, RestoreArgs, RotateArgs,
-    SetAddressArgs,
-};
+use super::encryption;
 use crate::client::Client;
+use crate::commands::existing::{Outcome, create_or_find};
 use crate::error::Error;
-use crate::render;
+use crate::files;
+use crate::output::list;
+use crate::parse::words;
 
-/// The time between two requests for the progress of a rotation.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A token has about 100 bytes.
+const MAX_TOKEN_FILE: usize = 4096;
+
+#[derive(Debug, Args)]
+pub(crate) struct InitArgs {
+    /// Address of this node for the other nodes [default: source address of the default route]
+    #[arg(long, value_name = "IP|INTERFACE")]
+    advertise_addr: Option<HostAddress>,
+    /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
+    #[arg(long, value_name = "IP|INTERFACE")]
+    listen_addr: Option<HostAddress>,
+    /// Lifetime of the nodes' certificates, at least 1m; renewal is automatic [default: 2160h]
+    #[arg(long, alias = "cert-expiry", value_name = "TIME")]
+    cert_lifetime: Option<Seconds>,
+    /// Encrypt all packets between the nodes, with WireGuard
+    #[arg(long)]
+    encrypt: bool,
+    /// Make this manager the only manager of its existing cluster. Use this only if the majority of the managers is
+    /// permanently lost. Managers that come back become workers
+    #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime", "encrypt"])]
+    force_new_cluster: bool,
+    /// Succeed if this node is a manager already, with the addresses and the lifetime that you give
+    #[arg(long, conflicts_with = "force_new_cluster")]
+    if_not_exists: bool,
+    /// Print only the join token
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub(super) const INIT_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster init
+  overlayctl cluster init --encrypt
+  overlayctl cluster init --advertise-addr 10.0.0.1
+  overlayctl cluster init --advertise-addr eth0 --if-not-exists
+  overlayctl cluster init --advertise-addr 203.0.113.1 --listen-addr 10.0.0.1
+  TOKEN=$(overlayctl cluster init -q)
+
+  If the majority of the managers is permanently lost, on a remaining manager:
+  overlayctl cluster init --force-new-cluster";
 
 pub(super) fn init(
     client: &Client,
@@ -33,8 +68,7 @@ pub(super) fn init(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (advertise_addr, listen_addr) =
-        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
+    let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterInit {
         advertise_addr,
         listen_addr,
@@ -43,7 +77,7 @@ pub(super) fn init(
         encrypt: args.encrypt,
     };
     let post = |path| client.post::<ClusterInitialized>(&["cluster", path], &request);
-    let find = || enter::is_member(client)?.then(|| post("check-init")).transpose();
+    let find = || is_member(client)?.then(|| post("check-init")).transpose();
     let outcome = create_or_find(args.if_not_exists, || post("init"), find)?;
     let is_new = matches!(outcome, Outcome::Created(_));
     let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
@@ -52,8 +86,8 @@ pub(super) fn init(
     }
     let text = match (args.quiet, is_new) {
         (true, _) => format!("{}\n", cluster.join_token),
-        (false, true) => render::cluster_initialized(&cluster),
-        (false, false) => render::join_token(&JoinToken {
+        (false, true) => cluster_initialized(&cluster),
+        (false, false) => join_instructions(&JoinToken {
             role: Role::Worker,
             token: cluster.join_token,
             manager: cluster.manager,
@@ -62,18 +96,67 @@ pub(super) fn init(
     Ok(out.write_all(text.as_bytes())?)
 }
 
+pub(in crate::commands) fn cluster_initialized(cluster: &ClusterInitialized) -> String {
+    let ClusterInitialized { node, join_token, manager, recovery } = cluster;
+    let recovery = recovery.as_ref().map(self::recovery).unwrap_or_default();
+    format!(
+        "Cluster initialized: this node ({node}) is its manager.\n\n{recovery}\
+         To add a worker, run this command on the new node:\n\n    {}\n\n\
+         To add a manager, run \"overlayctl cluster join-token manager\" and follow the instructions.\n",
+        join_command(join_token, *manager)
+    )
+}
+
+fn recovery(RecoveryReport { recovered, removed, unrecovered }: &RecoveryReport) -> String {
+    let lists = [
+        ("Recovered from the nodes", recovered),
+        ("Left out, because it was removed since", removed),
+        ("Not recovered", unrecovered),
+    ];
+    let lists = lists.into_iter().filter(|(_, lines)| !lines.is_empty());
+    lists.map(|(title, lines)| list(title, lines) + "\n").collect()
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinArgs {
+    /// Join token that "overlayctl cluster join-token" printed, or "-" for the standard input
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), required_unless_present = "token_file")]
+    token: Option<String>,
+    /// File with the token, or "-" for the standard input; other users of this host can see a command line
+    #[arg(long, value_name = "FILE", conflicts_with = "token")]
+    token_file: Option<PathBuf>,
+    /// Succeed if this node is in the token's cluster already, with the addresses that you give
+    #[arg(long)]
+    if_not_exists: bool,
+    /// Address of a manager; the default port is 2377, and an IPv6 address must be in brackets
+    #[arg(value_name = "ADDR[:PORT]")]
+    manager: ManagerAddress,
+    /// Address of this node for the other nodes [default: source address towards the manager]
+    #[arg(long, value_name = "IP|INTERFACE")]
+    advertise_addr: Option<HostAddress>,
+    /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
+    #[arg(long, value_name = "IP|INTERFACE")]
+    listen_addr: Option<HostAddress>,
+}
+
+pub(super) const JOIN_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster join --token TOKEN 10.0.0.1
+  overlayctl cluster join --token TOKEN '[fd00::1]:2377'
+  overlayctl cluster join --token-file /etc/overlay/join-token --if-not-exists 10.0.0.1";
+
 pub(super) fn join(
     client: &Client,
     args: &JoinArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (token, manager) = (enter::token(args)?, args.manager.0);
+    let (token, manager) = (token(args)?, args.manager.0);
     let (advertise_addr, listen_addr) =
-        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
+        addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
     let request = ClusterJoin { token, manager, advertise_addr, listen_addr };
     let post = |path| client.post::<ClusterJoined>(&["cluster", path], &request);
-    let find = || enter::is_member(client)?.then(|| post("check-join")).transpose();
+    let find = || is_member(client)?.then(|| post("check-join")).transpose();
     match create_or_find(args.if_not_exists, || post("join"), find)? {
         Outcome::Created(cluster) => {
             // The node has joined, whatever becomes of this request.
@@ -83,7 +166,7 @@ pub(super) fn join(
             {
                 encryption::warn_if_behind_nat(own.vtep, manager.ip(), progress)?;
             }
-            Ok(out.write_all(render::cluster_joined(&cluster).as_bytes())?)
+            Ok(out.write_all(cluster_joined(&cluster).as_bytes())?)
         }
         Outcome::Found(cluster) => {
             let found = format!("this node is in the cluster already, as a {}", cluster.role);
@@ -92,78 +175,149 @@ pub(super) fn join(
     }
 }
 
+fn token(args: &JoinArgs) -> Result<String, Error> {
+    let file = match (&args.token, &args.token_file) {
+        (Some(token), _) if token != "-" => return Ok(token.clone()),
+        (_, file) => file.as_deref().unwrap_or(Path::new("-")),
+    };
+    let content = files::read(file, MAX_TOKEN_FILE)?;
+    match String::from_utf8_lossy(&content)
+        .trim_start_matches('\u{feff}')
+        .split_whitespace()
+        .collect::<Vec<_>>()[..]
+    {
+        [token] if content.len() <= MAX_TOKEN_FILE => Ok(token.to_owned()),
+        _ => Err(ApiError::new(
+            ErrorCode::Invalid,
+            format!("{}: expected a join token and nothing else", files::name(file)),
+        )
+        .hint("`overlayctl cluster join-token -q worker` prints one, on a manager")
+        .into()),
+    }
+}
+
+pub(in crate::commands) fn cluster_joined(cluster: &ClusterJoined) -> String {
+    format!("This node ({}) joined the cluster as a {}.\n", cluster.node, cluster.role)
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JoinTokenArgs {
+    /// Role of the nodes that join with the token
+    #[arg(value_name = "ROLE", ignore_case = true, value_parser = words::<Role>(Role::VALUES))]
+    role: Role,
+    /// Replace the token first; nodes can no longer join with the old one
+    #[arg(long)]
+    rotate: bool,
+    /// Print only the token
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+pub(super) const JOIN_TOKEN_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster join-token worker
+  overlayctl cluster join-token --rotate manager
+  ssh web-2 overlayctl cluster join --token $(overlayctl cluster join-token -q worker) 10.0.0.1";
+
 pub(super) fn join_token(client: &Client, args: &JoinTokenArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = JoinTokenQuery { role: args.role, rotate: args.rotate };
     let token: JoinToken = client.post(&["cluster", "join-token"], &request)?;
-    let text = if args.quiet { format!("{}\n", token.token) } else { render::join_token(&token) };
+    let text = if args.quiet { format!("{}\n", token.token) } else { join_instructions(&token) };
     Ok(out.write_all(text.as_bytes())?)
 }
 
+pub(in crate::commands) fn join_instructions(token: &JoinToken) -> String {
+    let JoinToken { role, token, manager } = token;
+    format!("To add a {role}, run this command on the new node:\n\n    {}\n", join_command(token, *manager))
+}
+
+fn join_command(token: &str, manager: SocketAddr) -> String {
+    // An IPv6 address has brackets, which zsh would expand as a pattern.
+    let quote = if manager.is_ipv6() { "'" } else { "" };
+    format!("overlayctl cluster join --token {token} {quote}{manager}{quote}")
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LeaveArgs {
+    /// Leave even if this node has endpoints, is a manager, or cannot reach a manager
+    #[arg(short, long)]
+    force: bool,
+}
+
+pub(super) const LEAVE_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster leave
+  overlayctl cluster leave --force";
+
 pub(super) fn leave(client: &Client, args: &LeaveArgs, out: &mut dyn Write) -> Result<(), Error> {
     let left: ClusterLeft = client.post(&["cluster", "leave"], &ClusterLeave { force: args.force })?;
-    Ok(out.write_all(render::cluster_left(&left).as_bytes())?)
+    Ok(out.write_all(cluster_left(&left).as_bytes())?)
 }
+
+pub(in crate::commands) fn cluster_left(left: &ClusterLeft) -> String {
+    if left.only_locally {
+        return format!(
+            "This host has deleted its state of node {}, and can join as a new node.\n\
+             The cluster still has that node, because this host may be a clone of it.\n",
+            left.node
+        );
+    }
+    let mut text = format!("This node ({}) left its cluster.\n", left.node);
+    if let Some(cause) = &left.still_listed {
+        text += &format!(
+            "The managers still list this node, because it could not notify them: {cause}\n\
+             Run \"overlayctl node rm {}\" on a manager.\n",
+            left.node
+        );
+    }
+    text
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SetAddressArgs {
+    /// New address of this node for the other nodes [default: source address towards a manager]
+    #[arg(long, value_name = "IP|INTERFACE")]
+    advertise_addr: Option<HostAddress>,
+    /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
+    #[arg(long, value_name = "IP|INTERFACE")]
+    listen_addr: Option<HostAddress>,
+    /// Address of a manager, if the managers have new addresses too
+    #[arg(long, value_name = "ADDR[:PORT]")]
+    manager: Option<ManagerAddress>,
+}
+
+pub(super) const SET_ADDRESS_EXAMPLES: &str = "\
+Examples:
+  overlayctl cluster set-address
+  overlayctl cluster set-address --advertise-addr 10.0.0.7
+  overlayctl cluster set-address --manager 10.1.0.1";
 
 pub(super) fn set_address(client: &Client, args: &SetAddressArgs, out: &mut dyn Write) -> Result<(), Error> {
     let manager = args.manager.as_ref().map(|manager| manager.0);
     let (advertise_addr, listen_addr) =
-        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], manager.map(|it| it.ip()))?;
+        addresses(client, [&args.advertise_addr, &args.listen_addr], manager.map(|it| it.ip()))?;
     let request = ClusterSetAddress { advertise_addr, listen_addr, manager };
     let ClusterAddressSet { node, addr } = client.post(&["cluster", "set-address"], &request)?;
     Ok(writeln!(out, "This node ({node}) has the address {addr}.")?)
 }
 
-pub(super) fn update(client: &Client, args: &ClusterUpdateArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let request = ClusterUpdate { worker_ports: args.worker_ports.clone().map(|ports| ports.0) };
-    let ClusterSettings { worker_ports } = client.post(&["cluster", "update"], &request)?;
-    Ok(writeln!(out, "Workers may publish these ports: {}", PortRange::describe(worker_ports.as_deref()))?)
-}
-
-/// Starts a rotation of the certificate authority (`ca`) or of the gossip key (`key`), and waits for its end.
-pub(super) fn rotate(
+/// The addresses to advertise and to listen on. The agent looks interfaces up, since it may be in another namespace.
+pub(super) fn addresses(
     client: &Client,
-    key: &str,
-    args: RotateArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    let mut rotation: Rotation = client.post(&["cluster", key], &serde_json::json!({}))?;
-    let mut reported = Vec::new();
-    while rotation.under_way && !args.detach {
-        if rotation.waiting_for != reported {
-            writeln!(progress, "waiting for {}", rotation.waiting_for.join(", "))?;
-            reported.clone_from(&rotation.waiting_for);
-        }
-        thread::sleep(POLL_INTERVAL);
-        rotation = client.get(&["cluster", key])?;
-    }
-    Ok(writeln!(out, "{}", rotation.newest)?)
+    [advertise, listen]: [&Option<HostAddress>; 2],
+    peer: Option<IpAddr>,
+) -> Result<(Option<IpAddr>, Option<IpAddr>), Error> {
+    let resolve = |address: &Option<HostAddress>, peer| {
+        let ask = |address: &HostAddress| {
+            client.post(&["local", "address"], &AddressQuery { address: address.clone(), peer })
+        };
+        address.as_ref().map(|address| address.as_ip().map_or_else(|| ask(address), Ok)).transpose()
+    };
+    let advertise = resolve(advertise, peer)?;
+    // Docker's default is 0.0.0.0:2377.
+    Ok((advertise, resolve(listen, advertise.or(peer))?.filter(|listen: &IpAddr| !listen.is_unspecified())))
 }
 
-pub(super) fn backup(client: &Client, args: &BackupArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let backup: Backup = client.get(&["cluster", "backup"])?;
-    let file = &args.file;
-    write_private(file, render::json(&backup)?.as_bytes())
-        .map_err(|source| Error::File { file: file.clone(), source })?;
-    Ok(writeln!(out, "{}", file.display())?)
-}
-
-/// Creates a file that only its owner can read. Fails if the file exists.
-fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
-    file.write_all(bytes)?;
-    file.sync_all()
-}
-
-pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let file = &args.file;
-    let text = std::fs::read(file).map_err(|source| Error::File { file: file.clone(), source })?;
-    // Editors on Windows add a byte order mark.
-    let backup: Backup = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
-        .map_err(|error| Error::InvalidBackup { file: file.clone(), cause: error.to_string() })?;
-    let (advertise_addr, listen_addr) =
-        enter::addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
-    let request = ClusterRestore { backup, advertise_addr, listen_addr };
-    let cluster: ClusterInitialized = client.post(&["cluster", "restore"], &request)?;
-    Ok(out.write_all(render::cluster_initialized(&cluster).as_bytes())?)
+fn is_member(client: &Client) -> Result<bool, Error> {
+    Ok(client.get::<Status>(&["status"])?.node.is_some())
 }

@@ -3,29 +3,31 @@
 use overlay_api::model::Seconds;
 use overlay_api::{Diagnosis, Finding, Severity};
 
+use crate::output;
+
 /// `doctor`: first the verdict, then each finding with its evidence and its cure.
 pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> String {
     let Diagnosis { findings, unexamined, repaired, .. } = diagnosis;
     let mut parts = vec![verdict(diagnosis)];
     if !repaired.is_empty() {
-        parts.push(super::list("Repaired", repaired));
+        parts.push(output::list("Repaired", repaired));
     }
     parts.extend(findings.iter().map(details));
     if !unexamined.is_empty() {
         let lines: Vec<_> =
             unexamined.iter().map(|node| format!("{}: {}", node.hostname, node.cause)).collect();
-        parts.push(super::list("Unknown, because they could not be examined", &lines));
+        parts.push(output::list("Unknown, because they could not be examined", &lines));
     }
     parts.join("\n")
 }
 
 /// One line for each finding, below a title. It is empty without findings.
-pub(super) fn summaries(findings: &[Finding]) -> String {
+pub(crate) fn summaries(findings: &[Finding]) -> String {
     if findings.is_empty() {
         return String::new();
     }
     let lines: Vec<_> = findings.iter().map(headline).collect();
-    format!("\n{}", super::list("Findings in the cluster; `overlayctl doctor` explains them", &lines))
+    format!("\n{}", output::list("Findings in the cluster; `overlayctl doctor` explains them", &lines))
 }
 
 fn verdict(Diagnosis { findings, examined, unexamined, .. }: &Diagnosis) -> String {

@@ -1,26 +1,55 @@
 //! `overlayctl doctor`
 
+pub(super) mod findings;
+
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use clap::Args;
 use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode};
 use overlay_core::diagnosis::redact;
 
-use super::subprocess;
-use crate::args::{DoctorArgs, StatusFormat};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{StatusFormat, json};
+use crate::subprocess;
 
-pub(super) fn doctor(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<(), Error> {
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct DoctorArgs {
+    /// First put back what the kernel lacks, also interfaces, addresses and routes in containers: on all nodes if this one
+    /// is a manager, otherwise on this one
+    #[arg(long)]
+    repair: bool,
+    /// The agent's configuration file. While the agent is stopped or frozen, it leads to the credentials with which the
+    /// other nodes are asked [default: /etc/overlay/overlayd.toml, if it exists]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+const EXAMPLES: &str = "\
+Exit codes:
+  0   all nodes were examined, and nothing was found
+  1   the command itself has failed
+  3   there are warnings, or some nodes could not be examined
+  4   there are errors
+
+Examples:
+  overlayctl doctor
+  overlayctl doctor -o json | jq -r '.findings[].summary'";
+
+pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<(), Error> {
     let diagnosis = match client.watchful().post(&["doctor"], &DoctorRequest { repair: args.repair }) {
         Ok(diagnosis) => diagnosis,
         Err(error) => without_agent(client, args, error)?,
     };
     let text = match args.format {
-        StatusFormat::Text => render::diagnosis(&diagnosis),
-        StatusFormat::Json => render::json(&diagnosis)?,
+        StatusFormat::Text => findings::diagnosis(&diagnosis),
+        StatusFormat::Json => json(&diagnosis)?,
     };
     out.write_all(text.as_bytes())?;
     out.flush()?;

@@ -1,17 +1,29 @@
 //! `overlayctl service …`
 
-use std::num::NonZeroU32;
-use std::time::Duration;
+mod options;
+pub(super) mod stats;
 
-use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueParser};
+use std::io::{self, Write};
+use std::net::IpAddr;
+
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay_api::Unpublish;
-use overlay_api::model::{
-    Affinity, AllowFrom, Constraint, EndpointMode, HealthCheck, Name, Preference, Publish, ReturnPath,
-    Seconds, ServiceOptionsChange, SourceIp, Unavailable,
+use overlay_api::former::ServiceBody;
+use overlay_api::model::{Constraint, Name, Publish, PublishMode, Seconds, Service, ServiceOptions};
+use overlay_api::{
+    BackendRow, BackendState, BackendUpdate, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail,
+    ServiceRow, ServiceUpdate, Unpublish,
 };
+use overlay_core::services::manifest;
 
-use super::{ListArgs, ListFormat, NewArgs, parse};
+use self::options::OptionArgs;
+use super::existing::{create_or_find, objects};
+use super::wait::{WaitArgs, wait_for_nodes};
+use super::{for_each, warn_of_ignored};
+use crate::client::Client;
+use crate::error::Error;
+use crate::output::{ListArgs, NewArgs, NewFormat, json, listing, warn};
+use crate::parse;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
@@ -33,8 +45,8 @@ pub(crate) enum ServiceCommand {
     ///
     /// The numbers cover what clients sent. The node that selects the backend counts: the node that an outside client
     /// connects to, or the client endpoint's own node. It starts to count when it learns about the backend.
-    #[command(after_help = STATS_EXAMPLES)]
-    Stats(StatsArgs),
+    #[command(after_help = stats::STATS_EXAMPLES)]
+    Stats(stats::StatsArgs),
     /// Show the details of services, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(ServicesArgs),
@@ -57,6 +69,24 @@ pub(crate) enum ServiceCommand {
     Drain(DrainArgs),
 }
 
+pub(crate) fn run(
+    client: &Client,
+    command: &ServiceCommand,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    match command {
+        ServiceCommand::Create(args) => create(client, args, out, progress),
+        ServiceCommand::Ls(args) => ls(client, *args, out),
+        ServiceCommand::Ps(args) => ps(client, args, out),
+        ServiceCommand::Stats(args) => stats::run(client, args, out, progress),
+        ServiceCommand::Inspect(args) => inspect(client, args, out),
+        ServiceCommand::Update(args) => update(client, args, out, progress),
+        ServiceCommand::Rm(args) => rm(client, args, out),
+        ServiceCommand::Drain(args) => drain(client, args, out, progress),
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct ServiceCreateArgs {
     /// Name of the service: letters, digits, "_", "." and "-"
@@ -67,107 +97,31 @@ pub(crate) struct ServiceCreateArgs {
     named: Option<Name>,
     /// Network that the service is in, by name or id; may be repeated
     #[arg(long = "network", value_name = "NETWORK", required = true, value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) networks: Vec<String>,
+    networks: Vec<String>,
     /// Port to publish, as PUBLISHED:TARGET[/PROTOCOL] or as
     /// published=PORT,target=PORT,protocol=tcp|udp,mode=ingress|host; a port can also be a range such as 8000-8010; may
     /// be repeated
     #[arg(short, long, value_name = "PORTS")]
-    pub(crate) publish: Vec<Publish>,
+    publish: Vec<Publish>,
     #[command(flatten)]
-    pub(crate) options: OptionArgs,
+    options: OptionArgs,
     /// Condition that the node of a backend must meet: node.labels.KEY, node.role, node.id or node.hostname, then == or !=, and a
     /// value; may be repeated, and all must hold
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
-    pub(crate) constraints: Vec<Constraint>,
+    constraints: Vec<Constraint>,
     /// Label for your own use; may be repeated
     #[arg(short, long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
-    pub(crate) labels: Vec<(String, String)>,
+    labels: Vec<(String, String)>,
     /// Succeed if the service exists already, with these settings
     #[arg(long)]
-    pub(crate) if_not_exists: bool,
+    if_not_exists: bool,
     #[command(flatten)]
-    pub(crate) shown: NewArgs,
+    shown: NewArgs,
 }
 
 impl ServiceCreateArgs {
-    pub(crate) fn name(&self) -> Name {
+    fn name(&self) -> Name {
         self.name.clone().or_else(|| self.named.clone()).expect("clap demands one of the two")
-    }
-}
-
-/// The options of a service, for both "create" and "update".
-#[derive(Debug, Args)]
-pub(crate) struct OptionArgs {
-    /// How clients in the service's networks reach it: by a virtual address (vip, the default), or by the addresses of
-    /// the backends (dnsrr)
-    #[arg(long, value_name = "MODE", ignore_case = true, value_parser = words::<EndpointMode>(EndpointMode::VALUES))]
-    endpoint_mode: Option<EndpointMode>,
-    /// Source address that backends see on published ports: the client's (preserve, the default), or the ingress node's
-    /// (snat)
-    #[arg(long, value_name = "MODE", ignore_case = true, value_parser = words::<SourceIp>(SourceIp::VALUES))]
-    source_ip: Option<SourceIp>,
-    /// Way of replies to clients outside that asked another node than the backend's: "direct" from the backend's node,
-    /// "ingress" through the node that the client asked, or "auto", which finds out whether the direct way works [default:
-    /// auto]
-    #[arg(long = "return", value_name = "WAY", ignore_case = true, value_parser = words::<ReturnPath>(ReturnPath::VALUES))]
-    return_path: Option<ReturnPath>,
-    /// Clients that may use the published ports: addresses and subnets, separated by commas, or "any" (the default). A node
-    /// counts with its own address, for its processes and containers
-    #[arg(long, value_name = "SUBNETS")]
-    allow_from: Option<AllowFrom>,
-    /// Session affinity: none (the default), or client-ip[:TIME], which sends a client to the same backend for this
-    /// time after its latest connection; without TIME, for 3 hours
-    #[arg(long, value_name = "AFFINITY")]
-    affinity: Option<Affinity>,
-    /// Backends that a node gives its clients to while some of them are healthy: its own (local), those with the shortest round
-    /// trip (nearest), or all (none, the default)
-    #[arg(long, value_name = "BACKENDS", ignore_case = true, value_parser = words::<Preference>(Preference::VALUES))]
-    prefer: Option<Preference>,
-    /// How long existing flows of a drained backend continue, by default 10s; then connections are reset
-    #[arg(long, value_name = "TIME")]
-    stop_grace_period: Option<Seconds>,
-    /// What happens to clients while no backend is healthy: the connection is refused (reject, the default), the packets
-    /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
-    #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
-    unavailable: Option<Unavailable>,
-    /// What a backend must do to get clients: accept connections on all published TCP ports (ports, the default) or on one
-    /// (tcp://:PORT), answer an HTTP request with a status below 400 (http://:PORT/PATH), answer DNS queries (dns), or
-    /// nothing (none)
-    #[arg(long, value_name = "CHECK")]
-    health: Option<HealthCheck>,
-    /// Time between two checks of a backend, by default 1s
-    #[arg(long, value_name = "TIME")]
-    health_interval: Option<Seconds>,
-    /// How long a backend may take to answer a check, by default 1s
-    #[arg(long, value_name = "TIME")]
-    health_timeout: Option<Seconds>,
-    /// Number of failed checks in a row after which a backend gets no more clients, by default 3; if it refuses the
-    /// connection, one is enough
-    #[arg(long, value_name = "NUMBER")]
-    health_retries: Option<NonZeroU32>,
-    /// How long a new backend may fail the checks before it counts as unhealthy, by default 30s
-    #[arg(long, value_name = "TIME")]
-    health_start_period: Option<Seconds>,
-}
-
-impl OptionArgs {
-    pub(crate) fn change(&self) -> ServiceOptionsChange {
-        ServiceOptionsChange {
-            endpoint_mode: self.endpoint_mode,
-            source_ip: self.source_ip,
-            return_path: self.return_path,
-            allow_from: self.allow_from.clone(),
-            affinity: self.affinity,
-            stop_grace_period: self.stop_grace_period,
-            unavailable: self.unavailable,
-            health: self.health.clone(),
-            health_interval: self.health_interval,
-            health_timeout: self.health_timeout,
-            health_retries: self.health_retries,
-            health_start_period: self.health_start_period,
-            prefer: self.prefer,
-            constraints: None,
-        }
     }
 }
 
@@ -181,18 +135,89 @@ Examples:
   overlayctl service create web --network mynet --constraint node.labels.zone==a --prefer nearest
   overlayctl endpoint attach --netns blue --network mynet --name web1 --service web";
 
+fn create(
+    client: &Client,
+    args: &ServiceCreateArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let request = ServiceCreate {
+        name: args.name(),
+        networks: args.networks.clone(),
+        publish: args.publish.clone(),
+        options: ServiceOptions {
+            constraints: args.constraints.iter().cloned().collect(),
+            ..ServiceOptions::default().with(args.options.change())
+        },
+        labels: args.labels.iter().cloned().collect(),
+    };
+    let find = || {
+        let intent = objects(client)?;
+        let Some(service) = intent.service_named(&request.name) else { return Ok(None) };
+        manifest::check_service(&intent, service, &request)?;
+        Ok(Some(ServiceChanged { service: service.clone(), warnings: Vec::new() }))
+    };
+    let ServiceChanged { service, warnings } =
+        create_or_find(args.if_not_exists, || client.post(&["services"], &request), find)?
+            .report(&format!("the service {} exists already", request.name), progress)?;
+    warn(&warnings, progress)?;
+    let text = match args.shown.format {
+        NewFormat::Id => format!("{}\n", service.id),
+        NewFormat::Json => json(&ServiceBody::from(service))?,
+    };
+    Ok(out.write_all(text.as_bytes())?)
+}
+
 const LS_EXAMPLES: &str = "\
 Examples:
   overlayctl service ls
   overlayctl service ls --format json";
 
+fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let rows: Vec<ServiceRow> = client.get(&["services"])?;
+    Ok(out.write_all(services(&rows, list)?.as_bytes())?)
+}
+
+/// `service ls`.
+pub(super) fn services(services: &[ServiceRow], list: ListArgs) -> io::Result<String> {
+    let titles = ["ID", "NAME", "MODE", "BACKENDS", "PORTS"];
+    listing(
+        services,
+        list,
+        titles,
+        |row| row.service.id.to_string(),
+        |row, id| {
+            let ports: Vec<String> = row.service.publish.iter().map(ports).collect();
+            [
+                id,
+                row.service.name.to_string(),
+                row.service.options.endpoint_mode.to_string(),
+                format!("{}/{}", row.backends_active, row.backends),
+                ports.join(", "),
+            ]
+        },
+    )
+}
+
+/// A published port in Docker's format. In host mode, `host` takes the place of `*`, as the port is not open on every
+/// node.
+fn ports(publish: &Publish) -> String {
+    let scope = match (publish.address(), publish.mode()) {
+        (Some(IpAddr::V4(address)), _) => address.to_string(),
+        (Some(IpAddr::V6(address)), _) => format!("[{address}]"),
+        (None, PublishMode::Ingress) => "*".to_owned(),
+        (None, PublishMode::Host) => "host".to_owned(),
+    };
+    format!("{scope}:{}->{}/{}", publish.published(), publish.targets(), publish.protocol())
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct PsArgs {
     /// Service: a name, an id, or an id prefix
     #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) service: String,
+    service: String,
     #[command(flatten)]
-    pub(crate) list: ListArgs,
+    list: ListArgs,
 }
 
 const PS_EXAMPLES: &str = "\
@@ -200,33 +225,69 @@ Examples:
   overlayctl service ps web
   overlayctl service ps web --format json";
 
-#[derive(Debug, Args)]
-pub(crate) struct StatsArgs {
-    /// Service: a name, an id, or an id prefix [default: all services]
-    #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) service: Option<String>,
-    /// Show rates per second, and update them continuously
-    #[arg(long)]
-    pub(crate) watch: bool,
-    /// Time between two updates
-    #[arg(long, value_name = "TIME", default_value = "2", value_parser = parse::seconds, requires = "watch")]
-    pub(crate) interval: Duration,
-    /// Output format
-    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t, conflicts_with = "watch")]
-    pub(crate) format: ListFormat,
+fn ps(client: &Client, args: &PsArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let service: ServiceDetail = client.get(&["services", &args.service])?;
+    Ok(out.write_all(backends(&service.backends, args.list)?.as_bytes())?)
 }
 
-const STATS_EXAMPLES: &str = "\
-Examples:
-  overlayctl service stats
-  overlayctl service stats web --watch
-  overlayctl service stats -o json | jq '.[] | {name, drops}'";
+/// `service ps`.
+pub(super) fn backends(backends: &[BackendRow], list: ListArgs) -> io::Result<String> {
+    let titles = ["ENDPOINT ID", "NAME", "NODE", "NETWORK", "ADDRESSES", "WEIGHT", "STATE", "ERROR"];
+    listing(
+        backends,
+        list,
+        titles,
+        |row| row.id.to_string(),
+        |row, id| {
+            let others = row.other_endpoints.iter();
+            let addresses = row.addresses.iter().chain(others.clone().flat_map(|other| &other.addresses));
+            let addresses: Vec<String> = addresses.map(ToString::to_string).collect();
+            let networks = std::iter::once(&row.network_name).chain(others.map(|other| &other.network_name));
+            let networks: Vec<String> = networks.map(ToString::to_string).collect();
+            let state = match row.state {
+                _ if row.ignored.is_some() => "Ignored",
+                BackendState::Active => "Active",
+                BackendState::Starting => "Starting",
+                BackendState::Unhealthy => "Unhealthy",
+                BackendState::Draining => "Draining",
+                BackendState::Drained => "Drained",
+                BackendState::NodeDraining => "Node draining",
+                BackendState::NodeDrained => "Node drained",
+            };
+            [
+                id,
+                row.name.to_string(),
+                row.hostname.clone(),
+                networks.join(", "),
+                addresses.join(", "),
+                row.weight.to_string(),
+                if row.standby.is_some() { "Standby".to_owned() } else { for_how_long(state, row) },
+                row.ignored
+                    .clone()
+                    .or_else(|| row.standby.clone())
+                    .or_else(|| row.health.as_ref()?.error.clone())
+                    .unwrap_or_default(),
+            ]
+        },
+    )
+}
+
+/// Adds how long the backend has been in this state, if that is known.
+fn for_how_long(state: &str, row: &BackendRow) -> String {
+    match (&row.health, row.state) {
+        (Some(health), BackendState::Active | BackendState::Starting | BackendState::Unhealthy) => {
+            let seconds = Seconds(u32::try_from(health.seconds).unwrap_or(u32::MAX));
+            format!("{state} for {seconds}")
+        }
+        _ => state.to_owned(),
+    }
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct ServicesArgs {
     /// Service: a name, an id, or an id prefix
     #[arg(required = true, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) services: Vec<String>,
+    services: Vec<String>,
 }
 
 const INSPECT_EXAMPLES: &str = "\
@@ -234,38 +295,45 @@ Examples:
   overlayctl service inspect web
   overlayctl service inspect web | jq '.[].vips'";
 
+fn inspect(client: &Client, args: &ServicesArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let (services, result) =
+        for_each(&args.services, |service| client.get::<ServiceDetail>(&["services", service]));
+    out.write_all(json(&services)?.as_bytes())?;
+    result
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct ServiceUpdateArgs {
     /// Service: a name, an id, or an id prefix
     #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) service: String,
+    service: String,
     /// Network to add the service to; may be repeated
     #[arg(long, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) network_add: Vec<String>,
+    network_add: Vec<String>,
     /// Network to remove the service from; may be repeated
     #[arg(long, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) network_rm: Vec<String>,
+    network_rm: Vec<String>,
     /// Additional port to publish, written as for "service create"; may be repeated
     #[arg(long, value_name = "PORTS")]
-    pub(crate) publish_add: Vec<Publish>,
+    publish_add: Vec<Publish>,
     /// Port or range to stop publishing, as PUBLISHED[/PROTOCOL]; may be repeated
     #[arg(long, value_name = "PORTS")]
-    pub(crate) publish_rm: Vec<Unpublish>,
+    publish_rm: Vec<Unpublish>,
     #[command(flatten)]
-    pub(crate) options: OptionArgs,
+    options: OptionArgs,
     /// Constraint to add, written as for "service create"; backends on nodes that do not meet it lose their flows at once; may be
     /// repeated
     #[arg(long = "constraint-add", value_name = "CONSTRAINT")]
-    pub(crate) constraints_add: Vec<Constraint>,
+    constraints_add: Vec<Constraint>,
     /// Constraint to remove; may be repeated
     #[arg(long = "constraint-rm", value_name = "CONSTRAINT")]
-    pub(crate) constraints_rm: Vec<Constraint>,
+    constraints_rm: Vec<Constraint>,
     /// Label to add or replace; may be repeated
     #[arg(long = "label-add", value_name = "KEY=VALUE", value_parser = parse::label)]
-    pub(crate) labels_add: Vec<(String, String)>,
+    labels_add: Vec<(String, String)>,
     /// Key of a label to remove; may be repeated
     #[arg(long = "label-rm", value_name = "KEY")]
-    pub(crate) labels_rm: Vec<String>,
+    labels_rm: Vec<String>,
 }
 
 const UPDATE_EXAMPLES: &str = "\
@@ -273,31 +341,53 @@ Examples:
   overlayctl service update web --publish-add 8443:443
   overlayctl service update web --publish-rm 8080 --source-ip snat";
 
+fn update(
+    client: &Client,
+    args: &ServiceUpdateArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let request = ServiceUpdate {
+        networks_add: args.network_add.clone(),
+        networks_rm: args.network_rm.clone(),
+        publish_add: args.publish_add.clone(),
+        publish_rm: args.publish_rm.clone(),
+        options: args.options.change(),
+        constraints_add: args.constraints_add.clone(),
+        constraints_rm: args.constraints_rm.clone(),
+        labels_add: args.labels_add.iter().cloned().collect(),
+        labels_rm: args.labels_rm.clone(),
+    };
+    let changed: ServiceChanged = client.post(&["services", &args.service], &request)?;
+    warn(&changed.warnings, progress)?;
+    if !request.constraints_add.is_empty() {
+        warn_of_ignored(client, progress)?;
+    }
+    Ok(writeln!(out, "{}", args.service)?)
+}
+
 const RM_EXAMPLES: &str = "\
 Examples:
   overlayctl service rm web";
+
+fn rm(client: &Client, args: &ServicesArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let (_, result) = for_each(&args.services, |service| {
+        client.delete::<Service>(&["services", service])?;
+        Ok(writeln!(out, "{service}")?)
+    });
+    result
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Backend: the service's name, a dot, and the endpoint's name or id
     #[arg(value_name = "SERVICE.ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
-    pub(crate) backend: String,
+    backend: String,
     /// Send new flows to the backend again
     #[arg(long)]
-    pub(crate) undo: bool,
+    undo: bool,
     #[command(flatten)]
-    pub(crate) wait: WaitArgs,
-}
-
-/// The options for waiting until all nodes have applied a change.
-#[derive(Debug, Clone, Copy, Args)]
-pub(crate) struct WaitArgs {
-    /// Wait until every node that is alive has applied the change
-    #[arg(long)]
-    pub(crate) wait: bool,
-    /// Maximum time to wait; after that, the command names the missing nodes and exits with 1
-    #[arg(long, value_name = "TIME", default_value = "30", value_parser = parse::seconds, requires = "wait")]
-    pub(crate) timeout: Duration,
+    wait: WaitArgs,
 }
 
 const DRAIN_EXAMPLES: &str = "\
@@ -305,10 +395,14 @@ Examples:
   overlayctl service drain web.web1 --wait && sleep 10 && overlayctl endpoint detach web1
   overlayctl service drain web.web1 --undo";
 
-/// Parses one of a fixed set of words. The help text and the shell completion show these words.
-pub(super) fn words<T>(words: &'static [&'static str]) -> impl TypedValueParser<Value = T>
-where
-    T: std::str::FromStr<Err = overlay_api::model::Invalid> + Clone + Send + Sync + 'static,
-{
-    PossibleValuesParser::new(words).try_map(|word| word.parse::<T>())
+fn drain(
+    client: &Client,
+    args: &DrainArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let request = BackendUpdate { drained: !args.undo };
+    let changed: IntentVersion = client.post(&["backends", &args.backend], &request)?;
+    wait_for_nodes(client, changed, args.wait, progress)?;
+    Ok(writeln!(out, "{}", args.backend)?)
 }

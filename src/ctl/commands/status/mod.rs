@@ -1,15 +1,18 @@
 //! `overlayctl status`
 
+pub(super) mod text;
+
 use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use clap::Args;
 use overlay_api::Status;
 
-use crate::args::{StatusArgs, StatusFormat};
 use crate::client::Client;
 use crate::error::Error;
-use crate::render;
+use crate::output::{StatusFormat, json};
+use crate::parse;
 
 /// The time between two requests of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -17,7 +20,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The last request of `--wait` gets this long, so that an agent that responds is not blamed.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) fn status(
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct StatusArgs {
+    /// Wait until the node is ready, and print on stderr what is missing
+    #[arg(long)]
+    wait: bool,
+    /// Maximum time to wait; after that, the command prints what is missing and exits with 1
+    #[arg(long, value_name = "TIME", default_value = "60", value_parser = parse::seconds, requires = "wait")]
+    timeout: Duration,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+const EXAMPLES: &str = "\
+The exit code is 0 if the agent answers, even if the node is not ready. With --wait,
+it is 0 only if the node is ready.
+
+Examples:
+  overlayctl status
+  overlayctl status --wait --timeout 30 && echo ready
+  overlayctl status -o json | jq .drops";
+
+pub(crate) fn run(
     client: &Client,
     args: &StatusArgs,
     out: &mut dyn Write,
@@ -29,8 +55,8 @@ pub(super) fn status(
         client.watchful().get::<Status>(&["status"])?
     };
     let text = match args.format {
-        StatusFormat::Text => render::status(&status),
-        StatusFormat::Json => render::json(&status)?,
+        StatusFormat::Text => text::status(&status),
+        StatusFormat::Json => json(&status)?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }

@@ -7,13 +7,15 @@ use overlay_api::{
     DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
 };
 
-use super::table::table;
+use crate::commands::cluster::encryption;
+use crate::commands::doctor::findings;
+use crate::output::{self, table};
 
 /// `status`.
 pub(crate) fn status(status: &Status) -> String {
     let mut text: String =
         facts(status).into_iter().map(|(what, value)| format!("{what:<11}{value}\n")).collect();
-    text.push_str(&super::findings::summaries(&status.findings));
+    text.push_str(&findings::summaries(&status.findings));
     if !status.failures.is_empty() {
         text.push_str("\nFailed actions, which the agent retries:\n");
         text.push_str(&table(
@@ -58,7 +60,7 @@ pub(crate) fn status(status: &Status) -> String {
     }
     if !status.unrecovered.is_empty() {
         text.push('\n');
-        text.push_str(&super::list("Not recovered", &status.unrecovered));
+        text.push_str(&output::list("Not recovered", &status.unrecovered));
     }
     text.push_str(&omitted_labels(status));
     if !status.ignored_labels.is_empty() {
@@ -149,7 +151,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
         ),
         ("Underlay:", underlay),
         ("Data port:", data_port(status)),
-        ("Traffic:", super::encryption::traffic(status)),
+        ("Traffic:", encryption::traffic(status)),
         ("Mesh:", mesh),
     ];
     let may_publish = |ports| format!("may publish these ports: {}", PortRange::describe(Some(ports)));

@@ -8,13 +8,13 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use clap::Args;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use self::sources::Part;
-use super::subprocess;
-use crate::args::SupportArgs;
 use crate::error::Error;
+use crate::subprocess;
 
 const INTRODUCTION: &str = "\
 `overlayctl support` has collected these files on one node. They have names, addresses and firewall rules.
@@ -22,7 +22,27 @@ They have no keys and no join tokens. REDACTED stands for the values of labels, 
 the queries of URLs, and settings that the agent refuses.
 ";
 
-pub(super) fn support(
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct SupportArgs {
+    /// New file to write, or "-" for the standard output [default: overlay-support-HOST-TIME.tar.gz]
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The agent's configuration file
+    #[arg(long, value_name = "FILE", default_value = "/etc/overlay/overlayd.toml")]
+    config: PathBuf,
+    /// File with the agent's log, if it is not in the journal
+    #[arg(long, value_name = "FILE")]
+    log: Option<PathBuf>,
+}
+
+const EXAMPLES: &str = "\
+Examples:
+  overlayctl support
+  ssh node2 overlayctl support - > node2.tar.gz
+  docker logs overlayd > overlayd.log 2>&1; overlayctl support --log overlayd.log";
+
+pub(crate) fn run(
     socket: &Path,
     args: &SupportArgs,
     out: &mut dyn Write,
@@ -45,7 +65,7 @@ pub(super) fn support(
         return Err(Error::Terminal);
     }
     writeln!(progress, "Collecting, for at most {} s.", subprocess::TIMEOUT.as_secs())?;
-    let parts = sources::collect(socket, args);
+    let parts = sources::collect(socket, &args.config, args.log.as_deref());
     let incomplete: Vec<_> =
         parts.iter().filter(|part| part.problem.is_some()).map(|part| part.name).collect();
     if !incomplete.is_empty() {

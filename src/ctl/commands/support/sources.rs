@@ -10,8 +10,8 @@ use std::thread;
 
 use overlay_core::diagnosis::redact;
 
-use crate::args::SupportArgs;
-use crate::cmd::subprocess::run;
+use crate::VERSION;
+use crate::subprocess::run;
 
 /// The files with the JSON of a command of `overlayctl`. Each is a process, which can be ended if the agent hangs.
 const OVERLAYCTL: &[(&str, &str)] = &[
@@ -90,25 +90,25 @@ impl Part {
 }
 
 /// Collects all parts at the same time.
-pub(super) fn collect(socket: &Path, args: &SupportArgs) -> Vec<Part> {
+pub(super) fn collect(socket: &Path, config: &Path, log: Option<&Path>) -> Vec<Part> {
     thread::scope(|scope| {
         let mut threads = Vec::new();
         for (name, line) in OVERLAYCTL {
-            threads.push(scope.spawn(move || json(name, line, socket, &args.config)));
+            threads.push(scope.spawn(move || json(name, line, socket, config)));
         }
         threads.push(scope.spawn(|| {
             let (output, problem) = run(&mut overlayctl(socket, CHANGES));
             Part::new("changes.txt", &format!("overlayctl {CHANGES}"), (redact::text(&output), problem))
         }));
-        threads.push(scope.spawn(|| file("overlayd.toml", &args.config, redact::settings)));
-        threads.push(scope.spawn(|| match &args.log {
+        threads.push(scope.spawn(|| file("overlayd.toml", config, redact::settings)));
+        threads.push(scope.spawn(|| match log {
             Some(path) => file("overlayd.log", path, |log| Ok(redact::log(log))),
             None => program("overlayd.log", JOURNAL, redact::log),
         }));
         for (name, line) in PROGRAMS {
             threads.push(scope.spawn(move || program(name, line, redact::text)));
         }
-        let version = (<crate::args::Cli as clap::CommandFactory>::command().render_version(), None);
+        let version = (format!("overlayctl {}\n", *VERSION), None);
         let mut others = vec![Part::new("version/overlayctl.txt", "overlayctl --version", version)];
         others
             .extend(FILES.iter().map(|(name, path)| file(name, Path::new(path), |it| Ok(redact::text(it)))));
