@@ -2,12 +2,56 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::http::routes;
 use crate::model::{HostAddress, Node, NodeId, PortRange, Role, Seconds};
+use crate::schema::SocketAddrText;
+
+routes! {
+    /// Creates a cluster with this node as its first manager, or recovers one that has lost its majority.
+    INIT_CLUSTER: POST "/v1/cluster/init",
+        takes Json<ClusterInit>, gives Json<ClusterInitialized>, gives_secrets;
+    /// Joins this node to a cluster.
+    JOIN_CLUSTER: POST "/v1/cluster/join",
+        takes Json<ClusterJoin>, gives Json<ClusterJoined>, secrets(&["/token"]);
+    /// Succeeds if this request for `POST /v1/cluster/init` is fulfilled already. Changes nothing.
+    CHECK_INIT: POST "/v1/cluster/check-init",
+        takes Json<ClusterInit>, gives Json<ClusterInitialized>, only_reads, gives_secrets;
+    /// Succeeds if this request for `POST /v1/cluster/join` is fulfilled already. Changes nothing.
+    ///
+    /// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
+    CHECK_JOIN: POST "/v1/cluster/check-join",
+        takes Json<ClusterJoin>, gives Json<ClusterJoined>, only_reads, secrets(&["/token"]);
+    /// Removes this node from its cluster.
+    LEAVE_CLUSTER: POST "/v1/cluster/leave", takes Json<ClusterLeave>, gives Json<ClusterLeft>;
+    /// Returns or replaces a join token. Only a manager can.
+    JOIN_TOKEN: POST "/v1/cluster/join-token",
+        takes Json<JoinTokenQuery>, gives Json<JoinToken>, gives_secrets;
+    /// Returns a backup of the managers' state, with its secrets. Only a manager can.
+    BACKUP: GET "/v1/cluster/backup", gives Json<Backup>, gives_secrets;
+    /// Restores a cluster from a backup, with this node as its only manager.
+    RESTORE_CLUSTER: POST "/v1/cluster/restore",
+        takes Json<ClusterRestore>, gives Json<ClusterInitialized>, takes_file, secrets(&["/backup"]), gives_secrets;
+    /// Gives this node another address.
+    SET_ADDRESS: POST "/v1/cluster/set-address", takes Json<ClusterSetAddress>, gives Json<ClusterAddressSet>;
+    /// Changes settings of the cluster, and returns all of them.
+    UPDATE_CLUSTER: POST "/v1/cluster/update", takes Json<ClusterUpdate>, gives Json<ClusterSettings>;
+    /// Returns the progress of the CA's rotation.
+    CA_ROTATION: GET "/v1/cluster/ca", gives Json<Rotation>;
+    /// Starts a rotation of the CA.
+    ROTATE_CA: POST "/v1/cluster/ca", gives Json<Rotation>;
+    /// Returns the progress of the gossip key's rotation.
+    GOSSIP_KEY_ROTATION: GET "/v1/cluster/key", gives Json<Rotation>;
+    /// Starts a rotation of the gossip key.
+    ROTATE_GOSSIP_KEY: POST "/v1/cluster/key", gives Json<Rotation>;
+    /// Returns the IP address of this node that an interface's name or an address stands for.
+    FIND_ADDRESS: POST "/v1/local/address", takes Json<AddressQuery>, gives Json<IpAddr>, only_reads;
+}
 
 /// Creates a new cluster with this node as its first manager.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterInit {
     /// The address of this node for the other nodes. The default is the source address of the default route.
     pub advertise_addr: Option<IpAddr>,
@@ -26,13 +70,14 @@ pub struct ClusterInit {
 }
 
 /// The response to [`ClusterInit`] and [`ClusterRestore`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterInitialized {
     /// This node's id.
     pub node: NodeId,
     /// The token with which other nodes join as workers.
     pub join_token: String,
     /// The manager's address for nodes that join.
+    #[schemars(with = "SocketAddrText")]
     pub manager: SocketAddr,
     /// What a recovery has found on the other nodes; nothing for a new cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -40,11 +85,12 @@ pub struct ClusterInitialized {
 }
 
 /// Joins this node to an existing cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterJoin {
     /// The join token. It determines whether the node becomes a worker or a manager.
     pub token: String,
     /// The address of a manager, as `ADDR:PORT`.
+    #[schemars(with = "SocketAddrText")]
     pub manager: SocketAddr,
     /// The address of this node for the other nodes. The default is the source address for packets to the manager.
     pub advertise_addr: Option<IpAddr>,
@@ -54,7 +100,7 @@ pub struct ClusterJoin {
 }
 
 /// The response to [`ClusterJoin`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterJoined {
     /// This node's id.
     pub node: NodeId,
@@ -63,7 +109,7 @@ pub struct ClusterJoined {
 }
 
 /// Requests a join token. Only managers can return one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinTokenQuery {
     /// The role of the nodes that join with the token.
     pub role: Role,
@@ -73,18 +119,19 @@ pub struct JoinTokenQuery {
 }
 
 /// A token with which nodes join the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinToken {
     /// The role of the nodes that join with the token.
     pub role: Role,
     /// The token. It is a secret.
     pub token: String,
     /// The address of a manager for nodes that join.
+    #[schemars(with = "SocketAddrText")]
     pub manager: SocketAddr,
 }
 
 /// Removes this node from its cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterLeave {
     /// Leaves even if the node has endpoints, is a manager, or can't reach a manager.
     #[serde(default)]
@@ -92,7 +139,7 @@ pub struct ClusterLeave {
 }
 
 /// The response to [`ClusterLeave`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterLeft {
     /// The id that the node had.
     pub node: NodeId,
@@ -104,7 +151,7 @@ pub struct ClusterLeft {
 }
 
 /// Gives this node another address. It keeps its id, its role and its endpoints.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSetAddress {
     /// The address of this node for the other nodes. The default is the source address for packets to a manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -114,11 +161,12 @@ pub struct ClusterSetAddress {
     pub listen_addr: Option<IpAddr>,
     /// The address of a manager, if the managers have new addresses too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<SocketAddrText>")]
     pub manager: Option<SocketAddr>,
 }
 
 /// The response to [`ClusterSetAddress`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterAddressSet {
     /// This node's id.
     pub node: NodeId,
@@ -127,7 +175,7 @@ pub struct ClusterAddressSet {
 }
 
 /// Changes settings of the cluster. A field that is left out changes nothing.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterUpdate {
     /// The ports that workers may publish from now on, for TCP and UDP. The range `1-65535` ends the limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -135,7 +183,7 @@ pub struct ClusterUpdate {
 }
 
 /// The response to [`ClusterUpdate`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSettings {
     /// The ports that workers may publish; nothing if they may publish all.
     #[serde(default)]
@@ -143,7 +191,7 @@ pub struct ClusterSettings {
 }
 
 /// The progress of a rotation, which replaces the cluster's CA or the gossip key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rotation {
     /// The newest key: the digest of the CA's certificate, or the number of the gossip key.
     pub newest: String,
@@ -154,7 +202,7 @@ pub struct Rotation {
 }
 
 /// A backup of the managers' complete state, including the secrets.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Backup {
     /// The version of the backup format: [`Backup::FORMAT`].
     pub format: u32,
@@ -182,7 +230,7 @@ impl std::fmt::Debug for Backup {
 }
 
 /// Restores a cluster from a backup. This node becomes its only manager.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterRestore {
     /// The backup.
     pub backup: Backup,
@@ -194,7 +242,7 @@ pub struct ClusterRestore {
 }
 
 /// Asks which IP address of this node a user means.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AddressQuery {
     /// An interface or an IP address, perhaps with a port.
     pub address: HostAddress,
@@ -204,7 +252,7 @@ pub struct AddressQuery {
 }
 
 /// What a recovery has found on the nodes, as texts for users.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryReport {
     /// What the nodes had, and the backup or this manager had not.
     pub recovered: Vec<String>,

@@ -1,12 +1,19 @@
 //! What is wrong in the cluster, and how well the nodes reach each other.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::UnconfirmedNode;
+use crate::http::routes;
 use crate::model::Severity;
 
+routes! {
+    /// Has all nodes examine themselves, and returns what is wrong in the cluster.
+    DOCTOR: POST "/v1/doctor", takes Json<DoctorRequest>, gives Json<Diagnosis>;
+}
+
 /// Asks all nodes to examine themselves.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct DoctorRequest {
     /// First makes the kernel hold what it should: on all nodes if this one is a manager, and otherwise on this one.
@@ -14,7 +21,7 @@ pub struct DoctorRequest {
 }
 
 /// The result of an examination of the cluster. It is healthy if there are no findings and no unexamined nodes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Diagnosis {
     /// The faults, the worst first.
     pub findings: Vec<Finding>,
@@ -27,7 +34,7 @@ pub struct Diagnosis {
 }
 
 /// One fault, with its place, its effect and its cure. All texts may contain users' names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     /// The kind of fault, such as `data_port_blocked`. Programs may rely on it; later versions add kinds.
     pub kind: String,
@@ -48,7 +55,7 @@ pub struct Finding {
 }
 
 /// Where a fault is.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Place {
     /// The host names of the nodes at which the cause is. None if it is in the cluster's settings.
@@ -62,7 +69,7 @@ pub struct Place {
 }
 
 /// What one node has measured on its path to another one, with echo requests to the data port.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PathRow {
     /// The host name of the node that sends the requests.
     pub from: String,

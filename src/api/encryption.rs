@@ -1,11 +1,23 @@
 //! The encryption of packets between the nodes.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::http::routes;
 use crate::model::{Tunnel, TunnelStage};
 
+routes! {
+    /// Returns the state of the cluster's encryption. During a change, all nodes are asked what they lack.
+    ENCRYPTION_PROGRESS: GET "/v1/cluster/encryption", gives Json<EncryptionProgress>;
+    /// Begins to turn encryption on or off. Nothing changes if a node answers that it cannot encrypt.
+    CHANGE_ENCRYPTION: POST "/v1/cluster/encryption",
+        takes Json<EncryptionChange>, gives Json<EncryptionProgress>;
+    /// Replaces this node's key for the tunnel, and returns what the other nodes know of its tunnel now.
+    ROTATE_TUNNEL_KEY: POST "/v1/local/rotate-key", gives Json<Tunnel>;
+}
+
 /// Whether packets between the nodes are encrypted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EncryptionState {
     /// They are not.
@@ -20,14 +32,14 @@ pub enum EncryptionState {
 }
 
 /// Turns encryption on or off.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EncryptionChange {
     /// `true` for on.
     pub on: bool,
 }
 
 /// The state of the cluster's encryption, and what a change waits for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EncryptionProgress {
     /// Whether packets between the nodes are encrypted.
     pub state: EncryptionState,
@@ -38,7 +50,7 @@ pub struct EncryptionProgress {
 }
 
 /// A node that a change of the encryption waits for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AwaitedNode {
     /// Its host name.
     pub hostname: String,
@@ -47,7 +59,7 @@ pub struct AwaitedNode {
 }
 
 /// This node's WireGuard device.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TunnelStatus {
     /// The device's name.
     pub device: String,

@@ -2,12 +2,20 @@
 
 use std::net::SocketAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::http::routes;
 use crate::model::{Name, text_enum};
+use crate::schema::SocketAddrText;
+
+routes! {
+    /// Streams drops, new flows, DNS queries and changes of the cluster, one on each line.
+    EVENTS: POST "/v1/events", takes Json<EventQuery>, gives JsonLines<Event>;
+}
 
 /// Asks for events. An event must match every filter that is set.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct EventQuery {
     /// Only events of these kinds. The default is all. [`EventKind::Lost`] and [`EventKind::Notice`] always come.
@@ -54,7 +62,7 @@ text_enum! {
 }
 
 /// Something that has happened.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
     /// When it happened, in milliseconds since the Unix epoch.
     pub time_ms: u64,
@@ -79,9 +87,11 @@ pub struct Event {
     pub protocol: Option<String>,
     /// The packet's source. The port is 0 if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<SocketAddrText>")]
     pub source: Option<SocketAddr>,
     /// The packet's destination, before any translation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<SocketAddrText>")]
     pub destination: Option<SocketAddr>,
     /// The reason of a drop, as `status` names it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

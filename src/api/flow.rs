@@ -2,12 +2,23 @@
 
 use std::net::SocketAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::former::FlowQueryBody;
+use crate::http::routes;
 use crate::model::Name;
+use crate::schema::SocketAddrText;
+
+routes! {
+    /// Lists the flows of this node.
+    LIST_FLOWS: POST "/v1/flows", takes Json<FlowQuery, FlowQueryBody>, gives Json<FlowList>, only_reads;
+    /// Deletes flows of this node.
+    FLUSH_FLOWS: POST "/v1/flows/flush", takes Json<FlowFlush>, gives Json<FlowsFlushed>;
+}
 
 /// Lists this node's flows. A flow must match all filters that are set.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FlowQuery {
     /// Only flows of this service, given by name or id.
@@ -34,7 +45,7 @@ impl Default for FlowQuery {
 }
 
 /// The response to [`FlowQuery`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FlowList {
     /// The flows with the most recent packets, the latest first.
     pub flows: Vec<FlowRow>,
@@ -43,7 +54,7 @@ pub struct FlowList {
 }
 
 /// An entry of the flow table, as `flow ls` shows it. It covers one direction of a connection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FlowRow {
     /// The part of the data path that uses the entry.
     pub scope: FlowScope,
@@ -52,10 +63,13 @@ pub struct FlowRow {
     /// The name of the packets' network.
     pub network_name: Option<Name>,
     /// The packets' source. For ICMP echo, the port is the identifier.
+    #[schemars(with = "SocketAddrText")]
     pub from: SocketAddr,
     /// The packets' destination.
+    #[schemars(with = "SocketAddrText")]
     pub to: SocketAddr,
     /// The address that replaces the source or the destination, if the packets are translated.
+    #[schemars(with = "Option<SocketAddrText>")]
     pub translated: Option<SocketAddr>,
     /// The name of the service.
     pub service: Option<String>,
@@ -70,7 +84,7 @@ pub struct FlowRow {
 }
 
 /// Ends flows on this node. The request has either `all` or at least one filter.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct FlowFlush {
     /// Ends all flows. No filter may be set.
@@ -82,7 +96,7 @@ pub struct FlowFlush {
 }
 
 /// The response to [`FlowFlush`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FlowsFlushed {
     /// The number of flows that were ended.
     pub flows: usize,
@@ -90,7 +104,7 @@ pub struct FlowsFlushed {
 
 /// The part of the data path that uses a flow entry. In these descriptions, a local endpoint or backend is on the
 /// entry's node, and an outside client is not in an overlay network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FlowScope {
     /// Packets from an outside client to a published port of this node, which is the ingress node.
@@ -109,7 +123,7 @@ pub enum FlowScope {
 }
 
 /// The protocol of a flow.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum FlowProtocol {
     /// TCP.
@@ -119,7 +133,7 @@ pub enum FlowProtocol {
 }
 
 /// The state of a connection, which determines the idle timeout of its entries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum FlowState {
     /// TCP: a SYN was sent, and there was no reply yet.

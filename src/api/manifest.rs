@@ -1,11 +1,18 @@
 //! Makes networks and services as a manifest says.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::http::routes;
 use crate::model::{Name, text_enum};
 
+routes! {
+    /// Makes networks and services as a manifest says.
+    APPLY: POST "/v1/apply", takes Json<Apply>, gives Json<Applied>, takes_file, secrets(&["/content"]);
+}
+
 /// Applies a manifest: all of it, or nothing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Apply {
     /// The name of the file, for error messages.
     pub file: String,
@@ -23,7 +30,7 @@ pub struct Apply {
 }
 
 /// The response to [`Apply`]. After a dry run, it tells what would have happened.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Applied {
     /// Whether any object was created, changed or removed.
     pub changed: bool,
@@ -36,7 +43,7 @@ pub struct Applied {
 }
 
 /// What has happened to a network or a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AppliedObject {
     /// Whether it is a network or a service.
     pub kind: ObjectKind,
@@ -49,7 +56,7 @@ pub struct AppliedObject {
 }
 
 /// A setting that has another value than it should.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Difference {
     /// Its key in a manifest, such as `publish` or `labels.team`.
     pub key: String,

@@ -3,13 +3,32 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
+use crate::IntentVersion;
+use crate::http::routes;
 use crate::model::{Availability, Labels, NodeId, Role, Seconds, Tunnel};
+use crate::schema::IpNetText;
+
+routes! {
+    /// Lists the nodes.
+    LIST_NODES: GET "/v1/nodes", gives Json<Vec<NodeRow>>;
+    /// Returns a node.
+    INSPECT_NODE: GET "/v1/nodes/{reference}", gives Json<NodeDetail>;
+    /// Changes the availability or the labels of a node.
+    UPDATE_NODE: POST "/v1/nodes/{reference}", takes Json<NodeUpdate>, gives Json<IntentVersion>;
+    /// Removes a node from the cluster.
+    REMOVE_NODE: DELETE "/v1/nodes/{reference}", takes Json<NodeRemove>, gives Json<NodeRow>;
+    /// Promotes or demotes a node.
+    SET_NODE_ROLE: POST "/v1/nodes/{reference}/role", takes Json<NodeRole>, gives Json<IntentVersion>;
+    /// Drains this node, because its host shuts down.
+    PREPARE_SHUTDOWN: POST "/v1/local/prepare-shutdown", gives Json<ShutdownPrepared>;
+}
 
 /// A node, as `node ls` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRow {
     /// The node's id.
     pub id: NodeId,
@@ -43,7 +62,7 @@ pub struct NodeRow {
 }
 
 /// Whether a node is alive, as the other nodes see it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeStatus {
     /// The node is alive.
@@ -55,7 +74,7 @@ pub enum NodeStatus {
 }
 
 /// The state of a manager.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ManagerState {
     /// This manager is the leader.
@@ -67,7 +86,7 @@ pub enum ManagerState {
 }
 
 /// The details of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeDetail {
     /// The fields that `node ls` shows.
     #[serde(flatten)]
@@ -81,6 +100,7 @@ pub struct NodeDetail {
     /// The port that receives VXLAN packets, UDP.
     pub data_port: u16,
     /// The subnets of the node's own interfaces.
+    #[schemars(with = "Vec<IpNetText>")]
     pub underlay: Vec<IpNet>,
     /// Its end of the tunnel, in an encrypted cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,7 +108,7 @@ pub struct NodeDetail {
 }
 
 /// Changes a node. Fields that are left out do not change.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeUpdate {
     /// Whether the node takes new endpoints and new flows.
@@ -100,21 +120,21 @@ pub struct NodeUpdate {
 }
 
 /// The node has begun to drain itself. That ends when its agent starts again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShutdownPrepared {
     /// How long the host should stay up, so that open connections can end and load balancers notice.
     pub wait: Seconds,
 }
 
 /// Changes the role of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeRole {
     /// The new role.
     pub role: Role,
 }
 
 /// Removes a node from the cluster. The other nodes no longer communicate with it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeRemove {
     /// Removes the node even if it is alive or a manager.

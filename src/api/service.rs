@@ -3,16 +3,37 @@
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
+use crate::http::routes;
 use crate::model::{
     Constraint, EndpointId, HealthState, Invalid, Labels, Name, NodeId, PortRange, Protocol, Publish,
     Seconds, Service, ServiceOptions, ServiceOptionsChange, Weight, split_protocol,
 };
 
+routes! {
+    /// Lists the services.
+    LIST_SERVICES: GET "/v1/services", gives Json<Vec<ServiceRow>>;
+    /// Creates a service.
+    CREATE_SERVICE: POST "/v1/services",
+        takes Json<ServiceCreate, ServiceCreateBody>, gives Json<ServiceChanged>;
+    /// Returns a service with its backends.
+    INSPECT_SERVICE: GET "/v1/services/{reference}", gives Json<ServiceDetail>;
+    /// Changes a service.
+    UPDATE_SERVICE: POST "/v1/services/{reference}",
+        takes Json<ServiceUpdate, ServiceUpdateBody>, gives Json<ServiceChanged>;
+    /// Removes a service.
+    REMOVE_SERVICE: DELETE "/v1/services/{reference}", gives Json<Service, ServiceBody>;
+    /// Drains a backend, given as `service.endpoint`, or lets it take new flows again.
+    UPDATE_BACKEND: POST "/v1/backends/{reference}", takes Json<BackendUpdate>, gives Json<IntentVersion>;
+    /// Waits until all nodes that are alive have applied a change.
+    CONFIRM: POST "/v1/confirm", takes Json<ConfirmRequest>, gives Json<ConfirmResponse>, only_reads;
+}
+
 /// Creates a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "ServiceCreateBody")]
 pub struct ServiceCreate {
     /// The service's name.
@@ -28,7 +49,7 @@ pub struct ServiceCreate {
 }
 
 /// Changes a service. Fields that are left out do not change. Removals are applied before additions.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "ServiceUpdateBody")]
 pub struct ServiceUpdate {
     /// The names or ids of networks to add the service to.
@@ -54,7 +75,7 @@ pub struct ServiceUpdate {
 }
 
 /// A published port or range to close. A range must be the same as when it was published.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unpublish {
     /// The published port or range.
     pub published: PortRange,
@@ -77,20 +98,22 @@ impl FromStr for Unpublish {
 }
 
 /// The response to [`ServiceCreate`] and [`ServiceUpdate`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceChanged {
     /// The service as it is now.
     #[serde(flatten, serialize_with = "ServiceBody::serialize_from")]
+    #[schemars(with = "ServiceBody")]
     pub service: Service,
     /// Possible problems that the managers could not check, one line each.
     pub warnings: Vec<String>,
 }
 
 /// A service, as `service ls` shows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceRow {
     /// The service.
     #[serde(flatten, serialize_with = "ServiceBody::serialize_from")]
+    #[schemars(with = "ServiceBody")]
     pub service: Service,
     /// The number of backends.
     pub backends: usize,
@@ -99,10 +122,11 @@ pub struct ServiceRow {
 }
 
 /// The details of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceDetail {
     /// The service.
     #[serde(flatten, serialize_with = "ServiceBody::serialize_from")]
+    #[schemars(with = "ServiceBody")]
     pub service: Service,
     /// The names of the service's networks, in the order of [`Service::networks`].
     pub network_names: Vec<Name>,
@@ -111,7 +135,7 @@ pub struct ServiceDetail {
 }
 
 /// A backend, as `service ps` shows it: a container, by the endpoint that gets the clients of published ports.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackendRow {
     /// The endpoint's id.
     pub id: EndpointId,
@@ -150,7 +174,7 @@ impl BackendRow {
 }
 
 /// A further endpoint of a backend.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackendEndpoint {
     /// The endpoint's id.
     pub id: EndpointId,
@@ -161,7 +185,7 @@ pub struct BackendEndpoint {
 }
 
 /// What the checks have found out about a backend.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackendHealth {
     /// The result.
     pub state: HealthState,
@@ -172,7 +196,7 @@ pub struct BackendHealth {
 }
 
 /// Whether a backend takes new flows, and whether existing flows continue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BackendState {
     /// The backend takes new flows.
@@ -192,7 +216,7 @@ pub enum BackendState {
 }
 
 /// Drains a backend, or makes it take new flows again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackendUpdate {
     /// Whether the backend is drained and takes no new flows.
     pub drained: bool,
@@ -200,14 +224,14 @@ pub struct BackendUpdate {
 
 /// The response to a change: the version of the cluster's state that contains it. The change takes effect on the nodes
 /// after this response.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IntentVersion {
     /// The version to wait for with [`ConfirmRequest`].
     pub version: u64,
 }
 
 /// Waits until all nodes that are alive have applied a version of the cluster's state to their kernels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfirmRequest {
     /// The version to wait for.
     pub version: u64,
@@ -216,7 +240,7 @@ pub struct ConfirmRequest {
 }
 
 /// The response to [`ConfirmRequest`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ConfirmResponse {
     /// The host names of the nodes that have applied the version.
     pub confirmed: Vec<String>,
@@ -227,7 +251,7 @@ pub struct ConfirmResponse {
 }
 
 /// A node that did not respond or has not applied a version yet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnconfirmedNode {
     /// Its host name.
     pub hostname: String,

@@ -2,13 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{DropCount, UnconfirmedNode};
+use crate::http::routes;
 use crate::model::{EndpointId, Name, ServiceId};
 
+routes! {
+    /// Returns the traffic counters of all services.
+    STATS: GET "/v1/stats", gives Json<Stats>;
+    /// Returns the traffic counters of one service.
+    SERVICE_STATS: GET "/v1/stats/{reference}", gives Json<Stats>;
+}
+
 /// The traffic counters of services, summed over all nodes that are alive.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stats {
     /// The services, sorted by name.
     pub services: Vec<ServiceStats>,
@@ -19,7 +28,7 @@ pub struct Stats {
 }
 
 /// The counters of a service.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceStats {
     /// The service's id.
     pub id: ServiceId,
@@ -32,7 +41,7 @@ pub struct ServiceStats {
 }
 
 /// The counters of a backend.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackendStats {
     /// The endpoint's id.
     pub id: EndpointId,
@@ -47,7 +56,7 @@ pub struct BackendStats {
 }
 
 /// The packets that clients sent to a backend. Replies are not counted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Counts {
     /// The number of new flows.
     pub flows: u64,

@@ -3,13 +3,21 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{EncryptionState, Finding, TunnelStatus};
+use crate::http::routes;
 use crate::model::{Level, NodeId, PortRange};
+use crate::schema::SocketAddrText;
+
+routes! {
+    /// Returns the state of this node.
+    STATUS: GET "/v1/status", gives Json<Status>;
+}
 
 /// The status of the node that responds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// The agent's version.
     pub version: String,
@@ -100,7 +108,7 @@ pub struct Status {
 
 /// Whether VXLAN packets reach the other nodes. To find out, each node sends an echo request to each other node every
 /// few seconds.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataPortStatus {
     /// The port that receives VXLAN packets, UDP.
     pub port: u16,
@@ -119,7 +127,7 @@ pub struct DataPortStatus {
 }
 
 /// A pair of nodes: one sends echo requests, and the other one does not reply.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnreachablePair {
     /// The host name of the node that sends the requests.
     pub from: String,
@@ -130,7 +138,7 @@ pub struct UnreachablePair {
 }
 
 /// Endpoints that a node announces with an address or id that it has no grant for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefusedEndpoints {
     /// The node's host name.
     pub hostname: String,
@@ -145,7 +153,7 @@ pub struct RefusedEndpoints {
 }
 
 /// A name that several endpoints have. It leads to all of them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SharedName {
     /// The name, as `NETWORK/NAME`.
     pub name: String,
@@ -154,7 +162,7 @@ pub struct SharedName {
 }
 
 /// A rule of the host's firewall that keeps endpoints from the outside.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FirewallProblem {
     /// The table, the chain and the rule, and what it drops.
     pub cause: String,
@@ -163,7 +171,7 @@ pub struct FirewallProblem {
 }
 
 /// An endpoint whose container's labels are too large to travel between the nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct OmittedLabels {
     /// The endpoint, as `NETWORK/NAME`.
     pub endpoint: String,
@@ -174,7 +182,7 @@ pub struct OmittedLabels {
 }
 
 /// The flows of one user that a node had to forget.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EvictedFlows {
     /// The user, as text for users: clients outside, or an endpoint as `NETWORK/NAME`.
     pub user: String,
@@ -183,7 +191,7 @@ pub struct EvictedFlows {
 }
 
 /// The counters of the gossip protocol since the agent's start.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GossipStatus {
     /// The rejected datagrams by reason. Reasons without datagrams are left out.
     pub refused: BTreeMap<String, DropCount>,
@@ -204,9 +212,10 @@ pub struct GossipStatus {
 }
 
 /// The manager that a node follows.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ManagerStatus {
     /// The manager's address.
+    #[schemars(with = "SocketAddrText")]
     pub addr: SocketAddr,
     /// Whether the node reaches the manager at the moment.
     pub reachable: bool,
@@ -220,7 +229,7 @@ pub struct ManagerStatus {
 
 /// Whether a majority of the managers is available. Without a majority, no change to the cluster is possible, but all
 /// traffic goes on.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Majority {
     /// This node does not know at the moment.
@@ -236,7 +245,7 @@ pub enum Majority {
 }
 
 /// The state of the manager on a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RoleStatus {
     /// Whether the manager runs.
     pub running: bool,
@@ -247,7 +256,7 @@ pub struct RoleStatus {
 }
 
 /// The hook at which the routing mesh runs. The mesh forwards clients' packets for published ports to backends.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MeshStatus {
     /// `xdp` or `tc`.
     pub hook: String,
@@ -256,7 +265,7 @@ pub struct MeshStatus {
 }
 
 /// Whether this host's Docker has the cluster's networks.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DockerStatus {
     /// It has all of them.
@@ -268,7 +277,7 @@ pub enum DockerStatus {
 }
 
 /// The underlay device, which carries the VXLAN packets.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UnderlayStatus {
     /// The device's name.
     pub device: String,
@@ -279,7 +288,7 @@ pub struct UnderlayStatus {
 }
 
 /// A container whose service is not as its labels declare it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct IgnoredLabels {
     /// The name of the container's endpoints.
     pub container: String,
@@ -288,7 +297,7 @@ pub struct IgnoredLabels {
 }
 
 /// A change to the kernel that failed. The agent tries it again until it succeeds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailedAction {
     /// The change, as text for users.
     pub action: String,
@@ -299,7 +308,7 @@ pub struct FailedAction {
 }
 
 /// The packets that were dropped for one reason.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DropCount {
     /// The number of packets.
     pub packets: u64,

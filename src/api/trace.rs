@@ -1,11 +1,18 @@
 //! The way of one packet, as `overlayctl trace` shows it.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::http::routes;
 use crate::model::text_enum;
 
+routes! {
+    /// Sends one packet, and returns its way. A packet that does not arrive is no error.
+    TRACE: POST "/v1/trace", takes Json<TraceQuery>, gives Json<Trace>;
+}
+
 /// Sends one packet, and follows it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TraceQuery {
     /// The sender: an endpoint's name, `network/name`, id or address, a node, or the address of a client outside.
     pub from: String,
@@ -52,7 +59,7 @@ text_enum! {
 }
 
 /// What became of a packet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Trace {
     /// Whether the sender reaches the destination.
     pub verdict: TraceVerdict,
@@ -66,7 +73,7 @@ pub struct Trace {
 }
 
 /// One step of a packet.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TraceStep {
     /// What it is about.
     pub stage: TraceStage,

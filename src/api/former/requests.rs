@@ -7,13 +7,17 @@ use std::fmt::Display;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::model::{
     Affinity, Constraint, EndpointMode, Labels, Name, NetworkOptions, Publish, Seconds, ServiceOptions,
     ServiceOptionsChange, SourceIp, Unavailable, text_enum,
 };
-use crate::{ApiError, ErrorCode, FlowProtocol, NetworkCreate, ServiceCreate, ServiceUpdate, Unpublish};
+use crate::schema::{IpNetText, documented_as};
+use crate::{
+    ApiError, ErrorCode, FlowProtocol, FlowQuery, NetworkCreate, ServiceCreate, ServiceUpdate, Unpublish,
+};
 
 /// Moves the named fields of a body into its `options`, or returns the error for a contradiction.
 macro_rules! move_to_options {
@@ -38,10 +42,12 @@ fn either<T: PartialEq + Display>(
 }
 
 /// A [`NetworkCreate`] in either form.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[schemars(transform = documented_as::<NetworkCreate>)]
 pub struct NetworkCreateBody {
     name: Name,
     #[serde(default)]
+    #[schemars(with = "Vec<IpNetText>")]
     subnets: Vec<IpNet>,
     #[serde(default)]
     gateways: Vec<IpAddr>,
@@ -55,7 +61,8 @@ pub struct NetworkCreateBody {
 }
 
 /// Unlike [`NetworkOptions`], it tells an option that is left out from one that is set to its default.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[schemars(transform = documented_as::<NetworkOptions>)]
 struct GivenNetworkOptions {
     mtu: Option<u16>,
     internal: Option<bool>,
@@ -82,7 +89,8 @@ impl TryFrom<NetworkCreateBody> for NetworkCreate {
 }
 
 /// A [`ServiceCreate`] in either form.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[schemars(transform = documented_as::<ServiceCreate>)]
 pub struct ServiceCreateBody {
     name: Name,
     networks: Vec<String>,
@@ -110,8 +118,9 @@ impl TryFrom<ServiceCreateBody> for ServiceCreate {
 }
 
 /// A [`ServiceUpdate`] in either form.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(transform = documented_as::<ServiceUpdate>)]
 pub struct ServiceUpdateBody {
     networks_add: Vec<String>,
     networks_rm: Vec<String>,
@@ -160,9 +169,10 @@ impl TryFrom<ServiceUpdateBody> for ServiceUpdate {
     }
 }
 
-/// A [`FlowQuery`](crate::FlowQuery) that may also ask for ICMP.
-#[derive(Debug, Deserialize)]
+/// A [`FlowQuery`] that may also ask for ICMP.
+#[derive(Debug, Deserialize, JsonSchema)]
 #[allow(missing_docs, reason = "each field is documented at FlowQuery")]
+#[schemars(transform = documented_as::<FlowQuery>)]
 pub struct FlowQueryBody {
     pub service: Option<String>,
     pub backend: Option<String>,

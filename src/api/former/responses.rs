@@ -1,14 +1,17 @@
 //! Networks and services as responses show them.
 
+use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::model::{
     Affinity, EndpointMode, Network, NetworkOptions, Seconds, Service, ServiceOptions, SourceIp, Unavailable,
 };
+use crate::schema::documented_as;
 
 /// The JSON of a network for users. Clients read it as a [`Network`].
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(transform = documented_as::<Network>)]
 pub struct NetworkBody {
     /// The network.
     #[serde(flatten)]
@@ -32,7 +35,8 @@ impl NetworkBody {
 }
 
 /// The JSON of a service for users. Clients read it as a [`Service`].
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(transform = documented_as::<Service>)]
 pub struct ServiceBody {
     #[serde(flatten)]
     service: Service,

@@ -4,6 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
+
 use super::{Invalid, Node, NodeId, Role, serde_as_text};
 use crate::text::Hinted;
 
@@ -11,7 +13,8 @@ const LABELS: &str = "node.labels.";
 
 /// A condition on a node, such as `node.labels.zone==a` or `node.role!=worker`. The attributes are `node.id`, `node.hostname`,
 /// `node.role` and `node.labels.KEY`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, JsonSchema)]
+#[schemars(with = "String")]
 pub struct Constraint {
     attribute: NodeAttribute,
     is_negated: bool,

@@ -1,11 +1,12 @@
 //! What a container runtime says about the container of an endpoint.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{HealthState, Labels, Protocol, ServiceDeclaration, text_enum};
 
 /// The container of an endpoint. A container has one endpoint in each of its networks.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ContainerInfo {
     /// The runtime's id of the container.
@@ -66,7 +67,7 @@ impl ContainerInfo {
 }
 
 /// The starts of the keys of those labels that other nodes and proxies get to know.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct LabelPrefixes(Vec<String>);
 
@@ -103,7 +104,7 @@ impl ContainerInfo {
 }
 
 /// A port of a container, as in `EXPOSE`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct ExposedPort {
     /// The port.
     pub port: u16,

@@ -68,7 +68,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Implements `Serialize` and `Deserialize` through `Display` and `FromStr`: every format holds the text that users
-/// write.
+/// write. A type of the API also needs `#[schemars(with = "String")]`.
 #[macro_export]
 macro_rules! serde_as_text {
     ($type:ty) => {

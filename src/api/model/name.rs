@@ -5,11 +5,14 @@ use std::str::FromStr;
 
 use siphasher::sip::SipHasher;
 
+use schemars::JsonSchema;
+
 use super::{Invalid, serde_as_text};
 
 /// A name. It starts with a letter or digit, goes on with letters, digits, `_`, `.` or `-`, and has at most 63
 /// characters, the length of a DNS label (RFC 1035, section 2.3.4).
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(with = "String")]
 pub struct Name(String);
 
 impl Name {

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Constraint, Endpoint, MacAddr, Name, NetworkId, Subnet, UnderlayFamily, Vni};
@@ -13,7 +14,7 @@ use super::{Constraint, Endpoint, MacAddr, Name, NetworkId, Subnet, UnderlayFami
 pub type Labels = BTreeMap<String, String>;
 
 /// A network has one VNI and one or two subnets, and is available on every node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Network {
     /// The network's id.
     pub id: NetworkId,
@@ -30,7 +31,7 @@ pub struct Network {
 }
 
 /// The options of a network. To add one, list it here, and give it a flag in `overlayctl`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NetworkOptions {
     /// The MTU of the endpoints in bytes, if the user set it. Otherwise it follows the MTU of the underlay.

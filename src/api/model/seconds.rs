@@ -4,10 +4,13 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use schemars::JsonSchema;
+
 use super::{Invalid, serde_as_text};
 
 /// A whole number of seconds. Users write the number, or one of Docker's durations: `90`, `90s`, `1m30s` or `2h`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(with = "String")]
 pub struct Seconds(pub u32);
 
 impl Seconds {

@@ -5,13 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{Invalid, UnderlayFamily, serde_as_text};
 use crate::hex;
+use crate::schema::SocketAddrText;
 
 /// A public key of WireGuard, hexadecimal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, JsonSchema)]
+#[schemars(with = "String")]
 pub struct TunnelKey(pub [u8; 32]);
 
 impl fmt::Display for TunnelKey {
@@ -31,7 +34,7 @@ impl FromStr for TunnelKey {
 serde_as_text!(TunnelKey);
 
 /// What the other nodes need to reach a node through the tunnel.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tunnel {
     /// The node's public key.
     pub key: TunnelKey,
@@ -43,11 +46,12 @@ pub struct Tunnel {
 }
 
 /// The addresses at which a node behind NAT may be found.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Nat {
     /// Its address in the network behind its router.
     pub private: Option<IpAddr>,
     /// The address and port from which the leader gets its packets.
+    #[schemars(with = "Option<SocketAddrText>")]
     pub public: Option<SocketAddr>,
 }
 
@@ -69,7 +73,7 @@ impl Nat {
 }
 
 /// How far a node uses the tunnel. Nodes at neighbouring stages understand each other.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TunnelStage {
     /// There is no tunnel.

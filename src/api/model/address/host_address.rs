@@ -4,11 +4,14 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
+use schemars::JsonSchema;
+
 use crate::model::{Invalid, check_ifname, serde_as_text};
 
 /// An address of this host. As for Docker, users write an IP address or the name of an interface, perhaps with the port of the
 /// manager API: `10.0.0.1`, `eth0`, `eth0:2377`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema)]
+#[schemars(with = "String")]
 pub struct HostAddress {
     host: Host,
     port: Option<u16>,
@@ -102,7 +105,8 @@ impl FromStr for HostAddress {
 serde_as_text!(HostAddress);
 
 /// The address of a manager's API. Users may leave the port out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, JsonSchema)]
+#[schemars(with = "String")]
 pub struct ManagerAddress(pub SocketAddr);
 
 impl ManagerAddress {

@@ -4,10 +4,13 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
+use schemars::JsonSchema;
+
 use crate::model::{Invalid, Vni, serde_as_text};
 
 /// A unicast Ethernet address (IEEE 802), in network byte order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(with = "String")]
 pub struct MacAddr([u8; 6]);
 
 impl MacAddr {

@@ -3,9 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::Invalid;
+use crate::schema::IpNetText;
 
 /// Ranges that no network can use: "this network", loopback, link-local, multicast and broadcast addresses, and the low
 /// IPv6 addresses, which include the IPv4-mapped ones (RFC 6890, RFC 4291). IPv6's multicast range is at the end of the
@@ -30,9 +32,10 @@ const fn v6(first: u16, prefix: u8) -> IpNet {
 }
 
 /// An IPv4 or IPv6 subnet of a network, with its gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Subnet {
     /// The subnet. Its host bits are zero.
+    #[schemars(with = "IpNetText")]
     pub net: IpNet,
     /// The gateway's address, which is inside of `net`.
     pub gateway: IpAddr,

@@ -7,11 +7,14 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
+use schemars::JsonSchema;
+
 use crate::model::{Invalid, serde_as_text};
 
 /// The clients that may use the published ports of a service. Users write `any`, or addresses and subnets such as
 /// `10.0.0.0/8,2001:db8::1`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
+#[schemars(with = "String")]
 pub struct AllowFrom(BTreeSet<IpNet>);
 
 impl AllowFrom {

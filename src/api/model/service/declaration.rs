@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Name, Preference, Publish, is_default};
@@ -10,7 +11,7 @@ use crate::model::{Name, Preference, Publish, is_default};
 pub const PREFER_LABEL: &str = "overlay.prefer";
 
 /// A container's wish to be a backend, and how the service shall be.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceDeclaration {
     /// The service's name.
     pub service: Name,

@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Invalid, serde_as_text, text_enum};
 
 /// What a backend must do to count as healthy. Users write `ports`, `none`, `tcp://:80`, `http://:8080/ready`, `dns` or
 /// `dns://:5353`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
+#[schemars(with = "String")]
 pub enum HealthCheck {
     /// Accept connections on the TCP ports that its service publishes, not counting ranges. Each port counts by itself. Without
     /// such ports, nothing is checked.
@@ -94,7 +96,7 @@ text_enum! {
 }
 
 /// The health of a backend, as its node has found out.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Health {
     /// The result of the checks.
     pub state: HealthState,

@@ -12,6 +12,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -21,7 +22,7 @@ use super::{
 
 /// A service. It does not list its backends: each endpoint names the service that it is a backend of
 /// ([`ServiceMembership`]).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Service {
     /// The service's id.
     pub id: ServiceId,
@@ -93,7 +94,7 @@ impl Service {
 }
 
 /// A virtual address of a service in one network. No endpoint has this address.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct Vip {
     /// The network.
     pub network: NetworkId,
@@ -103,7 +104,7 @@ pub struct Vip {
 
 /// Makes an endpoint a backend of a service. It holds the service's name and not its id, so a service that is removed
 /// and created again gets its backends back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceMembership {
     /// The service's name.
     pub service: Name,
@@ -131,7 +132,7 @@ impl ServiceMembership {
 }
 
 /// A backend's share of new flows, relative to the weights of the other backends.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Weight(u16);
 

@@ -6,6 +6,7 @@ use std::fmt;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
@@ -16,7 +17,7 @@ use crate::model::{
 macro_rules! service_options {
     ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr,)+) => {
         /// How a service serves its clients.
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(default)]
         pub struct ServiceOptions { $($(#[$doc])* pub $field: $type,)+ }
 
@@ -27,7 +28,7 @@ macro_rules! service_options {
         }
 
         /// A change of a service's options. An option that is `None` stays as it is.
-        #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+        #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(default)]
         pub struct ServiceOptionsChange { $($(#[$doc])* pub $field: Option<$type>,)+ }
 
@@ -144,7 +145,8 @@ text_enum! {
 
 /// Session affinity: whether all flows of a client go to the same backend. Users write `none`, `client-ip` or
 /// `client-ip:TIME`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, JsonSchema)]
+#[schemars(with = "String")]
 pub enum Affinity {
     /// The backend is chosen for each flow separately.
     #[default]

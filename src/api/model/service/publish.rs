@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Invalid, serde_as_text, text_enum};
@@ -43,7 +44,8 @@ impl Protocol {
 }
 
 /// A range of ports, without port 0. Users write `8080` or `8000-8010`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, JsonSchema)]
+#[schemars(with = "String")]
 pub struct PortRange {
     first: u16,
     last: u16,
@@ -146,7 +148,7 @@ serde_as_text!(PortRange);
 
 /// A published port or range, and the backends' target ports. A range is mapped one to one. It is open on all addresses of
 /// the nodes, or on one address only.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "Unchecked", into = "Unchecked")]
 pub struct Publish {
     published: PortRange,
@@ -156,7 +158,7 @@ pub struct Publish {
     address: Option<IpAddr>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Publish")]
 struct Unchecked {
     /// The port or the range of ports that clients connect to.
