@@ -11,8 +11,11 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use overlay_api::http::{Call, CallError, Json};
 use overlay_api::model::{EndpointId, Name, Network, NetworkId};
-use overlay_api::{API_VERSION, DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow};
+use overlay_api::text::Hinted;
+use overlay_api::{ApiError, DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow, routes};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,19 +46,24 @@ struct Server {
 }
 
 impl Server {
-    async fn open(&self, method: Method, path: &str, body: &impl Serialize) -> Result<Response<Incoming>> {
+    /// Sends a request, and returns the response, whatever its status is.
+    async fn request(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Response<Incoming>> {
         let connect = || format!("{} does not answer; hint: {}", self.name, self.hint);
         let stream = UnixStream::connect(&*self.socket).await.with_context(connect)?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
+        let request = Request::builder().method(method).uri(path).header("Host", "localhost");
+        let request =
+            request.header("Content-Type", "application/json").body(Full::new(Bytes::from(body)))?;
+        sender.send_request(request).await.with_context(connect)
+    }
+
+    async fn open(&self, method: Method, path: &str, body: &impl Serialize) -> Result<Response<Incoming>> {
         let body = match method {
             Method::POST => serde_json::to_vec(body)?,
             _ => Vec::new(),
         };
-        let request = Request::builder().method(method).uri(path).header("Host", "localhost");
-        let request =
-            request.header("Content-Type", "application/json").body(Full::new(Bytes::from(body)))?;
-        let response = sender.send_request(request).await.with_context(connect)?;
+        let response = self.request(method.as_str(), path, body).await?;
         if response.status().is_success() {
             return Ok(response);
         }
@@ -71,9 +79,13 @@ impl Server {
         path: &str,
         body: &impl Serialize,
     ) -> Result<A> {
+        self.retry(|| self.exchange(&method, path, body)).await
+    }
+
+    async fn retry<A, F: Future<Output = Result<A>>>(&self, attempt: impl Fn() -> F) -> Result<A> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            match timeout_at(deadline, self.exchange(&method, path, body)).await {
+            match timeout_at(deadline, attempt()).await {
                 Ok(Err(error)) if is_transient(&error) && Instant::now() + RETRY_INTERVAL < deadline => {
                     sleep(RETRY_INTERVAL).await;
                 }
@@ -99,7 +111,7 @@ impl Server {
     }
 }
 
-/// An answer with an error, from the agent (`error`, `hint`) or from dockerd (`message`).
+/// An answer with an error.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 struct Refused {
@@ -123,12 +135,11 @@ fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
     error.downcast_ref::<Refused>().is_some_and(|refused| refused.status == status)
 }
 
+/// The error in an answer of dockerd.
 fn explain(status: StatusCode, answer: &[u8]) -> anyhow::Error {
     let answer: Value = serde_json::from_slice(answer).unwrap_or_default();
-    let field = |name: &str| answer[name].as_str();
-    let text = field("error").or(field("message")).unwrap_or("an error without a text");
-    let hint = field("hint").map(|hint| format!("; hint: {hint}"));
-    anyhow!(Refused { status, text: format!("{text}{}", hint.unwrap_or_default()) })
+    let text = answer["message"].as_str().unwrap_or("an error without a text");
+    anyhow!(Refused { status, text: text.to_owned() })
 }
 
 /// The agent of this host.
@@ -143,38 +154,50 @@ impl Agent {
 
     /// The cluster's networks, as far as this node knows them.
     pub async fn networks(&self) -> Result<Vec<Network>> {
-        self.get("local/networks").await
+        self.call(routes::LIST_LOCAL_NETWORKS.request()).await
     }
 
     pub async fn endpoints(&self) -> Result<Vec<EndpointRow>> {
-        self.get("local/endpoints").await
+        self.call(routes::LIST_LOCAL_ENDPOINTS.request()).await
     }
 
     pub async fn attach(&self, request: &EndpointAttach) -> Result<EndpointRow> {
-        self.0.send(Method::POST, &format!("/{API_VERSION}/endpoints"), request).await
+        self.call(routes::ATTACH_ENDPOINT.request(request)).await
     }
 
     pub async fn update(&self, endpoint: EndpointId, change: &EndpointUpdate) -> Result<EndpointRow> {
-        let path = format!("/{API_VERSION}/endpoints/{endpoint}");
-        self.0.send(Method::POST, &path, change).await
+        self.call(routes::UPDATE_ENDPOINT.request(&endpoint.to_string(), change)).await
     }
 
     pub async fn detach(&self, endpoint: EndpointId) -> Result<()> {
-        let path = format!("/{API_VERSION}/endpoints/{endpoint}");
-        self.0.send::<Value>(Method::DELETE, &path, &()).await.map(drop)
+        self.call(routes::DETACH_ENDPOINT.request(&endpoint.to_string())).await.map(drop)
     }
 
     pub async fn services(&self) -> Result<Vec<ServiceRow>> {
-        self.get("services").await
+        self.call(routes::LIST_SERVICES.request()).await
     }
 
     pub async fn remove_unused_network(&self, network: NetworkId) -> Result<()> {
-        let path = format!("/{API_VERSION}/networks/{network}/remove-unused");
-        self.0.send::<Value>(Method::POST, &path, &()).await.map(drop)
+        self.call(routes::REMOVE_UNUSED_NETWORK.request(&network.to_string())).await.map(drop)
     }
 
-    async fn get<A: DeserializeOwned>(&self, path: &str) -> Result<A> {
-        self.0.send(Method::GET, &format!("/{API_VERSION}/{path}"), &()).await
+    /// Sends a request. While the agent is not there or not ready, it tries again.
+    pub async fn call<T: DeserializeOwned, InAgent>(&self, call: Call<Json<T, InAgent>>) -> Result<T> {
+        self.0.retry(|| self.exchange(&call)).await
+    }
+
+    async fn exchange<T: DeserializeOwned, InAgent>(&self, call: &Call<Json<T, InAgent>>) -> Result<T> {
+        let response = self.0.request(call.method.as_str(), &call.target, call.body.clone()).await?;
+        let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
+        call.read(status.as_u16(), &body).map_err(|error| match error {
+            CallError::Refused(ApiError { error, hint, .. }) => {
+                let text = hint.map(|hint| Hinted::new(error.clone(), hint).to_string()).unwrap_or(error);
+                anyhow!(Refused { status, text })
+            }
+            CallError::Invalid(cause) => {
+                anyhow!("{}: an unknown answer of {}: {cause}", call.target, self.0.name)
+            }
+        })
     }
 }
 
@@ -342,12 +365,5 @@ impl Events {
 
 /// Percent-encodes all but letters and digits.
 fn encode(value: &Value) -> String {
-    let text = value.to_string();
-    text.bytes().fold(String::new(), |mut encoded, byte| {
-        match byte.is_ascii_alphanumeric() {
-            true => encoded.push(byte.into()),
-            false => encoded.push_str(&format!("%{byte:02X}")),
-        }
-        encoded
-    })
+    utf8_percent_encode(&value.to_string(), NON_ALPHANUMERIC).to_string()
 }
