@@ -1,20 +1,23 @@
 //! The audit log: it logs each request of the local API with its caller. The kernel identifies the process at the
 //! socket's other end (`SO_PEERCRED`, unix(7)). Requests that only read are logged at DEBUG.
 
+use std::sync::Arc;
+
 use axum::body::{Body, to_bytes};
 use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::{ConnectInfo, MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::IncomingStream;
 use nix::unistd::{Uid, User};
+use overlay_api::http::RouteInfo;
 use overlay_api::{ApiError, ErrorCode};
 use serde_json::Value;
 use tokio::net::UnixListener;
 use tracing::{debug, info};
 
-use super::ErrorResponse;
+use super::handler::ErrorResponse;
 
 /// The maximum size of a request's body, in bytes.
 const BODY_LIMIT: usize = 1 << 20;
@@ -52,75 +55,99 @@ fn user_name(uid: u32) -> String {
     }
 }
 
+/// What the declarations of the routes say about requests.
+#[derive(Clone)]
+pub(super) struct Policy {
+    routes: Arc<[RouteInfo]>,
+}
+
+impl Policy {
+    pub(super) fn new(routes: Vec<RouteInfo>) -> Self {
+        Self { routes: routes.into() }
+    }
+
+    /// `path` is as the route declares it.
+    fn route(&self, method: &Method, path: &str) -> Option<&RouteInfo> {
+        self.routes.iter().find(|route| route.method.as_str() == method && route.path == path)
+    }
+
+    /// Returns whether a request changes nothing and returns no secrets, as a backup does.
+    fn is_read_only(&self, method: &Method, path: &str) -> bool {
+        self.route(method, path)
+            .map_or(method == Method::GET, |route| route.only_reads && !route.gives_secrets)
+    }
+
+    /// Returns the part of a request's body that is logged: shortened, and without its secrets. Those of all routes are
+    /// replaced, because a client may have mistyped the path.
+    fn loggable(&self, body: &[u8]) -> String {
+        let mut text = match serde_json::from_slice::<Value>(body) {
+            Ok(mut value) => {
+                for secret in self.routes.iter().flat_map(|route| route.secrets) {
+                    if let Some(secret) = value.pointer_mut(secret) {
+                        *secret = REDACTED.into();
+                    }
+                }
+                value.to_string()
+            }
+            Err(_) if body.is_empty() => String::new(),
+            Err(_) => "not JSON".to_owned(),
+        };
+        if text.len() > LOGGED_LIMIT {
+            text.truncate(text.floor_char_boundary(LOGGED_LIMIT));
+            text.push_str(REDACTED);
+        }
+        text
+    }
+}
+
 /// Logs a request after it was answered.
-pub(super) async fn log(ConnectInfo(caller): ConnectInfo<Caller>, request: Request, next: Next) -> Response {
+pub(super) async fn log(
+    State(policy): State<Policy>,
+    ConnectInfo(caller): ConnectInfo<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let declared = request.extensions().get().map_or("", MatchedPath::as_str);
+    let takes_file = policy.route(&method, declared).is_some_and(|route| route.takes_file);
+    let limit = if takes_file { FILE_LIMIT } else { BODY_LIMIT };
+    let is_read_only = policy.is_read_only(&method, declared);
+    let record = |body: &str, status: StatusCode| {
+        let (Caller { user, pid, command }, path, status) = (&caller, path.as_str(), status.as_u16());
+        if is_read_only {
+            debug!(%user, pid, %command, %method, path, status, "handled a request");
+        } else {
+            info!(%user, pid, %command, %method, path, %body, status, "handled a request");
+        }
+    };
     let (parts, body) = request.into_parts();
-    let limit =
-        if matches!(path.as_str(), "/v1/cluster/restore" | "/v1/apply") { FILE_LIMIT } else { BODY_LIMIT };
     let body = match to_bytes(body, limit).await {
         Ok(body) => body,
         Err(error) => {
             let text = format!("the request's body cannot be read: {error}");
             let error = ApiError::new(ErrorCode::Invalid, text)
                 .hint(format!("the limit is {limit} bytes, which no request of overlayctl reaches"));
-            record(&caller, &method, &path, "unreadable", StatusCode::BAD_REQUEST);
+            record("unreadable", StatusCode::BAD_REQUEST);
             return ErrorResponse(error).into_response();
         }
     };
-    let loggable = loggable(&body);
+    let loggable = policy.loggable(&body);
     let response = next.run(Request::from_parts(parts, Body::from(body))).await;
-    record(&caller, &method, &path, &loggable, response.status());
+    record(&loggable, response.status());
     response
-}
-
-fn record(caller: &Caller, method: &Method, path: &str, body: &str, status: StatusCode) {
-    let Caller { user, pid, command } = caller;
-    let status = status.as_u16();
-    if is_read_only(method, path) {
-        debug!(%user, pid, %command, %method, path, status, "handled a request");
-    } else {
-        info!(%user, pid, %command, %method, path, %body, status, "handled a request");
-    }
-}
-
-/// Returns whether a request changes nothing and returns no secrets, as a backup does. Some such requests have a body,
-/// so they are not GET requests.
-fn is_read_only(method: &Method, path: &str) -> bool {
-    let reads = *method == Method::GET
-        || matches!(path, "/v1/flows" | "/v1/confirm" | "/v1/local/address" | "/v1/cluster/check-join");
-    reads && path != "/v1/cluster/backup"
-}
-
-/// Returns the part of a request's body that is logged: shortened, and without its secrets.
-fn loggable(body: &[u8]) -> String {
-    let mut text = match serde_json::from_slice(body) {
-        Ok(mut value) => {
-            redact(&mut value);
-            value.to_string()
-        }
-        Err(_) if body.is_empty() => String::new(),
-        Err(_) => "not JSON".to_owned(),
-    };
-    if text.len() > LOGGED_LIMIT {
-        text.truncate(text.floor_char_boundary(LOGGED_LIMIT));
-        text.push_str(REDACTED);
-    }
-    text
-}
-
-/// Replaces join tokens, backups, manifests, and the labels of containers, which may have passwords.
-fn redact(value: &mut Value) {
-    for secret in ["/token", "/backup", "/content", "/container_info/labels"] {
-        if let Some(secret) = value.pointer_mut(secret) {
-            *secret = REDACTED.into();
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn policy() -> Policy {
+        Policy::new(overlay_api::routes::all().map(|route| route.info).collect())
+    }
+
+    fn loggable(body: &[u8]) -> String {
+        policy().loggable(body)
+    }
 
     #[test]
     fn secrets_are_not_logged() {
@@ -128,12 +155,21 @@ mod tests {
         assert_eq!(loggable(body), r#"{"manager":"10.0.0.1:2377","token":"…"}"#);
         let body = br#"{"container_info":{"labels":{"password":"x"}}}"#;
         assert_eq!(loggable(body), r#"{"container_info":{"labels":"…"}}"#);
+        assert_eq!(loggable(br#"{"backup":{},"content":"x"}"#), r#"{"backup":"…","content":"…"}"#);
     }
 
     #[test]
     fn reading_a_backup_is_logged_like_a_change() {
-        assert!(is_read_only(&Method::GET, "/v1/nodes"));
-        assert!(!is_read_only(&Method::GET, "/v1/cluster/backup"));
+        assert!(policy().is_read_only(&Method::GET, "/v1/nodes"));
+        assert!(!policy().is_read_only(&Method::GET, "/v1/cluster/backup"));
+    }
+
+    #[test]
+    fn a_post_is_logged_like_a_change_unless_its_route_only_reads() {
+        assert!(policy().is_read_only(&Method::POST, "/v1/flows"));
+        for path in ["/v1/flows/flush", "/v1/nodes/{reference}", "/v1/cluster/check-init", "/v1/unknown"] {
+            assert!(!policy().is_read_only(&Method::POST, path), "{path}");
+        }
     }
 
     #[test]

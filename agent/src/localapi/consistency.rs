@@ -18,9 +18,13 @@ use crate::node::state::MemberHandle;
 /// The time that a request waits until this node has received an intent that a manager already has.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The state of the managers' Raft group, if the managers could be asked. Every request that reads intent carries it.
+/// The context of a request that has passed [`sync_before_read`].
 #[derive(Clone)]
-pub(super) struct RaftStatus(pub(super) Option<RaftGroupStatus>);
+pub(super) struct Synced {
+    pub(super) context: Context,
+    /// The state of the managers' Raft group, if the managers could be asked.
+    pub(super) raft_status: Option<RaftGroupStatus>,
+}
 
 /// Updates this node's replica of the intent before a request that reads it.
 pub(super) async fn sync_before_read(
@@ -36,7 +40,7 @@ pub(super) async fn sync_before_read(
         // The managers check changes themselves, and a node without a cluster has no intent to read.
         _ => (None, None),
     };
-    request.extensions_mut().insert(RaftStatus(raft_status));
+    request.extensions_mut().insert(Synced { context, raft_status });
     let mut response = next.run(request).await;
     if let Some(cause) = cause {
         // Control characters such as line breaks are the only bytes that a header cannot contain.

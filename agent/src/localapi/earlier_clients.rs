@@ -10,8 +10,8 @@ use axum::middleware::Next;
 use axum::response::Response;
 use overlay_api::former::{adapt_services_for_overlayctl, approximate_for_3b8f79e};
 
-use super::ErrorResponse;
 use super::audit::Caller;
+use super::handler::ErrorResponse;
 use crate::error::internal;
 
 /// No `overlayctl` is larger, in bytes.

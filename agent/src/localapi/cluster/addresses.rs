@@ -2,18 +2,18 @@
 
 use std::net::IpAddr;
 
-use axum::extract::State;
 use overlay_api::model::HostAddress;
 use overlay_api::{AddressQuery, ApiError, ErrorCode};
 use overlayd_kernel::netlink::Netlink;
 
 use crate::error::internal;
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 
-/// Returns the IP address of this node that an interface's name or an address stands for.
-pub(crate) async fn find(State(context): State<Context>, body: Body) -> ApiResult<IpAddr> {
-    let AddressQuery { address, peer } = parse(&body)?;
-    Ok(Json(resolve(&context, &address, peer).await?))
+pub(crate) async fn find(
+    context: Context,
+    AddressQuery { address, peer }: AddressQuery,
+) -> Result<IpAddr, ApiError> {
+    resolve(&context, &address, peer).await
 }
 
 /// As [`resolve`], for a setting that may be missing.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
 use overlay_api::model::{Level, NodeId, Tunnel};
 use overlay_api::{ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, ErrorCode, TunnelStatus};
 use overlay_core::cluster::intent::{Command, Encryption, EncryptionError, Intent, IntentError};
@@ -12,14 +11,13 @@ use overlayd_kernel::clock;
 
 use crate::datapath::encryption::{announcement, keys};
 use crate::error::not_member;
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 use crate::node::state::{MemberHandle, TunnelState};
 
 /// How long a new key may take to reach this node's device.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the state of the cluster's encryption. During a change, all nodes are asked what they lack.
-pub(crate) async fn progress(State(context): State<Context>) -> ApiResult<EncryptionProgress> {
+pub(crate) async fn progress(context: Context) -> Result<EncryptionProgress, ApiError> {
     let member = context.member()?;
     let encryption = member.intent().encryption();
     let laggards = match encryption.step {
@@ -31,16 +29,17 @@ pub(crate) async fn progress(State(context): State<Context>) -> ApiResult<Encryp
         cause: answer
             .unwrap_or_else(|_| "its agent does not answer; start it, or remove the node".to_owned()),
     });
-    Ok(Json(EncryptionProgress { waiting_for: waiting_for.collect(), ..without_nodes(encryption) }))
+    Ok(EncryptionProgress { waiting_for: waiting_for.collect(), ..without_nodes(encryption) })
 }
 
 fn without_nodes(encryption: Encryption) -> EncryptionProgress {
     EncryptionProgress { state: encryption.into(), stage: encryption.stage, waiting_for: Vec::new() }
 }
 
-/// Begins to turn encryption on or off. Nothing changes if a node answers that it cannot encrypt.
-pub(crate) async fn change(State(context): State<Context>, body: Body) -> ApiResult<EncryptionProgress> {
-    let EncryptionChange { on } = parse(&body)?;
+pub(crate) async fn change(
+    context: Context,
+    EncryptionChange { on }: EncryptionChange,
+) -> Result<EncryptionProgress, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let intent = member.intent();
@@ -51,7 +50,7 @@ pub(crate) async fn change(State(context): State<Context>, body: Body) -> ApiRes
         }
         member.log.propose(Command::SetEncryption { wanted: on }).await?;
     }
-    Ok(Json(without_nodes(member.intent().encryption())))
+    Ok(without_nodes(member.intent().encryption()))
 }
 
 async fn check_hosts(context: &Context, member: &MemberHandle) -> Result<(), ApiError> {
@@ -70,8 +69,7 @@ async fn check_hosts(context: &Context, member: &MemberHandle) -> Result<(), Api
     )))
 }
 
-/// Replaces this node's key for the tunnel, and returns what the other nodes know of its tunnel now.
-pub(crate) async fn rotate_key(State(context): State<Context>) -> ApiResult<Tunnel> {
+pub(crate) async fn rotate_key(context: Context) -> Result<Tunnel, ApiError> {
     let mut member = context.member()?;
     member.check_is_node()?;
     consistency::sync_replica(&member).await?;
@@ -84,7 +82,7 @@ pub(crate) async fn rotate_key(State(context): State<Context>) -> ApiResult<Tunn
     let intent = member.intent();
     let tunnel = own(&intent).ok_or_else(not_member)?;
     wait_until_applied(&mut member.applied, intent.version, APPLY_TIMEOUT).await;
-    Ok(Json(tunnel))
+    Ok(tunnel)
 }
 
 /// The tunnel of the node `me`, for `status`.

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use axum::extract::State;
 use overlay_api::model::Role;
 use overlay_api::{ApiError, Backup, ErrorCode, JoinToken, JoinTokenQuery};
 use overlay_core::cluster::intent::{Command, Intent, Secrets};
@@ -11,12 +10,13 @@ use overlayd_cluster::identity::{Authority, Secret, Token, TokenError};
 use overlayd_cluster::managers::{self, RaftRequestError};
 
 use crate::error::internal;
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 use crate::node::state::MemberHandle;
 
-/// Returns or replaces a join token. Only a manager can.
-pub(crate) async fn join_token(State(context): State<Context>, body: Body) -> ApiResult<JoinToken> {
-    let JoinTokenQuery { role, rotate } = parse(&body)?;
+pub(crate) async fn join_token(
+    context: Context,
+    JoinTokenQuery { role, rotate }: JoinTokenQuery,
+) -> Result<JoinToken, ApiError> {
     let member = context.member()?;
     // A node that cannot read the secrets must not rotate them either.
     secrets(&member).await?;
@@ -24,7 +24,7 @@ pub(crate) async fn join_token(State(context): State<Context>, body: Body) -> Ap
         let secret = Secret::random().to_string().into();
         member.log.propose(Command::RotateToken { manager: role == Role::Manager, secret }).await?;
     }
-    Ok(Json(token(&context, &member, role).await?))
+    token(&context, &member, role).await
 }
 
 /// Returns the current token.
@@ -52,15 +52,14 @@ fn own_addr(intent: &Intent, context: &Context, member: &MemberHandle) -> Result
     addr.ok_or_else(|| internal(anyhow::anyhow!("the intent does not name this node")))
 }
 
-/// Returns a backup of the managers' state, with its secrets. Only a manager can.
-pub(crate) async fn backup(State(context): State<Context>) -> ApiResult<Backup> {
+pub(crate) async fn backup(context: Context) -> Result<Backup, ApiError> {
     let member = context.member()?;
     secrets(&member).await?;
     // A manager that cannot reach a majority backs up its own state, because that may be all that is left.
     if let Err(error) = member.log.read().await {
         tracing::warn!(%error, "the managers' majority does not answer; the backup may lack the latest changes");
     }
-    Ok(Json(managers::backup(&member.role).await.map_err(|error| not_a_manager(&member, &error))?))
+    managers::backup(&member.role).await.map_err(|error| not_a_manager(&member, &error))
 }
 
 /// Returns what only managers know. A node that has just started or become a manager opens its log first.

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use axum::extract::State;
 use overlay_api::model::{Nat, Node, NodeId, Role, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
@@ -20,21 +19,19 @@ use super::recovery;
 use crate::datapath::encryption::first_tunnel;
 use crate::error::{already_member, internal};
 use crate::eventloop::Request;
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 use crate::node::state::MemberHandle;
 
 /// The time that `join` waits for the first facts from gossip.
 const GOSSIP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Creates a cluster with this node as its first manager, or recovers one that has lost its majority.
-pub(crate) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
-    let request: ClusterInit = parse(&body)?;
+pub(crate) async fn init(context: Context, request: ClusterInit) -> Result<ClusterInitialized, ApiError> {
     if request.force_new_cluster {
         return recovery::force_new_cluster(&context).await;
     }
     let _entering = context.entering.lock().await;
     if let Ok(member) = context.member() {
-        return Err(not_for_members(&member).into());
+        return Err(not_for_members(&member));
     }
     let lifetime = request.cert_lifetime.unwrap_or(Cluster::CERT_LIFETIME);
     let addresses = choose_addresses(&context, (request.advertise_addr, request.listen_addr), None).await?;
@@ -51,7 +48,7 @@ pub(crate) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     let token = created.map_err(internal)??.token.to_string();
     start_membership(&context, Vec::new()).await?;
     let manager = SocketAddr::new(addr, context.config.api_port);
-    Ok(Json(ClusterInitialized { node: id, join_token: token, manager, recovery: None }))
+    Ok(ClusterInitialized { node: id, join_token: token, manager, recovery: None })
 }
 
 /// Why a host that has a node's state cannot create or join a cluster.
@@ -59,10 +56,8 @@ fn not_for_members(member: &MemberHandle) -> ApiError {
     member.check_is_node().err().unwrap_or_else(|| already_member(&member.intent()))
 }
 
-/// Joins this node to a cluster.
-pub(crate) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
-    let request: ClusterJoin = parse(&body)?;
-    Ok(Json(join_with(&context, request).await?))
+pub(crate) async fn join(context: Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
+    join_with(&context, request).await
 }
 
 pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
@@ -100,9 +95,10 @@ pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result
     Ok(ClusterJoined { node: id, role: if manager { Role::Manager } else { Role::Worker } })
 }
 
-/// Removes this node from its cluster.
-pub(crate) async fn leave(State(context): State<Context>, body: Body) -> ApiResult<ClusterLeft> {
-    let ClusterLeave { force } = parse(&body)?;
+pub(crate) async fn leave(
+    context: Context,
+    ClusterLeave { force }: ClusterLeave,
+) -> Result<ClusterLeft, ApiError> {
     let member = context.member()?;
     let node = member.node;
     if let Err(doubt) = member.check_is_node() {
@@ -114,10 +110,10 @@ pub(crate) async fn leave(State(context): State<Context>, body: Body) -> ApiResu
             Standing::Itself | Standing::Waiting | Standing::NewAddress(_) => false,
         };
         if !force && !loses_nothing {
-            return Err(doubt.into());
+            return Err(doubt);
         }
         context.ask(Request::Leave).await?;
-        return Ok(Json(ClusterLeft { node, still_listed: None, only_locally: true }));
+        return Ok(ClusterLeft { node, still_listed: None, only_locally: true });
     }
     if !force {
         check_can_leave(&context, &member)?;
@@ -128,7 +124,7 @@ pub(crate) async fn leave(State(context): State<Context>, body: Body) -> ApiResu
     }
     context.ask(Request::Leave).await?;
     let still_listed = outcome.err().map(|error| error.to_string());
-    Ok(Json(ClusterLeft { node, still_listed, only_locally: false }))
+    Ok(ClusterLeft { node, still_listed, only_locally: false })
 }
 
 /// Refuses if this node is a manager or has endpoints, because they would be lost.

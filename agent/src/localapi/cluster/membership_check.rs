@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use axum::extract::State;
 use overlay_api::model::{Node, Role};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, Difference, ErrorCode,
@@ -14,19 +13,17 @@ use overlayd_cluster::store::Key;
 
 use super::managers;
 use crate::error::not_member;
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 use crate::node::state::MemberHandle;
 
-/// Succeeds if this request for `POST /v1/cluster/init` is fulfilled already. Changes nothing.
-pub(crate) async fn init(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
-    let request: ClusterInit = parse(&body)?;
+pub(crate) async fn init(context: Context, request: ClusterInit) -> Result<ClusterInitialized, ApiError> {
     let member = context.member()?;
     let node = this_node(&member)?;
     let mut differences = addresses(&context, &node, request.advertise_addr, request.listen_addr)?;
     if let Err(error) = check(&Vec::from_iter(difference("its role", role(&node), Some(Role::Manager)))) {
-        return Err(error
-            .hint("run `cluster init` on a manager only; `overlayctl node promote` makes this node one")
-            .into());
+        return Err(
+            error.hint("run `cluster init` on a manager only; `overlayctl node promote` makes this node one")
+        );
     }
     let lifetime = member.intent().cluster.as_ref().map(|cluster| cluster.cert_lifetime);
     differences.extend(lifetime.and_then(|it| difference("--cert-lifetime", it, request.cert_lifetime)));
@@ -35,19 +32,10 @@ pub(crate) async fn init(State(context): State<Context>, body: Body) -> ApiResul
     }
     check(&differences)?;
     let token = managers::token(&context, &member, Role::Worker).await?;
-    Ok(Json(ClusterInitialized {
-        node: node.id,
-        join_token: token.token,
-        manager: token.manager,
-        recovery: None,
-    }))
+    Ok(ClusterInitialized { node: node.id, join_token: token.token, manager: token.manager, recovery: None })
 }
 
-/// Succeeds if this request for `POST /v1/cluster/join` is fulfilled already. Changes nothing.
-///
-/// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
-pub(crate) async fn join(State(context): State<Context>, body: Body) -> ApiResult<ClusterJoined> {
-    let request: ClusterJoin = parse(&body)?;
+pub(crate) async fn join(context: Context, request: ClusterJoin) -> Result<ClusterJoined, ApiError> {
     let token: Token = request.token.parse()?;
     let member = context.member()?;
     let (node, intent) = (this_node(&member)?, member.intent());
@@ -58,10 +46,10 @@ pub(crate) async fn join(State(context): State<Context>, body: Body) -> ApiResul
         );
         let hint =
             "to move it, run `overlayctl cluster leave` first; after `cluster ca rotate`, use a new token";
-        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint).into());
+        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint));
     }
     check(&addresses(&context, &node, request.advertise_addr, request.listen_addr)?)?;
-    Ok(Json(ClusterJoined { node: node.id, role: role(&node) }))
+    Ok(ClusterJoined { node: node.id, role: role(&node) })
 }
 
 fn this_node(member: &MemberHandle) -> Result<Node, ApiError> {

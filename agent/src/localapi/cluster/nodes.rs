@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::{Path, State};
 use overlay_api::model::{Node, NodeId, Role, Seconds};
 use overlay_api::{
     ApiError, ErrorCode, Finding, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow,
@@ -18,37 +17,33 @@ use tokio::time::{sleep, timeout};
 
 use crate::diagnosis::doctor;
 use crate::eventloop::Request;
-use crate::localapi::consistency::{self, RaftStatus};
+use crate::localapi::Context;
+use crate::localapi::consistency::{self, Synced};
 use crate::localapi::services::manage::version_after;
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
 use crate::node::state::{AgentState, LocalState, MemberHandle};
 
 /// The time that a node gets to become a manager or a worker, and the interval at which its role is checked.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 const ROLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Lists the nodes.
 pub(crate) async fn list(
-    State(context): State<Context>,
-    Extension(RaftStatus(raft_status)): Extension<RaftStatus>,
-) -> ApiResult<Vec<NodeRow>> {
+    Extension(Synced { context, raft_status }): Extension<Synced>,
+) -> Result<Vec<NodeRow>, ApiError> {
     let member = context.member()?;
     let rows = Rows::of(&context, &member, raft_status);
     let mut rows: Vec<_> = rows.intent.nodes.values().map(|node| rows.row(node)).collect();
     rows.sort_by(|a, b| (&a.hostname, a.id).cmp(&(&b.hostname, b.id)));
-    Ok(Json(rows))
+    Ok(rows)
 }
 
-/// Returns a node.
 pub(crate) async fn inspect(
-    State(context): State<Context>,
-    Extension(RaftStatus(raft_status)): Extension<RaftStatus>,
-    Path(reference): Path<String>,
-) -> ApiResult<NodeDetail> {
+    Extension(Synced { context, raft_status }): Extension<Synced>,
+    reference: String,
+) -> Result<NodeDetail, ApiError> {
     let member = context.member()?;
     let rows = Rows::of(&context, &member, raft_status);
     let node = find(&rows.intent, &member, &reference)?;
-    Ok(Json(NodeDetail {
+    Ok(NodeDetail {
         row: rows.row(node),
         labels: node.labels.clone(),
         gossip_port: node.gossip_port,
@@ -56,16 +51,14 @@ pub(crate) async fn inspect(
         data_port: node.data_port,
         underlay: node.underlay.clone(),
         tunnel: node.tunnel.clone(),
-    }))
+    })
 }
 
-/// Changes the availability or the labels of a node.
 pub(crate) async fn update(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> ApiResult<IntentVersion> {
-    let NodeUpdate { availability, labels_rm, labels_add } = parse(&body)?;
+    context: Context,
+    reference: String,
+    NodeUpdate { availability, labels_rm, labels_add }: NodeUpdate,
+) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let node = find(&member.intent(), &member, &reference)?.id;
@@ -76,22 +69,19 @@ pub(crate) async fn update(
     version_after(&member, is_applied).await
 }
 
-/// Drains this node, because its host shuts down.
-pub(crate) async fn prepare_shutdown(State(context): State<Context>) -> ApiResult<ShutdownPrepared> {
+pub(crate) async fn prepare_shutdown(context: Context) -> Result<ShutdownPrepared, ApiError> {
     context.ask(Request::PrepareShutdown).await?;
     let state = context.state();
     let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
     let wait = intent.shutdown_drain(state.attachments.values().map(|attachment| &attachment.endpoint));
-    Ok(Json(ShutdownPrepared { wait: Seconds(wait.as_secs().try_into().unwrap_or_default()) }))
+    Ok(ShutdownPrepared { wait: Seconds(wait.as_secs().try_into().unwrap_or_default()) })
 }
 
-/// Promotes or demotes a node.
 pub(crate) async fn set_role(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> ApiResult<IntentVersion> {
-    let NodeRole { role } = parse(&body)?;
+    context: Context,
+    reference: String,
+    NodeRole { role }: NodeRole,
+) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let (node, manager) = (find(&member.intent(), &member, &reference)?.id, role == Role::Manager);
@@ -121,29 +111,25 @@ async fn wait_for_role(member: &MemberHandle, node: NodeId, manager: bool) -> Re
     })
 }
 
-/// Removes a node from the cluster.
 pub(crate) async fn remove(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> ApiResult<NodeRow> {
-    let NodeRemove { force } = parse(&body)?;
+    context: Context,
+    reference: String,
+    NodeRemove { force }: NodeRemove,
+) -> Result<NodeRow, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let rows = Rows::of(&context, &member, None);
     let row = rows.row(find(&rows.intent, &member, &reference)?);
     if row.this {
         return Err(conflict("this node cannot remove itself")
-            .hint("run `overlayctl cluster leave` to take it out of the cluster")
-            .into());
+            .hint("run `overlayctl cluster leave` to take it out of the cluster"));
     }
     if row.status != NodeStatus::Down && !force {
         return Err(conflict(format!("the node {} is alive", row.hostname))
-            .hint("run `overlayctl cluster leave` on it, or use --force to exclude it at once")
-            .into());
+            .hint("run `overlayctl cluster leave` on it, or use --force to exclude it at once"));
     }
     member.log.propose(Command::RemoveNode { id: row.id, force }).await?;
-    Ok(Json(row))
+    Ok(row)
 }
 
 /// `self` stands for this node, unless a host has that name.

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
 use overlay_api::model::{Node, NodeId, Role};
 use overlay_api::{ApiError, ClusterInitialized, ClusterRestore, ErrorCode};
 use overlay_core::cluster::intent::Intent;
@@ -12,20 +11,21 @@ use overlayd_kernel::netlink::Netlink;
 use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
 use super::managers;
 use crate::error::{already_member, internal};
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 use crate::node::state::MemberHandle;
 
 /// The time that a recovery waits for the manager role to start.
 const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Restores a cluster from a backup, with this node as its only manager.
-pub(crate) async fn restore(State(context): State<Context>, body: Body) -> ApiResult<ClusterInitialized> {
-    let request: ClusterRestore = parse(&body)?;
+pub(crate) async fn restore(
+    context: Context,
+    request: ClusterRestore,
+) -> Result<ClusterInitialized, ApiError> {
     let _entering = context.entering.lock().await;
-    Ok(Json(match context.member() {
+    Ok(match context.member() {
         Ok(member) => restore_on_member(&context, &member, &request).await?,
         Err(_) => restore_on_new_node(&context, &request).await?,
-    }))
+    })
 }
 
 async fn restore_on_new_node(
@@ -105,15 +105,14 @@ async fn restore_on_member(
     Ok(ClusterInitialized { node: node.id, join_token, manager: node.api_addr(), recovery: Some(report) })
 }
 
-pub(crate) async fn force_new_cluster(context: &Context) -> ApiResult<ClusterInitialized> {
+pub(crate) async fn force_new_cluster(context: &Context) -> Result<ClusterInitialized, ApiError> {
     let member = context.member()?;
     member.check_is_node()?;
     let intent = member.intent();
     if !intent.is_manager(member.node) {
         let error = ApiError::new(ErrorCode::Conflict, "this node is not a manager of its cluster");
         return Err(error
-            .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`")
-            .into());
+            .hint("run it on a remaining manager; if there is none, restore a backup with `overlayctl cluster restore`"));
     }
     let (identity, node) = (context.identity(&intent)?, own_description(&member, &intent)?);
     let inquiry = Inquiry::hold(&identity, &node, &intent, None).await?;
@@ -123,7 +122,7 @@ pub(crate) async fn force_new_cluster(context: &Context) -> ApiResult<ClusterIni
     wait_for_role(&member).await;
     let token = managers::token(context, &member, Role::Worker).await?;
     let (join_token, manager) = (token.token, token.manager);
-    Ok(Json(ClusterInitialized { node: member.node, join_token, manager, recovery: Some(report) }))
+    Ok(ClusterInitialized { node: member.node, join_token, manager, recovery: Some(report) })
 }
 
 /// The manager role starts a moment after the membership. `status` shows an error that prevents it.

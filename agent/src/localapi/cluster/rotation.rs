@@ -1,7 +1,6 @@
 //! Rotates the cluster's CA and the gossip key. This module starts a rotation, and the managers complete it. The intent
 //! shows the progress.
 
-use axum::extract::State;
 use overlay_api::{ApiError, Rotation};
 use overlay_core::cluster::intent::{Cluster, Command, Intent};
 use overlayd_cluster::identity::{Authority, CaDigest, IdentityError};
@@ -9,10 +8,9 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use crate::error::not_member;
-use crate::localapi::{ApiResult, Context, Json};
+use crate::localapi::Context;
 
-/// Returns the progress of the CA's rotation.
-pub(crate) async fn ca(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn ca(context: Context) -> Result<Rotation, ApiError> {
     let member = context.member()?;
     let intent = member.intent();
     let cluster = intent.cluster.as_ref().ok_or_else(not_member)?;
@@ -21,7 +19,7 @@ pub(crate) async fn ca(State(context): State<Context>) -> ApiResult<Rotation> {
     let under_way = others.into_iter().any(Option::is_some);
     // Until the new CA signs, all nodes only have to trust it, for which they need no new certificate.
     let waiting_for = if under_way { nodes_with_old_certificates(&intent, cluster) } else { Vec::new() };
-    Ok(Json(Rotation { newest: digest(newest)?, under_way, waiting_for }))
+    Ok(Rotation { newest: digest(newest)?, under_way, waiting_for })
 }
 
 /// Returns the nodes whose certificate was not signed by the current CA.
@@ -36,27 +34,24 @@ fn digest(cert: &str) -> Result<String, IdentityError> {
     Ok(CaDigest::of(&CertificateDer::from_pem_slice(cert.as_bytes())?).to_string())
 }
 
-/// Starts a rotation of the CA.
-pub(crate) async fn rotate_ca(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn rotate_ca(context: Context) -> Result<Rotation, ApiError> {
     let member = context.member()?;
     let intent = member.intent();
     let cluster = intent.cluster.as_ref().ok_or_else(not_member)?;
     let authority = Authority::new(&cluster.id)?;
     let newest = authority.digest()?.to_string();
     member.log.propose(Command::AddCa(authority.keys().clone())).await?;
-    Ok(Json(Rotation { newest, under_way: true, waiting_for: Vec::new() }))
+    Ok(Rotation { newest, under_way: true, waiting_for: Vec::new() })
 }
 
-/// Returns the progress of the gossip key's rotation.
-pub(crate) async fn key(State(context): State<Context>) -> ApiResult<Rotation> {
-    Ok(Json(key_rotation(&context.member()?.intent())?))
+pub(crate) async fn key(context: Context) -> Result<Rotation, ApiError> {
+    key_rotation(&context.member()?.intent())
 }
 
-/// Starts a rotation of the gossip key.
-pub(crate) async fn rotate_key(State(context): State<Context>) -> ApiResult<Rotation> {
+pub(crate) async fn rotate_key(context: Context) -> Result<Rotation, ApiError> {
     let member = context.member()?;
     member.log.propose(Command::RequestGossipKeyRotation).await?;
-    Ok(Json(key_rotation(&member.intent())?))
+    key_rotation(&member.intent())
 }
 
 /// Returns the progress of the gossip key's rotation. The managers wait only a limited time for each step, so the

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use axum::extract::State;
 use overlay_api::model::Node;
 use overlay_api::{ApiError, ClusterAddressSet, ClusterSetAddress, ErrorCode};
 use overlay_core::cluster::intent::{Command, State as ManagersState, apply};
@@ -13,15 +12,16 @@ use tokio::time::timeout;
 
 use super::entering::choose_addresses;
 use crate::error::internal;
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 use crate::node::member::address::find_original;
 
 /// How long the command waits for the managers to accept the address. That may take an election.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Gives this node another address.
-pub(crate) async fn set(State(context): State<Context>, body: Body) -> ApiResult<ClusterAddressSet> {
-    let ClusterSetAddress { advertise_addr, listen_addr, manager } = parse(&body)?;
+pub(crate) async fn set(
+    context: Context,
+    ClusterSetAddress { advertise_addr, listen_addr, manager }: ClusterSetAddress,
+) -> Result<ClusterAddressSet, ApiError> {
     let member = context.member()?;
     let (me, intent, state) = (member.node, member.intent(), member.address.borrow().clone());
     let known = intent
@@ -46,7 +46,7 @@ pub(crate) async fn set(State(context): State<Context>, body: Body) -> ApiResult
         && let Some((cause, hint)) =
             overlay_core::cluster::address::Standing::Clone(original).explain(addresses.listen)
     {
-        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint).into());
+        return Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint));
     }
 
     context
@@ -70,8 +70,7 @@ pub(crate) async fn set(State(context): State<Context>, body: Body) -> ApiResult
             .hint(
                 "the node goes on trying; if the managers have new addresses too, name one with --manager, or on a \
                  manager run `overlayctl cluster init --force-new-cluster`",
-            )
-            .into());
+            ));
     }
-    Ok(Json(ClusterAddressSet { node: me, addr }))
+    Ok(ClusterAddressSet { node: me, addr })
 }

@@ -1,15 +1,15 @@
 //! Changes the settings of the whole cluster.
 
-use axum::extract::State;
 use overlay_api::model::PortRange;
-use overlay_api::{ClusterSettings, ClusterUpdate};
+use overlay_api::{ApiError, ClusterSettings, ClusterUpdate};
 use overlay_core::cluster::intent::Command;
 
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 
-/// Changes settings of the cluster, and returns all of them.
-pub(crate) async fn update(State(context): State<Context>, body: Body) -> ApiResult<ClusterSettings> {
-    let ClusterUpdate { worker_ports } = parse(&body)?;
+pub(crate) async fn update(
+    context: Context,
+    ClusterUpdate { worker_ports }: ClusterUpdate,
+) -> Result<ClusterSettings, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let before = member.intent().worker_ports().map(<[_]>::to_vec);
@@ -22,5 +22,5 @@ pub(crate) async fn update(State(context): State<Context>, body: Body) -> ApiRes
     if worker_ports != before {
         member.log.propose(Command::SetWorkerPorts(worker_ports.clone())).await?;
     }
-    Ok(Json(ClusterSettings { worker_ports }))
+    Ok(ClusterSettings { worker_ports })
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use axum::extract::{Path, State};
 use overlay_api::model::{Attachment, Endpoint, NetnsRef, NodeId};
 use overlay_api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
@@ -19,7 +18,7 @@ use super::{declared, ports};
 use crate::containers::attached;
 use crate::error::{internal, not_local};
 use crate::eventloop::{AttachOutcome, AttachRequest, Request};
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 use crate::node::resolv_conf;
 use crate::node::state::{AgentState, MemberHandle};
 
@@ -36,26 +35,21 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between these attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Lists the endpoints of all nodes.
-pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
+pub(crate) async fn list(context: Context) -> Result<Vec<EndpointRow>, ApiError> {
     let member = context.member()?;
-    Ok(Json(rows(&context, &member)))
+    Ok(rows(&context, &member))
 }
 
-/// Lists the endpoints on this node, including those that requests before this one have just attached. There are none if
-/// the node is in no cluster.
-pub(crate) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<EndpointRow>> {
+pub(crate) async fn list_local(context: Context) -> Result<Vec<EndpointRow>, ApiError> {
     context.ask(Request::Refresh).await?;
     let state = context.state();
-    let Some(member) = &state.member else { return Ok(Json(Vec::new())) };
+    let Some(member) = &state.member else { return Ok(Vec::new()) };
     let local = state.attachments.values().chain(state.missing.values());
     // An endpoint whose network was removed has no row, because it is about to be detached.
-    Ok(Json(local.filter_map(|attachment| row_of(&context, member, attachment).ok()).collect()))
+    Ok(local.filter_map(|attachment| row_of(&context, member, attachment).ok()).collect())
 }
 
-/// Attaches a network namespace of this node to a network.
-pub(crate) async fn attach(State(context): State<Context>, body: Body) -> ApiResult<EndpointRow> {
-    let mut request: EndpointAttach = parse(&body)?;
+pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Result<EndpointRow, ApiError> {
     let member = context.member()?;
     attached::complete(&mut request).await?;
     // The node may have got a label just now. A reservation is checked later.
@@ -90,9 +84,9 @@ pub(crate) async fn attach(State(context): State<Context>, body: Body) -> ApiRes
         let params = AttachRequest { endpoint: request.clone(), netns: netns.clone(), ifnames, random };
         match (context.ask(|reply| Request::Attach(Box::new(params), reply)).await?, &mut grant_lock) {
             (AttachOutcome::Attached(attachment), _) => {
-                return Ok(Json(row_of(&context, &member, &attachment)?));
+                return row_of(&context, &member, &attachment);
             }
-            (AttachOutcome::Retry(error), _) if Instant::now() > deadline => return Err(error.into()),
+            (AttachOutcome::Retry(error), _) if Instant::now() > deadline => return Err(error),
             (AttachOutcome::Retry(_), grant_lock) => {
                 *grant_lock = None;
                 sleep(RETRY_INTERVAL).await;
@@ -107,8 +101,7 @@ pub(crate) async fn attach(State(context): State<Context>, body: Body) -> ApiRes
             (AttachOutcome::NeedsGrant(_), _) => {
                 let error = "no addresses are available for the endpoint";
                 return Err(ApiError::new(ErrorCode::Unavailable, error)
-                    .hint("other endpoints used all addresses of each new grant; try again")
-                    .into());
+                    .hint("other endpoints used all addresses of each new grant; try again"));
             }
         }
     }
@@ -124,37 +117,27 @@ async fn check_service(member: &MemberHandle, reference: &str) -> Result<(), Api
     ports::check_host_ports(member, &publish.await?).await
 }
 
-/// Returns an endpoint of any node.
-pub(crate) async fn inspect(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<EndpointRow> {
+pub(crate) async fn inspect(context: Context, reference: String) -> Result<EndpointRow, ApiError> {
     let member = context.member()?;
     let (node, endpoint) = resolve(&context.state(), &member, &reference)?;
-    Ok(Json(row(&context, &member, node, endpoint)?))
+    row(&context, &member, node, endpoint)
 }
 
-/// Returns the interface of an endpoint of this node, as the kernel has it.
-pub(crate) async fn interface(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<EndpointInterface> {
+pub(crate) async fn interface(context: Context, reference: String) -> Result<EndpointInterface, ApiError> {
     let state = context.state();
     let (_, Endpoint { id, name, .. }) = resolve(&state, &context.member()?, &reference)?;
     let attachment = state.attachments.get(&id).ok_or_else(|| not_local(id))?;
     let interface = Netlink::interface_of(attachment).await.map_err(internal)?;
     let error = format!("endpoint {name} has no interface {}", attachment.ifname);
     let gone = ApiError::new(ErrorCode::NotFound, error).hint("detach the endpoint, and attach it again");
-    Ok(Json(interface.ok_or(gone)?))
+    interface.ok_or(gone)
 }
 
-/// Changes an endpoint of this node.
 pub(crate) async fn update(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> ApiResult<EndpointRow> {
-    let mut change: EndpointUpdate = parse(&body)?;
+    context: Context,
+    reference: String,
+    mut change: EndpointUpdate,
+) -> Result<EndpointRow, ApiError> {
     let member = context.member()?;
     let (_, endpoint) = resolve(&context.state(), &member, &reference)?;
     // The container runs already, so the rest of the change applies without its service, too.
@@ -163,30 +146,23 @@ pub(crate) async fn update(
         check_service(&member, service).await?;
     }
     match context.ask(|reply| Request::Update(endpoint.id, Box::new(change), reply)).await? {
-        AttachOutcome::Attached(attachment) => {
-            Ok(Json(provided.and(row_of(&context, &member, &attachment))?))
-        }
-        AttachOutcome::Retry(error) => Err(error.into()),
-        AttachOutcome::NeedsGrant(_) => Err(internal(anyhow::anyhow!("a change needs no addresses")).into()),
+        AttachOutcome::Attached(attachment) => Ok(provided.and(row_of(&context, &member, &attachment))?),
+        AttachOutcome::Retry(error) => Err(error),
+        AttachOutcome::NeedsGrant(_) => Err(internal(anyhow::anyhow!("a change needs no addresses"))),
     }
 }
 
-/// Detaches an endpoint of this node.
-pub(crate) async fn detach(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<EndpointRow> {
+pub(crate) async fn detach(context: Context, reference: String) -> Result<EndpointRow, ApiError> {
     let member = context.member()?;
     let (node, endpoint) = resolve(&context.state(), &member, &reference)?;
     let row = row(&context, &member, node, endpoint)?;
     if node != member.node {
         let (name, host) = (&row.endpoint.name, &row.hostname);
         return Err(ApiError::new(ErrorCode::Conflict, format!("endpoint {name} is on node {host}"))
-            .hint(format!("detach it there: run `overlayctl endpoint detach {name}` on {host}"))
-            .into());
+            .hint(format!("detach it there: run `overlayctl endpoint detach {name}` on {host}")));
     }
     context.ask(|reply| Request::Detach(row.endpoint.id, reply)).await?;
-    Ok(Json(row))
+    Ok(row)
 }
 
 /// Returns a row for every known endpoint, sorted by network and name.

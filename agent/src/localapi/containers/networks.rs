@@ -1,6 +1,5 @@
 //! Lists, creates and removes networks. Networks are intent, so every change is proposed to the managers.
 
-use axum::extract::{Path, State};
 use overlay_api::former::{NetworkBody, NetworkCreateBody};
 use overlay_api::model::{Network, NetworkId, Node};
 use overlay_api::{ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService};
@@ -11,25 +10,21 @@ use overlayd_cluster::peers::NeedRequest;
 
 use crate::containers::network_users;
 use crate::error::internal;
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
-/// Lists the networks.
-pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
+pub(crate) async fn list(context: Context) -> Result<Vec<NetworkBody>, ApiError> {
     let mut networks: Vec<_> = context.member()?.intent().networks.values().cloned().collect();
     networks.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(Json(networks.into_iter().map(NetworkBody::from).collect()))
+    Ok(networks.into_iter().map(NetworkBody::from).collect())
 }
 
-/// Lists the networks that this node knows, without a question to the managers. There are none if the node is in no cluster.
-pub(crate) async fn list_local(State(context): State<Context>) -> ApiResult<Vec<NetworkBody>> {
+pub(crate) async fn list_local(context: Context) -> Result<Vec<NetworkBody>, ApiError> {
     let networks = context.state().member.as_ref().map(|member| member.intent().networks.clone());
-    Ok(Json(networks.unwrap_or_default().into_values().map(NetworkBody::from).collect()))
+    Ok(networks.unwrap_or_default().into_values().map(NetworkBody::from).collect())
 }
 
-/// Creates a network.
-pub(crate) async fn create(State(context): State<Context>, body: Body) -> ApiResult<NetworkBody> {
-    let request: NetworkCreateBody = parse(&body)?;
+pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Result<NetworkBody, ApiError> {
     let request = NetworkCreate::try_from(request)?;
     let member = context.member()?;
     let command = Command::CreateNetwork(CreateNetwork {
@@ -41,17 +36,13 @@ pub(crate) async fn create(State(context): State<Context>, body: Body) -> ApiRes
         labels: request.labels,
     });
     let Reply::Network(network) = member.log.propose(command).await? else {
-        return Err(internal(anyhow::anyhow!("the manager's answer is not a network")).into());
+        return Err(internal(anyhow::anyhow!("the manager's answer is not a network")));
     };
     consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
-    Ok(Json(network.into()))
+    Ok(network.into())
 }
 
-/// Returns a network with its endpoints and services.
-pub(crate) async fn inspect(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<NetworkDetail> {
+pub(crate) async fn inspect(context: Context, reference: String) -> Result<NetworkDetail, ApiError> {
     let (shared, member) = (context.state(), context.member()?);
     let network =
         consistency::find_local_first(&member, |intent| intent.network(&reference).cloned()).await?;
@@ -59,26 +50,18 @@ pub(crate) async fn inspect(
     let effective_mtu =
         desired::effective_mtu(&network, &member.snapshot().view, shared.local.underlay.as_ref());
     let services = services_in(&member.intent(), &network);
-    Ok(Json(NetworkDetail { network, effective_mtu, endpoints, services }))
+    Ok(NetworkDetail { network, effective_mtu, endpoints, services })
 }
 
-/// Removes a network.
-pub(crate) async fn remove(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<NetworkBody> {
+pub(crate) async fn remove(context: Context, reference: String) -> Result<NetworkBody, ApiError> {
     remove_unless(Keep::ForContainers, &context, &reference).await
 }
 
-/// Removes a network, but only if every node says that it has no use for it.
-pub(crate) async fn remove_unused(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<NetworkBody> {
+pub(crate) async fn remove_unused(context: Context, reference: String) -> Result<NetworkBody, ApiError> {
     remove_unless(Keep::InDoubt, &context, &reference).await
 }
 
-async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> ApiResult<NetworkBody> {
+async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> Result<NetworkBody, ApiError> {
     let member = context.member()?;
     let network = consistency::find_latest(&member, |intent| intent.network(reference).cloned()).await?;
     check_unused(keep, context, &member, &network).await?;
@@ -92,7 +75,7 @@ async fn remove_unless(keep: Keep, context: &Context, reference: &str) -> ApiRes
         member.log.propose(command).await?;
     }
     consistency::wait_for_intent(&member, |intent| !intent.networks.contains_key(&network.id)).await;
-    Ok(Json(network.into()))
+    Ok(network.into())
 }
 
 /// Checks that a network has no endpoints, and that no node needs it.

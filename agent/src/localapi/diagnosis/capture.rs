@@ -1,11 +1,9 @@
 //! Streams the packets of an endpoint of this node. No other node can ask for them: the cluster's API has no such request.
 
-use std::convert::Infallible;
 use std::time::{Duration, SystemTime};
 
-use axum::extract::{Path, State};
-use axum::http::header;
-use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use futures_util::stream::{BoxStream, poll_fn};
 use overlay_api::model::Attachment;
 use overlay_api::{ApiError, Capture, ErrorCode};
 use overlayd_kernel::capture::{PacketSocket, Received};
@@ -19,8 +17,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tracing::{info, warn};
 
 use crate::error::internal;
+use crate::localapi::Context;
 use crate::localapi::containers::endpoints;
-use crate::localapi::{Body, Context, ErrorResponse, parse};
 
 /// How many captures a node runs at once. Each has a thread, and a queue in the kernel.
 const MAX_CAPTURES: usize = 8;
@@ -33,23 +31,15 @@ const NICE: i32 = 5;
 
 static CAPTURES: Semaphore = Semaphore::const_new(MAX_CAPTURES);
 
-/// The result of a handler that streams pcapng.
-type PcapngResult = Result<Response, ErrorResponse>;
-
-/// Streams what an endpoint of this node sends and receives, as pcapng, until the client closes the connection.
-///
-/// Packets that the client does not read in time are left out. Statistics blocks count them in `isb_osdrop`, and come at
-/// least every second. If the endpoint's interface goes, the stream ends with one that has `isb_endtime`.
 pub(crate) async fn stream(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> PcapngResult {
-    let Capture { snapshot_length } = parse(&body)?;
+    context: Context,
+    reference: String,
+    Capture { snapshot_length }: Capture,
+) -> Result<BoxStream<'static, Vec<u8>>, ApiError> {
     let length = snapshot_length.filter(|length| *length > 0).unwrap_or(Capture::MAX_SNAPSHOT_LENGTH);
     if length > Capture::MAX_SNAPSHOT_LENGTH {
         let error = ApiError::new(ErrorCode::Invalid, format!("the snapshot length {length} is too large"));
-        return Err(error.hint(format!("use at most {}", Capture::MAX_SNAPSHOT_LENGTH)).into());
+        return Err(error.hint(format!("use at most {}", Capture::MAX_SNAPSHOT_LENGTH)));
     }
     let (attachment, socket) = open(&context, &reference).await?;
     let permit = CAPTURES.try_acquire().map_err(|_| {
@@ -67,11 +57,7 @@ pub(crate) async fn stream(
         }
     };
     std::thread::Builder::new().name("capture".into()).spawn(copy).map_err(internal)?;
-    let chunks = futures_util::stream::poll_fn(move |task| {
-        queue.poll_recv(task).map(|it| it.map(Ok::<_, Infallible>))
-    });
-    Ok(([(header::CONTENT_TYPE, "application/x-pcapng")], axum::body::Body::from_stream(chunks))
-        .into_response())
+    Ok(poll_fn(move |task| queue.poll_recv(task)).boxed())
 }
 
 async fn open(context: &Context, reference: &str) -> Result<(Attachment, PacketSocket), ApiError> {

@@ -1,18 +1,18 @@
 //! Has all nodes examine themselves, and makes findings of their reports.
 
-use axum::extract::State;
 use overlay_api::{ApiError, Diagnosis, DoctorRequest, ErrorCode};
 use overlay_core::diagnosis::doctor::of_lone_host;
 use overlayd_cluster::peers::ExamineRequest;
 use overlayd_kernel::clock;
 
 use crate::diagnosis::doctor::{self, Answers};
-use crate::localapi::{ApiResult, Body, Context, Json, parse};
+use crate::localapi::Context;
 use crate::node::member::description::hostname;
 
-/// Has all nodes examine themselves, and returns what is wrong in the cluster.
-pub(crate) async fn examine(State(context): State<Context>, body: Body) -> ApiResult<Diagnosis> {
-    let DoctorRequest { repair } = parse(&body)?;
+pub(crate) async fn examine(
+    context: Context,
+    DoctorRequest { repair }: DoctorRequest,
+) -> Result<Diagnosis, ApiError> {
     let member = context.state().member.clone();
     let ask_others = async {
         let Some(member) = member.as_ref().filter(|member| member.speaks_for_node()) else {
@@ -37,5 +37,5 @@ pub(crate) async fn examine(State(context): State<Context>, body: Body) -> ApiRe
         }
         None => of_lone_host(&own_name, &own, clock::unix_seconds()),
     };
-    Ok(Json(Diagnosis { findings, ..answers.diagnosis }))
+    Ok(Diagnosis { findings, ..answers.diagnosis })
 }

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use axum::extract::State;
 use overlay_api::former::{FlowQueryBody, ProtocolFilter};
 use overlay_api::model::{EndpointId, Name};
 use overlay_api::{ApiError, ErrorCode, FlowFlush, FlowList, FlowQuery, FlowRow, FlowsFlushed};
@@ -13,17 +12,15 @@ use overlay_core::datapath::flows::{BackendIndex, FlowEntry, FlowFilter, FlowOwn
 use overlayd_kernel::bpf::Observer;
 
 use crate::error::internal;
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
-/// Lists the flows of this node.
-pub(crate) async fn list(State(context): State<Context>, body: Body) -> ApiResult<FlowList> {
-    let query: FlowQueryBody = parse(&body)?;
+pub(crate) async fn list(context: Context, query: FlowQueryBody) -> Result<FlowList, ApiError> {
     let member = context.member()?;
     let mut filter =
         flow_filter(&context, &member, query.service.as_deref(), query.backend.as_deref()).await?;
     if query.protocol == Some(ProtocolFilter::Icmp) {
-        return Ok(Json(FlowList::default()));
+        return Ok(FlowList::default());
     }
     filter.protocol = query.protocol.and_then(ProtocolFilter::in_flow_table);
     let limit = query.limit.unwrap_or(FlowQuery::default().limit);
@@ -39,17 +36,17 @@ pub(crate) async fn list(State(context): State<Context>, body: Body) -> ApiResul
         Ok((recent, backends))
     })
     .await?;
-    Ok(Json(FlowList { flows: rows(&context, &member, &recent, &backends), total: recent.total() }))
+    Ok(FlowList { flows: rows(&context, &member, &recent, &backends), total: recent.total() })
 }
 
-/// Deletes flows of this node.
-pub(crate) async fn flush(State(context): State<Context>, body: Body) -> ApiResult<FlowsFlushed> {
-    let FlowFlush { all, service, backend } = parse(&body)?;
+pub(crate) async fn flush(
+    context: Context,
+    FlowFlush { all, service, backend }: FlowFlush,
+) -> Result<FlowsFlushed, ApiError> {
     let selects = service.is_some() || backend.is_some();
     if all == selects {
         return Err(ApiError::new(ErrorCode::Invalid, "the request does not say which flows to delete")
-            .hint("name a service or a backend, or select all flows")
-            .into());
+            .hint("name a service or a backend, or select all flows"));
     }
     let member = context.member()?;
     let filter = flow_filter(&context, &member, service.as_deref(), backend.as_deref()).await?;
@@ -59,7 +56,7 @@ pub(crate) async fn flush(State(context): State<Context>, body: Body) -> ApiResu
     })
     .await?;
     tracing::info!(flows, ?service, ?backend, "deleted flows");
-    Ok(Json(FlowsFlushed { flows }))
+    Ok(FlowsFlushed { flows })
 }
 
 /// Runs `work` with the observer on a thread where it may block.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, State};
 use overlay_abi::DropReason;
 use overlay_api::model::{Node, Service};
-use overlay_api::{BackendStats, Counts, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode};
+use overlay_api::{
+    ApiError, BackendStats, Counts, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode,
+};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::flows::Backend;
 use overlay_core::datapath::traffic::Traffic;
@@ -13,26 +14,24 @@ use overlay_core::datapath::traffic::Traffic;
 use super::flows;
 use crate::localapi::containers::endpoints;
 use crate::localapi::services::manage;
-use crate::localapi::{ApiResult, Context, Json, consistency};
+use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
-/// Returns the traffic counters of all services.
-pub(crate) async fn all(State(context): State<Context>) -> ApiResult<Stats> {
+pub(crate) async fn all(context: Context) -> Result<Stats, ApiError> {
     let member = context.member()?;
     let mut services: Vec<_> = member.intent().services.values().cloned().collect();
     services.sort_by(|one, other| one.name.cmp(&other.name));
     sum(&context, &member, &services).await
 }
 
-/// Returns the traffic counters of one service.
-pub(crate) async fn one(State(context): State<Context>, Path(reference): Path<String>) -> ApiResult<Stats> {
+pub(crate) async fn one(context: Context, reference: String) -> Result<Stats, ApiError> {
     let member = context.member()?;
     let service =
         consistency::find_local_first(&member, |intent| intent.service(&reference).cloned()).await?;
     sum(&context, &member, &[service]).await
 }
 
-async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> ApiResult<Stats> {
+async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> Result<Stats, ApiError> {
     let manage::OtherNodes { alive, down } = manage::other_nodes(member);
     let (own, answers) = tokio::join!(
         flows::run_blocking(context, |observer| observer.traffic()),
@@ -47,7 +46,7 @@ async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> 
     }
     let (intent, rows) = (member.intent(), endpoints::rows(context, member));
     let services = services.iter().map(|service| stats(&intent, &rows, service, &sum)).collect();
-    Ok(Json(Stats { services, missing, down }))
+    Ok(Stats { services, missing, down })
 }
 
 fn stats(intent: &Intent, rows: &[EndpointRow], service: &Service, sum: &Traffic) -> ServiceStats {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Path, State};
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use overlay_api::model::{
     Endpoint, Health, HealthState, NetworkId, Node, NodeId, PREFER_LABEL, Preference, Publish, Service,
@@ -26,11 +25,10 @@ use overlayd_kernel::clock;
 
 use crate::error::internal;
 use crate::localapi::containers::{declared, endpoints, ports};
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
-/// Lists the services.
-pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<ServiceRow>> {
+pub(crate) async fn list(context: Context) -> Result<Vec<ServiceRow>, ApiError> {
     let member = context.member()?;
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
     let members = members(&intent, &rows);
@@ -45,12 +43,10 @@ pub(crate) async fn list(State(context): State<Context>) -> ApiResult<Vec<Servic
     };
     let mut services: Vec<_> = intent.services.values().map(row).collect();
     services.sort_by(|one, other| one.service.name.cmp(&other.service.name));
-    Ok(Json(services))
+    Ok(services)
 }
 
-/// Creates a service.
-pub(crate) async fn create(State(context): State<Context>, body: Body) -> ApiResult<ServiceChanged> {
-    let request: ServiceCreateBody = parse(&body)?;
+pub(crate) async fn create(context: Context, request: ServiceCreateBody) -> Result<ServiceChanged, ApiError> {
     let request = ServiceCreate::try_from(request)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
@@ -64,16 +60,14 @@ pub(crate) async fn create(State(context): State<Context>, body: Body) -> ApiRes
     };
     let publish = service.publish.clone();
     declared::release(&context, &member, &publish, service.id).await?;
-    Ok(Json(propose_service(&member, Command::CreateService(service), &publish).await?))
+    propose_service(&member, Command::CreateService(service), &publish).await
 }
 
-/// Changes a service.
 pub(crate) async fn update(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> ApiResult<ServiceChanged> {
-    let request: ServiceUpdateBody = parse(&body)?;
+    context: Context,
+    reference: String,
+    request: ServiceUpdateBody,
+) -> Result<ServiceChanged, ApiError> {
     let request = ServiceUpdate::try_from(request)?;
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
@@ -107,14 +101,10 @@ pub(crate) async fn update(
             .warnings
             .push(format!("the service no longer follows its containers' labels; {undo} changes that"));
     }
-    Ok(Json(changed))
+    Ok(changed)
 }
 
-/// Returns a service with its backends.
-pub(crate) async fn inspect(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<ServiceDetail> {
+pub(crate) async fn inspect(context: Context, reference: String) -> Result<ServiceDetail, ApiError> {
     let member = context.member()?;
     let service =
         consistency::find_local_first(&member, |intent| intent.service(&reference).cloned()).await?;
@@ -132,7 +122,7 @@ pub(crate) async fn inspect(
         &context.state().local.reachability.round_trips,
     );
     let service = members(&intent, &rows).as_declared(&service);
-    Ok(Json(ServiceDetail { service, network_names, backends }))
+    Ok(ServiceDetail { service, network_names, backends })
 }
 
 /// Shows the healthy backends as on standby that this node gives no clients because of a preference.
@@ -146,25 +136,19 @@ fn mark_not_preferred(backends: &mut [BackendRow], prefer: Preference, me: NodeI
     }
 }
 
-/// Removes a service.
-pub(crate) async fn remove(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-) -> ApiResult<ServiceBody> {
+pub(crate) async fn remove(context: Context, reference: String) -> Result<ServiceBody, ApiError> {
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     member.log.propose(Command::RemoveService { id: service.id }).await?;
     consistency::wait_for_intent(&member, |intent| !intent.services.contains_key(&service.id)).await;
-    Ok(Json(service.into()))
+    Ok(service.into())
 }
 
-/// Drains a backend, given as `service.endpoint`, or lets it take new flows again.
 pub(crate) async fn drain(
-    State(context): State<Context>,
-    Path(reference): Path<String>,
-    body: Body,
-) -> ApiResult<IntentVersion> {
-    let BackendUpdate { drained } = parse(&body)?;
+    context: Context,
+    reference: String,
+    BackendUpdate { drained }: BackendUpdate,
+) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let (service, endpoints) = {
@@ -187,9 +171,10 @@ pub(crate) async fn drain(
     version_after(&member, is_applied).await
 }
 
-/// Waits until all nodes that are alive have applied a change.
-pub(crate) async fn confirm(State(context): State<Context>, body: Body) -> ApiResult<ConfirmResponse> {
-    let ConfirmRequest { version, wait } = parse(&body)?;
+pub(crate) async fn confirm(
+    context: Context,
+    ConfirmRequest { version, wait }: ConfirmRequest,
+) -> Result<ConfirmResponse, ApiError> {
     let member = context.member()?;
     let OtherNodes { alive, down } = other_nodes(&member);
     let mut applied = member.applied.clone();
@@ -208,7 +193,7 @@ pub(crate) async fn confirm(State(context): State<Context>, body: Body) -> ApiRe
             Err(cause) => outcome.missing.push(UnconfirmedNode { hostname, cause }),
         }
     }
-    Ok(Json(outcome))
+    Ok(outcome)
 }
 
 /// The other nodes of the cluster.
@@ -263,7 +248,7 @@ async fn propose_service(
 pub(crate) async fn version_after(
     member: &MemberHandle,
     is_applied: impl Fn(&Intent) -> bool,
-) -> ApiResult<IntentVersion> {
+) -> Result<IntentVersion, ApiError> {
     consistency::wait_for_intent(member, &is_applied).await;
     let intent = member.intent();
     if !is_applied(&intent) {
@@ -271,9 +256,9 @@ pub(crate) async fn version_after(
             ErrorCode::Unavailable,
             "the managers have made the change, but it has not arrived on this node yet",
         );
-        return Err(error.hint("`overlayctl status` shows whether a manager is reached").into());
+        return Err(error.hint("`overlayctl status` shows whether a manager is reached"));
     }
-    Ok(Json(IntentVersion { version: intent.version }))
+    Ok(IntentVersion { version: intent.version })
 }
 
 /// Returns the service's backends, sorted by node and name.

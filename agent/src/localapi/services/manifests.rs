@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::extract::State;
 use overlay_api::model::Publish;
 use overlay_api::{ApiError, Applied, Apply, ErrorCode};
 use overlay_core::cluster::intent::{Batch, Command};
@@ -15,7 +14,7 @@ use tokio::task::spawn_blocking;
 use crate::error::internal;
 use crate::localapi::containers::{networks, ports};
 use crate::localapi::level::warning_of_rise;
-use crate::localapi::{ApiResult, Body, Context, Json, consistency, parse};
+use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
 /// How often the changes are planned, if others change the cluster at the same time.
@@ -23,9 +22,10 @@ const ATTEMPTS: usize = 3;
 /// How many ports one question to the nodes has: as many as one service can publish.
 const PORTS_PER_QUESTION: usize = 100;
 
-/// Makes networks and services as a manifest says.
-pub(crate) async fn apply(State(context): State<Context>, body: Body) -> ApiResult<Applied> {
-    let Apply { file, content, name, prune, dry_run } = parse(&body)?;
+pub(crate) async fn apply(
+    context: Context,
+    Apply { file, content, name, prune, dry_run }: Apply,
+) -> Result<Applied, ApiError> {
     let mut manifest = spawn_blocking(move || manifest::read(&file, &content)).await.map_err(internal)??;
     manifest.name = name.or(manifest.name);
     let (manifest, member) = (Arc::new(manifest), context.member()?);
@@ -55,7 +55,7 @@ pub(crate) async fn apply(State(context): State<Context>, body: Body) -> ApiResu
                 outcome => drop(outcome?),
             }
         }
-        return Ok(Json(Applied { changed, dry_run, objects, warnings }));
+        return Ok(Applied { changed, dry_run, objects, warnings });
     }
 }
 

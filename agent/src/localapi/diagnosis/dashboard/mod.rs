@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use axum::Extension;
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse as _, Response};
+use axum::http::request::Parts;
+use axum::http::{Request, header};
 use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
 use overlay_core::diagnosis::dashboard::{STEP, Survey};
 use overlayd_cluster::limits::connections::PermitHolder;
@@ -26,44 +25,39 @@ use crate::diagnosis::dashboard::meter::Meter;
 use crate::diagnosis::dashboard::{Document, Server};
 use crate::diagnosis::metrics;
 use crate::error::internal;
+use crate::localapi::Context;
 use crate::localapi::cluster::nodes;
-use crate::localapi::consistency::RaftStatus;
-use crate::localapi::{ApiResult, Context, ErrorResponse, Json};
+use crate::localapi::consistency::Synced;
 
 /// How long a document waits for the other nodes. Later answers get into the next one.
 const ROUND_WAIT: Duration = Duration::from_millis(500);
 
-/// The response that changes the connection's protocol, or an error.
-type Upgraded = Response;
-
-/// Tells where the agent serves the dashboard and the metrics.
-pub(crate) async fn address(State(context): State<Context>) -> ApiResult<Dashboard> {
+pub(crate) async fn address(context: Context) -> Result<Dashboard, ApiError> {
     let url = context.config.dashboard_listen.map(|listen| {
         let own = context.member().ok().map(|member| member.address.borrow().addresses.listen);
         let own = own.filter(|own| own.is_ipv4() || listen.is_ipv6()).unwrap_or(Ipv4Addr::LOCALHOST.into());
         let ip = if listen.ip().is_unspecified() { own } else { listen.ip() };
         format!("http://{}/", SocketAddr::new(ip, listen.port()))
     });
-    Ok(Json(Dashboard { url }))
+    Ok(Dashboard { url })
 }
 
-/// Hands the connection to the dashboard's server. The request needs HTTP/1.1 and the header `Upgrade: overlay-dashboard`. The
-/// client then sends one request for the page or for `/metrics`; nothing on the connection reaches the local API any more.
-pub(crate) async fn connect(Extension(server): Extension<Arc<Server>>, request: Request) -> Upgraded {
-    if request.headers().get(header::UPGRADE).is_none_or(|protocol| protocol != DASHBOARD_PROTOCOL) {
+pub(crate) async fn connect(
+    (Extension(server), head): (Extension<Arc<Server>>, Parts),
+) -> Result<&'static str, ApiError> {
+    if head.headers.get(header::UPGRADE).is_none_or(|protocol| protocol != DASHBOARD_PROTOCOL) {
         let error = ApiError::new(
             ErrorCode::Invalid,
             format!("the header `Upgrade: {DASHBOARD_PROTOCOL}` is missing"),
         );
-        return ErrorResponse(error.hint("run `overlayctl dashboard`")).into_response();
+        return Err(error.hint("run `overlayctl dashboard`"));
     }
     tokio::spawn(async move {
-        if let Ok(stream) = hyper::upgrade::on(request).await {
+        if let Ok(stream) = hyper::upgrade::on(Request::from_parts(head, ())).await {
             server.serve(stream, PermitHolder::User(0)).await;
         }
     });
-    let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, DASHBOARD_PROTOCOL)];
-    (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
+    Ok(DASHBOARD_PROTOCOL)
 }
 
 /// Begins to keep this node's history, and serves the clients of `listener`.
@@ -89,17 +83,17 @@ struct Sources {
 
 impl Sources {
     async fn make(self: Arc<Self>, document: Document) -> Result<Vec<u8>, ApiError> {
-        let state = State(self.context.clone());
+        let context = self.context.clone();
         let made = match document {
             Document::Metrics => {
-                let Json(status) = status::status(state).await.map_err(|ErrorResponse(error)| error)?;
+                let status = status::status(context).await?;
                 spawn_blocking(move || Ok(metrics::encode(&reading::take(&self, &status)?)?.into_bytes()))
             }
             Document::Overview => {
                 self.ask_nodes().await;
                 // The managers are not asked: the page must work without them.
-                let nodes = nodes::list(state, Extension(RaftStatus(None))).await;
-                let nodes = nodes.map(|Json(nodes)| nodes).unwrap_or_default();
+                let nodes =
+                    nodes::list(Extension(Synced { context, raft_status: None })).await.unwrap_or_default();
                 spawn_blocking(move || documents::overview(&self, &nodes))
             }
             Document::Paths => spawn_blocking(move || documents::paths(&self)),

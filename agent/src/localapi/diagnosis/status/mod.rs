@@ -6,12 +6,11 @@ mod managers;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use axum::extract::State;
 use overlay_api::model::{Endpoint, Node, NodeId};
 use overlay_api::text;
 use overlay_api::{
-    DropCount, EvictedFlows, GossipStatus, ManagerStatus, MeshStatus, OmittedLabels, RefusedEndpoints,
-    RoleStatus, SharedName, Status, UnderlayStatus,
+    ApiError, DropCount, EvictedFlows, GossipStatus, ManagerStatus, MeshStatus, OmittedLabels,
+    RefusedEndpoints, RoleStatus, SharedName, Status, UnderlayStatus,
 };
 use overlay_core::cluster::facts::UngrantedEndpoints;
 use overlay_core::cluster::intent::{Claim, Intent};
@@ -28,8 +27,8 @@ use super::flows;
 use crate::diagnosis::doctor;
 use crate::error::internal;
 use crate::eventloop::Request;
+use crate::localapi::Context;
 use crate::localapi::cluster::{encryption, first_join};
-use crate::localapi::{ApiResult, Context, Json};
 use crate::node::attachments::Endpoints;
 use crate::node::member::description::hostname;
 use crate::node::state::{AgentState, LocalState, MemberHandle};
@@ -37,8 +36,7 @@ use crate::node::state::{AgentState, LocalState, MemberHandle};
 /// The maximum number of nodes or endpoints that one message names.
 const MAX_NAMES: usize = 5;
 
-/// Returns the state of this node.
-pub(crate) async fn status(State(context): State<Context>) -> ApiResult<Status> {
+pub(crate) async fn status(context: Context) -> Result<Status, ApiError> {
     context.ask(Request::Refresh).await?;
     let state = context.state();
     let member = state.member.as_ref();
@@ -60,7 +58,7 @@ pub(crate) async fn status(State(context): State<Context>) -> ApiResult<Status> 
     let too_many = tokio::task::spawn_blocking(firewall::refused_connections).await.map_err(internal)?;
     let remote =
         snapshot.view.endpoints().filter(|(node, _)| Some(*node) != member.map(|member| member.node));
-    Ok(Json(Status {
+    Ok(Status {
         version: version::current().to_owned(),
         node: member.map(|member| member.node),
         hostname: hostname(&context.config),
@@ -106,7 +104,7 @@ pub(crate) async fn status(State(context): State<Context>) -> ApiResult<Status> 
         firewall: state.local.firewall.clone(),
         evicted_flows: evicted_flows(evicted, &state.attachments, &intent),
         gossip: gossip(&snapshot.counters),
-    }))
+    })
 }
 
 fn waiting_for(member: &MemberHandle, AgentState { local, .. }: &AgentState) -> Vec<String> {

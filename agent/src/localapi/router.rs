@@ -1,0 +1,129 @@
+//! Says which handler serves each route, and what runs around it.
+
+use axum::Router;
+use axum::extract::DefaultBodyLimit;
+use axum::http::{Method, Uri};
+use axum::middleware::{from_fn, from_fn_with_state};
+use overlay_api::routes::*;
+use overlay_api::{ApiError, ErrorCode};
+
+use super::audit::{self, Policy};
+use super::cluster::{
+    addresses, encryption, managers, membership, membership_check, nodes, recovery, rotation, set_address,
+    settings,
+};
+use super::containers::{endpoints, networks};
+use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
+use super::handler::{ErrorResponse, Routes};
+use super::services::{manage, manifests};
+use super::{Context, consistency, earlier_clients, level};
+
+pub(super) fn router(context: Context) -> Router {
+    let Routes { router, served } = routes(
+        |router| router.route_layer(from_fn_with_state(context.clone(), consistency::sync_before_read)),
+        |router| router.route_layer(from_fn_with_state(context.clone(), level::tell_of_rise)),
+    );
+    router
+        // The audit log reads the bodies first, and limits their size.
+        .layer(DefaultBodyLimit::disable())
+        .fallback(no_such_path)
+        .method_not_allowed_fallback(no_such_path)
+        .layer(from_fn_with_state(Policy::new(served), audit::log))
+        .with_state(context)
+}
+
+/// `sync_before_read` wraps the routes of the intent, and `tell_of_rise` those that may raise the cluster's level.
+fn routes(
+    sync_before_read: impl FnOnce(Router<Context>) -> Router<Context>,
+    tell_of_rise: impl FnOnce(Router<Context>) -> Router<Context>,
+) -> Routes {
+    let adapt = |router: Router<Context>| router.route_layer(from_fn(earlier_clients::adapt));
+    let of_intent = Routes::default()
+        .route(LIST_SERVICES, manage::list)
+        .route(CREATE_SERVICE, manage::create)
+        .route(INSPECT_SERVICE, manage::inspect)
+        .route(UPDATE_SERVICE, manage::update)
+        .route(REMOVE_SERVICE, manage::remove)
+        .wrap(adapt)
+        .route(CA_ROTATION, rotation::ca)
+        .route(ROTATE_CA, rotation::rotate_ca)
+        .route(GOSSIP_KEY_ROTATION, rotation::key)
+        .route(ROTATE_GOSSIP_KEY, rotation::rotate_key)
+        .route(ENCRYPTION_PROGRESS, encryption::progress)
+        .route(CHANGE_ENCRYPTION, encryption::change)
+        .route(LIST_NODES, nodes::list)
+        .route(INSPECT_NODE, nodes::inspect)
+        .route(UPDATE_NODE, nodes::update)
+        .route(REMOVE_NODE, nodes::remove)
+        .route(SET_NODE_ROLE, nodes::set_role)
+        .route(LIST_NETWORKS, networks::list)
+        .route(CREATE_NETWORK, networks::create)
+        .route(INSPECT_NETWORK, networks::inspect)
+        .route(REMOVE_NETWORK, networks::remove)
+        .route(REMOVE_UNUSED_NETWORK, networks::remove_unused)
+        .wrap(sync_before_read);
+    Routes::default()
+        .route(LIST_FLOWS, flows::list)
+        .wrap(adapt)
+        .route(FLUSH_FLOWS, flows::flush)
+        .route(STATUS, status::status)
+        .route(DOCTOR, doctor::examine)
+        .route(INIT_CLUSTER, membership::init)
+        .route(JOIN_CLUSTER, membership::join)
+        .route(CHECK_INIT, membership_check::init)
+        .route(CHECK_JOIN, membership_check::join)
+        .route(LEAVE_CLUSTER, membership::leave)
+        .route(JOIN_TOKEN, managers::join_token)
+        .route(BACKUP, managers::backup)
+        .route(RESTORE_CLUSTER, recovery::restore)
+        .route(SET_ADDRESS, set_address::set)
+        .route(FIND_ADDRESS, addresses::find)
+        .route(UPDATE_CLUSTER, settings::update)
+        .route(PREPARE_SHUTDOWN, nodes::prepare_shutdown)
+        .route(ROTATE_TUNNEL_KEY, encryption::rotate_key)
+        .route(LIST_ENDPOINTS, endpoints::list)
+        .route(LIST_LOCAL_ENDPOINTS, endpoints::list_local)
+        .route(ATTACH_ENDPOINT, endpoints::attach)
+        .route(INSPECT_ENDPOINT, endpoints::inspect)
+        .route(UPDATE_ENDPOINT, endpoints::update)
+        .route(DETACH_ENDPOINT, endpoints::detach)
+        .route(ENDPOINT_INTERFACE, endpoints::interface)
+        .route(LIST_LOCAL_NETWORKS, networks::list_local)
+        .route(UPDATE_BACKEND, manage::drain)
+        .route(CONFIRM, manage::confirm)
+        .route(STATS, stats::all)
+        .route(SERVICE_STATS, stats::one)
+        .route(DASHBOARD, dashboard::address)
+        .route(CONNECT_TO_DASHBOARD, dashboard::connect)
+        .route(CAPTURE, capture::stream)
+        .route(TRACE, events::trace)
+        .route(EVENTS, events::stream)
+        .merge(of_intent)
+        .wrap(tell_of_rise)
+        // Its response has the warning of a rise, also in a dry run.
+        .route(APPLY, manifests::apply)
+}
+
+async fn no_such_path(method: Method, uri: Uri) -> ErrorResponse {
+    let error =
+        ApiError::new(ErrorCode::NotFound, format!("the local API has no path {method} {}", uri.path()));
+    ErrorResponse(error.hint(
+        "use the overlayctl of the agent's version; /usr/share/doc/overlayd/openapi.json lists the paths",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::identity;
+
+    use super::*;
+
+    #[test]
+    fn each_declared_route_has_one_handler() {
+        let mut served = routes(identity, identity).served;
+        let mut declared: Vec<_> = all().map(|route| route.info).collect();
+        served.sort();
+        declared.sort();
+        assert_eq!(served, declared);
+    }
+}
