@@ -27,7 +27,7 @@ spec:
         - name: overlayd
           image: overlayd
           imagePullPolicy: IfNotPresent
-          # With the secret overlay-join, a new node joins by itself: see docs/automation.md.
+          # With the secret overlay-join, a new node joins by itself: see docs/how-to/join-at-boot.md.
           args: [--join-token-file, /run/overlay-join/token]
           env:
             - name: OVERLAY_JOIN_MANAGERS

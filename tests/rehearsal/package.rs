@@ -1,4 +1,4 @@
-//! Installs Overlay's Debian package with the commands of `docs/upgrades.md`.
+//! Installs Overlay's Debian package with the commands of `docs/how-to/upgrade.md`.
 
 use std::path::PathBuf;
 

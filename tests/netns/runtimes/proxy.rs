@@ -1,4 +1,4 @@
-//! Traefik and Prometheus on a worker find the containers of all hosts: `docs/quickstart/proxy.md`.
+//! Traefik and Prometheus on a worker find the containers of all hosts: `docs/how-to/proxy.md`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ fn traefik_and_prometheus_find_the_containers_of_all_hosts() {
     Lab::run(Topology::of(2), |lab| {
         let mut machines = Machine::cluster::<2>(lab, System::Sid)?;
         let [n1, n2] = &machines;
-        let document = QuickStart::read("docs/quickstart/proxy.md", "")?;
+        let document = QuickStart::read("docs/how-to/proxy.md", "")?;
         n2.import_traefik()?;
         n2.import_prometheus()?;
         write(n2, "/root/prometheus.yml", document.blocks("yaml")[1])?;

@@ -1,4 +1,4 @@
-//! The quick starts in `docs/quickstart`, run as they are written.
+//! The pages about the runtimes in `docs/how-to`, run as they are written.
 
 use anyhow::{Result, ensure};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology};
@@ -10,7 +10,7 @@ fn docker_and_compose() {
     on_two_hosts(System::Sid, |external, machines| {
         machines[0].run("overlayctl network create mynet")?;
         wait_for_network(machines, "mynet")?;
-        let document = QuickStart::read("docs/quickstart/docker.md", "")?;
+        let document = QuickStart::read("docs/how-to/docker.md", "")?;
         for machine in machines {
             write(machine, "/root/compose.yaml", document.blocks("yaml")[0])?;
         }
@@ -22,7 +22,7 @@ fn docker_and_compose() {
 #[test]
 fn podman_5() {
     on_two_hosts(System::Sid, |external, machines| {
-        ensure!(QuickStart::read("docs/quickstart/podman.md", "")?.run(machines)?.contains(PAGE));
+        ensure!(QuickStart::read("docs/how-to/podman.md", "")?.run(machines)?.contains(PAGE));
         let n2 = &machines[1];
         expect_page(external, n2)?;
         // Podman itself listens on the port, too.
@@ -45,7 +45,7 @@ fn podman_5() {
 #[test]
 fn podman_4_with_cni() {
     on_two_hosts(System::Bookworm, |external, machines| {
-        let document = QuickStart::read("docs/quickstart/cni.md", "")?;
+        let document = QuickStart::read("docs/how-to/cni.md", "")?;
         for machine in machines {
             write(machine, "/etc/cni/net.d/mynet.conflist", document.blocks("json")[0])?;
         }
@@ -59,7 +59,7 @@ fn plain_namespaces() {
     on_two_hosts(System::Sid, |_, machines| {
         machines[0].run("overlayctl network create mynet")?;
         wait_for_network(machines, "mynet")?;
-        QuickStart::read("docs/quickstart/endpoints.md", "")?.run(machines).map(drop)
+        QuickStart::read("docs/how-to/attach-namespace.md", "")?.run(machines).map(drop)
     });
 }
 

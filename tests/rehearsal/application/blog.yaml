@@ -1,4 +1,4 @@
-# A stack file for Swarm, which `overlayctl convert-stack` converts. Traefik has the settings of docs/quickstart/proxy.md.
+# A stack file for Swarm, which `overlayctl convert-stack` converts. Traefik has the settings of docs/how-to/proxy.md.
 services:
   proxy:
     image: traefik:v3

@@ -1,4 +1,4 @@
-//! Backups, as `docs/operations.md` describes them.
+//! Backups, as `docs/how-to/recover.md` describes them.
 
 use anyhow::{Result, ensure};
 use overlay_api::Backup;

@@ -1,4 +1,4 @@
-//! Encryption, as `docs/encryption.md` describes it. The switch between the hosts is searched for the applications' payload.
+//! Encryption, as `docs/how-to/encrypt.md` describes it. The switch between the hosts is searched for the applications' payload.
 
 use anyhow::{Result, ensure};
 use overlay_harness::{Capture, Home, Machine, System, eventually};

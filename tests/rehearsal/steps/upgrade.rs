@@ -1,4 +1,4 @@
-//! From the former release to this build and back, as `docs/upgrades.md` describes it.
+//! From the former release to this build and back, as `docs/how-to/upgrade.md` describes it.
 
 use anyhow::{Result, ensure};
 use overlay_harness::{Machine, eventually};

@@ -1,4 +1,4 @@
-//! The dashboard in Chromium, and the metrics in Prometheus: `docs/monitoring.md`.
+//! The dashboard in Chromium, and the metrics in Prometheus: `docs/how-to/prometheus.md`.
 
 mod browser;
 mod page;
