@@ -6,15 +6,17 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::NodeRow;
-use overlay_harness::{Lab, Topology, binaries};
+use overlay_harness::{Lab, Topology, Tunnel, binaries};
 
 #[test]
 fn the_second_run_of_the_playbook_changes_nothing() {
     Lab::run(Topology::of(3), |lab| {
         let [n1, n2, n3] = lab.nodes();
-        let (folder, page) =
-            (lab.folder(), fs::read_to_string(binaries::workspace().join("docs/how-to/ansible.md"))?);
-        for name in ["cluster.yaml", "overlay.yaml"] {
+        let (folder, _tunnels) = (lab.folder(), Tunnel::on_all(lab)?);
+        for (name, page) in
+            [("cluster.yaml", "docs/how-to/apply-manifest.md"), ("overlay.yaml", "docs/how-to/ansible.md")]
+        {
+            let page = fs::read_to_string(binaries::workspace().join(page))?;
             let block =
                 page.split(&format!("```yaml\n# {name}\n")).nth(1).and_then(|rest| rest.split("```").next());
             fs::write(folder.join(name), block.with_context(|| format!("the page has no {name}"))?)?;

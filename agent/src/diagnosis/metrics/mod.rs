@@ -1,5 +1,5 @@
 //! Turns one [`Reading`] of a node into Prometheus's text format. Each scrape starts from nothing, so a backend that is gone
-//! leaves no series behind. The names and labels are an interface: `docs/how-to/prometheus.md` lists them.
+//! leaves no series behind. The names and labels are an interface: `docs/monitoring.md` lists them.
 
 mod families;
 mod reading;

@@ -9,7 +9,7 @@ use overlayd_kernel::bpf::MapUsage;
 use super::*;
 use crate::containers::gateway::counters;
 
-const MANUAL: &str = include_str!("../../../../docs/how-to/prometheus.md");
+const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
 
 /// The reading of the manager `n5` in a cluster with `size` objects of each kind. All backends are its own.
 fn reading(size: usize) -> Reading {
