@@ -106,8 +106,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (events, state) =
         EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, lookups);
-    let examiner =
-        Examiner::new(&config, state.clone(), requests.clone(), Arc::clone(&observer), probes, mark);
+    let examiner = Examiner::new(
+        &config,
+        store.clone(),
+        state.clone(),
+        requests.clone(),
+        Arc::clone(&observer),
+        probes,
+        mark,
+    );
     tokio::spawn(examiner.run(questions));
     tokio::spawn(flow_growth::watch(
         Arc::clone(&observer),

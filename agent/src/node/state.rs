@@ -14,7 +14,7 @@ use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::tunnel::Device;
-use overlay_core::diagnosis::doctor::History;
+use overlay_core::diagnosis::doctor::{History, HostObservation};
 use overlay_core::services::declared;
 use overlayd_cluster::follower::{IntentLog, ManagerLink};
 use overlayd_cluster::gossip::{Pinger, Snapshot};
@@ -100,6 +100,8 @@ pub struct TunnelState {
 pub struct Examinations {
     /// What is wrong.
     pub history: History,
+    /// What the last examination has observed of the host.
+    pub host: HostObservation,
     /// The measurements of the paths to the peers.
     pub paths: BTreeMap<NodeId, MeasuredPath>,
 }

@@ -7,15 +7,16 @@ use std::time::Duration;
 use overlay_api::model::{EndpointId, Name};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
-use overlay_core::diagnosis::doctor::{Depth, History};
+use overlay_core::diagnosis::doctor::{Depth, FindingKind, History};
 use overlayd_cluster::peers::{Examine, ExamineRequest, Examined};
+use overlayd_cluster::store::Store;
 use overlayd_kernel::bpf::{EchoClient, Observer};
 use overlayd_kernel::clock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
-use super::{endpoints, paths};
+use super::{agent, endpoints, paths};
 use crate::datapath::reconciler::Audit;
 use crate::eventloop::Request;
 use crate::node::state::{AgentState, Examinations};
@@ -55,6 +56,7 @@ pub struct Examiner {
     state: watch::Receiver<Arc<AgentState>>,
     requests: mpsc::Sender<Request>,
     config: Config,
+    store: Store,
     host: Host,
     paths: paths::Prober,
     history: History,
@@ -66,6 +68,7 @@ impl Examiner {
     /// `mark` is the mark of the data path's own packets.
     pub fn new(
         config: &Config,
+        store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
         observer: Arc<Observer>,
@@ -77,6 +80,7 @@ impl Examiner {
             state,
             requests,
             config: config.clone(),
+            store,
             host,
             paths,
             history: History::default(),
@@ -119,7 +123,7 @@ impl Examiner {
     async fn examine(&mut self, depth: Depth) {
         let (state, before) = (self.state(), self.history.latest());
         self.known = known(&state);
-        let has_differed = before.symptoms.iter().any(|symptom| symptom.kind == "kernel_differs");
+        let has_differed = before.symptoms.iter().any(|symptom| FindingKind::KernelDiffers.is(&symptom.kind));
         let audit = async {
             let is_due = depth == Depth::Thorough || has_differed;
             if is_due { ask_for_audit(&self.requests, Audit::Compare).await } else { Some(Vec::new()) }
@@ -131,16 +135,18 @@ impl Examiner {
             self.paths.probe(&self.state, before, depth),
         );
         (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
-        let (mut symptoms, now) = (host.symptoms(), clock::unix_seconds());
+        let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
-            symptoms.extend(
+            host.of_endpoints.extend(
                 endpoints
                     .iter()
                     .filter_map(|(it, observed)| observed.symptom(&intent, me, &it.endpoint, now)),
             );
         }
+        let symptoms = host.symptoms(&agent::observe(&state, &self.store));
         self.history.record(Report { symptoms, paths }, depth, now);
-        let examined = Examinations { history: self.history.clone(), paths: self.paths.measured().clone() };
+        let examined =
+            Examinations { history: self.history.clone(), host, paths: self.paths.measured().clone() };
         // A loop that hangs must not keep the answer from those who ask.
         drop(self.requests.try_send(Request::Examined(Arc::new(examined))));
     }

@@ -1,10 +1,10 @@
-//! Observes the host and the agent.
+//! Observes the host.
 
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use overlay_api::model::{Publish, PublishMode, Service};
@@ -12,14 +12,13 @@ use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::containers::names::ResolvConf;
-use overlay_core::diagnosis::doctor::{Certificate, Depth, Disk, HeldPort, HostObservation, Usage};
-use overlayd_cluster::follower::Majority;
+use overlay_core::diagnosis::doctor::{Depth, Disk, FindingKind, HeldPort, HostObservation, Usage};
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
 use overlayd_kernel::bpf::Observer;
 use tokio::time::Instant;
 
 use crate::containers::gateway;
-use crate::node::state::{AgentState, MemberHandle};
+use crate::node::state::AgentState;
 
 /// How often a routine asks the host's resolvers, while they answer.
 const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
@@ -57,13 +56,6 @@ impl Host {
             tokio::join!(of_kernel, self.resolvers(before, depth), overlayd_docker::status());
         let (disk, conntrack, held_ports, lost) = of_kernel.unwrap_or_default();
         let lost_before = std::mem::replace(&mut self.lost_flows, lost);
-        let not_member = || HostObservation {
-            not_member: Some((
-                "the agent is in no cluster".to_owned(),
-                "run `overlayctl cluster init` or `overlayctl cluster join`".to_owned(),
-            )),
-            ..HostObservation::default()
-        };
         HostObservation {
             disk,
             conntrack,
@@ -71,17 +63,13 @@ impl Host {
             resolvers,
             docker,
             lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
-            failures: state.local.failures.clone(),
-            lacks_tunnel: state.local.tunnel.is_none()
-                && state.member.as_ref().is_some_and(|member| member.intent().encryption().has_tunnel()),
-            firewall: state.local.firewall.clone(),
-            ..state.member.as_ref().map_or_else(not_member, |member| of_member(member, state))
+            ..HostObservation::default()
         }
     }
 
     /// A host whose file names no resolver is meant to have none.
     async fn resolvers(&mut self, before: &Report, depth: Depth) -> Vec<(IpAddr, bool)> {
-        let was_dead = before.symptoms.iter().any(|symptom| symptom.kind == "resolver_dead");
+        let was_dead = before.symptoms.iter().any(|symptom| FindingKind::ResolverDead.is(&symptom.kind));
         if depth == Depth::Routine && !was_dead && self.resolvers_asked.elapsed() < RESOLVER_INTERVAL {
             return Vec::new();
         }
@@ -94,34 +82,6 @@ impl Host {
             return Vec::new();
         }
         gateway::try_resolvers(&ResolvConf::parse(&text, "")).await
-    }
-}
-
-fn of_member(member: &MemberHandle, state: &AgentState) -> HostObservation {
-    let (intent, link) = (member.intent(), member.manager.borrow().clone());
-    let left = member.peers.certificate_end().duration_since(SystemTime::now()).unwrap_or_default();
-    let excluded = link.excluded.map(|excluded| (excluded.to_string(), excluded.hint().to_owned()));
-    let no_underlay = state.local.underlay_error.clone().map(|cause| {
-        (format!("there is no underlay: {cause}"), "check the host's addresses with `ip address`".to_owned())
-    });
-    HostObservation {
-        not_member: member.address.borrow().problem().or(excluded).or(no_underlay),
-        certificate: intent.cluster.as_ref().map(|cluster| Certificate {
-            left,
-            lifetime: cluster.cert_lifetime.duration(),
-            error: member.certificate_error.borrow().clone(),
-        }),
-        manager_error: member.role.status().borrow().last_error.clone(),
-        no_manager: link
-            .last_error
-            .filter(|_| !link.reachable)
-            .map(|cause| format!("{}: {cause}", link.addr)),
-        no_majority: match link.majority {
-            Majority::Lost { cause, .. } => Some(cause),
-            Majority::Answers | Majority::Unknown => None,
-        },
-        ignored_labels: state.ignored_labels(&intent),
-        ..HostObservation::default()
     }
 }
 

@@ -3,12 +3,14 @@
 //! | module | does |
 //! |---|---|
 //! | `examiner` | examines this node every few seconds, and thoroughly when somebody asks |
-//! | `host` | observes the host and the agent |
+//! | `agent` | observes the agent |
+//! | `host` | observes the host |
 //! | `endpoints` | looks into the endpoints' network namespaces |
 //! | `paths` | probes the paths to other nodes |
 //! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |
 //! | [`without_agent`] | asks them in the place of an agent that is stopped or frozen |
 
+mod agent;
 mod answers;
 mod endpoints;
 mod examiner;
@@ -21,29 +23,70 @@ use std::collections::BTreeMap;
 use overlay_api::model::NodeId;
 use overlay_api::{Finding, PathRow};
 use overlay_core::cluster::facts::Report;
-use overlay_core::diagnosis::doctor::{self, Examination};
+use overlay_core::config::Config;
+use overlay_core::diagnosis::doctor::{
+    self, AgentObservation, AnnouncedFaults, Examination, FindingKind, HostObservation,
+};
+use overlayd_cluster::store::Store;
 
 pub(crate) use self::answers::Answers;
 pub use self::examiner::{Examiner, Inbox, channel};
 use overlayd_kernel::clock;
 
+use crate::node::member::description::hostname;
 use crate::node::state::{AgentState, MemberHandle};
 
-/// The faults of the whole cluster, as far as this node has heard of them. It asks nobody.
-pub fn findings(state: &AgentState) -> Vec<Finding> {
-    let Some(member) = &state.member else { return Vec::new() };
-    diagnose(member, &BTreeMap::from([(member.node, state.local.examined.history.own())]))
+/// What is wrong at this moment, as far as this node has heard of it.
+pub struct Assessment {
+    /// What the agent knows about itself.
+    pub agent: AgentObservation,
+    /// What is wrong with the endpoints of all nodes.
+    pub announced: AnnouncedFaults,
+    /// The faults of the whole cluster, including those of the other fields.
+    pub findings: Vec<Finding>,
 }
 
-/// The faults of the whole cluster, by these reports, and by what the other nodes have announced.
-pub fn diagnose(member: &MemberHandle, reports: &BTreeMap<NodeId, Report>) -> Vec<Finding> {
-    let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::unix_seconds());
-    let own = reports.get(&member.node);
-    if let Some(own) = own.filter(|_| !member.speaks_for_node()) {
-        return doctor::of_lone_host(&intent.hostname(member.node), own, now);
-    }
+/// Makes findings of the agent's state, its last examination, and what the other nodes have announced. It asks nobody.
+pub fn assess(config: &Config, store: &Store, state: &AgentState) -> Assessment {
+    let (agent, examined) = (agent::observe(state, store), &state.local.examined);
+    let Some(member) = &state.member else {
+        // Unless somebody asks `doctor`, it is no fault that a host has not joined, or is not fit to.
+        let mut symptoms = HostObservation::default().symptoms(&agent);
+        symptoms.retain(|symptom| !FindingKind::NotMember.is(&symptom.kind));
+        let findings =
+            doctor::of_lone_host(&hostname(config), &examined.history.own(symptoms), clock::unix_seconds());
+        return Assessment { agent, announced: AnnouncedFaults::default(), findings };
+    };
+    let own = examined.history.own(examined.host.symptoms(&agent));
+    let (announced, findings) = diagnose(state, member, &BTreeMap::from([(member.node, own)]));
+    Assessment { agent, announced, findings }
+}
+
+/// The faults of the endpoints of all nodes, and all findings: by these reports, and by what the other nodes have announced.
+pub fn diagnose(
+    state: &AgentState,
+    member: &MemberHandle,
+    reports: &BTreeMap<NodeId, Report>,
+) -> (AnnouncedFaults, Vec<Finding>) {
+    let (me, intent, snapshot, now) =
+        (member.node, &*member.intent(), member.snapshot(), clock::unix_seconds());
     let (view, alive, is_settled) = (&*snapshot.view, &snapshot.alive, snapshot.settled);
-    doctor::diagnose(&Examination { me: member.node, intent: &intent, view, alive, is_settled, reports, now })
+    let endpoints = view.endpoints_with(me, &state.attachments);
+    let announced = AnnouncedFaults::find(intent, view, endpoints, &member.facts.ungranted_endpoints());
+    let findings = match reports.get(&me).filter(|_| !member.speaks_for_node()) {
+        Some(own) => doctor::of_lone_host(&intent.hostname(me), own, now),
+        None => doctor::diagnose(&Examination {
+            me,
+            intent,
+            view,
+            announced: &announced,
+            alive,
+            is_settled,
+            reports,
+            now,
+        }),
+    };
+    (announced, findings)
 }
 
 /// What this node has measured on its paths to all other nodes.

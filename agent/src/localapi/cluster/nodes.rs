@@ -30,10 +30,12 @@ pub(crate) async fn list(
     Extension(Synced { context, raft_status }): Extension<Synced>,
 ) -> Result<Vec<NodeRow>, ApiError> {
     let member = context.member()?;
-    let rows = Rows::of(&context, &member, raft_status);
-    let mut rows: Vec<_> = rows.intent.nodes.values().map(|node| rows.row(node)).collect();
-    rows.sort_by(|a, b| (&a.hostname, a.id).cmp(&(&b.hostname, b.id)));
-    Ok(rows)
+    Ok(Rows::of(&context, &member, raft_status).all())
+}
+
+/// The rows of all nodes, without their findings and without a question to the managers.
+pub(crate) fn rows(context: &Context, member: &MemberHandle) -> Vec<NodeRow> {
+    Rows::without_findings(context, member).all()
 }
 
 pub(crate) async fn inspect(
@@ -157,10 +159,21 @@ struct Rows<'a> {
 
 impl<'a> Rows<'a> {
     fn of(context: &Context, member: &'a MemberHandle, raft_status: Option<RaftGroupStatus>) -> Self {
-        let state = context.state();
-        let mut findings = doctor::findings(&state);
+        let rows = Self::without_findings(context, member);
+        let mut findings = doctor::assess(&context.config, &context.store, &rows.state).findings;
         findings.retain(|finding| finding.place.service.is_none() && finding.place.endpoints.is_empty());
-        Self { state, findings, member, intent: member.intent(), snapshot: member.snapshot(), raft_status }
+        Self { findings, raft_status, ..rows }
+    }
+
+    fn without_findings(context: &Context, member: &'a MemberHandle) -> Self {
+        let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
+        Self { state, member, intent, snapshot, raft_status: None, findings: Vec::new() }
+    }
+
+    fn all(&self) -> Vec<NodeRow> {
+        let mut rows: Vec<_> = self.intent.nodes.values().map(|node| self.row(node)).collect();
+        rows.sort_by(|a, b| (&a.hostname, a.id).cmp(&(&b.hostname, b.id)));
+        rows
     }
 
     fn manager(&self, node: &Node) -> ManagerState {

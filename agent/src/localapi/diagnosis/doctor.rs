@@ -33,7 +33,7 @@ pub(crate) async fn examine(
     let findings = match member {
         Some(member) => {
             answers.reports.insert(member.node, own);
-            doctor::diagnose(&member, &answers.reports)
+            doctor::diagnose(&context.state(), &member, &answers.reports).1
         }
         None => of_lone_host(&own_name, &own, clock::unix_seconds()),
     };

@@ -104,9 +104,9 @@ impl Knock {
 }
 
 impl Symptom {
-    /// What tells one cause from another.
-    pub fn cause(&self) -> (&str, &Option<String>, &Option<String>, &str) {
-        (&self.kind, &self.network, &self.service, &self.text)
+    /// What tells one cause from another. Faults with different cures have different causes.
+    pub fn cause(&self) -> (&str, &Option<String>, &Option<String>, &str, &str) {
+        (&self.kind, &self.network, &self.service, &self.text, &self.hint)
     }
 }
 

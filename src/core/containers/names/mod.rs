@@ -16,7 +16,7 @@ mod directory;
 mod lookup;
 mod resolv_conf;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::asker::{Asker, DockerConnection, DockerContainer, DockerContainers};
 pub use self::directory::Directory;
@@ -39,10 +39,12 @@ pub struct SharedName {
 pub fn shared_names<'a>(endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>) -> Vec<SharedName> {
     let mut nodes: BTreeMap<(NetworkId, String), (bool, Vec<NodeId>)> = BTreeMap::new();
     for (node, endpoint) in endpoints {
-        for name in endpoint.names() {
-            let (is_own, nodes) =
-                nodes.entry((endpoint.network, name.as_str().to_ascii_lowercase())).or_default();
-            *is_own |= *name == endpoint.name;
+        // Compose makes a container's own name an alias, too.
+        let names: BTreeSet<_> = endpoint.names().map(|name| name.as_str().to_ascii_lowercase()).collect();
+        for name in names {
+            let is_its_name = name.eq_ignore_ascii_case(endpoint.name.as_str());
+            let (is_own, nodes) = nodes.entry((endpoint.network, name)).or_default();
+            *is_own |= is_its_name;
             nodes.push(node);
         }
     }

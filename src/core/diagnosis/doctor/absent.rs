@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use overlay_api::Finding;
-use overlay_api::model::{Availability, NodeId, Severity};
+use overlay_api::model::{Availability, NodeId};
 
-use super::Examination;
+use super::examination::{Examination, Paths};
+use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, Path};
 
@@ -25,8 +26,8 @@ pub(super) enum Absence {
 /// The nodes that do not answer, and since when, if that is known.
 pub(super) type Absent = BTreeMap<NodeId, (Absence, Option<u64>)>;
 
-pub(super) fn find(examination: &Examination<'_>) -> Absent {
-    let (paths, mut leading_to) = (examination.paths(), BTreeMap::<NodeId, Vec<&Path>>::new());
+pub(super) fn find(examination: &Examination<'_>, paths: &Paths) -> Absent {
+    let mut leading_to = BTreeMap::<NodeId, Vec<&Path>>::new();
     paths.values().for_each(|path| leading_to.entry(path.to).or_default().push(path));
     let others = examination.intent.nodes.keys().filter(|node| !examination.reports.contains_key(node));
     let absent = others.filter_map(|node| {
@@ -82,14 +83,11 @@ pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Fi
 fn cut_off(examination: &Examination<'_>) -> Finding {
     let place = examination.place([examination.me]);
     Finding {
-        kind: "node_cut_off".to_owned(),
-        severity: Severity::Error,
         summary: format!("{} reaches no other node", list(&place.nodes)),
         evidence: vec!["neither their agents nor their data paths answer".to_owned()],
-        seconds: None,
         affected: format!("{} reach only each other", examination.endpoints_on([examination.me])),
         hint: "check this host's network and firewall; if they are fine, the other hosts are down".to_owned(),
-        place,
+        ..FindingKind::NodeCutOff.finding(place)
     }
 }
 
@@ -98,34 +96,32 @@ fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     let is_drained = |node| examination.intent.nodes[node].availability == Availability::Drain;
     let verb = if nodes.len() == 1 { "is" } else { "are" };
     Finding {
-        kind: "node_down".to_owned(),
-        severity: if nodes.iter().all(is_drained) { Severity::Warning } else { Severity::Error },
+        severity: FindingKind::NodeDown.severity_unless(nodes.iter().all(is_drained)),
         summary: format!("{} {verb} down or cut off", list(&place.nodes)),
         evidence: vec!["neither the agent nor the data path answers".to_owned()],
-        seconds: None,
         affected: "the containers there, and clients that connect to that host".to_owned(),
         hint: "start the host or mend its network; if it is gone for good, run `overlayctl node rm` on a manager"
             .to_owned(),
-        place,
+        ..FindingKind::NodeDown.finding(place)
     }
 }
 
 fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeId]) -> Finding {
     let (kind, state, evidence, hint) = match absence {
         Absence::Frozen => (
-            "agent_frozen",
+            FindingKind::AgentFrozen,
             "is frozen",
             "the host accepts connections, but the agent does not answer them",
             "run `systemctl restart overlayd` there; look for a lack of memory or a disk that hangs",
         ),
         Absence::Stopped => (
-            "agent_away",
+            FindingKind::AgentAway,
             "does not run",
             "the host answers, but the agent's ports are closed",
             "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has ended",
         ),
         Absence::Unheard | Absence::Down => (
-            "agent_away",
+            FindingKind::AgentAway,
             "does not answer",
             "the data path answers, but gossip hears nothing of the agent",
             "run `overlayctl doctor` there: the agent is stopped or frozen, or a firewall blocks its ports",
@@ -133,16 +129,13 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
     };
     let place = examination.place(nodes.iter().copied());
     Finding {
-        kind: kind.to_owned(),
-        severity: Severity::Error,
         summary: format!("On {}, the agent {state}", list(&place.nodes)),
         evidence: vec![evidence.to_owned()],
-        seconds: None,
         affected: format!(
             "{} find no names and get no checks, and no container can start",
             examination.endpoints_on(nodes.iter().copied())
         ),
         hint: hint.to_owned(),
-        place,
+        ..kind.finding(place)
     }
 }

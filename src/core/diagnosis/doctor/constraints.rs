@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Name, Severity};
+use overlay_api::model::Name;
 use overlay_api::{Finding, Place};
 
 use super::Examination;
+use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::intent::{Constrained, UnmetConstraint};
 
@@ -37,31 +38,29 @@ fn finding(unmet: &UnmetConstraint, endpoints: Vec<String>, served: &BTreeSet<&N
         list(&endpoints)
     );
     let place = Place { nodes: vec![hostname.clone()], endpoints, ..Place::default() };
-    let (severity, affected, place) = match constrained {
+    let (is_mild, affected, place) = match constrained {
         Constrained::Network(name) => (
-            Severity::Error,
+            false,
             format!("those containers reach no other node in {name}, and get no clients"),
             Place { network: Some(name.to_string()), ..place },
         ),
         Constrained::Service(name) if !served.contains(name) => (
-            Severity::Error,
+            false,
             format!("{name} has no other backend, so its clients are refused"),
             Place { service: Some(name.to_string()), ..place },
         ),
         Constrained::Service(name) => (
-            Severity::Warning,
+            true,
             format!("those containers get no clients of {name}"),
             Place { service: Some(name.to_string()), ..place },
         ),
     };
+    let kind = FindingKind::ConstraintUnmet;
     Finding {
-        kind: "constraint_unmet".to_owned(),
-        severity,
-        place,
+        severity: kind.severity_unless(is_mild),
         summary,
-        evidence: Vec::new(),
-        seconds: None,
         affected,
         hint: unmet.hint(),
+        ..kind.finding(place)
     }
 }

@@ -6,10 +6,11 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service, Severity,
+    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service,
 };
 
-use super::host::symptom;
+use super::kinds::FindingKind;
+use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
@@ -98,7 +99,7 @@ fn missing(netns: &str) -> Symptom {
     ];
     Symptom {
         evidence: vec![format!("{netns} does not exist")],
-        ..symptom("namespace_missing", Severity::Warning, texts)
+        ..symptom(FindingKind::NamespaceMissing, texts)
     }
 }
 
@@ -113,7 +114,7 @@ fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint)
     ];
     Some(Symptom {
         evidence: vec![format!("{} has {claim}", endpoint.name)],
-        ..symptom("endpoint_rejected", Severity::Error, texts)
+        ..symptom(FindingKind::EndpointRejected, texts)
     })
 }
 
@@ -122,8 +123,7 @@ impl Interface {
         let cut_off = format!("that container reaches nobody in {}, and nobody reaches it", network.name);
         if !self.is_up {
             return Some(symptom(
-                "interface_down",
-                Severity::Error,
+                FindingKind::InterfaceDown,
                 ["the interface of a container is down", &cut_off, REPAIR],
             ));
         }
@@ -139,7 +139,7 @@ impl Interface {
         if !evidence.is_empty() {
             return Some(Symptom {
                 evidence,
-                ..symptom("interface_changed", Severity::Error, [text, &cut_off, REPAIR])
+                ..symptom(FindingKind::InterfaceChanged, [text, &cut_off, REPAIR])
             });
         }
         let texts = [
@@ -147,8 +147,9 @@ impl Interface {
             "that container reaches nothing outside its networks",
             REPAIR,
         ];
+        let kind = FindingKind::InterfaceChanged;
         (!self.has_default_route && !network.default_gateways(endpoint).is_empty())
-            .then(|| symptom("interface_changed", Severity::Warning, texts))
+            .then(|| Symptom { severity: kind.severity_unless(true), ..symptom(kind, texts) })
     }
 }
 
@@ -188,17 +189,14 @@ fn of_backend(
         let (protocol, port) = doubtful().find(|port| starts_since.is_none() && !has_socket(port))?;
         let text = format!("in a backend of {}, nothing listens on port {port}/{protocol}", service.name);
         let affected = format!("the clients of {} that get this backend", service.name);
-        Some(symptom("backend_unhealthy", Severity::Error, [&text, &affected, LOOK_AT_LOG]))
+        Some(symptom(FindingKind::BackendUnhealthy, [&text, &affected, LOOK_AT_LOG]))
     };
     let unhealthy = || {
         let Health { error, .. } = failing.filter(|_| starts_since.is_none())?;
         let text = format!("a backend of {} fails its checks", service.name);
         let affected = format!("{} has one backend less; without any, it refuses its clients", service.name);
         let evidence = error.iter().map(|error| format!("{}: {error}", endpoint.name)).collect();
-        Some(Symptom {
-            evidence,
-            ..symptom("backend_unhealthy", Severity::Error, [&text, &affected, LOOK_AT_LOG])
-        })
+        Some(Symptom { evidence, ..symptom(FindingKind::BackendUnhealthy, [&text, &affected, LOOK_AT_LOG]) })
     };
     let since = failing.filter(|health| health.state != HealthState::Healthy).map(|health| health.since);
     misplaced.or_else(unhealthy).or_else(deaf).map(|symptom| Symptom {
@@ -240,7 +238,7 @@ fn misplaced(
     if let Some(Listener { address, .. }) = own().find(|it| it.port == port) {
         let text = format!("a backend of {name} listens on port {port}/{protocol} only at {address}");
         let hint = "let the program listen on 0.0.0.0, or on :: for IPv6 too";
-        return Some(symptom("backend_wrong_address", Severity::Error, [&text, &affected, hint]));
+        return Some(symptom(FindingKind::BackendWrongAddress, [&text, &affected, hint]));
     }
     let others: BTreeSet<u16> =
         own().map(|it| it.port).filter(|port| !wanted.contains(&(protocol, *port))).collect();
@@ -251,5 +249,5 @@ fn misplaced(
         "make {} the target of the published port, or let the program listen on {port}",
         others.first()?
     );
-    Some(symptom("backend_wrong_port", Severity::Error, [&text, &affected, &hint]))
+    Some(symptom(FindingKind::BackendWrongPort, [&text, &affected, &hint]))
 }

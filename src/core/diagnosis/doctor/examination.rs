@@ -5,11 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::Place;
 use overlay_api::model::NodeId;
 
+use super::AnnouncedFaults;
 use crate::cluster::facts::{Path, Report, View};
 use crate::cluster::intent::Intent;
 
 /// For this many seconds, a data port that gives no replies may be that of a host which is not yet known to be down.
 const SILENCE_GRACE: u64 = 10;
+
+/// Paths, by the node that has probed and the other one.
+pub(super) type Paths = BTreeMap<(NodeId, NodeId), Path>;
 
 /// The input of [`diagnose`](super::diagnose).
 pub struct Examination<'a> {
@@ -19,6 +23,8 @@ pub struct Examination<'a> {
     pub intent: &'a Intent,
     /// The facts that it has.
     pub view: &'a View,
+    /// What is wrong with the endpoints in these facts.
+    pub announced: &'a AnnouncedFaults,
     /// The nodes whose agents its gossip takes for alive.
     pub alive: &'a BTreeSet<NodeId>,
     /// Whether it has had the time to hear of all nodes.
@@ -37,8 +43,8 @@ impl Examination<'_> {
         members.filter_map(move |node| Some((*node, self.reports.get(node).or_else(|| announced(node))?)))
     }
 
-    /// All that is known about paths between members, by the node that has probed and the other one.
-    pub(super) fn paths(&self) -> BTreeMap<(NodeId, NodeId), Path> {
+    /// All that is known about paths between members.
+    pub(super) fn paths(&self) -> Paths {
         let mut paths = BTreeMap::new();
         for (from, fact) in self.view.nodes() {
             let lasting =

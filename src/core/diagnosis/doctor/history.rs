@@ -2,7 +2,7 @@
 //! announced once it has lasted, and its measurements are not updated.
 
 use super::Depth;
-use super::host::{NO_MAJORITY, NO_MANAGER};
+use super::kinds::concerns_all_nodes;
 use super::text::first_lines;
 use crate::cluster::facts::{Path, Report, Symptom};
 
@@ -54,17 +54,24 @@ impl History {
         &self.latest
     }
 
-    /// What counts for the node's own findings between examinations.
-    pub fn own(&self) -> Report {
-        let at_once = self.latest.symptoms.iter().filter(|symptom| !concerns_all_nodes(symptom));
-        let lasting = self.confirmed.symptoms.iter().filter(|symptom| concerns_all_nodes(symptom));
-        Report { symptoms: at_once.chain(lasting).cloned().collect(), paths: self.confirmed.paths.clone() }
+    /// What counts for the node's own findings between examinations, given the symptoms that it has now.
+    pub fn own(&self, current: Vec<Symptom>) -> Report {
+        let dated = |symptom: Symptom| {
+            let before = self.latest.symptoms.iter().find(|before| before.cause() == symptom.cause());
+            Symptom { since: before.and_then(|before| before.since).or(symptom.since), ..symptom }
+        };
+        let at_once = merged(current).into_iter().filter(|symptom| !concerns_all_nodes(&symptom.kind));
+        let lasting = self.confirmed.symptoms.iter().filter(|symptom| concerns_all_nodes(&symptom.kind));
+        Report {
+            symptoms: at_once.map(dated).chain(lasting.cloned()).collect(),
+            paths: self.confirmed.paths.clone(),
+        }
     }
 
     /// What the node tells the others.
     pub fn announced(&self) -> Report {
         let mut report = self.confirmed.clone();
-        report.symptoms.retain(|symptom| !concerns_all_nodes(symptom));
+        report.symptoms.retain(|symptom| !concerns_all_nodes(&symptom.kind));
         report
     }
 
@@ -72,11 +79,6 @@ impl History {
     pub fn is_uneasy(&self) -> bool {
         !self.latest.symptoms.is_empty() || self.latest.paths.iter().any(Path::is_faulty)
     }
-}
-
-/// Each node notices by itself that the managers are gone. A thousand announcements of it would only be a storm.
-fn concerns_all_nodes(symptom: &Symptom) -> bool {
-    [NO_MANAGER, NO_MAJORITY].contains(&symptom.kind.as_str())
 }
 
 /// Makes one symptom of those with the same cause.

@@ -5,7 +5,9 @@
 //!
 //! | module | does |
 //! |---|---|
-//! | `host`, `endpoints` | make symptoms of what one node observes |
+//! | `kinds` | declares each kind of finding: its code, its severity, its meaning, and what it hides |
+//! | `agent`, `host`, `endpoints` | make symptoms of what one node observes |
+//! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
 //! | `history` | dates symptoms, and chooses those that the node announces |
 //! | `examination` | holds what is known about all nodes |
@@ -14,20 +16,27 @@
 //! | `symptoms` | merges the symptoms that several nodes have |
 //! | `settings` | finds full subnets and devices with a small MTU |
 //! | `constraints` | finds endpoints that are ignored because of a constraint |
+//! | `announced` | finds endpoints without a grant, shared names and too large labels |
 //! | `versions` | finds agents that do not support the cluster's level |
+//! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
 //! | `text` | names, lists and limits for texts |
 //!
 //! [`Report`]: crate::cluster::facts::Report
 
 mod absent;
+mod agent;
+mod announced;
 mod blame;
+mod compat;
 mod constraints;
 mod endpoints;
 mod examination;
 mod history;
 mod host;
+mod kinds;
 mod paths;
 mod probing;
+mod readiness;
 mod settings;
 mod symptoms;
 #[cfg(test)]
@@ -39,11 +48,17 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::absent::{Absence, Absent};
+pub use self::agent::{AgentObservation, Certificate, ManagerContact};
+pub use self::announced::AnnouncedFaults;
+pub use self::compat::findings_in;
 pub use self::endpoints::{EndpointObservation, Interface, Listener};
 pub use self::examination::Examination;
+use self::examination::Paths;
 pub use self::history::History;
-pub use self::host::{Certificate, Disk, HeldPort, HostObservation, Usage};
+pub use self::host::{Disk, HeldPort, HostObservation, Usage};
+pub use self::kinds::{FindingKind, KindDeclaration, Subject};
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
+pub use self::readiness::{FactsProgress, Progress};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;
 use overlay_api::Finding;
@@ -57,7 +72,10 @@ pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     let mut of_settings = settings::findings(examination);
     of_settings.extend(constraints::findings(examination));
     of_settings.extend(versions::finding(examination));
-    explain(examination, &absent::find(examination), of_settings)
+    of_settings.extend(examination.announced.findings());
+    let paths = examination.paths();
+    let absent = absent::find(examination, &paths);
+    explain(examination, paths, &absent, of_settings)
 }
 
 /// The same for the node `me`, whose agent is stopped or frozen. Without gossip's facts, only the others' reports count.
@@ -68,17 +86,23 @@ pub fn diagnose_without_agent(
     reports: &BTreeMap<NodeId, Report>,
     now: u64,
 ) -> Vec<Finding> {
-    let (view, alive) = (&View::default(), &BTreeSet::new());
-    let examination = Examination { me, intent, view, alive, is_settled: false, reports, now };
-    let mut absent = absent::find(&examination);
+    let (view, announced, alive) = (&View::default(), &AnnouncedFaults::default(), &BTreeSet::new());
+    let examination = Examination { me, intent, view, announced, alive, is_settled: false, reports, now };
+    let paths = examination.paths();
+    let mut absent = absent::find(&examination, &paths);
     let since = absent.get(&me).and_then(|(_, since)| *since);
     absent.insert(me, (if is_frozen { Absence::Frozen } else { Absence::Stopped }, since));
-    explain(&examination, &absent, Vec::new())
+    explain(&examination, paths, &absent, Vec::new())
 }
 
-fn explain(examination: &Examination<'_>, absent: &Absent, of_settings: Vec<Finding>) -> Vec<Finding> {
+fn explain(
+    examination: &Examination<'_>,
+    paths: Paths,
+    absent: &Absent,
+    of_settings: Vec<Finding>,
+) -> Vec<Finding> {
     let mut findings = absent::findings(examination, absent);
-    findings.extend(paths::findings(examination, absent));
+    findings.extend(paths::findings(examination, paths, absent));
     findings.extend(of_settings);
     symptoms::add_findings(examination, absent, &mut findings);
     findings.sort_by_key(|finding| Reverse(finding.severity));

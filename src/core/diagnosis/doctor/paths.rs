@@ -3,17 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::Finding;
-use overlay_api::model::{Node, NodeId, Seconds, Severity};
+use overlay_api::model::{Node, NodeId, Seconds};
 
-use super::Examination;
 use super::absent::Absent;
 use super::blame::{Blamed, Spot, blame};
-use super::host::TUNNEL_MISSING;
+use super::examination::{Examination, Paths};
+use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, Path};
 use crate::cluster::intent::Intent;
-
-type Paths = BTreeMap<(NodeId, NodeId), Path>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -30,8 +28,23 @@ enum Fault {
 }
 
 impl Fault {
-    /// The faults of a path, without those that follow from another. `back` is the same path as the other node has found it.
-    fn all_of(path: &Path, back: Option<&Path>, ends: [&Node; 2]) -> Vec<Self> {
+    fn kind(self, intent: &Intent) -> FindingKind {
+        match self {
+            Self::Cut => FindingKind::PathBlocked,
+            Self::DataPort if intent.encryption().sends() => FindingKind::TunnelBlocked,
+            Self::DataPort => FindingKind::DataPortBlocked,
+            Self::Apart => FindingKind::NatBetweenNodes,
+            Self::Loss => FindingKind::PacketLoss,
+            Self::Narrow => FindingKind::SmallMtu,
+            Self::GossipPort => FindingKind::GossipPortBlocked,
+            Self::ApiPort => FindingKind::ApiPortBlocked,
+            Self::Clock => FindingKind::WrongClock,
+            Self::Untrusted => FindingKind::CertificateRefused,
+        }
+    }
+
+    /// The faults of a path, without those that another hides. `back` is the same path as the other node has found it.
+    fn all_of(intent: &Intent, path: &Path, back: Option<&Path>, ends: [&Node; 2]) -> Vec<Self> {
         let either = |holds: fn(&Path) -> bool| holds(path) || back.is_some_and(holds);
         // The agents' own packets to a node behind NAT need the tunnel, too.
         match ends.map(|node| node.nat().is_some()) {
@@ -39,21 +52,23 @@ impl Fault {
             [true, _] | [_, true] if either(|path| path.is_silent) => return vec![Self::DataPort],
             _ => {}
         }
-        if either(|path| path.is_silent && path.knocks().iter().all(|knock| knock.is_closed())) {
-            return vec![Self::Cut];
-        }
-        // Loss makes any other probe fail now and then.
-        let is_reliable = !either(|path| path.loss_percent.is_some());
-        let faults = [
-            (Self::DataPort, path.is_silent),
-            (Self::Loss, path.loss_percent.is_some() && !either(|path| path.is_silent)),
-            (Self::Narrow, is_reliable && path.narrow.is_some()),
-            (Self::GossipPort, is_reliable && (path.gossip_tcp.is_closed() || path.gossip_udp.is_closed())),
-            (Self::ApiPort, is_reliable && path.api.is_closed()),
-            (Self::Clock, path.clock_ahead.is_some()),
-            (Self::Untrusted, path.api == Knock::Untrusted),
-        ];
-        faults.into_iter().filter(|(_, holds)| *holds).map(|(fault, _)| fault).collect()
+        let is_cut = either(|path| path.is_silent && path.knocks().iter().all(|knock| knock.is_closed()));
+        let seen = |path: &Path| {
+            let faults = [
+                (Self::Cut, is_cut),
+                (Self::DataPort, path.is_silent),
+                (Self::Loss, path.loss_percent.is_some()),
+                (Self::Narrow, path.narrow.is_some()),
+                (Self::GossipPort, path.gossip_tcp.is_closed() || path.gossip_udp.is_closed()),
+                (Self::ApiPort, path.api.is_closed()),
+                (Self::Clock, path.clock_ahead.is_some()),
+                (Self::Untrusted, path.api == Knock::Untrusted),
+            ];
+            faults.into_iter().filter(|(_, holds)| *holds).map(|(fault, _)| fault)
+        };
+        let causes: Vec<_> =
+            back.into_iter().chain([path]).flat_map(seen).map(|it| it.kind(intent)).collect();
+        seen(path).filter(|fault| !causes.iter().any(|cause| cause.hides(fault.kind(intent)))).collect()
     }
 
     fn evidence(self, intent: &Intent, from: &str, to: &Node, path: &Path) -> String {
@@ -88,18 +103,19 @@ impl Fault {
     }
 }
 
-pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Finding> {
-    let mut paths = examination.paths();
+pub(super) fn findings(examination: &Examination<'_>, mut paths: Paths, absent: &Absent) -> Vec<Finding> {
+    let intent = examination.intent;
     paths.retain(|(from, to), _| !absent.contains_key(from) && !absent.contains_key(to));
+    let silence = Fault::DataPort.kind(intent);
     for (node, report) in examination.all_reports() {
-        if report.symptoms.iter().any(|symptom| symptom.kind == TUNNEL_MISSING) {
+        if report.symptoms.iter().filter_map(|it| FindingKind::of(&it.kind)).any(|kind| kind.hides(silence)) {
             paths.retain(|(from, to), path| !path.is_silent || *from != node && *to != node);
         }
     }
     let mut pairs = BTreeMap::<Fault, Vec<_>>::new();
     for ((from, to), path) in &paths {
         for fault in
-            Fault::all_of(path, paths.get(&(*to, *from)), [from, to].map(|id| &examination.intent.nodes[id]))
+            Fault::all_of(intent, path, paths.get(&(*to, *from)), [from, to].map(|id| &intent.nodes[id]))
         {
             pairs.entry(fault).or_default().push((*from, *to));
         }
@@ -127,17 +143,19 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
     let allow = |port| {
         format!("allow {port} between all nodes, in the hosts' firewalls and the cloud's security rules")
     };
-    let (kind, severity, summary, affected_ones, hint) = match fault {
+    let kind = fault.kind(examination.intent);
+    let is_mild = match fault {
+        Fault::GossipPort => blamed.spot == Spot::Between,
+        Fault::ApiPort => !blamed.pairs.iter().any(|(_, to)| nodes[to].manager),
+        _ => false,
+    };
+    let (summary, affected_ones, hint) = match fault {
         Fault::Cut => (
-            "path_blocked",
-            Severity::Error,
             format!("No packets pass {at}"),
             traffic,
             "check the routes, and the firewalls on the way".to_owned(),
         ),
         Fault::Apart => (
-            "nat_between_nodes",
-            Severity::Error,
             format!("Nodes behind NAT cannot meet {at}"),
             format!("{traffic} behind NAT; their clients get other backends"),
             format!(
@@ -145,16 +163,10 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
                  need each other apart from that node"
             ),
         ),
-        Fault::DataPort if examination.intent.encryption().sends() => (
-            "tunnel_blocked",
-            Severity::Error,
-            format!("The tunnel carries no packets {at}"),
-            traffic,
-            allow(format!("UDP {data_port}")),
-        ),
+        Fault::DataPort if kind == FindingKind::TunnelBlocked => {
+            (format!("The tunnel carries no packets {at}"), traffic, allow(format!("UDP {data_port}")))
+        }
         Fault::DataPort => (
-            "data_port_blocked",
-            Severity::Error,
             format!("UDP {data_port} is blocked {}", one_way(examination, blamed, paths).unwrap_or(at)),
             traffic,
             format!(
@@ -162,8 +174,6 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             ),
         ),
         Fault::Loss => (
-            "packet_loss",
-            Severity::Error,
             format!("Packets are lost {at}"),
             format!("{traffic} is slow"),
             "look for errors and drops on the way: `ip -s link`, `tc -s qdisc`, cables, rate limits"
@@ -172,8 +182,6 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         Fault::Narrow => {
             let mtu = affected().filter_map(|path| path.narrow).min().unwrap_or(0);
             (
-                "small_mtu",
-                Severity::Warning,
                 format!("The path carries only about {mtu} bytes {at}, less than the hosts' devices"),
                 format!("{traffic} uses smaller packets, and large datagrams are fragmented"),
                 format!(
@@ -182,28 +190,19 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             )
         }
         Fault::GossipPort => (
-            "gossip_port_blocked",
-            if blamed.spot == Spot::Between { Severity::Warning } else { Severity::Error },
             format!("The gossip port {gossip_port} is blocked {at}"),
             "the nodes learn of each other's new containers late, or not at all".to_owned(),
             allow(format!("UDP and TCP {gossip_port}")),
         ),
         Fault::ApiPort => {
-            let has_manager = blamed.pairs.iter().any(|(_, to)| nodes[to].manager);
-            let (severity, affected) = if has_manager {
-                (
-                    Severity::Error,
-                    "nodes that reach no manager learn of no changes, and get no more addresses",
-                )
+            let affected = if is_mild {
+                "commands that ask all nodes, such as `--wait` and `service stats`"
             } else {
-                (Severity::Warning, "commands that ask all nodes, such as `--wait` and `service stats`")
+                "nodes that reach no manager learn of no changes, and get no more addresses"
             };
-            let summary = format!("TCP {api_port} is blocked {at}");
-            ("api_port_blocked", severity, summary, affected.to_owned(), allow(format!("TCP {api_port}")))
+            (format!("TCP {api_port} is blocked {at}"), affected.to_owned(), allow(format!("TCP {api_port}")))
         }
         Fault::Clock => (
-            "wrong_clock",
-            Severity::Warning,
             if blamed.spot == Spot::At {
                 format!("The clock is wrong {at}")
             } else {
@@ -213,8 +212,6 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             "synchronize the clock, for example with `timedatectl set-ntp true`".to_owned(),
         ),
         Fault::Untrusted => (
-            "certificate_refused",
-            Severity::Error,
             format!("Certificates are refused {at}"),
             "the nodes cannot follow the managers or exchange their facts".to_owned(),
             "check the clock with `date`, and run `overlayctl doctor` there".to_owned(),
@@ -224,14 +221,13 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         fault.evidence(examination.intent, &nodes[from].hostname, &nodes[to], &paths[pair])
     };
     Finding {
-        kind: kind.to_owned(),
-        severity,
+        severity: kind.severity_unless(is_mild),
         summary,
         evidence: blamed.pairs.iter().map(evidence).collect(),
         seconds: examination.age(affected().map(|path| path.since)),
         affected: affected_ones,
         hint,
-        place,
+        ..kind.finding(place)
     }
 }
 

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{Network, Severity, Subnet};
+use overlay_api::model::{Network, Subnet};
 use overlay_api::{Finding, Place};
 
 use super::Examination;
+use super::kinds::FindingKind;
 use super::text::list;
 
 pub(super) fn findings(examination: &Examination<'_>) -> Vec<Finding> {
@@ -28,15 +29,14 @@ fn exhausted(examination: &Examination<'_>, network: &Network, subnet: &Subnet) 
         );
     }
     Some(Finding {
-        kind: "subnet_exhausted".to_owned(),
-        severity: if used < granted { Severity::Warning } else { Severity::Error },
-        place: Place { network: Some(network.name.to_string()), ..Place::default() },
+        severity: FindingKind::SubnetExhausted.severity_unless(used < granted),
         summary: format!("The subnet {} of the network {} has no free address", subnet.net, network.name),
         evidence,
-        seconds: None,
         affected: format!("new containers and services in {}", network.name),
         hint: "remove containers that you do not need, or move them to a network with a larger subnet"
             .to_owned(),
+        ..FindingKind::SubnetExhausted
+            .finding(Place { network: Some(network.name.to_string()), ..Place::default() })
     })
 }
 
@@ -54,17 +54,14 @@ fn small_devices(examination: &Examination<'_>) -> Option<Finding> {
         )
     });
     (!small.is_empty()).then(|| Finding {
-        kind: "small_mtu".to_owned(),
-        severity: Severity::Warning,
         summary: format!(
             "On {}, the network device has a smaller MTU than on the other nodes",
             list(&place.nodes)
         ),
         evidence: evidence.collect(),
-        seconds: None,
         affected: "traffic to and from there uses smaller packets, and large datagrams are fragmented"
             .to_owned(),
         hint: format!("if that is not intended, run `ip link set DEVICE mtu {usual}` there"),
-        place,
+        ..FindingKind::SmallMtu.finding(place)
     })
 }

@@ -1,6 +1,7 @@
 //! Makes findings of the nodes' symptoms. The same symptom on several nodes is one finding, and a symptom that follows from
 //! another finding becomes a part of that.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::Severity;
@@ -8,27 +9,28 @@ use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::absent::Absent;
-use super::host::{CERTIFICATE_EXPIRES, NO_MAJORITY, NO_MANAGER};
+use super::kinds::{FindingKind, causes_of, hides};
 use super::text::{list, printable};
 use crate::cluster::facts::{Report, Symptom};
 
-/// The kinds of findings that keep a node from the managers, or the managers from each other.
-const SEPARATING: [&str; 10] = [
-    "node_down",
-    "node_cut_off",
-    "agent_away",
-    "agent_frozen",
-    "path_blocked",
-    "api_port_blocked",
-    "certificate_refused",
-    "disk_full",
-    "disk_read_only",
-    "manager_stopped",
-];
+/// A symptom without a place, evidence or time.
+pub(super) fn symptom(kind: FindingKind, [text, affected, hint]: [&str; 3]) -> Symptom {
+    let [code, text, affected, hint] = [kind.code(), text, affected, hint].map(str::to_owned);
+    Symptom { kind: code, severity: kind.severity(), text, affected, hint, ..Symptom::default() }
+}
 
-/// The findings of a host that is in no cluster.
+/// The same symptom with evidence. Without any, there is no symptom.
+pub(super) fn shown_by(evidence: impl IntoIterator<Item = String>, symptom: Symptom) -> Option<Symptom> {
+    let evidence: Vec<String> = evidence.into_iter().collect();
+    (!evidence.is_empty()).then_some(Symptom { evidence, ..symptom })
+}
+
+/// The findings of a host that is in no cluster, the worst first.
 pub fn of_lone_host(hostname: &str, report: &Report, now: u64) -> Vec<Finding> {
-    report.symptoms.iter().map(|symptom| printable(merge(&[(hostname.to_owned(), symptom)], now))).collect()
+    let finding = |symptom| printable(merge(&[(hostname.to_owned(), symptom)], now));
+    let mut findings: Vec<_> = report.symptoms.iter().map(finding).collect();
+    findings.sort_by_key(|finding| Reverse(finding.severity));
+    findings
 }
 
 pub(super) fn add_findings(examination: &Examination<'_>, absent: &Absent, findings: &mut Vec<Finding>) {
@@ -39,19 +41,19 @@ pub(super) fn add_findings(examination: &Examination<'_>, absent: &Absent, findi
         }
     }
     let merged = causes.into_values().map(|symptoms| merge(&symptoms, examination.now));
-    let (of_managers, others): (Vec<_>, Vec<_>) =
-        merged.partition(|finding| [NO_MANAGER, NO_MAJORITY].contains(&finding.kind.as_str()));
-    let expired = others.iter().filter(|it| it.kind == CERTIFICATE_EXPIRES && it.severity == Severity::Error);
-    let expired: Vec<String> = expired.flat_map(|finding| finding.place.nodes.clone()).collect();
-    findings.retain(|it| {
-        it.kind != "certificate_refused" || !it.place.nodes.iter().any(|it| expired.contains(it))
-    });
+    let (others, effects): (Vec<_>, Vec<_>) = merged.partition(|finding| causes_of(&finding.kind).is_empty());
+    // What is only a warning so far explains nothing.
+    for cause in others.iter().filter(|it| it.severity == Severity::Error) {
+        let is_there = |node: &String| cause.place.nodes.contains(node);
+        findings.retain(|it| !hides(&cause.kind, &it.kind) || !it.place.nodes.iter().any(is_there));
+    }
     findings.extend(others);
     let managers: Vec<&String> = examination.intent.managers().map(|node| &node.hostname).collect();
-    for effect in of_managers {
+    for effect in effects {
         let is_involved = |node: &String| managers.contains(&node) || effect.place.nodes.contains(node);
         let explains = |it: &&mut Finding| {
-            SEPARATING.contains(&it.kind.as_str()) && it.place.nodes.iter().any(is_involved)
+            causes_of(&effect.kind).iter().any(|cause| cause.is(&it.kind))
+                && it.place.nodes.iter().any(is_involved)
         };
         match findings.iter_mut().find(explains) {
             Some(cause) => {

@@ -1,9 +1,10 @@
 //! Agents that do not support the cluster's level. Those of release 98b5dfd start all the same, and call themselves ready.
 
 use overlay_api::Finding;
-use overlay_api::model::{Level, Severity};
+use overlay_api::model::Level;
 
 use super::Examination;
+use super::kinds::FindingKind;
 use super::text::list;
 
 pub(super) fn finding(examination: &Examination<'_>) -> Option<Finding> {
@@ -18,14 +19,11 @@ pub(super) fn finding(examination: &Examination<'_>) -> Option<Finding> {
         format!("{} supports only level {}", intent.hostname(*node), Level::of_version(&fact.version))
     });
     (!too_old.is_empty()).then(|| Finding {
-        kind: "agent_too_old".to_owned(),
-        severity: Severity::Error,
         summary: format!("On {}, the agent does not support the cluster's level {level}", list(&place.nodes)),
         evidence: evidence.collect(),
-        seconds: None,
         affected: "the node ignores the settings that need this level, and cannot work as a manager"
             .to_owned(),
         hint: "upgrade Overlay there again; nothing is lost".to_owned(),
-        place,
+        ..FindingKind::AgentTooOld.finding(place)
     })
 }

@@ -9,8 +9,6 @@ use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::ReachabilityReport;
 
-use super::join_names;
-
 /// Returns the data port's status. `now` has the current time since the host's boot, and that since the Unix epoch.
 pub(super) fn data_port(
     port: u16,
@@ -41,21 +39,4 @@ pub(super) fn data_port(
         unknown: report.unknown.iter().map(|node| intent.hostname(*node)).collect(),
         unreached: found.chain(announced).collect(),
     }
-}
-
-/// Describes what keeps the node with this host name from being ready. Failures between other nodes do not.
-pub(super) fn waiting_for(status: &DataPortStatus, hostname: Option<&str>) -> Vec<String> {
-    let port = status.port;
-    let silent = status.unreached.iter().filter(|pair| Some(&*pair.from) == hostname);
-    let silent = silent.map(|pair| &*pair.to);
-    let silent = join_names(silent.collect()).map(|names| {
-        format!(
-            "the data port: {names} does not reply; check that firewalls and the cloud's security rules allow \
-             UDP {port} in both directions"
-        )
-    });
-    let unknown = join_names(status.unknown.iter().map(String::as_str).collect()).map(|names| {
-        format!("the data port: it is not yet known whether UDP port {port} is reachable on {names}")
-    });
-    silent.into_iter().chain(unknown).collect()
 }

@@ -1,16 +1,18 @@
 //! A cluster in which tests seed faults, and read the findings.
 
+mod announced;
 mod endpoints;
 mod nodes;
 mod paths;
+mod readiness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::Finding;
 use overlay_api::model::NodeId;
 
-use super::{Examination, diagnose};
-use crate::cluster::facts::{Knock, Path, Report, View};
+use super::{AgentObservation, AnnouncedFaults, Examination, HostObservation, diagnose};
+use crate::cluster::facts::{Knock, Path, Report, Symptom, View};
 use crate::cluster::intent::Intent;
 use crate::fixtures::{cluster, fact, node_id};
 
@@ -20,6 +22,7 @@ const NOW: u64 = 1_000_000;
 struct Cluster {
     intent: Intent,
     view: View,
+    announced: AnnouncedFaults,
     alive: BTreeSet<NodeId>,
     reports: BTreeMap<NodeId, Report>,
 }
@@ -40,7 +43,13 @@ impl Cluster {
         let mut view = View::default();
         (1..=size).for_each(|n| view.node_view_mut(node_id(n)).fact = Some(fact(n, 1500)));
         let reports: BTreeMap<_, _> = (1..=size).map(|n| (node_id(n), report(n))).collect();
-        Self { intent: cluster(size), view, alive: reports.keys().copied().collect(), reports }
+        Self {
+            intent: cluster(size),
+            view,
+            announced: AnnouncedFaults::default(),
+            alive: reports.keys().copied().collect(),
+            reports,
+        }
     }
 
     /// Changes the paths for which `which` holds, given the numbers of the node that probes and of the other one.
@@ -63,8 +72,17 @@ impl Cluster {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        let Self { intent, view, alive, reports } = self;
-        diagnose(&Examination { me: node_id(1), intent, view, alive, is_settled: true, reports, now: NOW })
+        let Self { intent, view, announced, alive, reports } = self;
+        diagnose(&Examination {
+            me: node_id(1),
+            intent,
+            view,
+            announced,
+            alive,
+            is_settled: true,
+            reports,
+            now: NOW,
+        })
     }
 
     /// Each finding as its kind and its nodes' numbers.
@@ -75,6 +93,11 @@ impl Cluster {
         };
         self.findings().into_iter().map(named).collect()
     }
+}
+
+/// The symptoms of an agent on a healthy host.
+fn of_agent(agent: &AgentObservation) -> Vec<Symptom> {
+    HostObservation::default().symptoms(agent)
 }
 
 #[test]

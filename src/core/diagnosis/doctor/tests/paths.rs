@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use overlay_api::FailedAction;
 
-use super::{Cluster, NOW};
+use super::{Cluster, NOW, of_agent};
 use crate::cluster::facts::{Knock, Path, Presence};
 use crate::diagnosis::doctor::{
-    BURST, Depth, HostObservation, SAMPLE, clock_ahead, loss_percent, peers_to_probe,
+    AgentObservation, BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe,
 };
 use crate::fixtures::{apply, encrypted, joins, node_id};
 
@@ -175,7 +175,8 @@ fn without_the_tunnel_no_port_of_a_node_behind_nat_is_blamed() {
 fn a_missing_device_explains_its_nodes_paths() {
     let mut cluster = Cluster { intent: encrypted(3), ..Cluster::healthy(3) }.with_paths(at(3), silent);
     let failure = FailedAction { action: "create it".into(), cause: "no WireGuard".into(), attempts: 1 };
-    let host = HostObservation { lacks_tunnel: true, failures: vec![failure], ..HostObservation::default() };
-    cluster.report(3).symptoms = host.symptoms();
+    let agent =
+        AgentObservation { lacks_tunnel: true, failures: vec![failure], ..AgentObservation::default() };
+    cluster.report(3).symptoms = of_agent(&agent);
     assert_eq!(cluster.named(), ["tunnel_missing 3"]);
 }

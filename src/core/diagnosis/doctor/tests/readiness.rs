@@ -1,9 +1,13 @@
+//! What a node waits for.
+
 use std::collections::BTreeSet;
 
-use overlay_api::model::Availability;
-use overlayd_cluster::follower::Majority;
+use overlay_api::DataPortStatus;
+use overlay_api::model::{Availability, Node, NodeId};
+use overlay_api::text::Hinted;
 
-use super::*;
+use crate::cluster::intent::Intent;
+use crate::diagnosis::doctor::{AgentObservation, FactsProgress, ManagerContact, Progress};
 
 fn node(number: u8) -> Node {
     Node {
@@ -31,16 +35,8 @@ fn message(missing: &[u8], alive: &[u8], [synced, settled, reachable]: [bool; 3]
     let ids = |numbers: &[u8]| numbers.iter().map(|number| node(*number).id).collect::<BTreeSet<_>>();
     let nodes = (1..10).map(node).map(|node| (node.id, node)).collect();
     let intent = Intent { nodes, ..Intent::default() };
-    let snapshot = Snapshot {
-        missing: ids(missing),
-        alive: std::sync::Arc::new(ids(alive)),
-        synced,
-        settled,
-        ..Snapshot::default()
-    };
-    let addr = SocketAddr::new(node(1).addr, node(1).api_port);
-    let link = ManagerLink { addr, reachable, majority: Majority::Answers, excluded: None, last_error: None };
-    waiting_for_facts(&intent, &snapshot, &link)
+    let (missing, alive, followed) = (&ids(missing), &ids(alive), reachable.then(|| node(1).api_addr()));
+    FactsProgress { missing, alive, is_synced: synced, is_settled: settled, followed }.waiting_for(&intent)
 }
 
 #[test]
@@ -60,4 +56,41 @@ fn dead_nodes_are_not_needed_except_for_the_followed_manager() {
     let followed = message(&[1, 2], &[9], [true, true, true]).unwrap();
     assert!(followed.starts_with("facts: none have arrived from n1;"), "{followed}");
     assert_eq!(message(&[2], &[9], [true, true, true]), None);
+}
+
+/// What node 1 waits for if it has everything but what its agent observes.
+fn waiting_for(agent: &AgentObservation) -> Vec<String> {
+    let (me, none) = (node(1), &BTreeSet::new());
+    let progress = Progress {
+        me: me.id,
+        intent: &Intent { nodes: [(me.id, node(1))].into_iter().collect(), ..Intent::default() },
+        version: &me.version,
+        advertised: me.addr,
+        refusal: None,
+        facts: FactsProgress {
+            missing: none,
+            alive: none,
+            is_synced: true,
+            is_settled: true,
+            followed: None,
+        },
+        has_underlay: true,
+        shuts_down: false,
+        data_port: &DataPortStatus::default(),
+    };
+    progress.waiting_for(agent)
+}
+
+#[test]
+fn a_node_waits_for_the_cause_and_not_for_what_follows_from_it() {
+    let mut agent = AgentObservation { unrecovered: vec!["blue".to_owned()], ..AgentObservation::default() };
+    assert_eq!(waiting_for(&agent), [""; 0]);
+    agent.managers = ManagerContact::Unreachable(node(2).api_addr(), "refused".to_owned());
+    assert!(
+        waiting_for(&agent).concat().starts_with("a manager: 192.0.2.2:2377 cannot be reached: refused;")
+    );
+    agent.excluded = Some(Hinted::new("it was removed", "leave"));
+    assert_eq!(waiting_for(&agent), ["a cluster: it was removed: leave"]);
+    agent.not_the_node = Some(Hinted::new("it is a clone", "leave"));
+    assert_eq!(waiting_for(&agent), ["the underlay: it is a clone: leave"]);
 }

@@ -1,0 +1,57 @@
+//! Observes the agent: what its state says at this moment. That is cheap, so each reader of the findings does it.
+
+use std::time::SystemTime;
+
+use overlay_api::text::Hinted;
+use overlay_core::diagnosis::doctor::{AgentObservation, Certificate, ManagerContact};
+use overlayd_cluster::follower::{Majority, ManagerLink};
+use overlayd_cluster::managers::Recall;
+use overlayd_cluster::store::Store;
+
+use crate::node::state::AgentState;
+
+pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
+    let local = &state.local;
+    let of_any_host = AgentObservation {
+        failures: local.failures.clone(),
+        firewall: local.firewall.clone(),
+        ..AgentObservation::default()
+    };
+    let Some(member) = &state.member else {
+        return AgentObservation { is_in_no_cluster: true, ..of_any_host };
+    };
+    let (intent, link) = (member.intent(), member.manager.borrow().clone());
+    let left = member.peers.certificate_end().duration_since(SystemTime::now()).unwrap_or_default();
+    let not_the_node = member.address.borrow().problem().map(|(cause, hint)| Hinted::new(cause, hint));
+    let renewal_error = member.certificate_error.borrow().clone();
+    let manager_error = member.role.status().borrow().last_error.clone();
+    // What this node keeps by itself, and the nodes that it still calls.
+    let unrecovered =
+        [member.log.leftovers().describe(), Recall::load(store).unwrap_or_default().describe(&intent)];
+    AgentObservation {
+        not_the_node,
+        excluded: link.excluded.map(|excluded| Hinted::new(excluded.to_string(), excluded.hint())),
+        underlay_error: local.underlay_error.clone(),
+        certificate: intent
+            .cluster
+            .as_ref()
+            .map(|it| Certificate { left, lifetime: it.cert_lifetime.duration() }),
+        renewal_error,
+        manager_error,
+        managers: contact(link),
+        lacks_tunnel: local.tunnel.is_none() && intent.encryption().has_tunnel(),
+        ignored_labels: state.ignored_labels(&intent),
+        unrecovered: unrecovered.concat(),
+        ..of_any_host
+    }
+}
+
+fn contact(ManagerLink { addr, reachable, majority, last_error, .. }: ManagerLink) -> ManagerContact {
+    match (majority, last_error) {
+        (Majority::Lost { cause, .. }, _) => ManagerContact::NoMajority(cause),
+        (Majority::Answers, _) if reachable => ManagerContact::Works,
+        _ if reachable => ManagerContact::MajorityUnknown,
+        (_, Some(cause)) => ManagerContact::Unreachable(addr, cause),
+        (_, None) => ManagerContact::NoneYet,
+    }
+}

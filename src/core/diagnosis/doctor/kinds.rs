@@ -1,0 +1,262 @@
+//! The kinds of findings, each declared once. `docs/reference/findings.md` is made of this table.
+//!
+//! Reports and findings carry a kind's code as text, so that a node shows the kinds of newer nodes, too. A code never changes.
+
+use overlay_api::model::Severity;
+use overlay_api::{Finding, Place};
+
+/// What a kind of finding is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    /// The path between nodes.
+    Path,
+    /// A node.
+    Node,
+    /// The managers. Each node notices such a fault by itself, so no node announces it.
+    Managers,
+    /// A service.
+    Service,
+    /// A container.
+    Container,
+    /// A network.
+    Network,
+}
+
+/// All that is fixed about a kind of finding.
+#[derive(Debug, Clone, Copy)]
+pub struct KindDeclaration {
+    /// The name that users and programs see.
+    pub code: &'static str,
+    /// What it is about.
+    pub subject: Subject,
+    /// How bad it is, unless it is mild.
+    pub severity: Severity,
+    /// What it means, in Markdown.
+    pub meaning: &'static str,
+    /// When an error of this kind is only a warning.
+    pub mild_if: Option<&'static str>,
+    /// The kinds that it causes on the same node or path, and that are not shown beside it.
+    pub hides: &'static [FindingKind],
+    /// The kinds that can cause it, on its own nodes or on a manager. It then becomes a part of that finding.
+    pub follows_from: &'static [FindingKind],
+}
+
+macro_rules! kinds {
+    ($($subject:ident {$(
+        $name:ident = $code:literal, $severity:ident, $meaning:literal
+            $(, mild if $mild:literal)? $(, hides [$($hidden:ident),+])? $(, follows from $causes:ident)?;
+    )+})+) => {
+        /// A kind of finding that this version knows.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum FindingKind {
+            $($(#[doc = $meaning] $name,)+)+
+        }
+
+        impl FindingKind {
+            /// All kinds, by subject.
+            pub const ALL: &[Self] = &[$($(Self::$name,)+)+];
+
+            /// The kind's row of the table.
+            pub fn declaration(self) -> KindDeclaration {
+                match self {$($(
+                    Self::$name => KindDeclaration {
+                        code: $code,
+                        subject: Subject::$subject,
+                        severity: Severity::$severity,
+                        meaning: $meaning,
+                        mild_if: kinds!(@or None $(, Some($mild))?),
+                        hides: &[$($(Self::$hidden),+)?],
+                        follows_from: kinds!(@or &[] $(, $causes)?),
+                    },
+                )+)+}
+            }
+        }
+    };
+    (@or $default:expr) => { $default };
+    (@or $default:expr, $value:expr) => { $value };
+}
+
+/// The faults that keep a node from the managers, or the managers from each other.
+const SEPARATING: &[FindingKind] = &[
+    FindingKind::NodeDown,
+    FindingKind::NodeCutOff,
+    FindingKind::AgentAway,
+    FindingKind::AgentFrozen,
+    FindingKind::PathBlocked,
+    FindingKind::ApiPortBlocked,
+    FindingKind::CertificateRefused,
+    FindingKind::DiskFull,
+    FindingKind::DiskReadOnly,
+    FindingKind::ManagerStopped,
+];
+
+kinds! {
+    Path {
+        PathBlocked = "path_blocked", Error, "No port passes between two nodes, although both run.",
+            hides [
+                DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, PacketLoss, SmallMtu, WrongClock,
+                CertificateRefused
+            ];
+        DataPortBlocked = "data_port_blocked", Error, "The data port, UDP 4789, does not pass.", hides [PacketLoss];
+        TunnelBlocked = "tunnel_blocked", Error, "In an encrypted cluster, the tunnel carries no packets.", hides [PacketLoss];
+        NatBetweenNodes = "nat_between_nodes", Error, "Two workers behind NAT cannot meet.";
+        GossipPortBlocked = "gossip_port_blocked", Error, "The gossip port, UDP and TCP 7946, does not pass.",
+            mild if "the nodes reach the others well";
+        ApiPortBlocked = "api_port_blocked", Error, "The port of the API between nodes, TCP 2377, does not pass.",
+            mild if "only the ports of workers are blocked";
+        // Loss makes any other probe fail now and then.
+        PacketLoss = "packet_loss", Error, "3 % or more of 200 echoes get no reply.",
+            hides [GossipPortBlocked, ApiPortBlocked, SmallMtu];
+        SmallMtu = "small_mtu", Warning,
+            "A path carries smaller packets than the nodes' devices, or a device smaller ones than those of most nodes.";
+        WrongClock = "wrong_clock", Warning, "The clocks of nodes differ by more than 5 seconds.";
+        CertificateRefused = "certificate_refused", Error, "TLS fails between nodes, mostly because of a clock.";
+    }
+    Node {
+        NodeDown = "node_down", Error, "A host does not answer.", mild if "the node is drained";
+        NodeCutOff = "node_cut_off", Error, "The host that examines reaches no other host.";
+        AgentAway = "agent_away", Error, "The host answers, and its agent does not run or is not heard.";
+        AgentFrozen = "agent_frozen", Error, "The agent runs, but does not answer.";
+        AgentTooOld = "agent_too_old", Error, "The node has gone back to a version below the cluster's level.";
+        NotMember = "not_member", Error, "The host has not joined, was removed, is a clone, or lacks its address.",
+            hides [NoManager, NoMajority];
+        ManagerStopped = "manager_stopped", Error, "The node's manager role has failed.";
+        DiskFull = "disk_full", Error, "The disk of the state directory is 95 % full, and has less than 100 MiB free.",
+            mild if "at least 1 MiB is free", hides [ManagerStopped];
+        DiskReadOnly = "disk_read_only", Error, "The disk of the state directory is read-only.", hides [ManagerStopped];
+        CertificateExpires = "certificate_expires", Error, "The node's certificate is not renewed in time.",
+            mild if "the certificate has not ended yet", hides [CertificateRefused];
+        ResolverDead = "resolver_dead", Error, "A resolver in the host's `resolv.conf` gives no reply.",
+            mild if "another resolver replies";
+        TableFull = "table_full", Error,
+            "The kernel's table of tracked connections is 95 % full, or the flow table forgets flows in use or refuses new ones.";
+        KernelDiffers = "kernel_differs", Error,
+            "A change to the kernel fails, for example because a map is full, or somebody has changed a table.";
+        TunnelMissing = "tunnel_missing", Error,
+            "The cluster encrypts, and the node's WireGuard device cannot be made or configured.",
+            hides [KernelDiffers, PathBlocked, DataPortBlocked, TunnelBlocked, NatBetweenNodes];
+        FirewallBlocks = "firewall_blocks", Warning, "The host's firewall keeps containers from the outside.";
+        DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
+        DockerIncomplete = "docker_incomplete", Warning, "Docker lacks some of the cluster's networks.";
+        NotRecovered = "not_recovered", Warning,
+            "The last recovery has not brought back a network, a service, or what only an absent node knows.";
+    }
+    Managers {
+        NoMajority = "no_majority", Error, "No majority of the managers answers, so the cluster cannot be changed.",
+            follows from SEPARATING;
+        NoManager = "no_manager", Error, "A node follows no manager, so changes do not reach it.", follows from SEPARATING;
+    }
+    Service {
+        BackendWrongAddress = "backend_wrong_address", Error,
+            "A backend's program listens only at an address that clients do not reach, such as loopback.";
+        BackendWrongPort = "backend_wrong_port", Error, "A backend's program listens on another port than the target.";
+        BackendUnhealthy = "backend_unhealthy", Error,
+            "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
+        PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
+        LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say.";
+    }
+    Container {
+        InterfaceDown = "interface_down", Error, "The container's interface is down.";
+        InterfaceChanged = "interface_changed", Error, "The container's interface has lost an address or a route.",
+            mild if "only the default route is missing";
+        NamespaceMissing = "namespace_missing", Warning, "An endpoint waits for its network namespace.";
+        EndpointRejected = "endpoint_rejected", Error,
+            "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",
+            hides [EndpointUngranted];
+        EndpointUngranted = "endpoint_ungranted", Warning,
+            "The node that examines ignores an endpoint, because it knows no grant of the endpoint's address to its node.";
+        ConstraintUnmet = "constraint_unmet", Error,
+            "The container's node does not meet a constraint of its network or service, so the nodes ignore the container.",
+            mild if "the constraint is that of a service which has other backends";
+        NameShared = "name_shared", Warning, "An endpoint's name also leads to other endpoints of its network.";
+        LabelsTooLarge = "labels_too_large", Warning,
+            "The container's labels are too large to travel between the nodes, so proxies do not get the container.";
+    }
+    Network {
+        SubnetExhausted = "subnet_exhausted", Error, "A subnet has no free address.",
+            mild if "running containers do not have all of the addresses";
+    }
+}
+
+impl FindingKind {
+    /// The kind with this code, if this version knows it.
+    pub fn of(code: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|kind| kind.is(code))
+    }
+
+    /// The name that users and programs see.
+    pub fn code(self) -> &'static str {
+        self.declaration().code
+    }
+
+    /// Whether `code` names this kind.
+    pub fn is(self, code: &str) -> bool {
+        self.code() == code
+    }
+
+    /// How bad a fault of this kind is, unless it is mild.
+    pub fn severity(self) -> Severity {
+        self.declaration().severity
+    }
+
+    /// How bad a fault of a kind with [`KindDeclaration::mild_if`] is.
+    pub(super) fn severity_unless(self, is_mild: bool) -> Severity {
+        debug_assert!(!is_mild || self.declaration().mild_if.is_some(), "{self:?} is never mild");
+        if is_mild { Severity::Warning } else { self.severity() }
+    }
+
+    /// A finding of this kind at a place, without texts or time.
+    pub fn finding(self, place: Place) -> Finding {
+        let (summary, evidence, seconds, affected, hint) = Default::default();
+        let (kind, severity) = (self.code().to_owned(), self.severity());
+        Finding { kind, severity, place, summary, evidence, seconds, affected, hint }
+    }
+
+    /// Whether `effect` is not shown beside this kind.
+    pub fn hides(self, effect: Self) -> bool {
+        self.declaration().hides.contains(&effect)
+    }
+}
+
+/// [`FindingKind::hides`] for codes. An unknown kind hides nothing, and nothing hides it.
+pub(super) fn hides(cause: &str, effect: &str) -> bool {
+    FindingKind::of(cause).is_some_and(|cause| cause.declaration().hides.iter().any(|it| it.is(effect)))
+}
+
+/// The kinds of which a finding with this code can become a part.
+pub(super) fn causes_of(code: &str) -> &'static [FindingKind] {
+    FindingKind::of(code).map_or(&[], |kind| kind.declaration().follows_from)
+}
+
+/// Whether each node notices a fault with this code by itself. A thousand announcements of it would only be a storm.
+pub(super) fn concerns_all_nodes(code: &str) -> bool {
+    FindingKind::of(code).is_some_and(|kind| kind.declaration().subject == Subject::Managers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_code_is_a_label_that_names_one_kind() {
+        for kind in FindingKind::ALL {
+            let KindDeclaration { code, severity, meaning, mild_if, .. } = kind.declaration();
+            assert_eq!(FindingKind::of(code), Some(*kind));
+            assert!(code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_'), "{code}");
+            assert!(meaning.ends_with('.') && (mild_if.is_none() || severity == Severity::Error), "{code}");
+        }
+    }
+
+    /// Kinds that hide each other would leave no finding at all.
+    #[test]
+    fn no_kind_hides_itself_through_others() {
+        for kind in FindingKind::ALL {
+            let mut hidden = kind.declaration().hides.to_vec();
+            for _ in FindingKind::ALL {
+                assert!(!hidden.contains(kind), "{kind:?}");
+                let is_next = |next: &FindingKind| hidden.iter().any(|it| it.hides(*next));
+                hidden = FindingKind::ALL.iter().copied().filter(is_next).collect();
+            }
+        }
+    }
+}
