@@ -8,6 +8,8 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge;
 use prometheus_client::registry::{Metric, Registry};
 
+use super::declared::{self, Bound, Declaration};
+
 type Labels = Vec<(&'static str, String)>;
 type Gauge = gauge::Gauge<f64, AtomicU64>;
 
@@ -19,7 +21,7 @@ pub(super) struct Families {
 
 /// A family with `N` labels.
 pub(super) struct Labelled<M, const N: usize> {
-    keys: [&'static str; N],
+    keys: &'static [&'static str],
     family: Family<Labels, M>,
 }
 
@@ -28,45 +30,33 @@ impl Families {
     pub(super) fn new(node: &str) -> Self {
         let labels = [("node".into(), node.to_owned().into())];
         let mut registry = Registry::with_prefix_and_labels("overlay", labels.into_iter());
-        let help = "Objects that have no series, because there are too many of their kind";
-        let omitted = register(&mut registry, "omitted_objects", help, ["kind"]);
+        let omitted = register(&mut registry, &declared::OMITTED.0);
         Self { registry, omitted }
     }
 
-    pub(super) fn single(&mut self, name: &str, help: &str, value: f64) {
-        self.gauge(name, help, []).set([], value);
+    pub(super) fn single(&mut self, gauge: &declared::Gauge<0>, value: f64) {
+        self.gauge(gauge).set([], value);
     }
 
-    pub(super) fn gauge<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        keys: [&'static str; N],
-    ) -> Labelled<Gauge, N> {
-        register(&mut self.registry, name, help, keys)
+    pub(super) fn gauge<const N: usize>(&mut self, gauge: &declared::Gauge<N>) -> Labelled<Gauge, N> {
+        register(&mut self.registry, &gauge.0)
     }
 
-    pub(super) fn counter<const N: usize>(
-        &mut self,
-        name: &str,
-        help: &str,
-        keys: [&'static str; N],
-    ) -> Labelled<Counter, N> {
-        register(&mut self.registry, name, help, keys)
+    pub(super) fn counter<const N: usize>(&mut self, counter: &declared::Counter<N>) -> Labelled<Counter, N> {
+        register(&mut self.registry, &counter.0)
     }
 
-    /// Returns the first `max` objects in the given order, and counts the others.
+    /// Returns as many objects as the bound allows, in the given order, and counts the others.
     pub(super) fn limit<T, K: Ord>(
         &self,
-        kind: &str,
-        max: usize,
+        bound: &Bound,
         objects: impl IntoIterator<Item = T>,
         order: impl FnMut(&T) -> K,
     ) -> Vec<T> {
         let mut objects: Vec<_> = objects.into_iter().collect();
-        self.omitted.set([kind], objects.len().saturating_sub(max) as f64);
+        self.omitted.set([bound.kind], objects.len().saturating_sub(bound.most) as f64);
         objects.sort_by_cached_key(order);
-        objects.truncate(max);
+        objects.truncate(bound.most);
         objects
     }
 
@@ -77,23 +67,18 @@ impl Families {
     }
 }
 
-fn register<M: Default, const N: usize>(
-    registry: &mut Registry,
-    name: &str,
-    help: &str,
-    keys: [&'static str; N],
-) -> Labelled<M, N>
+fn register<M: Default, const N: usize>(registry: &mut Registry, metric: &Declaration) -> Labelled<M, N>
 where
     Family<Labels, M>: Metric,
 {
     let family = Family::default();
-    registry.register(name, help, family.clone());
-    Labelled { keys, family }
+    registry.register(metric.name, metric.help, family.clone());
+    Labelled { keys: metric.labels, family }
 }
 
 impl<M, const N: usize> Labelled<M, N> {
     fn labels(&self, values: [&str; N]) -> Labels {
-        self.keys.into_iter().zip(values.map(str::to_owned)).collect()
+        self.keys.iter().copied().zip(values.map(str::to_owned)).collect()
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct Reading {
     /// Nothing if the node is in no cluster.
     pub(crate) managers: Option<Managers>,
     /// When each certificate ends, in seconds since the Unix epoch.
-    pub(crate) certificates: Vec<(&'static str, i64)>,
+    pub(crate) certificates: Vec<(&'static str, u64)>,
 }
 
 pub(crate) struct ServiceReading {

@@ -1,4 +1,4 @@
-//! The bound on series, and that the manual, the alerts and Grafana's dashboard name the metrics that exist.
+//! The bound on series, and that the reference, the alerts and Grafana's dashboard name the metrics that exist.
 
 use std::collections::BTreeSet;
 
@@ -8,8 +8,7 @@ use overlayd_kernel::bpf::MapUsage;
 
 use super::*;
 use crate::containers::gateway::counters;
-
-const MANUAL: &str = include_str!("../../../../docs/monitoring.md");
+use crate::diagnosis::reference;
 
 /// The reading of the manager `n5` in a cluster with `size` objects of each kind. All backends are its own.
 fn reading(size: usize) -> Reading {
@@ -65,8 +64,8 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn a_node_has_no_more_series_than_the_manual_states() {
-    assert!(MANUAL.contains("at most 9,000 series"));
+fn a_node_has_no_more_series_than_the_reference_states() {
+    assert!(reference::metrics().contains("at most 9,000 series"));
     let series = series(&reading(3000));
     assert!(series.len() <= 9000, "{}", series.len());
     assert!(series.contains(&r#"overlay_omitted_objects{node="n5",kind="backends"} 2000.0"#.to_owned()));
@@ -93,10 +92,10 @@ fn names_stay_text() {
 }
 
 #[test]
-fn the_manual_lists_all_metrics_and_nothing_uses_others() {
+fn the_reference_lists_all_metrics_and_nothing_uses_others() {
     let text = series(&reading(1)).join("\n");
     let names = metric_names(&text);
-    assert_eq!(metric_names(MANUAL), names);
+    assert_eq!(metric_names(&reference::metrics()), names);
     let alerts = include_str!("../../../../packaging/monitoring/alerts.yml");
     let grafana = include_str!("../../../../packaging/monitoring/grafana.json");
     for used in [alerts, grafana].map(metric_names) {

@@ -1,0 +1,129 @@
+//! The metrics, each declared once. `docs/reference/metrics.md` is made of these tables. Names and labels never change.
+
+/// A gauge with `N` labels.
+pub(super) struct Gauge<const N: usize>(pub(super) Declaration);
+
+/// A counter with `N` labels. Its name gets the suffix `_total`.
+pub(super) struct Counter<const N: usize>(pub(super) Declaration);
+
+/// All that is fixed about a metric.
+#[cfg_attr(not(test), expect(dead_code, reason = "only the reference shows some fields"))]
+pub(in crate::diagnosis) struct Declaration {
+    /// The name without the prefix `overlay_`.
+    pub(in crate::diagnosis) name: &'static str,
+    /// `Gauge` or `Counter`.
+    pub(in crate::diagnosis) kind: &'static str,
+    /// The labels besides `node`.
+    pub(in crate::diagnosis) labels: &'static [&'static str],
+    /// The text that a scrape has, without a full stop.
+    pub(in crate::diagnosis) help: &'static str,
+    /// What the reference says in addition, in Markdown.
+    pub(in crate::diagnosis) details: &'static str,
+    /// `cluster` if all nodes report the same value, or else `node`.
+    pub(in crate::diagnosis) scope: &'static str,
+}
+
+macro_rules! metrics {
+    ($($id:ident: $kind:ident $name:literal [$($label:literal),*] of $scope:ident, $help:literal $(, $details:literal)?;)+) => {
+        $(pub(super) const $id: $kind<{ <[&str]>::len(&[$($label),*]) }> = $kind(Declaration {
+            name: $name,
+            kind: stringify!($kind),
+            labels: &[$($label),*],
+            help: $help,
+            details: concat!($($details)?),
+            scope: stringify!($scope),
+        });)+
+
+        #[cfg(test)]
+        pub(in crate::diagnosis) const METRICS: &[Declaration] = &[$($id.0),+];
+    };
+}
+
+metrics! {
+    BUILD_INFO: Gauge "build_info" ["version"] of node, "The version of the agent", "The value is always 1.";
+    READY: Gauge "ready" [] of node, "Whether the node is ready", "`overlayctl status` says what it waits for.";
+    FINDINGS: Gauge "findings" ["severity"] of cluster, "Faults in the cluster that this node knows of";
+    FINDING: Gauge "finding" ["kind", "severity", "at", "network", "service"] of cluster,
+        "A fault in the cluster; overlayctl doctor explains it",
+        "The value is 1 while the fault lasts. `kind` is its [kind](findings.md), and `at` has its nodes, with commas between.";
+    NODES: Gauge "nodes" [] of cluster, "Nodes in the cluster";
+    NODES_ALIVE: Gauge "nodes_alive" [] of cluster, "Nodes whose agents are alive";
+    ENCRYPTED: Gauge "encrypted" [] of cluster, "Whether all nodes encrypt their packets";
+    ENDPOINTS: Gauge "endpoints" [] of node, "Endpoints on this node";
+
+    PEER_UP: Gauge "peer_up" ["peer"] of node, "Whether a peer's data path answers";
+    PEER_ROUND_TRIP: Gauge "peer_round_trip_seconds" ["peer"] of node, "The latest round trip to a peer",
+        "It is measured about every 15 seconds.";
+    PEER_LOSS: Gauge "peer_loss_ratio" ["peer"] of node, "The share of the recent echo requests without a reply";
+    PEER_MTU: Gauge "peer_mtu_bytes" ["peer"] of node, "The largest IP packet that reaches a peer";
+    PEER_HANDSHAKE: Gauge "peer_handshake_timestamp_seconds" ["peer"] of node, "The latest handshake in the tunnel",
+        "One is due every two minutes.";
+
+    SERVICE_BACKENDS: Gauge "service_backends" ["service", "state"] of cluster, "The backends of a service on all nodes",
+        "`state` is `active`, `starting`, `unhealthy` or `drained`, which includes draining.";
+    BACKEND_UP: Gauge "backend_up" ["service", "backend", "backend_node"] of node,
+        "Whether a backend on this node takes new connections", "Only the backend's own node reports it.";
+    BACKEND_OPEN: Gauge "backend_open_connections" ["service", "backend", "backend_node"] of node,
+        "Open connections that this node forwards to a backend", "A UDP flow counts until its idle timeout.";
+    BACKEND_CONNECTIONS: Counter "backend_connections" ["service", "backend", "backend_node"] of node,
+        "Connections that this node has forwarded to a backend";
+    BACKEND_PACKETS: Counter "backend_packets" ["service", "backend", "backend_node"] of node,
+        "Packets that this node has forwarded to a backend", "Replies are not counted.";
+    BACKEND_BYTES: Counter "backend_bytes" ["service", "backend", "backend_node"] of node,
+        "Bytes that this node has forwarded to a backend", "Replies are not counted.";
+
+    DROPPED: Counter "dropped_packets" ["reason"] of node, "Packets that this node has dropped",
+        "`reason` is a [drop reason](drop-reasons.md).";
+    SERVICE_DROPPED: Counter "service_dropped_packets" ["service", "reason"] of node,
+        "Packets for a service that this node has dropped", "`overlay_dropped_packets_total` counts them, too.";
+    DNS_QUERIES: Counter "dns_queries" ["result"] of node, "DNS queries of this node's endpoints",
+        "`result` is `answered` by the cluster, `forwarded`, `no_such_name`, `failed`, `refused` or `dropped`.";
+
+    SUBNET_SIZE: Gauge "subnet_addresses" ["network", "subnet"] of cluster,
+        "Addresses that endpoints and services can have in a subnet";
+    SUBNET_USED: Gauge "subnet_addresses_used" ["network", "subnet"] of cluster,
+        "Addresses of endpoints and services in a subnet";
+    MAP_CAPACITY: Gauge "map_capacity" ["map"] of node, "Entries that a BPF map has room for",
+        "For a map that grows, this is its full size.";
+    MAP_ENTRIES: Gauge "map_entries" ["map"] of node, "Entries in a BPF map";
+    EVICTED_FLOWS: Counter "evicted_flows" [] of node, "Flows in use that were forgotten because the flow table was full";
+
+    MANAGER_REACHABLE: Gauge "manager_reachable" [] of node, "Whether this node follows a manager";
+    INTENT_VERSION: Gauge "intent_version" [] of node, "The version of the managers' state on this node";
+    RAFT_MAJORITY: Gauge "raft_majority" [] of cluster, "Whether a majority of the managers answers";
+    RAFT_LEADER: Gauge "raft_leader" [] of node, "Whether this manager is the leader", "Only managers report it.";
+    RAFT_TERM: Gauge "raft_term" [] of node, "The Raft term, which rises with each election", "Only managers report it.";
+    RAFT_VOTERS: Gauge "raft_voters" [] of node, "Managers that vote", "Only managers report it.";
+    CERTIFICATE_EXPIRY: Gauge "certificate_expiry_timestamp_seconds" ["certificate"] of node, "When a certificate ends",
+        "`certificate` is `node` or `ca`.";
+    OMITTED: Gauge "omitted_objects" ["kind"] of node, "Objects that have no series, because there are too many of their kind",
+        "See [the bound](#the-bound).";
+}
+
+/// The most objects of one kind that get series. Together, the bounds keep a node below the number that the reference states.
+#[cfg_attr(not(test), expect(dead_code, reason = "only the reference shows the order"))]
+pub(in crate::diagnosis) struct Bound {
+    /// The label of [`OMITTED`].
+    pub(in crate::diagnosis) kind: &'static str,
+    pub(in crate::diagnosis) most: usize,
+    /// Which objects come first, for the reference.
+    pub(in crate::diagnosis) first: &'static str,
+}
+
+macro_rules! bounds {
+    ($($id:ident: $most:literal $kind:literal, $first:literal;)+) => {
+        $(pub(super) const $id: Bound = Bound { kind: $kind, most: $most, first: $first };)+
+
+        #[cfg(test)]
+        pub(in crate::diagnosis) const BOUNDS: &[Bound] = &[$($id),+];
+    };
+}
+
+bounds! {
+    MAX_FINDINGS: 100 "findings", "errors";
+    MAX_PEERS: 128 "peers", "those that do not answer or lose packets, then those whose names follow the node's own";
+    MAX_SERVICES: 500 "services", "by name";
+    MAX_SERVICE_DROPS: 500 "service_drops", "by name; each pair of a service and a reason counts";
+    MAX_BACKENDS: 1000 "backends", "the node's own, then those to which it has forwarded traffic";
+    MAX_SUBNETS: 250 "subnets", "the fullest";
+}
