@@ -20,7 +20,7 @@ const BACKLOG: i32 = 1024;
 /// that joins has not measured any yet. A listening socket's limit holds for both directions.
 const MAX_SEGMENT: u32 = 1220;
 /// The pause after a connection could not be accepted.
-pub const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Listens on a TCP port.
 ///
@@ -49,11 +49,18 @@ pub fn of_setting(
     Ok(Some(tcp(addr).map_err(explain)?))
 }
 
-/// Accepts the next connection. It mostly fails when the process has no file descriptor left, so it tries again after a
-/// pause. `listener` names the port in the log.
+/// Accepts the next connection. `listener` names the port in the log.
 pub async fn accept(tcp: &TcpListener, listener: &str) -> (TcpStream, SocketAddr) {
+    retry_accept(listener, || tcp.accept()).await
+}
+
+/// Accepting mostly fails when the process has no file descriptor left, so this tries again after a pause.
+pub(crate) async fn retry_accept<T, F: Future<Output = io::Result<T>>>(
+    listener: &str,
+    accept: impl Fn() -> F,
+) -> T {
     loop {
-        match tcp.accept().await {
+        match accept().await {
             Ok(accepted) => return accepted,
             Err(error) => tracing::warn!(%error, listener, "cannot accept a connection"),
         }

@@ -7,7 +7,6 @@ use ipnet::IpNet;
 use overlay_api::model::{Invalid, Name, parse_duration};
 use overlay_api::text::Hinted;
 
-
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NetworkOption {

@@ -34,11 +34,10 @@ impl NodeCertificate {
                 ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
                 _ => None,
             });
-        let expires_at = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
         Some(Self {
             node: names.iter().find_map(|name| node_of_name(name))?,
             manager: names.contains(&MANAGER_NAME),
-            expires_at: UNIX_EPOCH + Duration::from_secs(expires_at),
+            expires_at: end(&certificate)?,
             issuer: KeyIdentifier(issuer?.0.to_vec()),
         })
     }
@@ -63,6 +62,16 @@ impl KeyIdentifier {
             _ => None,
         })
     }
+}
+
+/// The end of the first certificate in a PEM text.
+pub fn end_of(pem: &str) -> Option<SystemTime> {
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
+    end(&x509_parser::parse_x509_certificate(&certificate).ok()?.1)
+}
+
+fn end(certificate: &X509Certificate<'_>) -> Option<SystemTime> {
+    Some(UNIX_EPOCH + Duration::from_secs(certificate.validity().not_after.timestamp().try_into().ok()?))
 }
 
 /// The node that a certificate identifies.

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 
 pub use authority::{Authority, SignedCertificate};
 use certificate::node_name;
-pub use certificate::{NodeCertificate, peer_node};
+pub use certificate::{NodeCertificate, end_of, peer_node};
 pub use credentials::{Credentials, CredentialsSnapshot};
 pub use foreign::ForeignCluster;
 pub use joining::joining_client_config;

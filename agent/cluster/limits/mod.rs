@@ -4,8 +4,10 @@
 //!
 //! | module | limits |
 //! |---|---|
+//! | `acceptor` | how many clients a server without credentials has, and how long they stay |
 //! | `connections` | how many connections are open, and whose are closed first when there are too many |
 //! | `rates` | how often a rejected peer is logged, and how often a join token may be guessed |
 
+pub mod acceptor;
 pub mod connections;
 pub mod rates;

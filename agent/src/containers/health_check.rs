@@ -10,15 +10,11 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use overlay_api::model::Availability;
-use overlayd_cluster::limits::connections::{ConnectionLimit, PermitHolder};
-use overlayd_cluster::listen;
+use overlayd_cluster::limits::acceptor::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 use crate::node::state::AgentState;
-
-const MAX_CONNECTIONS: usize = 256;
 
 /// How long a client has for its one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,22 +24,14 @@ const BUFFER_SIZE: usize = 8 << 10;
 
 /// Answers each request alike, whatever its method and path.
 pub(crate) async fn serve(listener: TcpListener, state: watch::Receiver<Arc<AgentState>>) {
-    let limit = ConnectionLimit::new(MAX_CONNECTIONS);
-    loop {
-        let (stream, from) = listen::accept(&listener, "health checks").await;
-        let (mut permit, state) =
-            (limit.acquire(PermitHolder::Unauthenticated(from.ip().into())), state.clone());
+    let serve = move |stream| {
+        let state = state.clone();
         let service = service_fn(move |_| std::future::ready(Ok::<_, Infallible>(respond(&state.borrow()))));
         let mut http = http1::Builder::new();
         http.keep_alive(false).half_close(true).max_buf_size(BUFFER_SIZE);
-        let connection = http.serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(async move {
-            tokio::select! {
-                _ = timeout(TIMEOUT, connection) => {}
-                () = permit.evicted() => {}
-            }
-        });
-    }
+        http.serve_connection(TokioIo::new(stream), service)
+    };
+    Acceptor::new("health checks", Some(TIMEOUT)).run(listener, serve).await;
 }
 
 fn respond(state: &AgentState) -> Response {

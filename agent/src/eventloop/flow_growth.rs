@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::flows::{BackendIndex, FlowCount};
 use overlayd_kernel::bpf::{Observer, next_flow_table_size};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
@@ -62,7 +63,7 @@ async fn try_watch(
 }
 
 fn count_needed(observer: &Observer, idle: &FlowTimeouts) -> Result<u64> {
-    let mut needed = 0;
-    observer.for_each_flow(|flow| needed += u64::from(flow.needs_its_place(idle)))?;
-    Ok(needed)
+    let (mut count, no_backends) = (FlowCount::default(), BackendIndex::default());
+    observer.for_each_flow(|flow| count.add(&flow, idle, &no_backends))?;
+    Ok(count.needed)
 }

@@ -20,7 +20,7 @@ pub const LOG_TARGETS: &[(&str, &str)] = &[
     ("overlayd::limits", "overlayd_cluster::limits"),
     ("overlayd::listen", "overlayd_cluster::listen"),
     ("overlayd::localapi::capture", "overlayd::localapi::diagnosis::capture"),
-    ("overlayd::localapi::dashboard", "overlayd::localapi::diagnosis::dashboard"),
+    ("overlayd::localapi::dashboard", "overlayd::diagnosis::dashboard::sources"),
     ("overlayd::localapi::declared", "overlayd::localapi::containers::declared"),
     ("overlayd::localapi::first_join", "overlayd::localapi::cluster::first_join"),
     ("overlayd::localapi::flows", "overlayd::localapi::diagnosis::flows"),

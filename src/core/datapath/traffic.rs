@@ -1,11 +1,12 @@
 //! The traffic counters of services, which are summed over all nodes.
 
 use std::collections::BTreeMap;
+use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-use overlay_api::Counts;
 use overlay_api::model::ServiceId;
+use overlay_api::{BackendRow, Counts};
 
 use crate::datapath::flows::Backend;
 
@@ -29,6 +30,36 @@ impl Traffic {
             *self.drops.entry(of).or_default() += packets;
         }
     }
+
+    /// The dropped packets of a service, by reason.
+    pub fn drops_of(&self, service: ServiceId) -> BTreeMap<String, u64> {
+        let drops = self.drops.iter().filter(|((of, _), _)| *of == service);
+        drops.map(|((_, reason), packets)| (reason.clone(), *packets)).collect()
+    }
+}
+
+/// The counters or rates of a backend. The data path counts for each of its endpoints.
+pub fn sum<T: Copy + Default + AddAssign>(
+    all: &BTreeMap<Backend, T>,
+    service: ServiceId,
+    backend: &BackendRow,
+) -> T {
+    let mut sum = T::default();
+    of_endpoints(all, service, backend).for_each(|value| sum += value);
+    sum
+}
+
+/// The open connections of a backend. Other nodes have reported the numbers, so their sum may have any size.
+pub fn open(all: &BTreeMap<Backend, u64>, service: ServiceId, backend: &BackendRow) -> u64 {
+    of_endpoints(all, service, backend).fold(0, u64::saturating_add)
+}
+
+fn of_endpoints<T: Copy>(
+    all: &BTreeMap<Backend, T>,
+    service: ServiceId,
+    backend: &BackendRow,
+) -> impl Iterator<Item = T> {
+    backend.endpoint_ids().filter_map(move |endpoint| all.get(&Backend { service, endpoint }).copied())
 }
 
 #[cfg(test)]

@@ -5,28 +5,26 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use overlay_api::model::{Network, NodeId, Service};
-use overlay_api::{BackendRow, Counts, EncryptionState, EndpointRow, NodeRow};
+use overlay_api::{BackendRow, EncryptionState, EndpointRow, NodeRow};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::flows::Backend;
-use overlay_core::diagnosis::dashboard::{Path, Rate, STEP, STEPS, Sums};
+use overlay_core::datapath::traffic;
+use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::Sources;
 use super::reading::subnets;
+use super::sources::Sources;
 use crate::diagnosis::doctor;
-use crate::localapi::Context;
-use crate::localapi::containers::endpoints;
-use crate::localapi::services::manage;
 use crate::node::member::description::hostname;
 
-pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> {
-    let state = sources.context.state();
+pub(super) fn overview(sources: &Sources) -> Result<Vec<u8>> {
+    let state = sources.state();
     let member = state.member.as_ref();
     let intent = member.map(|member| member.intent()).unwrap_or_default();
-    let rows = member.map(|member| endpoints::rows(&sources.context, member)).unwrap_or_default();
+    let rows = member.map(|member| sources.views.endpoints(member)).unwrap_or_default();
+    let nodes = member.map(|member| sources.views.nodes(member)).unwrap_or_default();
     let survey = sources.survey();
     let sums = survey.sums(clock::since_boot());
     let node = |row: &NodeRow| {
@@ -48,14 +46,15 @@ pub(super) fn overview(sources: &Sources, nodes: &[NodeRow]) -> Result<Vec<u8>> 
             let row: BackendRow = row;
             backend(service, &row, snapshot.view.presence(row.node).doubt(), &sums)
         };
-        let backends: Vec<_> = manage::backends(&intent, &rows, service).into_iter().map(backend).collect();
+        let backends: Vec<_> =
+            sources.views.backends(&intent, &rows, service).into_iter().map(backend).collect();
         self::service(&intent, service, &backends, &sums)
     };
     Ok(serde_json::to_vec(&json!({
-        "node": hostname(&sources.context.config),
+        "node": hostname(&sources.config),
         "version": version::current(),
         "encryption": EncryptionState::from(intent.encryption()),
-        "findings": doctor::findings(&state),
+        "findings": doctor::assess(&sources.config, &sources.store, &state).findings,
         "nodes": nodes,
         "networks": networks.into_iter().map(|it| network(&intent, &rows, it)).collect::<Vec<_>>(),
         "services": services.into_iter().map(service).collect::<Vec<_>>(),
@@ -79,25 +78,21 @@ fn service(intent: &Intent, service: &Service, backends: &[Value], sums: &Sums) 
         .publish
         .iter()
         .map(|port| format!("{}→{}/{}", port.published(), port.targets(), port.protocol()));
-    let drops = sums.traffic.drops.iter().filter(|((of, _), _)| *of == service.id);
     json!({
         "name": service.name,
         "networks": networks.collect::<Vec<_>>(),
         "addresses": service.vips.iter().map(|vip| vip.address).collect::<Vec<_>>(),
         "ports": ports.collect::<Vec<_>>(),
         "backends": backends,
-        "drops": drops.map(|((_, reason), packets)| (reason, packets)).collect::<BTreeMap<_, _>>(),
+        "drops": sums.traffic.drops_of(service.id),
         "rates": sums.services.get(&service.id).map_or(&[][..], |rates| &rates[..sums.steps]),
     })
 }
 
 fn backend(service: &Service, row: &BackendRow, standby: Option<&str>, sums: &Sums) -> Value {
-    let (mut counts, mut rate, mut open) = (Counts::default(), Rate::default(), 0_u64);
-    for backend in row.endpoint_ids().map(|endpoint| Backend { service: service.id, endpoint }) {
-        counts += sums.traffic.backends.get(&backend).copied().unwrap_or_default();
-        rate += sums.backends.get(&backend).copied().unwrap_or_default();
-        open = open.saturating_add(sums.open.get(&backend).copied().unwrap_or_default());
-    }
+    let counts = traffic::sum(&sums.traffic.backends, service.id, row);
+    let (rate, open) =
+        (traffic::sum(&sums.backends, service.id, row), traffic::open(&sums.open, service.id, row));
     let addresses = row.addresses.iter().chain(row.other_endpoints.iter().flat_map(|other| &other.addresses));
     json!({
         "name": row.name, "node": row.hostname, "addresses": addresses.collect::<Vec<_>>(), "weight": row.weight,
@@ -115,7 +110,7 @@ struct Matrix<'a> {
 }
 
 pub(super) fn paths(sources: &Sources) -> Result<Vec<u8>> {
-    let intent = sources.context.member().map(|member| member.intent()).unwrap_or_default();
+    let intent = sources.member().map(|member| member.intent()).unwrap_or_default();
     let mut nodes: Vec<_> = intent.nodes.values().map(|node| (node.hostname.as_str(), node.id)).collect();
     nodes.sort_unstable();
     let (nodes, ids): (_, Vec<NodeId>) = nodes.into_iter().unzip();
@@ -129,8 +124,8 @@ pub(super) fn paths(sources: &Sources) -> Result<Vec<u8>> {
     Ok(serde_json::to_vec(&Matrix { nodes, rows })?)
 }
 
-pub(super) fn endpoints(context: &Context) -> Result<Vec<u8>> {
-    let rows = context.member().map(|member| endpoints::rows(context, &member)).unwrap_or_default();
+pub(super) fn endpoints(sources: &Sources) -> Result<Vec<u8>> {
+    let rows = sources.member().map(|member| sources.views.endpoints(&member)).unwrap_or_default();
     let endpoint = |EndpointRow { endpoint, network_name, hostname, .. }: &EndpointRow| {
         let aliases = endpoint.aliases.iter().map(|alias| alias.as_str()).chain(endpoint.dns_names());
         json!({

@@ -1,13 +1,11 @@
 //! Measures this node's traffic for the dashboard and the metrics. All methods block.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::Result;
-use overlay_api::{FlowScope, FlowState};
 use overlay_core::config::FlowTimeouts;
-use overlay_core::datapath::flows::{Backend, FlowOwner};
+use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::dashboard::{History, NodeReport};
 use overlayd_kernel::bpf::Observer;
@@ -20,16 +18,8 @@ use crate::node::state::AgentState;
 /// A count of the flows is used this many times as long as it has taken. A full table takes a second.
 const COUNT_REUSE: u32 = 50;
 
-/// The flows that have not expired.
-#[derive(Default)]
-pub(crate) struct FlowCount {
-    pub(crate) live: u64,
-    /// The open connections that this node forwards to each backend.
-    pub(crate) open: BTreeMap<Backend, u64>,
-}
-
 /// Reads the data path's counters, and remembers the last minutes.
-pub(crate) struct Meter {
+pub(super) struct Meter {
     observer: Arc<Observer>,
     idle: FlowTimeouts,
     history: Mutex<History>,
@@ -38,12 +28,12 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn new(observer: Arc<Observer>, idle: FlowTimeouts) -> Self {
+    pub(super) fn new(observer: Arc<Observer>, idle: FlowTimeouts) -> Self {
         Self { observer, idle, history: Mutex::default(), flows: Mutex::default() }
     }
 
     /// Adds a step to the history.
-    pub(crate) fn record(&self, state: &AgentState) -> Result<()> {
+    pub(super) fn record(&self, state: &AgentState) -> Result<()> {
         let has_services = state.member.as_ref().is_some_and(|member| !member.intent().services.is_empty());
         let traffic = if has_services { self.observer.traffic()? } else { Traffic::default() };
         self.history.lock().record(clock::since_boot(), traffic);
@@ -51,7 +41,7 @@ impl Meter {
     }
 
     /// What this node tells a dashboard.
-    pub(crate) fn report(&self, state: &AgentState) -> Result<NodeReport> {
+    pub(super) fn report(&self, state: &AgentState) -> Result<NodeReport> {
         Ok(NodeReport {
             paths: doctor::paths(state).iter().map(|(node, row)| (*node, row.into())).collect(),
             traffic: self.observer.traffic()?,
@@ -61,26 +51,14 @@ impl Meter {
     }
 
     /// Counts the flows, or returns a recent count.
-    pub(crate) fn flows(&self) -> Result<Arc<FlowCount>> {
+    pub(super) fn flows(&self) -> Result<Arc<FlowCount>> {
         let mut latest = self.flows.lock();
         let start = Instant::now();
         if let Some((_, count)) = latest.as_ref().filter(|(until, _)| start < *until) {
             return Ok(Arc::clone(count));
         }
         let (backends, mut count) = (self.observer.backends()?, FlowCount::default());
-        self.observer.for_each_flow(|flow| {
-            if !flow.is_live(&self.idle) {
-                return;
-            }
-            count.live += 1;
-            // A connection has several flows, but only one from its client on the node that chooses the backend.
-            if matches!(flow.scope, FlowScope::Ingress | FlowScope::Vip)
-                && matches!(flow.state, FlowState::Established | FlowState::New | FlowState::Stream)
-                && let FlowOwner::Backend(backend) = backends.owner(&flow)
-            {
-                *count.open.entry(backend).or_default() += 1;
-            }
-        })?;
+        self.observer.for_each_flow(|flow| count.add(&flow, &self.idle, &backends))?;
         let count = Arc::new(count);
         *latest = Some((start + start.elapsed() * COUNT_REUSE, Arc::clone(&count)));
         Ok(count)

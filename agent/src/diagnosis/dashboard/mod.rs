@@ -3,10 +3,22 @@
 //!
 //! The files in `page` run in the browser as they are. They put text into the page only as text, and the content security policy
 //! makes the browser refuse anything else.
+//!
+//! | module | does |
+//! |---|---|
+//! | `sources` | asks the other nodes, keeps this node's history, and has each document made |
+//! | `documents` | makes the JSON that the page loads |
+//! | `reading` | reads what the metrics show |
+//! | `meter` | measures this node's traffic |
+//! | `cache` | makes a document at most once a second |
+//! | `files` | has the files of the page |
 
 mod cache;
+mod documents;
 mod files;
-pub(crate) mod meter;
+mod meter;
+mod reading;
+mod sources;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,24 +26,21 @@ use std::time::Duration;
 
 use axum::http::{HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use overlay_api::ApiError;
-use overlay_core::config::Config;
 use overlay_core::diagnosis::dashboard::is_own_host;
-use overlayd_cluster::limits::connections::{ConnectionLimit, PermitHolder};
-use overlayd_cluster::listen;
+use overlayd_cluster::limits::acceptor::Acceptor;
+use overlayd_cluster::limits::connections::PermitHolder;
 use prometheus_client::encoding::prometheus_text;
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 
 use self::cache::Cache;
+use self::sources::Document;
+pub(crate) use self::sources::{LocalViews, Sources};
 use crate::node::member::description::hostname;
-
-const MAX_CONNECTIONS: usize = 256;
 
 /// How long a client has for its one request, and to read the response.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,32 +60,16 @@ const HEADERS: [(&str, &str); 4] = [
     ("cache-control", "no-store"),
 ];
 
-/// What is made from the agent's state when a client asks for it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Document {
-    Metrics,
-    /// Findings, nodes, networks and services.
-    Overview,
-    /// The matrix of paths.
-    Paths,
-    /// All endpoints, for the search.
-    Endpoints,
-}
-
-/// Makes a document.
-pub(crate) type MakeDocument =
-    Box<dyn Fn(Document) -> BoxFuture<'static, Result<Vec<u8>, ApiError>> + Send + Sync>;
-
 /// The HTTP server.
 pub(crate) struct Server {
-    config: Arc<Config>,
-    source: MakeDocument,
+    sources: Arc<Sources>,
     documents: [(&'static str, &'static str, Document, Cache); 4],
-    limit: ConnectionLimit,
+    acceptor: Acceptor,
 }
 
 impl Server {
-    pub(crate) fn new(config: Arc<Config>, source: MakeDocument) -> Arc<Self> {
+    /// Begins to keep this node's history, and serves the clients of `listener`.
+    pub(crate) fn start(sources: Sources, listener: Option<TcpListener>) -> Arc<Self> {
         const JSON: &str = "application/json";
         let documents = [
             ("/metrics", prometheus_text::CONTENT_TYPE, Document::Metrics, Cache::default()),
@@ -84,32 +77,31 @@ impl Server {
             ("/paths.json", JSON, Document::Paths, Cache::default()),
             ("/endpoints.json", JSON, Document::Endpoints, Cache::default()),
         ];
-        Arc::new(Self { config, source, documents, limit: ConnectionLimit::new(MAX_CONNECTIONS) })
+        let acceptor = Acceptor::new("dashboard", Some(TIMEOUT));
+        let server = Arc::new(Self { sources: sources.start(), documents, acceptor: acceptor.clone() });
+        if let Some(listener) = listener {
+            let server = Arc::clone(&server);
+            tokio::spawn(
+                acceptor.run(listener, move |stream| Arc::clone(&server).serve(TokioIo::new(stream))),
+            );
+        }
+        server
     }
 
-    /// Serves the clients of a port.
-    pub(crate) async fn listen(self: Arc<Self>, listener: TcpListener) {
-        loop {
-            let (stream, from) = listen::accept(&listener, "dashboard").await;
-            let holder = PermitHolder::Unauthenticated(from.ip().into());
-            tokio::spawn(Arc::clone(&self).serve(TokioIo::new(stream), holder));
-        }
+    /// Serves a connection that root or a member of the socket's group has made to the local API.
+    pub(crate) fn serve_local(self: Arc<Self>, stream: Upgraded) {
+        self.acceptor.admit(PermitHolder::User(0), Arc::clone(&self).serve(stream));
     }
 
     /// Serves the one request of a connection.
-    pub(crate) async fn serve(
+    async fn serve(
         self: Arc<Self>,
         stream: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send,
-        holder: PermitHolder,
-    ) {
-        let mut permit = self.limit.acquire(holder);
+    ) -> hyper::Result<()> {
         let service = service_fn(move |request| Arc::clone(&self).respond(request));
         let mut http = http1::Builder::new();
         http.keep_alive(false).half_close(true).max_buf_size(BUFFER_SIZE);
-        tokio::select! {
-            _ = timeout(TIMEOUT, http.serve_connection(stream, service)) => {}
-            () = permit.evicted() => {}
-        }
+        http.serve_connection(stream, service).await
     }
 
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response, Infallible> {
@@ -132,8 +124,9 @@ impl Server {
     }
 
     fn is_own(&self, host: &str) -> bool {
-        let own = hostname(&self.config);
-        is_own_host(host, self.config.dashboard_hosts.iter().chain([&own]).map(String::as_str))
+        let config = &self.sources.config;
+        let own = hostname(config);
+        is_own_host(host, config.dashboard_hosts.iter().chain([&own]).map(String::as_str))
     }
 
     async fn get(&self, path: &str) -> Response {
@@ -146,7 +139,7 @@ impl Server {
                 "there is no such page\nhint: the dashboard is at /, and the metrics are at /metrics\n";
             return (StatusCode::NOT_FOUND, text).into_response();
         };
-        match cache.get((self.source)(*document)).await {
+        match cache.get(Arc::clone(&self.sources).make(*document)).await {
             Ok(content) => ([(header::CONTENT_TYPE, *kind)], content).into_response(),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", error.error)).into_response(),
         }

@@ -5,23 +5,21 @@ use std::time::UNIX_EPOCH;
 use anyhow::Result;
 use overlay_abi::DropReason;
 use overlay_api::model::{Network, Node, Service};
-use overlay_api::{Counts, EncryptionState, EndpointRow, Majority, Status};
+use overlay_api::{BackendRow, EncryptionState, EndpointRow, Majority, Status};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::flows::Backend;
-use overlay_core::datapath::traffic::Traffic;
-use x509_parser::pem::parse_x509_pem;
+use overlay_core::datapath::flows::FlowCount;
+use overlay_core::datapath::traffic::{self, Traffic};
+use overlayd_cluster::identity;
 
-use super::Sources;
+use super::sources::Sources;
 use crate::containers::gateway::counters;
-use crate::diagnosis::dashboard::meter::FlowCount;
 use crate::diagnosis::doctor;
 use crate::diagnosis::metrics::{BackendReading, Managers, Reading, ServiceReading, SubnetReading};
-use crate::localapi::containers::endpoints;
-use crate::localapi::services::manage;
 use crate::node::state::MemberHandle;
 
-pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) -> Result<Reading> {
-    let (state, flows) = (context.state(), meter.flows()?);
+pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
+    let Sources { config, observer, views, meter, .. } = sources;
+    let (state, flows) = (sources.state(), meter.flows()?);
     // A counter that appears with its first packet would hide that packet from `rate()`.
     let mut drops: std::collections::BTreeMap<_, _> =
         DropReason::ALL.iter().map(|reason| (reason.name().to_owned(), 0)).collect();
@@ -38,15 +36,17 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
         paths: doctor::paths(&state).into_values().collect(),
         drops,
         dns: counters::read().collect(),
-        maps: context.observer.usage(flows.live, context.config.max_flows)?,
-        evicted_flows: context.observer.evicted_total()?,
+        maps: observer.usage(flows.live, config.max_flows)?,
+        evicted_flows: observer.evicted_total()?,
         ..Reading::default()
     };
     let Some(member) = &state.member else { return Ok(reading) };
-    let (intent, rows, traffic) =
-        (member.intent(), endpoints::rows(context, member), context.observer.traffic()?);
-    reading.services =
-        intent.services.values().map(|it| service(&intent, &rows, it, &traffic, &flows)).collect();
+    let (intent, rows, traffic) = (member.intent(), views.endpoints(member), observer.traffic()?);
+    reading.services = intent
+        .services
+        .values()
+        .map(|it| service(it, views.backends(&intent, &rows, it), &traffic, &flows))
+        .collect();
     reading.subnets = intent.networks.values().flat_map(|network| subnets(&intent, &rows, network)).collect();
     if let Some(tunnel) = &state.local.tunnel {
         let handshake = |node: &Node| {
@@ -56,35 +56,28 @@ pub(super) fn take(Sources { context, meter, .. }: &Sources, status: &Status) ->
         reading.handshakes = intent.nodes.values().filter_map(handshake).collect();
     }
     reading.managers = Some(managers(member, status));
-    let own =
-        member.peers.certificate_end().duration_since(UNIX_EPOCH).ok().map(|end| end.as_secs().cast_signed());
-    let ca = intent.cluster.as_ref().and_then(|cluster| expiry(&cluster.ca_cert));
+    let ca = intent.cluster.as_ref().and_then(|cluster| identity::end_of(&cluster.ca_cert));
+    let ends = [("node", Some(member.peers.certificate_end())), ("ca", ca)].into_iter();
     reading.certificates =
-        [("node", own), ("ca", ca)].into_iter().filter_map(|(of, at)| Some((of, at?))).collect();
+        ends.filter_map(|(of, end)| Some((of, end?.duration_since(UNIX_EPOCH).ok()?.as_secs()))).collect();
     Ok(reading)
 }
 
 fn service(
-    intent: &Intent,
-    rows: &[EndpointRow],
     service: &Service,
+    backends: Vec<BackendRow>,
     traffic: &Traffic,
     flows: &FlowCount,
 ) -> ServiceReading {
-    let backends = manage::backends(intent, rows, service).into_iter().map(|row| {
-        let (mut counts, mut open) = (Counts::default(), 0);
-        for backend in row.endpoint_ids().map(|endpoint| Backend { service: service.id, endpoint }) {
-            counts += traffic.backends.get(&backend).copied().unwrap_or_default();
-            open += flows.open.get(&backend).copied().unwrap_or_default();
-        }
-        BackendReading { name: row.name.to_string(), node: row.hostname, state: row.state, counts, open }
-    });
-    let drops = traffic.drops.iter().filter(|((of, _), _)| *of == service.id);
-    ServiceReading {
-        name: service.name.to_string(),
-        backends: backends.collect(),
-        drops: drops.map(|((_, reason), packets)| (reason.clone(), *packets)).collect(),
-    }
+    let backend = |row: BackendRow| BackendReading {
+        counts: traffic::sum(&traffic.backends, service.id, &row),
+        open: traffic::open(&flows.open, service.id, &row),
+        name: row.name.to_string(),
+        node: row.hostname,
+        state: row.state,
+    };
+    let backends = backends.into_iter().map(backend).collect();
+    ServiceReading { name: service.name.to_string(), backends, drops: traffic.drops_of(service.id) }
 }
 
 /// How many addresses the endpoints and services have in each subnet of a network.
@@ -122,10 +115,4 @@ fn managers(member: &MemberHandle, status: &Status) -> Managers {
         intent_version: status.intent_version,
         raft: raft.running.then(|| (raft.leader == Some(member.node), raft.term, raft.voters.len())),
     }
-}
-
-/// The end of the first certificate in a PEM text, in seconds since the Unix epoch.
-fn expiry(pem: &str) -> Option<i64> {
-    let (_, pem) = parse_x509_pem(pem.as_bytes()).ok()?;
-    Some(pem.parse_x509().ok()?.validity().not_after.timestamp())
 }

@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 
 use overlay_abi::DropReason;
 use overlay_api::model::{Node, Service};
-use overlay_api::{
-    ApiError, BackendStats, Counts, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode,
-};
+use overlay_api::{ApiError, BackendStats, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::flows::Backend;
-use overlay_core::datapath::traffic::Traffic;
+use overlay_core::datapath::traffic::{self, Traffic};
 
 use super::flows;
 use crate::localapi::containers::endpoints;
@@ -51,11 +48,7 @@ async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> 
 
 fn stats(intent: &Intent, rows: &[EndpointRow], service: &Service, sum: &Traffic) -> ServiceStats {
     let backends = manage::backends(intent, rows, service).into_iter().map(|row| {
-        let mut counts = Counts::default();
-        for endpoint in row.endpoint_ids() {
-            counts +=
-                sum.backends.get(&Backend { service: service.id, endpoint }).copied().unwrap_or_default();
-        }
+        let counts = traffic::sum(&sum.backends, service.id, &row);
         BackendStats { id: row.id, name: row.name, hostname: row.hostname, counts }
     });
     ServiceStats {
@@ -67,12 +60,11 @@ fn stats(intent: &Intent, rows: &[EndpointRow], service: &Service, sum: &Traffic
 }
 
 fn drops(service: &Service, sum: &Traffic) -> BTreeMap<String, DropCount> {
-    let of_service = sum.drops.iter().filter(|((of, _), _)| *of == service.id);
-    let count = |((_, name), packets): (&(_, String), &u64)| {
+    let count = |(name, packets): (String, u64)| {
         let known = DropReason::ALL.iter().find(|reason| reason.name() == name);
         let meaning =
             known.map_or("Only agents of another version know this reason.", |reason| reason.meaning());
-        (name.clone(), DropCount { packets: *packets, meaning: meaning.to_owned() })
+        (name, DropCount { packets, meaning: meaning.to_owned() })
     };
-    of_service.map(count).collect()
+    sum.drops_of(service.id).into_iter().map(count).collect()
 }

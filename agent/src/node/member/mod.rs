@@ -260,11 +260,6 @@ impl Member {
         self.address.borrow().needs_restart
     }
 
-    /// Returns whether a manager is reachable now.
-    pub fn reaches_manager(&self) -> bool {
-        self.follower.status().borrow().reachable
-    }
-
     /// Records that the kernel has this version of the intent, and wakes those who wait for it.
     pub fn applied(&self, version: u64) {
         self.applied.send_if_modified(|held| std::mem::replace(held, version) != version);

@@ -61,6 +61,35 @@ impl FlowEntry {
     }
 }
 
+/// The numbers of a table's flows.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FlowCount {
+    /// The flows that have not expired.
+    pub live: u64,
+    /// Those that are a reason for the table to grow.
+    pub needed: u64,
+    /// The open connections that this node forwards to each backend.
+    pub open: BTreeMap<Backend, u64>,
+}
+
+impl FlowCount {
+    /// Counts one entry of the table.
+    pub fn add(&mut self, flow: &FlowEntry, idle: &FlowTimeouts, backends: &BackendIndex) {
+        if !flow.is_live(idle) {
+            return;
+        }
+        self.live += 1;
+        self.needed += u64::from(flow.needs_its_place(idle));
+        // A connection has several flows, but only one from its client on the node that chooses the backend.
+        if matches!(flow.scope, FlowScope::Ingress | FlowScope::Vip)
+            && matches!(flow.state, FlowState::Established | FlowState::New | FlowState::Stream)
+            && let FlowOwner::Backend(backend) = backends.owner(flow)
+        {
+            *self.open.entry(backend).or_default() += 1;
+        }
+    }
+}
+
 /// Finds the backend of a flow.
 #[derive(Debug, Clone, Default)]
 pub struct BackendIndex {

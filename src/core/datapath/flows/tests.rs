@@ -137,3 +137,16 @@ fn half_open_reset_and_expired_flows_do_not_need_their_places() {
         assert!(!of(Duration::MAX).needs_its_place(&idle), "{state:?}");
     }
 }
+
+#[test]
+fn a_connection_is_counted_as_open_once_and_an_expired_flow_not_at_all() {
+    let (idle, backends, mut count) = (FlowTimeouts::default(), backends(), FlowCount::default());
+    let ingress = flow(FlowScope::Ingress, Some((slot(1), entry(1).generation)));
+    let (half_open, expired) =
+        (FlowEntry { state: FlowState::Syn, ..ingress }, FlowEntry { idle: Duration::MAX, ..ingress });
+    for flow in [ingress, flow(FlowScope::Reply, None), half_open, expired] {
+        count.add(&flow, &idle, &backends);
+    }
+    let open = [(Backend { service: service(1), endpoint: endpoint(1) }, 1)].into();
+    assert_eq!(count, FlowCount { live: 3, needed: 2, open });
+}
