@@ -103,7 +103,8 @@ record-interface: build ## Records new commands, flags, settings, routes and JSO
 
 reference: ## Writes what is generated from the code: docs/reference and the man pages
 	@scripts/setup demo
-	OVERLAY_WRITE_REFERENCE=1 cargo test --lib --bin overlayctl --bin overlayd --test interface the_reference_is_current
+	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
+	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 
 sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
 	cargo test --release -p overlayd-cluster --lib a_thousand_nodes -- --test-threads 1 --nocapture

@@ -26,6 +26,7 @@ mod wait;
 use std::io::Write;
 
 use overlay_api::Status;
+use overlay_core::diagnosis::doctor::FindingKind;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -59,6 +60,6 @@ fn for_each<T>(
 fn warn_of_ignored(client: &Client, progress: &mut dyn Write) -> Result<(), Error> {
     // The change has been made, whatever happens here.
     let findings = client.get::<Status>(&["status"]).map(|status| status.findings).unwrap_or_default();
-    let unmet = findings.iter().filter(|finding| finding.kind == "constraint_unmet");
+    let unmet = findings.iter().filter(|finding| FindingKind::ConstraintUnmet.is(&finding.kind));
     warn(&Vec::from_iter(unmet.map(|finding| format!("{}; {}", finding.summary, finding.affected))), progress)
 }

@@ -21,13 +21,12 @@ pub(crate) fn diagnosis(diagnosis: &Diagnosis) -> String {
     parts.join("\n")
 }
 
-/// One line for each finding, below a title. It is empty without findings.
-pub(crate) fn summaries(findings: &[Finding]) -> String {
+/// The findings below a title, as `doctor` shows them. It is empty without findings.
+pub(crate) fn section(findings: &[Finding]) -> String {
     if findings.is_empty() {
         return String::new();
     }
-    let lines: Vec<_> = findings.iter().map(headline).collect();
-    format!("\n{}", output::list("Findings in the cluster; `overlayctl doctor` explains them", &lines))
+    format!("\nFindings in the cluster:\n\n{}", Vec::from_iter(findings.iter().map(details)).join("\n"))
 }
 
 fn verdict(Diagnosis { findings, examined, unexamined, .. }: &Diagnosis) -> String {
@@ -44,10 +43,6 @@ fn verdict(Diagnosis { findings, examined, unexamined, .. }: &Diagnosis) -> Stri
     format!("{verdict} ({} examined).\n", counted(*examined, "node"))
 }
 
-fn headline(finding: &Finding) -> String {
-    format!("{}: {}", word(finding.severity), finding.summary)
-}
-
 fn details(finding: &Finding) -> String {
     let since = finding
         .seconds
@@ -60,7 +55,7 @@ fn details(finding: &Finding) -> String {
     let lines =
         evidence.chain([("since:", &since), ("affects:", &finding.affected), ("hint:", &finding.hint)]);
     let lines: String = lines.map(|(label, text)| format!("  {label:<9}{text}\n")).collect();
-    format!("{} [{}]\n{lines}", headline(finding), finding.kind)
+    format!("{}: {} [{}]\n{lines}", word(finding.severity), finding.summary, finding.kind)
 }
 
 const fn word(severity: Severity) -> &'static str {

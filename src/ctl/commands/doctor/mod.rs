@@ -8,6 +8,7 @@ use std::process::Command;
 
 use clap::Args;
 use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode};
+use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::diagnosis::redact;
 
 use crate::client::Client;
@@ -63,8 +64,8 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
 /// An agent that does not answer is a finding.
 fn without_agent(client: &Client, args: &DoctorArgs, error: Error) -> Result<Diagnosis, Error> {
     let (kind, state) = match error {
-        Error::NotRunning { .. } => ("agent_away", "does not run"),
-        Error::Frozen { .. } => ("agent_frozen", "is frozen"),
+        Error::NotRunning { .. } => (FindingKind::AgentAway, "does not run"),
+        Error::Frozen { .. } => (FindingKind::AgentFrozen, "is frozen"),
         error => return Err(error),
     };
     let cause = match ask_other_nodes(client.socket(), args, matches!(error, Error::Frozen { .. })) {
@@ -73,15 +74,12 @@ fn without_agent(client: &Client, args: &DoctorArgs, error: Error) -> Result<Dia
     };
     let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let finding = Finding {
-        kind: kind.to_owned(),
-        severity: Severity::Error,
-        place: Place { nodes: vec![hostname.trim().to_owned()], ..Place::default() },
         summary: format!("On this host, the agent {state}"),
         evidence: vec![error.to_string()],
-        seconds: None,
         affected: "the containers here find no names and get no checks, and no container can start"
             .to_owned(),
         hint: error.hint().unwrap_or_default(),
+        ..kind.finding(Place { nodes: vec![hostname.trim().to_owned()], ..Place::default() })
     };
     let unexamined = vec![UnconfirmedNode { hostname: "all other nodes".to_owned(), cause }];
     Ok(Diagnosis { findings: vec![finding], unexamined, ..Diagnosis::default() })

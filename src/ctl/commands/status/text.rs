@@ -1,74 +1,26 @@
-//! The text output of `status`: first the state of the node, then its problems.
+//! The text output of `status`: the state of the node, the findings of the agent's diagnosis, and the counters.
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{ContainerInfo, PortRange, Seconds};
+use overlay_api::model::{PortRange, Seconds};
 use overlay_api::{
     DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
+    UnreachablePair,
 };
+use overlay_core::diagnosis::doctor::findings_in;
 
 use crate::commands::cluster::encryption;
 use crate::commands::doctor::findings;
-use crate::output::{self, table};
+use crate::output::table;
+
+/// How many pairs of nodes without replies are shown.
+const MAX_PAIRS: usize = 10;
 
 /// `status`.
 pub(crate) fn status(status: &Status) -> String {
     let mut text: String =
         facts(status).into_iter().map(|(what, value)| format!("{what:<11}{value}\n")).collect();
-    text.push_str(&findings::summaries(&status.findings));
-    if !status.failures.is_empty() {
-        text.push_str("\nFailed actions, which the agent retries:\n");
-        text.push_str(&table(
-            ["ATTEMPTS", "ACTION", "CAUSE"],
-            status
-                .failures
-                .iter()
-                .map(|failure| [failure.attempts.to_string(), failure.action.clone(), failure.cause.clone()]),
-        ));
-    }
-    if !status.data_port.unreached.is_empty() {
-        text.push_str("\nNodes that get no reply from the data port of another node:\n");
-        text.push_str(&table(
-            ["FROM", "TO", "FOR"],
-            status
-                .data_port
-                .unreached
-                .iter()
-                .map(|pair| [pair.from.clone(), pair.to.clone(), Seconds(pair.seconds).to_string()]),
-        ));
-    }
-    if !status.refused.is_empty() {
-        text.push_str("\nRejected endpoints, whose addresses were not granted to their node:\n");
-        let rows = status.refused.iter().map(|refused| {
-            let owner = refused.holder.clone().unwrap_or_else(|| "nobody yet".to_owned());
-            let count = refused.endpoints.to_string();
-            [refused.hostname.clone(), count, refused.endpoint.clone(), refused.claim.clone(), owner]
-        });
-        text.push_str(&table(["NODE", "COUNT", "EXAMPLE", "USES", "OWNER"], rows));
-    }
-    if !status.shared_names.is_empty() {
-        text.push_str("\nNames that several endpoints have; each leads to all of them:\n");
-        let rows =
-            status.shared_names.iter().map(|shared| [shared.name.clone(), shared.hostnames.join(", ")]);
-        text.push_str(&table(["NAME", "NODES"], rows));
-    }
-    if !status.firewall.is_empty() {
-        text.push_str("\nThis host's firewall keeps containers from the outside:\n");
-        text.extend(
-            status.firewall.iter().map(|problem| format!("{}\nhint: {}\n", problem.cause, problem.hint)),
-        );
-    }
-    if !status.unrecovered.is_empty() {
-        text.push('\n');
-        text.push_str(&output::list("Not recovered", &status.unrecovered));
-    }
-    text.push_str(&omitted_labels(status));
-    if !status.ignored_labels.is_empty() {
-        text.push_str("\nContainers on this node whose service is not as their labels say:\n");
-        let rows =
-            status.ignored_labels.iter().map(|ignored| [ignored.container.clone(), ignored.cause.clone()]);
-        text.push_str(&table(["CONTAINER", "CAUSE"], rows));
-    }
+    text.push_str(&findings::section(&findings_in(status)));
     if !status.evicted_flows.is_empty() {
         text.push_str("\nFlows in use that this node had to forget, because its flow table was full:\n");
         let rows =
@@ -78,22 +30,6 @@ pub(crate) fn status(status: &Status) -> String {
     text.push_str(&counts("Packets dropped since the data path was first loaded", &status.drops));
     text.push_str(&counts("Gossip packets rejected since the agent started", &status.gossip.refused));
     text
-}
-
-fn omitted_labels(status: &Status) -> String {
-    if status.omitted_labels.is_empty() {
-        return String::new();
-    }
-    let rows = status
-        .omitted_labels
-        .iter()
-        .map(|it| [it.endpoint.clone(), it.hostname.clone(), it.bytes.to_string()]);
-    format!(
-        "\nContainers that proxies do not get, because their labels exceed {} bytes, or {} on their node:\n{}",
-        ContainerInfo::MAX_LABEL_BYTES,
-        ContainerInfo::MAX_LABEL_BYTES_PER_NODE,
-        table(["ENDPOINT", "NODE", "BYTES"], rows)
-    )
 }
 
 /// A table of packet counters by reason, with a title. It is empty if there are no counters.
@@ -150,7 +86,7 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
             format!("{} on this node, {} in total", status.endpoints_local, status.endpoints_total),
         ),
         ("Underlay:", underlay),
-        ("Data port:", data_port(status)),
+        ("Data port:", data_port(status) + &unreached(&status.data_port.unreached)),
         ("Traffic:", encryption::traffic(status)),
         ("Mesh:", mesh),
     ];
@@ -185,6 +121,16 @@ fn data_port(status: &Status) -> String {
         (_, 0) => format!("UDP {port}{inside}, no other nodes"),
         _ => format!("UDP {port}{inside}, {reached} of {asked} other nodes reply{unknown}"),
     }
+}
+
+/// The latest echoes. A silence is a finding only once it has lasted, and its cause can be told.
+fn unreached(pairs: &[UnreachablePair]) -> String {
+    let lines = pairs.iter().take(MAX_PAIRS).map(|UnreachablePair { from, to, seconds }| {
+        format!("echoes from {from} to {to} get no reply, since {} ago", Seconds(*seconds))
+    });
+    let more =
+        (pairs.len() > MAX_PAIRS).then(|| format!("and {} more pairs of nodes", pairs.len() - MAX_PAIRS));
+    lines.chain(more).map(|line| format!("\n{:11}{line}", "")).collect()
 }
 
 /// The way of replies from backends on other nodes to this node's clients, if it is not the direct one.
