@@ -17,6 +17,11 @@ export CARGO_TARGET_$(HOST)_RUNNER := scripts/only-listed
 
 # The number of simulated schedules. A schedule that fails prints its seed.
 SCHEDULES ?= 3000
+# `make test` injects the same faults in each run. `make sim` and `make test-long` draw others, unless SEED repeats a run.
+ifndef SEED
+SEED := $(shell echo $$SRANDOM)
+endif
+sim test-long: export OVERLAY_SEED := $(SEED)
 # Property tests try the same cases in each run. Another seed tries others.
 export PROPTEST_RNG_SEED ?= 1
 # How long each fuzz target runs.

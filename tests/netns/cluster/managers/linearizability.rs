@@ -19,7 +19,7 @@ use crate::steps::{attach_each, create_network};
 
 /// The number of concurrent clients.
 const CLIENTS: u64 = 4;
-/// The environment variable with the random seed. The seed of an earlier run repeats its faults and operations, but not
+/// The environment variable with another seed than 1. The seed of an earlier run repeats its faults and operations, but not
 /// their exact timing.
 const SEED: &str = "OVERLAY_SEED";
 
@@ -43,7 +43,7 @@ fn long_five_managers_stay_linearizable_under_faults() {
 fn check_under_faults<const N: usize>(lab: &Lab, managers: [&Node; N], faults: usize) -> Result<()> {
     let seed = match std::env::var(SEED) {
         Ok(seed) => seed.parse().with_context(|| format!("{SEED}={seed}"))?,
-        Err(_) => rand::random(),
+        Err(_) => 1,
     };
     println!("{SEED}={seed}");
     let mut random = StdRng::seed_from_u64(seed);

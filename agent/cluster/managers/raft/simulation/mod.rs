@@ -1,9 +1,9 @@
 //! Runs the managers in simulated time: the Raft library with this project's storage and state machine, on a network
 //! that loses, delays and cuts messages, and on disks that lose or tear unsynced writes.
 //!
-//! Each run has one thread, a clock that jumps to the next event, and one seed from which all randomness comes. A run
-//! that fails is repeated with `OVERLAY_SIM_SEED=… make test ONLY=managers_lose_nothing`. The seed determines
-//! everything but the order in which the asynchronous runtime handles events of the same instant.
+//! Each run has one thread, a clock that jumps to the next event, and one seed from which all randomness comes. The seed
+//! determines everything but the order in which the asynchronous runtime handles events of the same instant. The seeds are
+//! the same each time, unless `OVERLAY_SEED` names another first one, as `make sim` does.
 //!
 //! | module | is |
 //! |---|---|
@@ -44,15 +44,13 @@ const RUNS: u64 = 50;
 const FAR_APART: Duration = Duration::from_millis(300);
 
 fn setting(name: &str) -> Option<u64> {
-    std::env::var(name).ok()?.parse().ok()
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number")))
 }
 
 #[test]
 fn managers_lose_nothing_whatever_fails() {
-    if let Some(seed) = setting("OVERLAY_SIM_SEED") {
-        return drop(simulate(seed));
-    }
-    let first: u64 = rand::random_range(0..1 << 32);
+    let first = setting("OVERLAY_SEED").unwrap_or(1);
     let runs = setting("OVERLAY_SIM_SCHEDULES").unwrap_or(RUNS);
     let started = Instant::now();
     let (next, end) = (AtomicU64::new(first), first + runs);
@@ -63,7 +61,7 @@ fn managers_lose_nothing_whatever_fails() {
         }
         if std::panic::catch_unwind(|| simulate(seed)).is_err() {
             next.store(end, Ordering::Relaxed);
-            panic!("repeat this run with OVERLAY_SIM_SEED={seed}");
+            panic!("repeat this run with OVERLAY_SEED={seed} OVERLAY_SIM_SCHEDULES=1");
         }
     };
     std::thread::scope(|scope| {
