@@ -9,6 +9,7 @@ use overlay_api::model::Service;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, ProbeMesh, Topology, eventually};
 
+use super::faults::{accept_manager_traffic, drop_manager_traffic};
 use super::{create_network_eventually, form_three_managers_and_a_worker, wait_for_network};
 use crate::steps::{TIMEOUT, attach_each, create_network, expect_error, wait_for_ping};
 
@@ -34,17 +35,28 @@ fn the_last_of_three_managers_recovers_the_cluster() {
         let [after_n3, after_worker] = attach_each(lab, "after", [n3, worker])?;
         probes.wait_for_traffic()?;
 
-        // The two old managers come back. They are still a majority of the old cluster.
-        n1.start()?;
-        n2.start()?;
-        eventually("the old managers accept a command, or fail with a hint", TIMEOUT * 2, || {
-            let output = n1.ctl_output(&["network", "create", "old-cluster"])?;
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            ensure!(output.status.success() || stderr.contains("hint:"), "{stderr}");
-            Ok(())
-        })?;
+        // The two old managers come back. Until they hear of the recovery, they are a majority of the old cluster.
+        for node in [n1, n2] {
+            drop_manager_traffic(node, &[n3, worker])?;
+            node.start()?;
+        }
+        create_network_eventually(n1, "old-cluster")?;
+        wait_for_network(&[n2], "old-cluster")?;
         create_network_eventually(n3, "undisturbed")?;
         wait_for_network(&[n3, worker], "undisturbed")?;
+        probes.wait_for_traffic()?;
+
+        [n1, n2].into_iter().try_for_each(accept_manager_traffic)?;
+        for node in [n1, n2] {
+            eventually(&format!("{} follows as a worker", node.name()), TIMEOUT * 3, || {
+                node.network("undisturbed")?;
+                let rows: Vec<NodeRow> = node.ctl_json(&["node", "ls"])?;
+                let managers = rows.iter().filter(|row| row.manager.is_some()).map(|row| &row.hostname);
+                ensure!(managers.eq([n3.name()]), "{rows:?}");
+                Ok(())
+            })?;
+        }
+        expect_no_network(&nodes, "old-cluster")?;
         probes.wait_for_traffic()?;
 
         for node in [n1, n2] {
@@ -53,9 +65,7 @@ fn the_last_of_three_managers_recovers_the_cluster() {
             node.wait_ready(READY_TIMEOUT)?;
             wait_for_network(&[node], "undisturbed")?;
         }
-        for node in nodes {
-            ensure!(node.network("old-cluster").is_err(), "{} has a network of the old cluster", node.name());
-        }
+        expect_no_network(&nodes, "old-cluster")?;
         let back = lab.attach(n1, "blue", "back", &[])?;
         wait_for_ping(&back, &on_n3)?;
         wait_for_ping(&on_worker, &back)?;
@@ -116,6 +126,10 @@ fn a_backup_restores_a_cluster_that_lost_all_managers() {
         wait_for_network(&nodes, "restored")?;
         probes.stop_without_loss()
     });
+}
+
+fn expect_no_network(nodes: &[&Node], name: &str) -> Result<()> {
+    nodes.iter().try_for_each(|node| expect_error(node, &["network", "inspect", name], &["no network"]))
 }
 
 /// A damaged backup, one of an unknown format and an empty one are refused, and the node stays outside of any cluster.
