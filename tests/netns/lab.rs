@@ -1,6 +1,6 @@
 //! Tests of the lab itself, which all other tests depend on.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::Command;
@@ -10,10 +10,12 @@ use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapInfo;
 use aya::programs::{ProgramInfo, loaded_programs};
 use overlay_abi::map;
+use overlay_api::model::Protocol;
+use overlay_harness::client::is_closed;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::probe::{TcpProbe, UdpProbe};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, who_answers};
-use overlay_harness::{Capture, Lab, Topology, capture, eventually, pinned_maps};
+use overlay_harness::{Capture, Lab, Topology, capture, eventually, is_unanswered, pinned_maps, socket};
 
 /// Ping, UDP and TCP work between nodes, and fail when a packet is too large or a link is down.
 #[test]
@@ -27,20 +29,44 @@ fn nodes_exchange_traffic_unless_a_link_is_down() {
             ensure!(who_answers(n1.netns(), address, 1000)? == "n2");
             tcp_transfer(n1.netns(), n2.netns(), address, 3_000_001)?;
         }
-        ensure!(
-            Ping::to(ipv6).packet_size(1501).answered(n1.netns()).unwrap_or(0) == 0,
-            "a packet of 1,501 bytes passes an MTU of 1,500"
-        );
+        Ping::to(ipv6).packet_size(1501).none_answered(n1.netns())?;
         lab.disconnect(n2)?;
         Ping::to(n2.addr()).none_answered(n1.netns())?;
         ensure!(
-            tcp_transfer(n1.netns(), n2.netns(), n2.addr(), 1).is_err(),
+            is_unanswered(tcp_transfer(n1.netns(), n2.netns(), n2.addr(), 1))?,
             "TCP works over a link that is down"
         );
         lab.reconnect(n2)?;
         eventually("traffic passes the link again", Duration::from_secs(10), || {
             Ping::to(n2.addr()).all_answered(n1.netns())
         })
+    });
+}
+
+#[test]
+fn a_ping_that_does_not_run_is_no_silence() {
+    Lab::run(Topology::of(1).without_capture(), |lab| {
+        let (without_routes, ping) = (lab.namespace("empty")?, Ping::to(lab.all_nodes()[0].addr()));
+        ping.none_answered(&without_routes)?;
+        let refused_by_ping = ping.count(0, Duration::from_millis(50));
+        ensure!(refused_by_ping.none_answered(&without_routes).is_err());
+        without_routes.delete()?;
+        ensure!(ping.none_answered(&without_routes).is_err());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_port_that_answers_wrongly_is_not_closed() {
+    Lab::run(Topology::of(1).without_capture(), |lab| {
+        let [node] = lab.nodes();
+        let (host, port) = (node.netns(), SocketAddr::new(node.addr(), Responder::PORT));
+        ensure!(is_closed(host, Protocol::Tcp, port)? && is_closed(host, Protocol::Udp, port)?);
+        let _never_answers = host.run(|| socket::listen(port))?;
+        ensure!(!is_closed(host, Protocol::Tcp, port)?);
+        let _speaks_another_protocol = Responder::start(host, "other")?;
+        ensure!(is_closed(host, Protocol::Udp, port).is_err());
+        Ok(())
     });
 }
 

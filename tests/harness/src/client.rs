@@ -12,6 +12,7 @@ use crate::netns::Netns;
 use crate::server::{LAST, MAX_REQUEST_SIZE};
 use crate::socket::retry_on_eintr;
 use crate::traffic::{Pattern, TIMEOUT, connect_udp};
+use crate::unanswered::is_unanswered;
 
 /// How many conversations [`ask_often`] runs at the same time.
 const CONCURRENCY: usize = 24;
@@ -156,6 +157,18 @@ fn exchange_udp(socket: &UdpSocket, request: &[u8]) -> Result<Vec<u8>> {
     let length = retry_on_eintr(socket, || socket.recv(&mut reply)).context("receiving")?;
     reply.truncate(length);
     Ok(reply)
+}
+
+/// Whether a port is closed: a TCP connection does not come about within a second, or a UDP datagram gets no reply.
+///
+/// # Errors
+/// The client cannot try, or it gets a wrong reply.
+pub fn is_closed(client: &Netns, protocol: Protocol, target: SocketAddr) -> Result<bool> {
+    let open = || Conversation::open(protocol, target, Duration::from_secs(1));
+    is_unanswered(client.run(|| match protocol {
+        Protocol::Tcp => open().map(drop),
+        Protocol::Udp => open()?.exchange(b"?").map(drop),
+    }))
 }
 
 /// The request with this number. Requests differ in length, which is at most `max_length` bytes, and in every 8-byte

@@ -25,6 +25,7 @@
 //! | [`release()`] | the programs of an earlier release |
 //! | [`world`] | [`World`]: hosts and networks as people have them |
 //! | [`Verified`] | BPF programs that one test passes on to a later one |
+//! | [`is_unanswered`] | tells silence from an attempt that went wrong |
 //! | [`wait`] | [`eventually`]: wait for a condition instead of a fixed time |
 
 pub mod binaries;
@@ -53,6 +54,7 @@ pub mod socket;
 mod sweep;
 pub mod traffic;
 mod tunnel;
+mod unanswered;
 mod underlay;
 mod verified;
 pub mod wait;
@@ -71,6 +73,7 @@ pub use release::release;
 pub use server::EchoServer;
 pub use sweep::sweep;
 pub use tunnel::Tunnel;
+pub use unanswered::is_unanswered;
 pub use verified::{Verified, pinned_maps};
 pub use wait::eventually;
 pub use world::World;

@@ -47,13 +47,13 @@ impl Ping {
         Self { count, interval, ..self }
     }
 
-    /// Sends the echo requests, and returns the number of replies.
+    /// Sends the echo requests, and returns the number of replies. There are none if no route leads to the address.
     ///
     /// # Errors
-    /// `ping` cannot send.
+    /// `ping` does not run, or does not try to send.
     pub fn answered(self, from: &Netns) -> Result<u32> {
         let mut ping = Command::new("ping");
-        ping.args(["-n", "-q", "-W", "1", "-c", &self.count.to_string()]);
+        ping.env("LC_ALL", "C").args(["-n", "-q", "-W", "1", "-c", &self.count.to_string()]);
         ping.args(["-i", &self.interval.as_secs_f64().to_string()]);
         if let Some(size) = self.packet_size {
             // ping wants the size without the IP header and the 8 bytes of the ICMP header.
@@ -62,12 +62,16 @@ impl Ping {
         }
         ping.arg(self.to.to_string());
         let output = from.run(|| Ok(ping.output()?))?;
-        let stdout = String::from_utf8_lossy(&output.stdout);
+        let [stdout, stderr] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        // ping first looks up the route, by connect(2) on a UDP socket.
+        if stderr.starts_with("ping: connect: ") {
+            return Ok(0);
+        }
         // The line looks like "3 packets transmitted, 2 received, …".
         let answered = stdout.split(", ").find_map(|part| part.strip_suffix(" received"));
-        answered.and_then(|count| count.parse().ok()).with_context(|| {
-            format!("{from} cannot ping {}: {stdout}{}", self.to, String::from_utf8_lossy(&output.stderr))
-        })
+        answered
+            .and_then(|count| count.parse().ok())
+            .with_context(|| format!("{from} cannot ping {}: {stdout}{stderr}", self.to))
     }
 
     /// Sends the echo requests, and checks that each one gets a reply.
@@ -89,10 +93,9 @@ impl Ping {
     /// Sends the echo requests, and checks that none gets a reply.
     ///
     /// # Errors
-    /// There is a reply.
+    /// There is a reply, or `ping` does not run.
     pub fn none_answered(self, from: &Netns) -> Result<()> {
-        // Without a route to the address, ping fails instead of counting. That means no reply, too.
-        let answered = self.answered(from).unwrap_or(0);
+        let answered = self.answered(from)?;
         ensure!(answered == 0, "{from}: {answered} pings to {} were answered, but none should be", self.to);
         Ok(())
     }

@@ -44,7 +44,7 @@ fn containers_find_each_other_by_name_with_every_resolver() {
         ] {
             eventually(&format!("{name} is found"), TIMEOUT, || expect_address(from, name, to))?;
         }
-        ensure!(look_up(&web, "nobody").is_err(), "a name that nobody has leads somewhere");
+        ensure!(is_unknown(&web, "nobody")?, "a name that nobody has leads somewhere");
 
         let musl = musl_program(lab.folder())?;
         let expected = db.ip4().to_string();
@@ -118,7 +118,7 @@ fn a_service_leads_to_its_virtual_address_and_its_backends() {
             ensure!(found.contains(&format!("status: {status}")), "{found}");
         }
         for name in ["shop", "one", "one.blue"] {
-            ensure!(look_up(&stranger, name).is_err(), "{name} is found from another network");
+            ensure!(is_unknown(&stranger, name)?, "{name} is found from another network");
         }
         Ok(())
     });
@@ -309,6 +309,12 @@ fn look_up(from: &LabEndpoint, name: &str) -> Result<Vec<String>> {
     let mut found: Vec<_> = streams.filter_map(|line| line.split(' ').next()).map(str::to_owned).collect();
     found.sort();
     Ok(found)
+}
+
+/// Whether the C library finds no address. getent(1) then exits with 2.
+fn is_unknown(from: &LabEndpoint, name: &str) -> Result<bool> {
+    let look_up = ["netns", "exec", from.netns.name(), "getent", "ahostsv4", name];
+    Ok(Command::new("ip").args(look_up).output()?.status.code() == Some(2))
 }
 
 /// Runs a program in a container, with the container's own `/etc/resolv.conf`.

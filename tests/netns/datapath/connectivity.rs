@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use etherparse::{NetSlice, SlicedPacket};
 use overlay_harness::capture::{self, VxlanPacket};
 use overlay_harness::traffic::{Ping, Responder, tcp_transfer, who_answers};
-use overlay_harness::{Capture, Lab, LabEndpoint, Node, Topology};
+use overlay_harness::{Capture, Lab, LabEndpoint, Node, Topology, is_unanswered};
 
 use crate::steps::{create_network, name, pairs, wait_for_endpoints, wait_for_ping};
 
@@ -97,7 +97,7 @@ fn expect_isolated(blue: &[LabEndpoint], green: &[LabEndpoint]) -> Result<()> {
             Ping::to(address).none_answered(&from.netns)?;
         }
         ensure!(
-            who_answers(&blue[0].netns, address, 1).is_err(),
+            is_unanswered(who_answers(&blue[0].netns, address, 1))?,
             "a UDP datagram from blue reaches {address} in green"
         );
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::firewall::{NFTABLES, PUPPET, load_iptables, load_nftables};
-use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Node, Topology, eventually};
+use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Node, Topology, eventually, is_unanswered};
 
 use crate::steps::{TIMEOUT, create_network};
 
@@ -66,7 +66,10 @@ impl<'a> Host<'a> {
 
     fn is_closed(&self, port: u16) -> Result<()> {
         for ipv6 in [false, true] {
-            ensure!(self.connect(ipv6, port, Duration::from_millis(50)).is_err(), "port {port} is open");
+            ensure!(
+                is_unanswered(self.connect(ipv6, port, Duration::from_millis(50)))?,
+                "port {port} is open"
+            );
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_harness::traffic::{Ping, tcp_transfer};
-use overlay_harness::{ExternalNetwork, Lab, Netns, Topology, eventually};
+use overlay_harness::{ExternalNetwork, Lab, Netns, Topology, eventually, is_unanswered};
 use serde_json::Value;
 
 use crate::steps::{TIMEOUT, create_network};
@@ -56,7 +56,7 @@ fn the_hosts_packets_pass_only_its_own_filters() {
                 external.client().run(|| Ok(TcpStream::connect_timeout(&server, timeout)?))
             };
             connect(80, TIMEOUT)?;
-            ensure!(connect(8080, Duration::from_millis(200)).is_err(), "a closed port is open");
+            ensure!(is_unanswered(connect(8080, Duration::from_millis(200)))?, "a closed port is open");
             for client in [host, &endpoint] {
                 tcp_transfer(client, external.client(), external.address(ipv6), 1000)?;
             }

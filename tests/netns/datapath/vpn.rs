@@ -4,15 +4,14 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::Conversation;
+use overlay_harness::client::{Conversation, is_closed};
 use overlay_harness::server::MAX_REQUEST_SIZE;
 use overlay_harness::traffic::{Ping, tcp_transfer};
 use overlay_harness::{Cable, Capture, Lab, LabEndpoint, Netns, Node, Topology, eventually};
 use tun_tap::Mode;
 
 use crate::services::mesh::{
-    Hook, RunningBackend, attach_backend, cluster_with_client, create_service, is_closed, targets,
-    wait_for_backends,
+    Hook, RunningBackend, attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
 use crate::steps::{TIMEOUT, attach_each, create_network, start_probes, wait_for_ping};
 

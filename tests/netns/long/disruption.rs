@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::{ExpectedSource, ask_often_expecting};
+use overlay_harness::client::{ExpectedSource, is_closed};
 use overlay_harness::conversations::{Attempt, LongConversations, ShortConversations};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{ExternalNetwork, Lab, Node, eventually};
@@ -137,10 +137,7 @@ fn remove_and_recreate_service(
     at.ctl(&["service", "rm", "web"])?;
     for (protocol, target) in web.iter().filter(|(protocol, _)| *protocol == Protocol::Tcp) {
         eventually("a port that is not published any more is closed", TIMEOUT, || {
-            ensure!(
-                ask_often_expecting(external.client(), expected_source, *protocol, *target, 1).is_err(),
-                "{target} is open"
-            );
+            ensure!(is_closed(external.client(), *protocol, *target)?, "{target} is open");
             Ok(())
         })?;
     }

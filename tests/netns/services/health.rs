@@ -10,7 +10,7 @@ use overlay_api::model::Protocol;
 use overlay_api::{BackendRow, BackendState};
 use overlay_harness::client::{Conversation, ask_often};
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{EchoServer, Lab, LabEndpoint, Netns, Node, Topology, eventually};
+use overlay_harness::{EchoServer, Lab, LabEndpoint, Netns, Node, Topology, eventually, is_unanswered};
 
 use crate::services::commands::inspect_service;
 use crate::steps::{TIMEOUT, create_network};
@@ -63,7 +63,7 @@ fn unhealthy_backends_serve_clients_only_if_the_service_wants_that() {
         ensure!(stderr.contains("TCP port 81 refuses connections") && stderr.contains("hint: "), "{stderr}");
         let ask = || client.netns.run(|| Conversation::open(Protocol::Tcp, vip, TIMEOUT)?.ask(b"hello"));
         expect_backend(n1, "web1", BackendState::Unhealthy, "TCP port 81 refuses connections")?;
-        ensure!(ask().is_err(), "an unhealthy backend got a client");
+        ensure!(is_unanswered(ask())?, "an unhealthy backend got a client");
 
         n1.ctl(&["service", "update", "web", "--unavailable", "serve-anyway"])?;
         eventually("the unhealthy backend serves clients", TIMEOUT, ask)?;

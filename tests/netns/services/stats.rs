@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_api::{Counts, ServiceStats};
 use overlay_harness::client::Conversation;
-use overlay_harness::{Lab, Netns, Node, eventually};
+use overlay_harness::{Lab, Netns, Node, eventually, is_unanswered};
 
 use crate::services::mesh::{Hook, attach_backend, cluster_with_client, create_service};
 use crate::steps::TIMEOUT;
@@ -67,7 +67,7 @@ fn check_service_stats(lab: &Lab, hook: Hook) -> Result<()> {
 
     let refused =
         open(external.client(), Protocol::Udp, SocketAddr::new(targets[0].ip(), PORT + 1))?.ask(b"x");
-    ensure!(refused.is_err(), "a service without a backend answers");
+    ensure!(is_unanswered(refused)?, "a service without a backend answers");
     let empty = stats(n2, "empty")?;
     ensure!(empty.backends.is_empty() && empty.drops["no_backend"].packets > 0, "{empty:?}");
     let text = n1.ctl(&["service", "stats"])?;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::{Conversation, ExpectedSource};
+use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
 use overlay_harness::dns::DnsClient;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
@@ -103,10 +103,7 @@ fn capabilities_are_provided() {
         for remove in [&delete as &dyn Fn() -> Result<()>, &collect_garbage] {
             ensure!(ask(n2.netns(), published, ExpectedSource::Client)? == "web");
             remove()?;
-            ensure!(
-                ask(n2.netns(), published, ExpectedSource::Client).is_err(),
-                "the port is still published"
-            );
+            ensure!(is_closed(n2.netns(), Protocol::Tcp, published)?, "the port is still published");
             runtime.add(&container)?;
         }
         Ok(())

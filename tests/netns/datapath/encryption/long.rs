@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::{EncryptionState, NodeDetail};
 use overlay_harness::traffic::Ping;
-use overlay_harness::{ExternalNetwork, Lab, Node, Topology, Tunnel, eventually};
+use overlay_harness::{ExternalNetwork, Lab, Node, Topology, Tunnel, eventually, is_unanswered};
 
 use super::{Application, drops, turn, turn_on_and_off, wait_for_state, wire};
 use crate::services::mesh::Hook;
@@ -137,7 +137,7 @@ fn a_node_reaches_only_the_agent_through_the_tunnel_and_nothing_once_removed() {
         let connected = n2
             .netns()
             .run(|| Ok(TcpStream::connect_timeout(&SocketAddr::new(n1.addr(), 22), Duration::from_secs(1))?));
-        ensure!(connected.is_err() && drops(n1, "not_for_tunnel")? > 0, "the tunnel leads to port 22");
+        ensure!(is_unanswered(connected)? && drops(n1, "not_for_tunnel")? > 0, "the tunnel leads to port 22");
 
         n2.kill()?;
         n1.ctl(&["node", "rm", "--force", "n2"])?;

@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::{ExpectedSource, ask_often_expecting};
+use overlay_harness::client::{ExpectedSource, ask_often_expecting, is_closed};
 use overlay_harness::{Lab, Netns, Node, eventually};
 
-use super::{Hook, attach_backend, cluster_with_client, create_service, is_closed, targets};
+use super::{Hook, attach_backend, cluster_with_client, create_service, targets};
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;

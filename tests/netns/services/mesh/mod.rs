@@ -27,12 +27,11 @@ pub(crate) use transfers::transfer_a_gigabyte;
 
 use std::net::SocketAddr;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::{Conversation, ExpectedSource, ask_often_expecting};
-use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, eventually};
+use overlay_harness::client::{ExpectedSource, ask_often_expecting};
+use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Node, Topology, eventually};
 
 use crate::steps::{TIMEOUT, create_network};
 
@@ -153,12 +152,6 @@ pub(crate) fn targets(nodes: &[&Node], port: u16) -> Vec<(Protocol, SocketAddr)>
         }
     }
     targets
-}
-
-/// Whether a client gets no reply from a target within a second.
-pub(crate) fn is_closed(client: &Netns, protocol: Protocol, target: SocketAddr) -> Result<bool> {
-    const PATIENCE: Duration = Duration::from_secs(1);
-    client.run(|| Ok(Conversation::open(protocol, target, PATIENCE).and_then(|mut it| it.ask(b"?")).is_err()))
 }
 
 /// Waits until clients of each target reach exactly these backends, which must see the client's own address.

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
-use overlay_harness::client::{ExpectedSource, ask_often_expecting};
+use overlay_harness::client::{ExpectedSource, ask_often_expecting, is_closed};
 use overlay_harness::world::add_second_card;
 use overlay_harness::{Lab, Netns, Node, Topology, eventually};
 
-use super::{attach_backend, cluster_with_client, create_service, is_closed};
+use super::{attach_backend, cluster_with_client, create_service};
 use crate::steps::TIMEOUT;
 
 const PORT: u16 = 8080;
