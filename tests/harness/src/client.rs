@@ -215,7 +215,7 @@ pub fn ask_often_expecting(
     let servers = from.run(|| {
         std::thread::scope(|scope| {
             let threads: Vec<_> =
-                (0..CONCURRENCY).map(|first| scope.spawn(move || run_share(first))).collect();
+                (0..CONCURRENCY.min(count)).map(|first| scope.spawn(move || run_share(first))).collect();
             let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
                 thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             };
