@@ -434,12 +434,14 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
+        // Only the agent holds the programs that are attached to nothing.
+        let verified = self.verified.take().and_then(|mut it| it.hold_later_programs().is_ok().then_some(it));
         if let Ok(Some(child)) = self.agent.get_mut().map(Option::as_mut) {
             let _ = child.kill();
             let _ = child.wait();
         }
         // The kernel removes a namespace only some time after its name. Until then, the programs stay attached.
-        if let Some(verified) = self.verified.take()
+        if let Some(verified) = verified
             && !std::thread::panicking()
             && self.netns.ip("link set group default down").is_ok()
         {

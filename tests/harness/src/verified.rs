@@ -5,13 +5,14 @@
 
 mod empty;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context as _, Result};
 use aya::maps::{MapData, MapInfo};
-use aya::programs::{ProgramFd, loaded_programs};
+use aya::programs::{ProgramFd, ProgramInfo, loaded_programs};
 use overlay_abi::{ABI_VERSION, map};
 
 /// What earlier tests of this process have passed on.
@@ -19,44 +20,57 @@ static SPARE: Mutex<Vec<Verified>> = Mutex::new(Vec::new());
 
 /// The programs of one node, and all their maps. The kernel keeps them at least as long as this value.
 pub struct Verified {
-    _programs: Vec<ProgramFd>,
+    /// The id of the map STAMP, to which an agent binds the programs that belong together.
+    stamp: u32,
+    programs: BTreeMap<u32, ProgramFd>,
     pinned: Vec<(&'static str, MapData)>,
-    /// The maps that running programs and agents change.
-    changing: Vec<MapData>,
+    /// All maps by their ids.
+    maps: BTreeMap<u32, MapData>,
 }
 
 impl Verified {
     /// Holds the programs that use the maps below `bpf_dir`. The maps must still have the sizes of a node's first start.
     ///
     /// # Errors
-    /// A map is not pinned there.
+    /// A map is not pinned there, or no program uses them.
     pub fn hold(bpf_dir: &Path) -> Result<Self> {
         let pins = pinned_maps(bpf_dir);
         let open = |name| Ok((name, MapData::from_pin(pins.join(name)).context(name)?));
         let pinned: Vec<_> = map::ALL.into_iter().map(open).collect::<Result<_>>()?;
+        let is_stamp =
+            |id: &u32| MapInfo::from_id(*id).is_ok_and(|map| map.name_as_str() == Some(map::STAMP));
         let node = MapInfo::from_pin(pins.join(map::NODE))?.id();
-        let mut ids: BTreeSet<_> =
-            pinned.iter().map(|(_, map)| Ok(map.info()?.id())).collect::<Result<_>>()?;
-        let mut programs = Vec::new();
-        // The programs of other tests may go at any time.
-        for program in loaded_programs().flatten() {
-            if let Some(maps) = program.map_ids().ok().flatten().filter(|maps| maps.contains(&node)) {
-                programs.push(program.fd()?);
-                ids.extend(maps);
+        let stamp =
+            programs_with(node).flat_map(|(_, maps)| maps).find(is_stamp).context("no program is loaded")?;
+        let ids: Vec<_> = pinned.iter().map(|(_, map)| Ok(map.info()?.id())).collect::<Result<_>>()?;
+        let mut verified = Self { stamp, programs: BTreeMap::new(), pinned, maps: BTreeMap::new() };
+        verified.hold_maps(ids)?;
+        verified.hold_later_programs()?;
+        Ok(verified)
+    }
+
+    /// Also holds the programs that an agent has loaded since. It loads the largest ones only when a port is published.
+    ///
+    /// # Errors
+    /// A map of theirs cannot be opened.
+    pub fn hold_later_programs(&mut self) -> Result<()> {
+        for (program, maps) in programs_with(self.stamp) {
+            // A program of an agent that has ended may go at any time.
+            if let Ok(fd) = program.fd() {
+                self.programs.insert(program.id(), fd);
+                self.hold_maps(maps)?;
             }
         }
-        let mut changing = Vec::new();
+        Ok(())
+    }
+
+    fn hold_maps(&mut self, ids: Vec<u32>) -> Result<()> {
         for id in ids {
-            let map = MapData::from_id(id)?;
-            if !map
-                .info()?
-                .name_as_str()
-                .is_some_and(|name| name == map::STAMP || name.starts_with(".rodata"))
-            {
-                changing.push(map);
+            if let Entry::Vacant(entry) = self.maps.entry(id) {
+                entry.insert(MapData::from_id(id)?);
             }
         }
-        Ok(Self { _programs: programs, pinned, changing })
+        Ok(())
     }
 
     /// Pins the maps of spare programs below `bpf_dir`, if an earlier test has passed some on.
@@ -78,10 +92,21 @@ impl Verified {
     /// # Errors
     /// A map cannot be emptied.
     pub fn pass_on(self) -> Result<()> {
-        self.changing.iter().try_for_each(empty::empty)?;
+        for map in self.maps.values() {
+            let is_constant = |name: &str| name == map::STAMP || name.starts_with(".rodata");
+            if !map.info()?.name_as_str().is_some_and(is_constant) {
+                empty::empty(map)?;
+            }
+        }
         spare().push(self);
         Ok(())
     }
+}
+
+/// The programs that use a map, each with the ids of all its maps. The programs of other tests may go at any time.
+fn programs_with(map: u32) -> impl Iterator<Item = (ProgramInfo, Vec<u32>)> {
+    let with_maps = |program: ProgramInfo| program.map_ids().ok()?.map(|maps| (program, maps));
+    loaded_programs().flatten().filter_map(with_maps).filter(move |(_, maps)| maps.contains(&map))
 }
 
 /// The folder below `bpf_dir` in which this build pins its maps.

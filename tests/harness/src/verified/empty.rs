@@ -1,12 +1,15 @@
 //! Makes a BPF map what it was when the kernel created it. aya can do that only for maps whose types it is told.
 
 use std::io::{self, ErrorKind};
+use std::num::NonZeroUsize;
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use anyhow::{Context as _, Result, bail};
 use aya::maps::{MapData, MapInfo, MapType};
 use aya::util::nr_cpus;
+use nix::errno::Errno;
 use nix::libc;
+use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 
 /// Commands of bpf(2).
 const DELETE_ELEM: libc::c_long = 3;
@@ -36,7 +39,7 @@ struct Batch {
 pub(super) fn empty(map: &MapData) -> Result<()> {
     let (fd, info) = (map.fd().as_fd().as_raw_fd().cast_unsigned(), map.info()?);
     let emptied = match info.map_type()? {
-        MapType::Array => fill_with_zeros(fd, &info, 1),
+        MapType::Array => clear_in_memory(map, &info).or_else(|_| fill_with_zeros(fd, &info, 1)),
         MapType::PerCpuArray => fill_with_zeros(fd, &info, nr_cpus().map_err(|(_, error)| error)?),
         MapType::Hash | MapType::PerCpuHash | MapType::LruHash | MapType::LpmTrie => delete_all(fd, &info),
         // An agent discards what it finds there when it starts.
@@ -44,6 +47,19 @@ pub(super) fn empty(map: &MapData) -> Result<()> {
         other => bail!("the harness cannot empty a map of the type {other:?}"),
     };
     emptied.with_context(|| format!("emptying the map {}", info.name_as_str().unwrap_or_default()))
+}
+
+/// This is a hundred times as fast as writing each element, but works only for arrays with the flag `BPF_F_MMAPABLE`.
+fn clear_in_memory(map: &MapData, info: &MapInfo) -> nix::Result<()> {
+    let bytes = info.max_entries() as usize * info.value_size().next_multiple_of(8) as usize;
+    let length = NonZeroUsize::new(bytes).ok_or(Errno::EINVAL)?;
+    let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+    // SAFETY: the kernel chooses an address range where nothing is mapped, and nothing else in this process learns of it.
+    unsafe {
+        let start = mmap(None, length, protection, MapFlags::MAP_SHARED, map.fd(), 0)?;
+        start.cast::<u8>().write_bytes(0, bytes);
+        munmap(start, bytes)
+    }
 }
 
 fn fill_with_zeros(map_fd: u32, info: &MapInfo, cpus: usize) -> io::Result<()> {
