@@ -1,5 +1,6 @@
 //! Runs programs, captures their output, and reports failures with the whole output.
 
+use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail};
@@ -9,10 +10,19 @@ use anyhow::{Context as _, Result, bail};
 /// # Errors
 /// The command cannot be started, or it fails. The error contains everything that the command printed.
 pub fn output(command: &mut Command) -> Result<String> {
-    let output = command
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| format!("cannot run {}", command_line(command)))?;
+    finish(command.stdin(Stdio::null()))
+}
+
+/// Does the same as [`output`], with an input that fits the buffer of a pipe.
+pub(crate) fn output_for(command: &mut Command, input: &str) -> Result<String> {
+    let (reader, mut writer) = std::io::pipe()?;
+    writer.write_all(input.as_bytes())?;
+    drop(writer);
+    finish(command.stdin(reader))
+}
+
+fn finish(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("cannot run {}", command_line(command)))?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
         let stderr = String::from_utf8_lossy(&output.stderr);

@@ -45,9 +45,7 @@ impl ExternalNetwork {
         external.router.sysctl("net.ipv4.ip_forward", "1")?;
         external.router.sysctl("net.ipv6.conf.all.forwarding", "1")?;
         for node in lab.all_nodes() {
-            for router in addresses {
-                node.netns().ip(&format!("route add default via {router}"))?;
-            }
+            underlay::add_default_routes(node.netns(), addresses)?;
         }
         Ok(external)
     }
@@ -55,15 +53,10 @@ impl ExternalNetwork {
     fn connect_client(&self) -> Result<()> {
         let Self { client, router, .. } = self;
         router.ip(&format!("link add {ROUTER_DEVICE} type veth peer name {CLIENT_DEVICE} netns {client}"))?;
-        for (netns, device, address4, address6) in
-            [(router, ROUTER_DEVICE, GATEWAY4, GATEWAY6), (client, CLIENT_DEVICE, CLIENT4, CLIENT6)]
-        {
-            netns.ip(&format!("address add {address4}/24 dev {device}"))?;
-            netns.ip(&format!("address add {address6}/64 dev {device} nodad"))?;
-            netns.ip(&format!("link set {device} up"))?;
-        }
-        client.ip(&format!("route add default via {GATEWAY4}"))?;
-        client.ip(&format!("route add default via {GATEWAY6}"))?;
+        let gateways = [GATEWAY4.into(), GATEWAY6.into()];
+        underlay::set_up(router, ROUTER_DEVICE, &gateways)?;
+        underlay::set_up(client, CLIENT_DEVICE, &[CLIENT4.into(), CLIENT6.into()])?;
+        underlay::add_default_routes(client, gateways)?;
         // The client must send packets as a physical NIC does: without TSO, and with complete checksums.
         client.output(Command::new("ethtool").args(["-K", CLIENT_DEVICE, "tx", "off"]))?;
         Ok(())

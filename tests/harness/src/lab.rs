@@ -12,6 +12,7 @@ use overlay_api::EndpointRow;
 
 use crate::capture::Recorder;
 use crate::netns::Netns;
+use crate::netns_files::TcpTable;
 use crate::node::{Node, SMALL_FLOW_TABLE, node_name};
 use crate::sweep::{self, sweep};
 use crate::{evidence, underlay};
@@ -60,7 +61,8 @@ impl Topology {
         Self { captured: false, ..self }
     }
 
-    /// Leaves `max_flows` out of the configuration, so that the flow table is as large as on a real host.
+    /// Leaves `max_flows` out of the configuration, so that the flow table is as large as on a real host. The kernel's table
+    /// of TCP connections is, too.
     #[must_use]
     pub fn default_flow_table(self) -> Self {
         Self { small_flow_table: false, ..self }
@@ -255,9 +257,10 @@ impl Lab {
     /// Creates an empty network namespace, as a container runtime does before it attaches a container to a network.
     ///
     /// # Errors
-    /// `ip` fails.
+    /// The lab has a namespace of this name already.
     pub fn namespace(&self, name: &str) -> Result<Netns> {
-        let netns = Netns::create(&format!("{}-{name}", self.prefix))?;
+        let tcp_table = if self.topology.small_flow_table { TcpTable::Own } else { TcpTable::Shared };
+        let netns = Netns::create(&format!("{}-{name}", self.prefix), tcp_table)?;
         self.netns.lock().expect("no thread panics while it holds the lock").push(netns.clone());
         Ok(netns)
     }

@@ -45,6 +45,7 @@ mod kernel_release;
 pub mod lab;
 pub mod machine;
 pub mod netns;
+mod netns_files;
 pub mod node;
 pub mod probe;
 pub mod probe_mesh;

@@ -7,19 +7,16 @@ use std::fmt;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::{Context as _, Result, anyhow};
-use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::{Handle, LinkUnspec};
 
-use crate::command::{self, ip};
-
-/// The folder in which `ip netns` names namespaces.
-pub(crate) const NETNS_NAMES: &str = "/run/netns";
+use crate::command;
+use crate::netns_files::{self, TcpTable};
 
 /// A named network namespace. Clones refer to the same namespace. The [`crate::Lab`] that created it removes it.
 #[derive(Clone, PartialEq, Eq)]
@@ -28,24 +25,19 @@ pub struct Netns {
 }
 
 impl Netns {
-    pub(crate) fn create(name: &str) -> Result<Self> {
-        // The first `ip netns add` after a boot mounts /run/netns. Two concurrent ones would mount it twice and lose a
-        // namespace.
-        static ADD_LOCK: Mutex<()> = Mutex::new(());
-        let guard = ADD_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        ip(&format!("netns add {name}"))?;
-        drop(guard);
-        ip(&format!("-n {name} link set lo up"))?;
+    pub(crate) fn create(name: &str, tcp_table: TcpTable) -> Result<Self> {
+        on_new_thread(|| {
+            netns_files::create_and_enter(name, tcp_table)?;
+            let loopback = LinkUnspec::new_with_name("lo").up().build();
+            ask_kernel(async |netlink| netlink.link().set(loopback).execute().await)
+        })?;
         Ok(Self { name: name.into() })
     }
 
     /// Gives a name to a namespace that exists already, such as that of a container.
     pub(crate) fn name_existing(name: &str, path: &Path) -> Result<Self> {
-        let netns = Self { name: name.into() };
-        File::create_new(netns.path()).with_context(|| format!("cannot name the namespace {name}"))?;
-        mount(Some(path), &netns.path(), None::<&str>, MsFlags::MS_BIND, None::<&str>)
-            .with_context(|| format!("there is no namespace at {}", path.display()))?;
-        Ok(netns)
+        netns_files::give_name(name, path)?;
+        Ok(Self { name: name.into() })
     }
 
     /// The name, for `ip netns` and `overlayctl endpoint attach --netns`.
@@ -55,7 +47,7 @@ impl Netns {
 
     /// The path of the namespace's file.
     pub fn path(&self) -> PathBuf {
-        PathBuf::from(NETNS_NAMES).join(&*self.name)
+        netns_files::path(&self.name)
     }
 
     /// Runs a closure in the namespace, on a new thread, and waits for its end.
@@ -63,12 +55,9 @@ impl Netns {
     /// # Errors
     /// The closure fails, or the namespace does not exist any more.
     pub fn run<T: Send>(&self, inside: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-        std::thread::scope(|scope| {
-            let thread = scope.spawn(|| {
-                self.enter()?;
-                inside()
-            });
-            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        on_new_thread(|| {
+            self.enter()?;
+            inside()
         })
     }
 
@@ -105,7 +94,17 @@ impl Netns {
     /// # Errors
     /// `ip` fails; the error contains its output.
     pub fn ip(&self, arguments: &str) -> Result<String> {
-        ip(&format!("-n {self} {arguments}"))
+        self.output(Command::new("ip").args(arguments.split_whitespace()))
+    }
+
+    /// Runs several `ip` commands, one in each line, in one process.
+    ///
+    /// # Errors
+    /// A command fails. Those after it do not run.
+    pub fn ip_batch(&self, lines: &str) -> Result<()> {
+        self.run(|| command::output_for(Command::new("ip").args(["-batch", "-"]), lines))
+            .with_context(|| format!("in {self}:\n{lines}"))
+            .map(drop)
     }
 
     /// Makes a request to the kernel for which the `ip` of Debian 12 has no words.
@@ -116,13 +115,7 @@ impl Netns {
         &self,
         request: impl AsyncFnOnce(Handle) -> Result<(), rtnetlink::Error> + Send,
     ) -> Result<()> {
-        self.run(|| {
-            tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(async {
-                let (connection, handle, _) = rtnetlink::new_connection()?;
-                tokio::spawn(connection);
-                Ok(request(handle).await?)
-            })
-        })
+        self.run(|| ask_kernel(request))
     }
 
     /// Lets a device take frames of up to so many bytes, of both address families.
@@ -160,15 +153,29 @@ impl Netns {
     /// Removes the namespace and every interface in it.
     ///
     /// # Errors
-    /// `ip` fails.
+    /// The namespace does not exist any more.
     pub fn delete(&self) -> Result<()> {
-        ip(&format!("netns delete {self}")).map(drop)
+        netns_files::remove(&self.name)
     }
 
     fn enter(&self) -> Result<()> {
         let file = File::open(self.path()).with_context(|| format!("the namespace {self} does not exist"))?;
         setns(file, CloneFlags::CLONE_NEWNET).with_context(|| format!("cannot enter the namespace {self}"))
     }
+}
+
+fn on_new_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| scope.spawn(work).join())
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Makes a request in the namespace of the calling thread.
+fn ask_kernel(request: impl AsyncFnOnce(Handle) -> Result<(), rtnetlink::Error>) -> Result<()> {
+    tokio::runtime::Builder::new_current_thread().enable_io().build()?.block_on(async {
+        let (connection, handle, _) = rtnetlink::new_connection()?;
+        tokio::spawn(connection);
+        Ok(request(handle).await?)
+    })
 }
 
 impl fmt::Display for Netns {

@@ -8,10 +8,8 @@ use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::command::ip;
-use crate::netns::NETNS_NAMES;
+use crate::netns_files::{self, NETNS_NAMES, NETNS_PREFIX};
 
-const NETNS_PREFIX: &str = "ovlab-";
 const FOLDER_PREFIX: &str = "overlay-lab-";
 /// Agents write a `resolv.conf` for each named namespace into a folder here.
 const NETNS_FILES: &str = "/etc/netns";
@@ -43,9 +41,7 @@ pub fn sweep() {
 
 /// Removes what is left of a namespace and its files.
 pub(crate) fn remove_netns(name: &str) {
-    if Path::new(NETNS_NAMES).join(name).exists() {
-        let _ = ip(&format!("netns delete {name}"));
-    }
+    let _ = netns_files::remove(name);
     let _ = std::fs::remove_dir_all(Path::new(NETNS_FILES).join(name));
 }
 

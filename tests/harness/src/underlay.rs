@@ -5,9 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use aya::Ebpf;
 use aya::programs::tc::{self, NlOptions, TcAttachOptions};
 use aya::programs::{SchedClassifier, TcAttachType, Xdp, XdpMode};
+use aya::{Ebpf, EbpfLoader};
 
 use crate::command;
 use crate::lab::Lab;
@@ -65,10 +65,10 @@ pub(crate) fn router_address(ipv6: bool) -> IpAddr {
 
 /// Creates a bridge in the switch's namespace.
 pub(crate) fn create_bridge(switch: &Netns, name: &str, mtu: u16) -> Result<()> {
-    switch
-        .ip(&format!("link add {name} mtu {mtu} type bridge forward_delay 0 stp_state 0 mcast_snooping 0"))?;
-    switch.ip(&format!("link set {name} up"))?;
-    Ok(())
+    switch.ip_batch(&format!(
+        "link add {name} mtu {mtu} type bridge forward_delay 0 stp_state 0 mcast_snooping 0
+         link set {name} up"
+    ))
 }
 
 /// Gives each node a second network card, eth1, which is still down. It leads to a bridge of its own, [`SECOND_BRIDGE`].
@@ -85,9 +85,10 @@ pub(crate) fn add_second_cards(lab: &Lab) -> Result<()> {
 
 /// Connects a node to the bridge by a veth pair; `port` is the name of the bridge's end.
 pub(crate) fn connect_to_bridge(switch: &Netns, node: &Netns, port: &str, mtu: u16) -> Result<()> {
-    switch.ip(&format!("link add {port} mtu {mtu} type veth peer name {DEVICE} mtu {mtu} netns {node}"))?;
-    switch.ip(&format!("link set {port} master {BRIDGE} up"))?;
-    Ok(())
+    switch.ip_batch(&format!(
+        "link add {port} mtu {mtu} type veth peer name {DEVICE} mtu {mtu} netns {node}
+         link set {port} master {BRIDGE} up"
+    ))
 }
 
 /// Replaces the nodes' cables to the switch by this machine's spare network cards. Each node gets one, and the switch the last.
@@ -120,7 +121,7 @@ pub(crate) fn connect_by_cards(lab: &Lab) -> Result<()> {
 /// returned value is dropped.
 pub(crate) fn prepare_port_for_xdp(switch: &Netns, port: &str) -> Result<Ebpf> {
     switch.output(Command::new("ethtool").args(["-K", port, "tx", "off"]))?;
-    let mut ebpf = Ebpf::load(PROGRAMS)?;
+    let mut ebpf = EbpfLoader::new().load(PROGRAMS)?;
     let program: &mut Xdp =
         ebpf.program_mut("pass").context("the switch's XDP program is missing")?.try_into()?;
     program.load()?;
@@ -130,7 +131,7 @@ pub(crate) fn prepare_port_for_xdp(switch: &Netns, port: &str) -> Result<Ebpf> {
 
 /// Makes the switch add a priority tag to every frame that leaves through the port, as some blade servers' switches do.
 pub(crate) fn tag_frames(switch: &Netns, port: &str) -> Result<()> {
-    let mut ebpf = Ebpf::load(PROGRAMS)?;
+    let mut ebpf = EbpfLoader::new().load(PROGRAMS)?;
     let program: &mut SchedClassifier =
         ebpf.program_mut("tag").context("the switch's program for tags is missing")?.try_into()?;
     program.load()?;
@@ -154,11 +155,19 @@ pub(crate) fn connect_back_to_back(one: &Netns, two: &Netns, mtu: u16) -> Result
 /// packets only from the device that leads to their source.
 pub(crate) fn bring_up(node: &Netns, addresses: &[IpAddr]) -> Result<()> {
     node.sysctl("net.ipv4.conf.all.rp_filter", "1")?;
-    for address in addresses {
-        add_address(node, DEVICE, *address)?;
-    }
-    node.ip(&format!("link set {DEVICE} up"))?;
-    Ok(())
+    set_up(node, DEVICE, addresses)
+}
+
+/// Gives a device addresses with the subnets that they are in, and sets it up.
+pub(crate) fn set_up(netns: &Netns, device: &str, addresses: &[IpAddr]) -> Result<()> {
+    let mut lines: Vec<_> = addresses.iter().map(|address| adding(device, &with_subnet(*address))).collect();
+    lines.push(format!("link set {device} up"));
+    netns.ip_batch(&lines.join("\n"))
+}
+
+/// Adds a default route via each of these routers.
+pub(crate) fn add_default_routes(netns: &Netns, routers: [IpAddr; 2]) -> Result<()> {
+    netns.ip_batch(&routers.map(|router| format!("route add default via {router}\n")).concat())
 }
 
 /// Gives a device the addresses of a second network card.
@@ -168,16 +177,20 @@ pub(crate) fn add_second_addresses(netns: &Netns, device: &str, number: u8) -> R
 
 /// Adds an address with the subnet that it is in.
 pub(crate) fn add_address(netns: &Netns, device: &str, address: IpAddr) -> Result<()> {
-    add(netns, device, &format!("{address}/{}", if address.is_ipv6() { 64 } else { 24 }))
+    netns.ip(&adding(device, &with_subnet(address))).map(drop)
 }
 
 /// Adds an address without a subnet.
 pub(crate) fn add_single_address(netns: &Netns, device: &str, address: IpAddr) -> Result<()> {
-    add(netns, device, &address.to_string())
+    netns.ip(&adding(device, &address.to_string())).map(drop)
 }
 
-/// Nobody else in the lab has the address, so IPv6 need not check that first.
-fn add(netns: &Netns, device: &str, address: &str) -> Result<()> {
+fn with_subnet(address: IpAddr) -> String {
+    format!("{address}/{}", if address.is_ipv6() { 64 } else { 24 })
+}
+
+/// The command of `ip` that adds an address. Nobody else in the lab has the address, so IPv6 need not check that first.
+fn adding(device: &str, address: &str) -> String {
     let flags = if address.contains(':') { "nodad" } else { "" };
-    netns.ip(&format!("address add {address} dev {device} {flags}")).map(drop)
+    format!("address add {address} dev {device} {flags}")
 }
