@@ -5,7 +5,7 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use overlay_api::{Backup, NodeRow, NodeStatus};
+use overlay_api::{Backup, NodeStatus};
 use overlay_core::cluster::intent::State;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node, ProbeMesh, eventually};
@@ -87,7 +87,7 @@ pub(crate) fn wait_for_endpoints(nodes: &[&Node], endpoints: &[&str]) -> Result<
 /// Waits until the node `at` lists `node` with this status.
 pub(crate) fn wait_for_node_status(at: &Node, node: &Node, status: NodeStatus) -> Result<()> {
     eventually(&format!("{} shows {} as {status:?}", at.name(), node.name()), TIMEOUT, || {
-        let rows: Vec<NodeRow> = at.ctl_json(&["node", "ls"])?;
+        let rows = at.node_rows()?;
         let row = rows.iter().find(|row| row.hostname == node.name()).context("it is not listed")?;
         ensure!(row.status == status, "it is {:?}", row.status);
         Ok(())

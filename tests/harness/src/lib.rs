@@ -1,7 +1,7 @@
 //! The lab that tests run in: each machine is a network namespace with a real agent in it.
 //!
 //! [`Lab::run`] builds a lab, passes it to the test and removes it, also after a panic. If a run is killed, the next
-//! run removes its leftovers. The harness uses `overlayctl`, signals and packets, as an operator does; only
+//! run removes its leftovers. The harness uses `overlayctl`, the local API, signals and packets, as an operator does; only
 //! [`Verified`] knows the inside of the agent. When a test fails, the harness saves logs, device states and captured packets.
 //!
 //! | module | contents |
@@ -43,6 +43,7 @@ mod home;
 mod ipsec;
 mod kernel_release;
 pub mod lab;
+mod local_api;
 pub mod machine;
 pub mod netns;
 mod netns_files;

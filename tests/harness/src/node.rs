@@ -2,7 +2,6 @@
 
 use std::fs::OpenOptions;
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, OnceLock};
@@ -12,13 +11,14 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use overlay_api::{EndpointRow, NetworkDetail, Status};
+use overlay_api::http::{Call, Json};
+use overlay_api::{EndpointRow, NetworkDetail, NodeRow, Status, routes};
 use serde::de::DeserializeOwned;
 
 use crate::netns::Netns;
 use crate::verified::{self, Verified};
 use crate::wait::{eventually, patience};
-use crate::{binaries, command, underlay};
+use crate::{binaries, command, local_api, underlay};
 
 /// How long an agent may take to answer after its start, or to exit.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -148,11 +148,7 @@ impl Node {
             // The inner error ends the wait: an agent that has exited will never answer.
             Ok(match self.exited()? {
                 Some(status) => Err(anyhow!("the agent exited with {status}")),
-                None => {
-                    // This costs less than to start `overlayctl` in vain.
-                    UnixStream::connect(self.socket()).context("its socket is closed")?;
-                    Ok(self.status()?)
-                }
+                None => Ok(self.status()?),
             })
         });
         answered
@@ -284,13 +280,24 @@ impl Node {
         serde_json::from_str(&text).with_context(|| format!("overlayctl {}: {text}", arguments.join(" ")))
     }
 
-    /// The output of `overlayctl status`.
+    /// What `overlayctl status` shows.
     ///
     /// # Errors
     /// The agent does not answer.
     pub fn status(&self) -> Result<Status> {
-        let text = self.ctl(&["status", "-o", "json"])?;
-        serde_json::from_str(&text).with_context(|| text.clone())
+        self.ask(&routes::STATUS.request())
+    }
+
+    fn ask<T: DeserializeOwned, InAgent>(&self, call: &Call<Json<T, InAgent>>) -> Result<T> {
+        local_api::ask(&self.socket(), call).with_context(|| format!("{} on {}", call.target, self.name))
+    }
+
+    /// The nodes that this node knows.
+    ///
+    /// # Errors
+    /// The agent does not answer, or is in no cluster.
+    pub fn node_rows(&self) -> Result<Vec<NodeRow>> {
+        self.ask(&routes::LIST_NODES.request())
     }
 
     /// Waits until the node is ready.
@@ -343,23 +350,21 @@ impl Node {
         self.ctl_json(&[&base, flags].concat())
     }
 
-    /// The output of `overlayctl network inspect` on this node.
+    /// What `overlayctl network inspect` shows on this node.
     ///
     /// # Errors
-    /// `overlayctl` fails.
+    /// The agent does not answer, or does not know the network.
     pub fn network(&self, network: &str) -> Result<NetworkDetail> {
-        let text = self.ctl(&["network", "inspect", network])?;
-        let [detail] = serde_json::from_str::<[NetworkDetail; 1]>(&text).with_context(|| text.clone())?;
-        Ok(detail)
+        self.ask(&routes::INSPECT_NETWORK.request(network))
     }
 
     /// The endpoints of all nodes that this node knows, as `NETWORK/NAME`, sorted. Endpoints with the status "Missing"
     /// are left out.
     ///
     /// # Errors
-    /// `overlayctl` fails.
+    /// The agent does not answer, or is in no cluster.
     pub fn endpoints(&self) -> Result<Vec<String>> {
-        let rows: Vec<EndpointRow> = self.ctl_json(&["endpoint", "ls"])?;
+        let rows = self.ask(&routes::LIST_ENDPOINTS.request())?;
         let attached = rows.iter().filter(|row| !row.is_missing());
         let mut names: Vec<_> =
             attached.map(|row| format!("{}/{}", row.network_name, row.endpoint.name)).collect();

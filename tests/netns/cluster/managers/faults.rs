@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay_api::{ManagerState, NodeRow};
+use overlay_api::ManagerState;
 use overlay_harness::{Node, eventually};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -68,7 +68,7 @@ pub(super) fn inject(fault: Fault, managers: &[&Node], random: &mut StdRng) -> R
 /// The leader, according to the first manager that knows one.
 pub(super) fn leader<'a>(managers: &[&'a Node]) -> Option<&'a Node> {
     managers.iter().find_map(|node| {
-        let rows: Vec<NodeRow> = node.ctl_json(&["node", "ls"]).ok()?;
+        let rows = node.node_rows().ok()?;
         let leader = rows.into_iter().find(|row| row.manager == Some(ManagerState::Leader))?;
         managers.iter().copied().find(|manager| manager.name() == leader.hostname)
     })
@@ -101,7 +101,7 @@ fn nft(node: &Node, rules: &str) -> Result<()> {
 pub(super) fn wait_until_healthy(managers: &[&Node]) -> Result<()> {
     eventually("there is a leader, and all managers answer", TIMEOUT * 3, || {
         for node in managers {
-            let rows: Vec<NodeRow> = node.ctl_json(&["node", "ls"])?;
+            let rows = node.node_rows()?;
             let states: Vec<_> = rows.iter().filter_map(|row| row.manager).collect();
             let leaders = states.iter().filter(|state| **state == ManagerState::Leader).count();
             let unreachable = states.iter().filter(|state| **state == ManagerState::Unreachable).count();
