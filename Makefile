@@ -62,8 +62,8 @@ demo-etcd: build ## Shows a key-value store that loses a member and no key
 	@scripts/setup examples
 	@examples/etcd/run
 
-# With more tests at once, their nodes get too little CPU time.
-test: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 2)))
+# Most labs wait most of the time. Half of the threads start one only while a core is idle: tests/harness/src/admission.rs.
+test: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 4)))
 test: $(if $(ONLY),,build) ## Runs the quick tests, with labs of network namespaces (needs root; ONLY=A,B: those with A or B in their names)
 	@scripts/setup test
 	$(if $(ONLY),scripts/test-only '$(ONLY)',cargo test --no-fail-fast)
@@ -82,6 +82,7 @@ arm64: setup ## Builds a package for arm64 without optimization, and lets contai
 fresh: ## Sets up, builds and tries all of it in a minimal Debian of its own, as on a new machine (needs root)
 	@scripts/fresh
 
+test-long: export RUST_TEST_THREADS := $(shell echo $$(($$(nproc) * 2)))
 test-long: setup build ## Runs the tests that take more than half a minute each (ONLY as above; needs root)
 	@scripts/setup long
 	cargo build --features overlayd/next-abi --bin overlayd-next --examples

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use overlay_api::EndpointRow;
 
+use crate::admission::Admission;
 use crate::capture::Recorder;
 use crate::netns::Netns;
 use crate::netns_files::TcpTable;
@@ -137,10 +138,12 @@ impl LabEndpoint {
 
 impl Lab {
     /// Builds a lab, runs a test in it and removes it. Its nodes reuse the [BPF programs](crate::Verified) of earlier labs.
+    /// While many labs keep the machine busy, it waits first.
     ///
     /// # Panics
     /// The lab cannot be built, or the test fails.
     pub fn run(topology: Topology, test: impl FnOnce(&Self) -> Result<()>) {
+        let _admission = Admission::wait();
         let mut lab =
             Self::new(topology).unwrap_or_else(|error| panic!("the lab cannot be built: {error:#}"));
         lab.nodes.iter_mut().for_each(Node::reuse_programs);

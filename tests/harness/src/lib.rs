@@ -28,6 +28,7 @@
 //! | [`is_unanswered`] | tells silence from an attempt that went wrong |
 //! | [`wait`] | [`eventually`]: wait for a condition instead of a fixed time |
 
+mod admission;
 pub mod binaries;
 mod cable;
 pub mod capture;
