@@ -1,4 +1,4 @@
-//! Keeps firewalld from rejecting endpoints' packets.
+//! Keeps firewalld from rejecting endpoints' packets, and VXLAN from the tunnel.
 //!
 //! It rejects what the host forwards unless one of its zones accepts it, and no rule elsewhere can override that. So
 //! the device behind which the host sees endpoints belongs into the zone that accepts everything. A reload of firewalld
@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::text::Hinted;
+use overlay_core::datapath::firewall::nftables::TableName;
 
 use super::table::{Table, TableOwner};
 use crate::process::host_program;
@@ -22,8 +23,8 @@ const CHAINS: [&str; 3] = ["FORWARD_IN_ZONES", "FORWARD_ZONES", "FORWARD_POLICIE
 ///
 /// # Errors
 /// firewalld refuses, or its program `firewall-cmd` is missing.
-pub(super) fn accept(tables: &[Table], device: &str) -> Result<bool> {
-    let Some(table) = tables.iter().find(|table| is_in_zone(table, device) == Some(false)) else {
+pub(super) fn accept<'a>(tables: impl IntoIterator<Item = &'a Table>, device: &str) -> Result<bool> {
+    let Some(table) = tables.into_iter().find(|table| is_in_zone(table, device) == Some(false)) else {
         return Ok(false);
     };
     match run(&format!("--change-interface={device}")) {
@@ -48,13 +49,31 @@ pub(super) fn remove(tables: &[Table], device: &str) -> Result<()> {
     if is_there { run(&format!("--remove-interface={device}")) } else { Ok(()) }
 }
 
+/// What to do if a chain of firewalld's table in nftables drops VXLAN from the tunnel, although its device is in the zone. Zones that
+/// name addresses come before those that name devices.
+pub(super) fn hint_for_tunnel(chain: &str, port: u16) -> String {
+    let change = if chain.ends_with("PREROUTING") {
+        "set IPv6_rpfilter=no in /etc/firewalld/firewalld.conf".to_owned()
+    } else {
+        format!(
+            "run `firewall-cmd --permanent --zone=ZONE --add-port={port}/udp` for the zone of the other nodes' addresses"
+        )
+    };
+    format!("{change}, then run `firewall-cmd --reload`")
+}
+
 /// Whether the device is in the zone; `None` if the table is not firewalld's.
 fn is_in_zone(table: &Table, device: &str) -> Option<bool> {
     let is_of_firewalld = match &table.source {
         TableOwner::Iptables(_) => CHAINS.iter().any(|chain| table.rules.has_chain(chain)),
-        TableOwner::Nftables { name, .. } => name.family == "inet" && name.name == "firewalld",
+        TableOwner::Nftables { name, .. } => is_its_table(name),
     };
     is_of_firewalld.then(|| table.rules.leads_to(device, &format!("_{ZONE}")))
+}
+
+/// Whether this is the table with firewalld's zones.
+pub(super) fn is_its_table(name: &TableName) -> bool {
+    name.family == "inet" && name.name == "firewalld"
 }
 
 fn run(action: &str) -> Result<()> {

@@ -5,12 +5,15 @@ use std::fmt::{self, Display};
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay_core::datapath::firewall::{Family, Place, Table, iptables};
+use overlay_core::datapath::firewall::{Family, Place, Table, TunnelChange, iptables};
 
 use crate::process::host_program;
 
 /// Makes a program wait for others that change rules, for at most so many seconds.
 const WAIT: [&str; 2] = ["-w", "5"];
+
+/// The names that iptables gives to the base chains that matter here.
+pub(super) const BASE_CHAINS: [&str; 3] = ["FORWARD", "INPUT", "PREROUTING"];
 
 /// Where the kernel keeps the rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,19 +49,27 @@ impl Display for Iptables {
 /// The program fails.
 pub(super) fn read(backend: Backend, family: Family, name: &'static str, device: &str) -> Result<Listing> {
     let Some(program) = find_program(backend, family)? else { return Ok(Listing::NoProgram) };
-    // A foreign rule in another chain need not keep the program from showing this one.
-    for chain in [None, Some("FORWARD")] {
+    let list = |chain: Option<&str>| {
         let arguments: Vec<&str> = WAIT.into_iter().chain(["-t", name, "-S"]).chain(chain).collect();
         let output = host_program::run(&program, &arguments, "").with_context(|| program.clone())?;
         let [listing, error] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         if output.status.success() && listing.lines().any(|line| line.starts_with("-P ")) {
-            return Ok(Listing::Read(Iptables { program, name }, iptables::parse(&listing, device)));
+            return Ok(listing.into_owned());
         }
         if chain.is_none() && !listing.contains("incompatible") && !error.contains("incompatible") {
             bail!("{program} -t {name} -S: {}", error.trim());
         }
+        Ok(String::new())
+    };
+    let mut listing = list(None)?;
+    if listing.is_empty() {
+        // A foreign rule in another chain need not keep the program from showing these.
+        listing = list(Some("FORWARD"))? + &list(Some("INPUT"))?;
     }
-    Ok(Listing::Incompatible)
+    if listing.is_empty() {
+        return Ok(Listing::Incompatible);
+    }
+    Ok(Listing::Read(Iptables { program, name }, iptables::parse(&listing, device)))
 }
 
 impl Iptables {
@@ -67,9 +78,20 @@ impl Iptables {
     /// # Errors
     /// The program refuses.
     pub(super) fn write(&self, table: &Table, device: &str, places: &[Place]) -> Result<()> {
-        let (program, script) =
-            (format!("{}-restore", self.program), iptables::script(self.name, table, device, places));
-        let output = host_program::run(&program, &[WAIT[0], WAIT[1], "--noflush"], &script);
+        self.restore(&iptables::script(self.name, table, device, places))
+    }
+
+    /// Changes the agent's rules for the tunnel.
+    ///
+    /// # Errors
+    /// The program refuses.
+    pub(super) fn change(&self, change: &TunnelChange) -> Result<()> {
+        self.restore(&iptables::tunnel_script(self.name, change))
+    }
+
+    fn restore(&self, script: &str) -> Result<()> {
+        let program = format!("{}-restore", self.program);
+        let output = host_program::run(&program, &[WAIT[0], WAIT[1], "--noflush"], script);
         let output = output.with_context(|| program.clone())?;
         ensure!(output.status.success(), "{program}: {}", String::from_utf8_lossy(&output.stderr).trim());
         Ok(())

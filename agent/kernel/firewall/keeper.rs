@@ -7,12 +7,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use overlay_api::text::Hinted;
+use overlay_core::datapath::firewall::TunnelInput;
 use tokio::sync::watch;
 use tracing::warn;
 
 use super::nfnetlink::Generation;
 use super::own_table::{self, OwnTable};
-use super::{Wanted, legacy, ruleset};
+use super::{Egress, Outcome, legacy, ruleset, tunnel};
 
 /// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
 /// firewall rule by rule.
@@ -25,7 +26,15 @@ const SHARE_OF_TIME: u32 = 50;
 /// How much of that it can save up.
 const BURST: Duration = Duration::from_secs(5);
 
+/// What the firewall is to allow.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) egress: Option<Egress>,
+    pub(super) tunnel: Option<TunnelInput>,
+}
+
 /// What the event loop asks for.
+#[derive(Clone, Default)]
 pub(super) struct Request {
     pub(super) number: u64,
     pub(super) wanted: Wanted,
@@ -38,8 +47,8 @@ pub(super) struct Request {
 pub(super) struct Report {
     /// The number of the request.
     pub(super) number: u64,
-    pub(super) error: Option<String>,
-    pub(super) problems: Vec<Hinted>,
+    pub(super) egress: Outcome,
+    pub(super) tunnel: Outcome,
 }
 
 /// Equal versions stand for equal rules.
@@ -51,6 +60,8 @@ struct Version {
 
 struct Keeper {
     own_table: OwnTable,
+    /// The tunnel's device, as long as there may be rules for it.
+    tunnel_device: Option<String>,
     generation: Generation,
     reports: watch::Sender<Report>,
     /// What the latest attempt was about, unless it has to be repeated.
@@ -63,10 +74,11 @@ struct Keeper {
 }
 
 /// Starts the thread in the caller's network namespace.
-pub(super) fn start() -> io::Result<(mpsc::Sender<Option<Request>>, watch::Receiver<Report>)> {
+pub(super) fn start() -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Report>)> {
     let ((requests, inbox), (reports, outbox)) = (mpsc::channel(), watch::channel(Report::default()));
     let keeper = Keeper {
         own_table: OwnTable::default(),
+        tunnel_device: None,
         generation: Generation::default(),
         reports,
         done: None,
@@ -83,23 +95,37 @@ impl Keeper {
         Version { nftables: self.generation.read(), legacy: legacy::fingerprint() }
     }
 
-    fn run(mut self, inbox: &mpsc::Receiver<Option<Request>>) {
-        let mut request = None;
+    fn run(mut self, inbox: &mpsc::Receiver<Request>) {
+        let mut request = Request::default();
         loop {
-            match inbox.recv_timeout(if request.is_some() { POLL_INTERVAL } else { Duration::MAX }) {
-                Ok(new) => {
-                    request = inbox.try_iter().last().unwrap_or(new);
+            match inbox.recv_timeout(if self.has_work(&request) { POLL_INTERVAL } else { Duration::MAX }) {
+                Ok(first) => {
+                    for new in [first].into_iter().chain(inbox.try_iter()) {
+                        if let (Some(tunnel), None) = (&new.wanted.tunnel, &self.tunnel_device) {
+                            (self.tunnel_device, self.done) = (Some(tunnel.device.clone()), None);
+                        }
+                        request = new;
+                    }
                     self.next_resync = Instant::now();
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            let Some(request) = &request else { continue };
-            let mut report =
-                if self.is_outdated(request) { self.repair(request) } else { self.reports.borrow().clone() };
+            if !self.has_work(&request) {
+                continue;
+            }
+            let mut report = if self.is_outdated(&request) {
+                self.repair(&request)
+            } else {
+                self.reports.borrow().clone()
+            };
             report.number = request.number;
             self.reports.send_if_modified(|old| std::mem::replace(old, report.clone()) != report);
         }
+    }
+
+    const fn has_work(&self, request: &Request) -> bool {
+        request.wanted.egress.is_some() || self.tunnel_device.is_some()
     }
 
     fn is_outdated(&mut self, request: &Request) -> bool {
@@ -114,7 +140,9 @@ impl Keeper {
         let Some((wanted, version)) = &self.done else { return is_resync };
         let has_changed = *wanted != request.wanted || *version != self.seen;
         if is_resync {
-            has_changed || version.nftables.is_none() || own_table::forwarding_is_off()
+            has_changed
+                || version.nftables.is_none()
+                || wanted.egress.is_some() && own_table::forwarding_is_off()
         } else {
             has_changed && self.seen == before && self.credit.0 > POLL_INTERVAL
         }
@@ -122,18 +150,31 @@ impl Keeper {
 
     fn repair(&mut self, Request { number, wanted, devices }: &Request) -> Report {
         let (start, version) = (Instant::now(), self.version());
-        let mut problems = Vec::new();
-        let result = self
-            .own_table
-            .apply(&wanted.access, devices)
-            .and_then(|()| ruleset::accept(wanted, &mut problems));
+        let before = self.reports.borrow().clone();
+        let egress = attempt(&before.egress, |problems| {
+            let Some(egress) = &wanted.egress else { return Ok(()) };
+            self.own_table.apply(&egress.access, devices)?;
+            ruleset::accept(egress, problems)
+        });
+        let tunnel = attempt(&before.tunnel, |problems| {
+            let Some(device) = &self.tunnel_device else { return Ok(()) };
+            tunnel::keep(device, wanted.tunnel.as_ref(), problems)
+        });
+        self.tunnel_device.take_if(|_| wanted.tunnel.is_none() && tunnel.error.is_none());
         // If anything has changed meanwhile, also by the attempt itself, another one follows.
         self.seen = self.version();
-        self.done = result.is_ok().then(|| (wanted.clone(), version));
+        self.done = (egress.error.is_none() && tunnel.error.is_none()).then(|| (wanted.clone(), version));
         self.credit.0 = self.credit.0.saturating_sub(start.elapsed());
-        for problem in problems.iter().filter(|problem| !self.reports.borrow().problems.contains(problem)) {
-            warn!(cause = problem.cause, hint = problem.hint, "the host's firewall is in the way");
-        }
-        Report { number: *number, error: result.err().map(|error| format!("{error:#}")), problems }
+        Report { number: *number, egress, tunnel }
     }
+}
+
+/// Runs a part of a repair, and logs the problems that it did not have `before`.
+fn attempt(before: &Outcome, part: impl FnOnce(&mut Vec<Hinted>) -> anyhow::Result<()>) -> Outcome {
+    let mut problems = Vec::new();
+    let error = part(&mut problems).err().map(|error| format!("{error:#}"));
+    for problem in problems.iter().filter(|problem| !before.problems.contains(problem)) {
+        warn!(cause = problem.cause, hint = problem.hint, "the host's firewall is in the way");
+    }
+    Outcome { error, problems }
 }

@@ -1,5 +1,6 @@
 //! Lets endpoints reach the outside through the host's own network stack: enables forwarding, masquerades their connections, and
-//! keeps the host's firewall from dropping them. [`overlay_core::datapath::firewall`] decides where rules belong.
+//! keeps the host's firewall from dropping them, or VXLAN from the tunnel.
+//! [`overlay_core::datapath::firewall`] decides where rules belong.
 //!
 //! Rules are read and written by the host's programs, which may take seconds. So a thread of its own does that, and only after the
 //! kernel's rules have changed.
@@ -8,10 +9,11 @@
 //! |---|---|
 //! | `keeper` | the thread: notices changes, and repairs |
 //! | `own_table` | the table `inet overlay`, and the settings for forwarding |
-//! | `ruleset` | the agent's rules in the tables of others |
+//! | `ruleset` | the agent's rules for endpoints in the tables of others |
+//! | `tunnel` | the same for the tunnel |
 //! | `table` | changes one of these tables, and names its rules |
 //! | `iptables`, `nftables` | read them |
-//! | `firewalld` | puts the device into a zone |
+//! | `firewalld` | puts a device into a zone |
 //! | `nft` | runs the program `nft` |
 //! | `nfnetlink`, `legacy` | ask the kernel whether rules have changed |
 
@@ -25,6 +27,7 @@ mod nftables;
 mod own_table;
 mod ruleset;
 mod table;
+mod tunnel;
 
 use std::collections::BTreeSet;
 use std::sync::mpsc;
@@ -32,61 +35,97 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use overlay_api::text::Hinted;
+use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
-use keeper::{Report, Request};
+use keeper::{Report, Request, Wanted};
 pub use own_table::refused_connections;
 
 /// The longest time that [`Firewall::prepared`] waits.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the firewall is to allow.
+/// What the firewall is to allow for endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
+pub struct Egress {
     /// The parameters of the rules.
     pub access: HostAccess,
     /// The devices that lead to the outside, for IPv4 and for IPv6.
     pub outside: [Option<String>; 2],
 }
 
+/// The result of the thread's latest attempt, for endpoints or for the tunnel.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Outcome {
+    error: Option<String>,
+    /// The rules of others that drop the packets all the same.
+    pub problems: Vec<Hinted>,
+}
+
+impl Outcome {
+    /// Whether the attempt has succeeded.
+    ///
+    /// # Errors
+    /// The kernel refuses a setting, or a program fails. The thread tries again.
+    pub fn result(self) -> Result<()> {
+        self.error.map_or(Ok(()), |error| Err(anyhow!(error)))
+    }
+}
+
 /// The handle of the thread. The thread ends when this is dropped, and the rules stay.
 #[derive(Default)]
 pub struct Firewall {
-    thread: Option<(mpsc::Sender<Option<Request>>, watch::Receiver<Report>)>,
-    wanted: Option<Wanted>,
-    /// The number of the latest request.
-    requests: u64,
-    /// The number of the first request since nothing was wanted.
+    thread: Option<(mpsc::Sender<Request>, watch::Receiver<Report>)>,
+    /// The latest request.
+    request: Request,
+    /// The number of the first request since nothing was wanted for endpoints.
     first: u64,
 }
 
 impl Firewall {
-    /// What was last asked for.
-    pub const fn wanted(&self) -> Option<&Wanted> {
-        self.wanted.as_ref()
+    /// What was last asked for endpoints.
+    pub const fn egress(&self) -> Option<&Egress> {
+        self.request.wanted.egress.as_ref()
     }
 
-    /// Tells the thread what to keep in place, and does not wait for it. With `None`, it leaves the rules as they are. `devices` are
-    /// all that the host has.
+    /// Tells the thread what to keep in place for endpoints, and does not wait for it. With `None`, it leaves these rules as they
+    /// are. `devices` are all that the host has.
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn want(&mut self, wanted: Option<Wanted>, devices: impl Iterator<Item = String>) -> Result<()> {
-        if self.wanted == wanted {
+    pub fn want_egress(
+        &mut self,
+        egress: Option<Egress>,
+        devices: impl Iterator<Item = String>,
+    ) -> Result<()> {
+        if self.request.wanted.egress == egress {
             return Ok(());
         }
+        if self.egress().is_none() {
+            self.first = self.request.number + 1;
+        }
+        self.send(Wanted { egress, tunnel: self.request.wanted.tunnel.clone() }, devices.collect())
+    }
+
+    /// The same for the tunnel. With `None`, the thread removes these rules.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn want_tunnel(&mut self, tunnel: Option<TunnelInput>) -> Result<()> {
+        if self.request.wanted.tunnel == tunnel {
+            return Ok(());
+        }
+        self.send(Wanted { egress: self.egress().cloned(), tunnel }, self.request.devices.clone())
+    }
+
+    fn send(&mut self, wanted: Wanted, devices: BTreeSet<String>) -> Result<()> {
         let (requests, _) = match &mut self.thread {
             Some(thread) => thread,
             none => none.insert(keeper::start().context("starting a thread")?),
         };
-        self.requests += 1;
-        if self.wanted.is_none() {
-            self.first = self.requests;
-        }
-        let request = |wanted| Request { number: self.requests, wanted, devices: devices.collect() };
-        requests.send(wanted.clone().map(request)).map_err(|_| anyhow!("the firewall's thread has ended"))?;
-        self.wanted = wanted;
+        let request = Request { number: self.request.number + 1, wanted, devices };
+        requests.send(request.clone()).map_err(|_| anyhow!("the firewall's thread has ended"))?;
+        self.request = request;
         Ok(())
     }
 
@@ -94,7 +133,7 @@ impl Firewall {
     /// connection that began earlier.
     pub fn prepared(&self) -> impl Future<Output = ()> + use<> {
         let first = self.first;
-        let reports = self.wanted.as_ref().and(self.thread.as_ref()).map(|(_, reports)| reports.clone());
+        let reports = self.egress().and(self.thread.as_ref()).map(|(_, reports)| reports.clone());
         async move {
             if let Some(mut reports) = reports {
                 let is_prepared = reports.wait_for(|report| report.number >= first);
@@ -113,22 +152,15 @@ impl Firewall {
         std::future::pending::<()>().await;
     }
 
-    /// The result of the thread's latest attempt.
-    ///
-    /// # Errors
-    /// The kernel refuses a setting, or a program fails. The thread tries again.
-    pub fn result(&self) -> Result<()> {
-        self.report().error.map_or(Ok(()), |error| Err(anyhow!(error)))
+    /// How the latest attempt has ended for endpoints.
+    pub fn egress_outcome(&self) -> Outcome {
+        let thread = self.egress().and(self.thread.as_ref());
+        thread.map(|(_, reports)| reports.borrow().egress.clone()).unwrap_or_default()
     }
 
-    /// The rules of others that keep endpoints from the outside.
-    pub fn problems(&self) -> Vec<Hinted> {
-        self.report().problems
-    }
-
-    fn report(&self) -> Report {
-        let thread = self.wanted.as_ref().and(self.thread.as_ref());
-        thread.map(|(_, reports)| reports.borrow().clone()).unwrap_or_default()
+    /// How it has ended for the tunnel.
+    pub fn tunnel_outcome(&self) -> Outcome {
+        self.thread.as_ref().map(|(_, reports)| reports.borrow().tunnel.clone()).unwrap_or_default()
     }
 }
 
@@ -140,4 +172,12 @@ impl Firewall {
 pub fn remove(device: &str, devices: impl Iterator<Item = String>) -> Result<()> {
     let others = ruleset::remove(device);
     own_table::remove(&devices.collect::<BTreeSet<_>>()).and(others)
+}
+
+/// Removes the rules for the tunnel `device`.
+///
+/// # Errors
+/// The rules cannot be changed.
+pub fn remove_tunnel(device: &str) -> Result<()> {
+    tunnel::keep(device, None, &mut Vec::new())
 }

@@ -6,16 +6,13 @@ use anyhow::{Context as _, Result};
 use overlay_core::datapath::firewall::Family;
 use overlay_core::datapath::firewall::nftables::{self, Listed, TableName};
 
-use super::iptables::{self, Backend, Listing};
+use super::iptables::{self, BASE_CHAINS, Backend, Listing};
 use super::table::{Table, TableOwner};
 use super::{legacy, nft, own_table};
 
-/// The families whose chains see forwarded packets.
+/// The families whose chains see IP packets.
 const FAMILIES: [(&str, Option<Family>); 3] =
     [("inet", None), ("ip", Some(Family::V4)), ("ip6", Some(Family::V6))];
-
-/// The names that iptables gives to the base chains.
-const OF_IPTABLES: [&str; 2] = ["FORWARD", "PREROUTING"];
 
 /// Reads the tables of others that see endpoints' packets.
 ///
@@ -31,15 +28,15 @@ pub(super) fn read(device: &str) -> Result<Vec<Table>> {
         for (name, outline) in outline.iter_mut().filter(|(name, _)| name.family == family_name) {
             let like_iptables = legacy::TABLES.into_iter().find(|table| *table == name.name).zip(family);
             let like_iptables =
-                like_iptables.filter(|_| OF_IPTABLES.iter().any(|it| outline.base_chains().contains(it)));
+                like_iptables.filter(|_| BASE_CHAINS.iter().any(|it| outline.base_chains().contains(it)));
             let listing =
                 like_iptables.map(|(table, family)| iptables::read(Backend::Nftables, family, table, device));
-            let (mut is_read, mut may_be_of_iptables) = (false, false);
+            let (mut read_chains, mut may_be_of_iptables) = (Vec::new(), false);
             match listing.transpose()? {
                 Some(Listing::Read(program, rules)) => {
+                    read_chains.extend(BASE_CHAINS.into_iter().filter(|chain| rules.has_chain(chain)));
+                    outline.ignore(&read_chains);
                     tables.push(Table { source: TableOwner::Iptables(program), family, rules });
-                    outline.ignore(&OF_IPTABLES);
-                    is_read = true;
                 }
                 Some(Listing::NoProgram) => may_be_of_iptables = true,
                 Some(Listing::Incompatible) | None => {}
@@ -52,12 +49,10 @@ pub(super) fn read(device: &str) -> Result<Vec<Table>> {
                 none => none.insert(parse(&nft::ruleset_json(family_name)?)?),
             };
             let Some(mut listed) = ruleset.remove(name) else { continue };
-            if is_read {
-                listed.ignore(&OF_IPTABLES);
-            } else {
-                // A rule that nft has written would make iptables refuse the table, also the copy that k3s brings along.
-                may_be_of_iptables |= listed.has_xtables && like_iptables.is_some();
-            }
+            listed.ignore(&read_chains);
+            // A rule that nft has written would make iptables refuse the chain, also the copy that k3s brings along.
+            let has_chain_of_iptables = BASE_CHAINS.iter().any(|it| listed.base_chains().contains(it));
+            may_be_of_iptables |= listed.has_xtables && like_iptables.is_some() && has_chain_of_iptables;
             let source = TableOwner::Nftables {
                 name: name.clone(),
                 is_writable: !listed.is_owned && !may_be_of_iptables,

@@ -6,13 +6,13 @@ use overlay_core::datapath::firewall::{Family, Route};
 
 use super::iptables::{self, Backend, Listing};
 use super::table::{Table, TableOwner};
-use super::{Wanted, firewalld, legacy, nftables, own_table};
+use super::{Egress, firewalld, legacy, nftables, own_table};
 
 /// Accepts endpoints' packets before each catch-all. What still drops them is added to `problems`.
 ///
 /// # Errors
 /// A program fails. The other tables are changed all the same.
-pub(super) fn accept(Wanted { access, outside }: &Wanted, problems: &mut Vec<Hinted>) -> Result<()> {
+pub(super) fn accept(Egress { access, outside }: &Egress, problems: &mut Vec<Hinted>) -> Result<()> {
     let device = &access.device;
     let mut tables = read(device, problems)?;
     let in_zone = firewalld::accept(&tables, device);
@@ -60,7 +60,8 @@ pub(super) fn remove(device: &str) -> Result<()> {
     firewalld::remove(&tables, device)
 }
 
-fn read(device: &str, problems: &mut Vec<Hinted>) -> Result<Vec<Table>> {
+/// Reads the tables of others. `device` is the one that the agent's rules for endpoints name.
+pub(super) fn read(device: &str, problems: &mut Vec<Hinted>) -> Result<Vec<Table>> {
     let mut tables = nftables::read(device)?;
     for (family, program) in [(Family::V4, "iptables-legacy"), (Family::V6, "ip6tables-legacy")] {
         for name in legacy::tables(family) {

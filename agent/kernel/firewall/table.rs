@@ -3,7 +3,7 @@
 use anyhow::Result;
 use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::nftables::{self, TableName};
-use overlay_core::datapath::firewall::{self, Blocker, Family, Place, RuleId};
+use overlay_core::datapath::firewall::{self, Blocker, Family, Place, RuleId, TunnelChange};
 
 use super::iptables::Iptables;
 use super::nft;
@@ -45,33 +45,50 @@ impl Table {
         }
     }
 
-    /// Names a rule as its author would list it, and the cure.
-    pub(super) fn describe(&self, Blocker { chain, rule, drops_replies }: &Blocker, device: &str) -> Hinted {
-        let (table, cure) = match (&self.source, drops_replies) {
-            (TableOwner::Iptables(program), false) => (program.to_string(), format!("-i {device} -j ACCEPT")),
-            (TableOwner::Iptables(program), true) => {
-                (program.to_string(), "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned())
+    /// Changes the agent's rules for the tunnel.
+    ///
+    /// # Errors
+    /// The program refuses.
+    pub(super) fn change(&self, change: &TunnelChange) -> Result<()> {
+        match &self.source {
+            _ if change.is_empty() => Ok(()),
+            TableOwner::Iptables(program) => program.change(change),
+            TableOwner::Nftables { name, .. } => nft::apply(&nftables::tunnel_script(name, change)),
+        }
+    }
+
+    /// Names a rule that keeps the endpoints behind `device` from the outside, and the cure.
+    pub(super) fn describe(&self, blocker: &Blocker, device: &str) -> Hinted {
+        let cure = match (&self.source, blocker.drops_replies) {
+            (TableOwner::Iptables(_), false) => format!("-i {device} -j ACCEPT"),
+            (TableOwner::Iptables(_), true) => {
+                "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT".to_owned()
             }
-            (TableOwner::Nftables { name, .. }, false) => {
-                (format!("nftables, table {name}"), format!("iifname \"{device}\" accept"))
-            }
-            (TableOwner::Nftables { name, .. }, true) => {
-                (format!("nftables, table {name}"), "ct state established,related accept".to_owned())
-            }
+            (TableOwner::Nftables { .. }, false) => format!("iifname \"{device}\" accept"),
+            (TableOwner::Nftables { .. }, true) => "ct state established,related accept".to_owned(),
         };
-        let (what, place) = match rule {
-            Some(rule) => (format!("the rule `{}`", self.text(rule)), "before it"),
-            None => ("the policy".to_owned(), "at the end of the chain"),
-        };
-        let packets = if *drops_replies {
+        let place = if blocker.rule.is_some() { "before it" } else { "at the end of the chain" };
+        let packets = if blocker.drops_replies {
             "replies from the outside to endpoints"
         } else {
             "what endpoints send to the outside"
         };
         Hinted::new(
-            format!("{table}, chain {chain}: {what} drops {packets}"),
+            format!("{} drops {packets}", self.locate(blocker)),
             format!("if that is not intended, add the rule `{cure}` {place}"),
         )
+    }
+
+    /// Names a rule as its author would list it.
+    pub(super) fn locate(&self, Blocker { chain, rule, .. }: &Blocker) -> String {
+        let table = match &self.source {
+            TableOwner::Iptables(program) => program.to_string(),
+            TableOwner::Nftables { name, .. } => format!("nftables, table {name}"),
+        };
+        match rule {
+            Some(rule) => format!("{table}, chain {chain}: the rule `{}`", self.text(rule)),
+            None => format!("{table}, chain {chain}: the policy"),
+        }
     }
 
     fn text(&self, rule: &RuleId) -> String {

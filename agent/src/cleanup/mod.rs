@@ -75,6 +75,9 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
         "the rules for endpoints' access to the host",
         firewall::remove(&config.vxlan_device, interfaces.names()),
     );
+    if let Err(error) = firewall::remove_tunnel(&config.tunnel_device) {
+        report.step("the firewall's rules for the tunnel", Err(error));
+    }
     if let Some(store) = store {
         report.step("the DNS settings of network namespaces", remove_dns_settings(&store).await);
     }

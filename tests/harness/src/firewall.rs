@@ -68,21 +68,27 @@ pub fn load_block_list(lab: &Lab, node: &Node) -> Result<()> {
     load_nftables(lab, node, &table)
 }
 
-/// Enables ufw on a node, with a copy of its settings. It rejects what is forwarded, and opens the ports that Overlay's documents name.
+/// Enables ufw on a node, with a copy of its settings. It rejects what is forwarded, and opens the ports that Overlay's documents name:
+/// those of the agent, and the UDP port `traffic`, which is the data port or that of the tunnel.
 ///
 /// # Errors
 /// `ufw` fails.
-pub(crate) fn enable_ufw(lab: &Lab, node: &Node) -> Result<()> {
+pub fn enable_ufw(lab: &Lab, node: &Node, traffic: u16) -> Result<()> {
     // Its file for sysctl stays out: only settings of the namespace may change.
     let script = r#"set -e
         cp -r /etc/ufw "$1"
         sed '/^IPT_\(SYSCTL\|MODULES\)=/d; s/^DEFAULT_FORWARD_POLICY=.*/DEFAULT_FORWARD_POLICY="REJECT"/' /etc/default/ufw >"$1/default"
         mount --bind "$1" /etc/ufw
         mount --bind "$1/default" /etc/default/ufw
-        for rule in 4789/udp 7946 2377/tcp "in on overlay0"; do ufw allow $rule; done
+        for rule in "$2/udp" 7946 2377/tcp "in on overlay0"; do ufw allow $rule; done
         ufw --force enable"#;
     let folder = lab.folder().join(format!("{}-ufw", node.name()));
     node.netns()
-        .output(Command::new("unshare").args(["--mount", "sh", "-c", script, "sh"]).arg(folder))
+        .output(
+            Command::new("unshare")
+                .args(["--mount", "sh", "-c", script, "sh"])
+                .arg(folder)
+                .arg(traffic.to_string()),
+        )
         .map(drop)
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::binaries;
+use crate::netns::Netns;
 use crate::node::Node;
 use crate::wait::eventually;
 
@@ -18,20 +19,26 @@ const BUS: &str = "<busconfig><type>system</type><listen>unix:path=%s</listen><a
     </policy></busconfig>";
 
 /// The zone of the node's network cards. The ports are those that Overlay's documents name, and those that tests use.
-const ZONE: &str = "<zone><port protocol=\"udp\" port=\"4789\"/><port protocol=\"udp\" port=\"7946\"/>
+const ZONE: &str = "<zone><port protocol=\"udp\" port=\"%d\"/><port protocol=\"udp\" port=\"7946\"/>
     <port protocol=\"tcp\" port=\"7946\"/><port protocol=\"tcp\" port=\"2377\"/></zone>";
 
 /// The running programs.
-pub(crate) struct Firewalld(Vec<Child>);
+pub struct Firewalld {
+    programs: Vec<Child>,
+    netns: Netns,
+    /// The address of the D-Bus.
+    bus: String,
+}
 
 impl Firewalld {
-    /// Starts firewalld with its usual rules, and makes the node's agent find it. `backend` is `nftables` or `iptables`.
+    /// Starts firewalld with its usual rules, and makes the node's agent find it. `backend` is `nftables` or `iptables`. It opens
+    /// the UDP port `traffic`, which is the data port or that of the tunnel.
     ///
     /// # Errors
     /// A program cannot be started, or does not answer.
-    pub(crate) fn start(node: &Node, folder: &Path, backend: &str) -> Result<Self> {
+    pub fn start(node: &Node, folder: &Path, backend: &str, traffic: u16) -> Result<Self> {
         fs::create_dir_all(folder.join("zones"))?;
-        fs::write(folder.join("zones/public.xml"), ZONE)?;
+        fs::write(folder.join("zones/public.xml"), ZONE.replace("%d", &traffic.to_string()))?;
         fs::write(folder.join("firewalld.conf"), format!("FirewallBackend={backend}\n"))?;
         let (bus, config, agent) = (folder.join("bus"), folder.join("bus.conf"), folder.join("overlayd"));
         fs::write(&config, BUS.replace("%s", &bus.to_string_lossy()))?;
@@ -50,22 +57,30 @@ impl Firewalld {
             command.args(arguments).env("DBUS_SYSTEM_BUS_ADDRESS", &address);
             netns.start(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()))
         };
-        let mut running = Self(Vec::new());
-        running.0.push(start("dbus-daemon", &["--nofork", &format!("--config-file={}", config.display())])?);
+        let mut running = Self { programs: Vec::new(), netns: netns.clone(), bus: address.clone() };
+        running
+            .programs
+            .push(start("dbus-daemon", &["--nofork", &format!("--config-file={}", config.display())])?);
         eventually("the D-Bus listens", Duration::from_secs(10), || Ok(fs::metadata(&bus)?))?;
         let system = folder.to_string_lossy();
-        running.0.push(start("firewalld", &["--nofork", "--nopid", "--system-config", &system])?);
-        eventually("firewalld answers", Duration::from_secs(30), || {
-            let mut command = Command::new("firewall-cmd");
-            netns.output(command.arg("--state").env("DBUS_SYSTEM_BUS_ADDRESS", &address))
-        })?;
+        running.programs.push(start("firewalld", &["--nofork", "--nopid", "--system-config", &system])?);
+        eventually("firewalld answers", Duration::from_secs(30), || running.run(&["--state"]))?;
         Ok(running)
+    }
+
+    /// Runs `firewall-cmd`.
+    ///
+    /// # Errors
+    /// It fails.
+    pub fn run(&self, arguments: &[&str]) -> Result<String> {
+        self.netns
+            .output(Command::new("firewall-cmd").args(arguments).env("DBUS_SYSTEM_BUS_ADDRESS", &self.bus))
     }
 }
 
 impl Drop for Firewalld {
     fn drop(&mut self) {
-        for child in &mut self.0 {
+        for child in &mut self.programs {
             // It may have ended already.
             let _ = child.kill();
             let _ = child.wait();

@@ -39,7 +39,7 @@ pub mod dns;
 mod evidence;
 pub mod external;
 pub mod firewall;
-mod firewalld;
+pub mod firewalld;
 mod home;
 mod ipsec;
 mod kernel_release;

@@ -177,7 +177,7 @@ impl World {
                 let backend = if self == Self::Firewalld { "nftables" } else { "iptables" };
                 for node in nodes {
                     let folder = lab.folder().join(format!("{}-firewalld", node.name()));
-                    external.keep(Firewalld::start(node, &folder, backend)?);
+                    external.keep(Firewalld::start(node, &folder, backend, 4789)?);
                 }
             }
             Self::Puppet | Self::IptablesLegacy => {
@@ -189,7 +189,7 @@ impl World {
             Self::Nftables => {
                 nodes.iter().try_for_each(|node| firewall::load_nftables(lab, node, firewall::NFTABLES))?;
             }
-            Self::Ufw => nodes.iter().try_for_each(|node| firewall::enable_ufw(lab, node))?,
+            Self::Ufw => nodes.iter().try_for_each(|node| firewall::enable_ufw(lab, node, 4789))?,
             Self::BlockList => nodes.iter().try_for_each(|node| firewall::load_block_list(lab, node))?,
             Self::RedHatVersion => {
                 for node in nodes {

@@ -1,15 +1,17 @@
-//! The reconciler's step that lets endpoints reach the host and the outside.
+//! The reconciler's steps that let endpoints reach the host and the outside, and let the tunnel's packets pass the host's firewall.
 
 use overlay_api::FirewallProblem;
 use overlay_api::text::Hinted;
+use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use overlay_core::datapath::reconcile::links::Links;
-use overlayd_kernel::firewall::Wanted;
+use overlayd_kernel::firewall::Egress;
 use overlayd_kernel::host_access;
 
-use super::{Pass, Reconciler};
+use super::{Pass, ReconcileInput, Reconciler};
 
-/// The name of the step.
+/// The names of the steps.
+const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
 const STEP: &str = "let endpoints reach the host and the outside";
 
 impl Reconciler {
@@ -23,18 +25,25 @@ impl Reconciler {
         pass.record(&"let the data path look up routes", allowed);
         let Some(access) = HostAccess::new(&vxlan.name, tables, services) else {
             // Without an endpoint, what is there does no harm.
-            return self.firewall.want(None, std::iter::empty());
+            return self.firewall.want_egress(None, std::iter::empty());
         };
         let is_known =
-            !self.is_resync() && self.firewall.wanted().is_some_and(|wanted| wanted.access == access);
+            !self.is_resync() && self.firewall.egress().is_some_and(|egress| egress.access == access);
         if !is_known || pass.previous.contains_key(STEP) {
             pass.record(&STEP, self.netlink.add_host_routes(&access.device, access.mtu).await);
-            let wanted = Wanted { access, outside: self.netlink.default_devices().await };
+            let egress = Egress { access, outside: self.netlink.default_devices().await };
             let devices: Vec<String> = self.interfaces().await?.names().collect();
-            pass.record(&STEP, self.firewall.want(Some(wanted), devices.into_iter()));
+            pass.record(&STEP, self.firewall.want_egress(Some(egress), devices.into_iter()));
         }
-        pass.record(&STEP, self.firewall.result());
+        pass.record(&STEP, self.firewall.egress_outcome().result());
         Ok(())
+    }
+
+    /// Keeps the host's firewall from dropping what the BPF programs leave to the VXLAN device. A node without endpoints needs that
+    /// too, for the replies to its clients.
+    pub(super) fn tunnel_firewall(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) {
+        let wanted = self.firewall.want_tunnel(TunnelInput::new(&self.config, input.intent, input.me));
+        pass.record(&TUNNEL_STEP, wanted.and_then(|()| self.firewall.tunnel_outcome().result()));
     }
 
     /// Waits until the node's endpoints can open connections to the outside, or that has failed.
@@ -47,12 +56,12 @@ impl Reconciler {
         self.firewall.changed().await;
     }
 
-    /// The rules of the host's firewall that keep endpoints from the outside.
+    /// The rules of the host's firewall that keep endpoints from the outside, or drop VXLAN from the tunnel.
     pub fn firewall_problems(&self) -> Vec<FirewallProblem> {
-        self.firewall
-            .problems()
-            .into_iter()
-            .map(|Hinted { cause, hint, .. }| FirewallProblem { cause, hint })
-            .collect()
+        let (mut problems, mut of_tunnel) =
+            (self.firewall.egress_outcome().problems, self.firewall.tunnel_outcome().problems);
+        of_tunnel.retain(|problem| !problems.contains(problem));
+        problems.append(&mut of_tunnel);
+        problems.into_iter().map(|Hinted { cause, hint, .. }| FirewallProblem { cause, hint }).collect()
     }
 }

@@ -205,6 +205,7 @@ impl Reconciler {
     async fn run_steps(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<bool> {
         self.tunnel_device(input, pass).await?;
         self.tunnel_routes(input, pass).await?;
+        self.tunnel_firewall(input, pass);
         let observed = self.links(input, pass).await?;
         self.pins()?;
         let mut complete = self.tables(input, &observed.ifindexes, pass)?;

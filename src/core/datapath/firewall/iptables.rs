@@ -1,6 +1,11 @@
 //! Reads a table as `iptables -S` prints it, and writes the changes for `iptables-restore`.
 
-use super::{Action, Hook, Match, OwnRule, Place, Rule, RuleId, Table, Test, address_range};
+use std::ops::RangeInclusive;
+
+use super::{
+    Action, Hook, Match, OwnRule, Place, Rule, RuleId, TUNNEL_COMMENT, Table, Test, TunnelChange,
+    address_range,
+};
 
 /// Reads a table. `device` is the one that the agent's rules name. What is not understood may match any packet.
 pub fn parse(listing: &str, device: &str) -> Table {
@@ -19,6 +24,7 @@ pub fn parse(listing: &str, device: &str) -> Table {
             chain.policy_drops = rest == ["DROP"];
             chain.hook = match *name {
                 "FORWARD" => Some(Hook::Forward),
+                "INPUT" => Some(Hook::Input),
                 "PREROUTING" => Some(Hook::Prerouting),
                 _ => None,
             };
@@ -29,7 +35,10 @@ pub fn parse(listing: &str, device: &str) -> Table {
                 let place = Place { chain: (*name).to_owned(), index: chain.rules.len() };
                 table.own.extend(own.map(|line| OwnRule { place: place.clone(), id: RuleId::Line(line) }));
             } else {
-                chain.rules.push(Rule { id: RuleId::Line(line.to_owned()), matches: matches(rest), action });
+                let is_comment =
+                    |words: &[&str]| words[0] == "--comment" && words[1].trim_matches('"') == TUNNEL_COMMENT;
+                let (id, is_for_tunnel) = (RuleId::Line(line.to_owned()), rest.windows(2).any(is_comment));
+                chain.rules.push(Rule { id, matches: matches(rest), action, is_for_tunnel });
             }
         }
     }
@@ -39,17 +48,34 @@ pub fn parse(listing: &str, device: &str) -> Table {
 /// The input for `iptables-restore --noflush` that moves the agent's rules to these places, in one step.
 pub fn script(name: &str, table: &Table, device: &str, places: &[Place]) -> String {
     let mut script = format!("*{name}\n");
-    for rule in &table.own {
-        if let RuleId::Line(line) = &rule.id {
-            script += &format!("{}\n", line.replacen("-A", "-D", 1));
-        }
-    }
+    script.extend(table.own.iter().filter_map(|rule| deletion(&rule.id)));
     for Place { chain, index } in places {
         for (number, rule) in (index + 1..).zip(own_rules(device)) {
             script += &format!("-I {chain} {number} {rule}\n");
         }
     }
     script + "COMMIT\n"
+}
+
+/// The same for the rules for the tunnel.
+pub fn tunnel_script(name: &str, TunnelChange { removed, added, device }: &TunnelChange) -> String {
+    let mut script = format!("*{name}\n");
+    script.extend(removed.iter().filter_map(|(_, id)| deletion(id)));
+    for (chain, port) in added {
+        let matches = tunnel_matches(device, *port);
+        script += &format!("-I {chain} 1 {matches} -m comment --comment {TUNNEL_COMMENT} -j ACCEPT\n");
+    }
+    script + "COMMIT\n"
+}
+
+/// The part of a rule that selects VXLAN from the tunnel.
+pub fn tunnel_matches(device: &str, port: u16) -> String {
+    format!("-i {device} -p udp -m udp --dport {port}")
+}
+
+fn deletion(rule: &RuleId) -> Option<String> {
+    let RuleId::Line(line) = rule else { return None };
+    Some(format!("{}\n", line.replacen("-A", "-D", 1)))
 }
 
 fn own_rules(device: &str) -> [String; 2] {
@@ -93,14 +119,19 @@ fn action(words: &[&str], table: &Table) -> Action {
 
 fn matches(words: &[&str]) -> Vec<Match> {
     let mut matches = Vec::new();
-    let mut words = split_at_target(words).0.iter().copied().peekable();
+    let all = split_at_target(words).0;
+    let mut words = all.iter().copied().peekable();
     while let Some(mut option) = words.next() {
         let negated = option == "!";
         if negated {
             option = words.next().unwrap_or_default();
         }
         let value = words.next_if(|word| option == "--comment" || !(word.starts_with('-') || *word == "!"));
-        matches.extend(test(option, value.unwrap_or_default()).map(|test| Match { test, negated }));
+        if (option, value) == ("-m", Some("rpfilter")) && !all.contains(&"--loose") {
+            matches.push(Match { test: Test::ReversePath, negated: all.contains(&"--invert") });
+        } else {
+            matches.extend(test(option, value.unwrap_or_default()).map(|test| Match { test, negated }));
+        }
     }
     matches
 }
@@ -112,17 +143,27 @@ fn test(option: &str, value: &str) -> Option<Test> {
     let addresses =
         |test: fn(_) -> Test| address_range(value).map_or(Test::Unknown, |range| test(vec![range]));
     Some(match (option, value) {
-        ("-m", "comment" | "state" | "conntrack" | "limit" | "pkttype" | "addrtype" | "tcp" | "udp")
-        | ("--comment" | "--limit-burst", _) => return None,
+        ("-m", "comment" | "state" | "conntrack" | "limit" | "pkttype" | "addrtype")
+        | ("-m", "tcp" | "udp" | "multiport")
+        | ("--comment" | "--limit-burst" | "--validmark" | "--invert", _) => return None,
         ("-i", _) => Test::Input(device()),
         ("-o", _) => Test::Output(device()),
         ("-s", _) => addresses(Test::Source),
         ("-d", _) => addresses(Test::Destination),
-        ("-p", _) => Test::Protocol,
+        ("-p", _) => Test::Protocol { has_udp: Some(value == "udp" || value == "17") },
+        ("--dport" | "--dports", _) => {
+            value.split(',').map(ports).collect::<Option<_>>().map_or(Test::Unknown, Test::Port)
+        }
         ("--state" | "--ctstate", _) => Test::State(value.split(',').map(str::to_lowercase).collect()),
         ("--limit", _) => Test::Limit,
         ("--pkt-type", _) => Test::Unicast(value == "unicast"),
         ("--src-type" | "--dst-type", "BROADCAST" | "MULTICAST" | "ANYCAST") => Test::Unicast(false),
         _ => Test::Unknown,
     })
+}
+
+/// Reads a port, or a range such as `80:89`.
+fn ports(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once(':').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?)
 }

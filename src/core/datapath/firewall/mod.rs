@@ -1,4 +1,4 @@
-//! What the host's firewall does to the packets between endpoints and the outside.
+//! What the host's firewall does to the packets between endpoints and the outside, and to those that come out of the tunnel.
 //!
 //! Most firewalls end with "drop everything else", and no rule in another table can override that. Such a *catch-all* was not
 //! written with endpoints in mind, so the agent accepts their packets directly before it. Every other rule keeps its effect. If
@@ -11,6 +11,7 @@
 //! | `packet` | decides whether a rule matches a kind of packets |
 //! | `walk` | follows these packets through the chains |
 //! | `placement` | finds the place for the agent's rules |
+//! | `tunnel` | does the same for the rule that accepts VXLAN from the tunnel |
 
 pub mod iptables;
 pub mod nftables;
@@ -18,20 +19,25 @@ mod packet;
 mod placement;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 mod walk;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-pub use packet::{Family, Route};
+pub use packet::{Family, Route, TunnelInput};
+pub use tunnel::TunnelChange;
 pub use walk::Blocker;
+
+/// The comment of the agent's rule for the tunnel. Agents of 0.1.0 would remove a rule with the comment of their own rules.
+const TUNNEL_COMMENT: &str = "overlayd-tunnel";
 
 /// One table of iptables or nftables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Table {
     chains: BTreeMap<String, Chain>,
-    /// The agent's rules. The chains are without them.
+    /// The agent's rules for endpoints. The chains are without them.
     own: Vec<OwnRule>,
 }
 
@@ -71,6 +77,7 @@ struct Chain {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hook {
     Prerouting,
+    Input,
     Forward,
 }
 
@@ -79,6 +86,8 @@ struct Rule {
     id: RuleId,
     matches: Vec<Match>,
     action: Action,
+    /// Whether it has the [`TUNNEL_COMMENT`].
+    is_for_tunnel: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,10 +109,17 @@ enum Test {
     Family(Family),
     /// Whether the packet is unicast.
     Unicast(bool),
-    Protocol,
+    /// Protocols. It is not always known whether UDP is among them.
+    Protocol {
+        has_udp: Option<bool>,
+    },
+    /// Destination ports of a protocol that may be UDP.
+    Port(Vec<RangeInclusive<u16>>),
+    /// Whether the route back to the source leads to the device on which the packet has arrived.
+    ReversePath,
     /// A rate that the packets stay below.
     Limit,
-    /// Anything else, such as ports, marks and named sets.
+    /// Anything else, such as source ports, marks and named sets.
     Unknown,
 }
 
@@ -130,10 +146,8 @@ impl Table {
 
     /// Whether a rule leads what arrives from exactly this device to a chain whose name ends with `suffix`.
     pub fn leads_to(&self, device: &str, suffix: &str) -> bool {
-        let from_device = Match { test: Test::Input(vec![device.to_owned()]), negated: false };
         self.rules().any(|rule| {
-            rule.action.target().is_some_and(|name| name.ends_with(suffix))
-                && rule.matches.contains(&from_device)
+            rule.action.target().is_some_and(|name| name.ends_with(suffix)) && rule.names_input(device)
         })
     }
 
@@ -150,6 +164,13 @@ impl Table {
 
     fn rule_at(&self, place: &Place) -> Option<&Rule> {
         self.chains.get(&place.chain)?.rules.get(place.index)
+    }
+}
+
+impl Rule {
+    /// Whether the rule is for what arrives from exactly this device.
+    fn names_input(&self, device: &str) -> bool {
+        self.matches.contains(&Match { test: Test::Input(vec![device.to_owned()]), negated: false })
     }
 }
 

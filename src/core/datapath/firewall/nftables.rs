@@ -7,9 +7,12 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
-use super::{Action, Family, Hook, Match, OwnRule, Place, Rule, RuleId, Table, Test, address_range};
+use super::{
+    Action, Family, Hook, Match, OwnRule, Place, Rule, RuleId, TUNNEL_COMMENT, Table, Test, TunnelChange,
+    address_range,
+};
 
-/// The comment of the agent's rules.
+/// The comment of the agent's rules for endpoints.
 const COMMENT: &str = "overlayd";
 
 /// The name of a table.
@@ -39,7 +42,7 @@ impl Display for TableName {
 }
 
 impl Listed {
-    /// The names of the chains that the kernel calls for packets between endpoints and the outside.
+    /// The names of the chains that the kernel calls for packets between endpoints and the outside, or from the tunnel.
     pub fn base_chains(&self) -> BTreeSet<&str> {
         self.table.base_chains().map(|(name, _)| name).collect()
     }
@@ -77,6 +80,7 @@ pub fn parse(json: &str) -> Result<BTreeMap<TableName, Listed>, serde_json::Erro
                 chain.policy_drops = object["policy"] == "drop";
                 chain.hook = match (text(&object["type"]), text(&object["hook"])) {
                     ("filter", "forward") => Some(Hook::Forward),
+                    ("filter", "input") => Some(Hook::Input),
                     ("filter", "prerouting") => Some(Hook::Prerouting),
                     _ => None,
                 };
@@ -91,12 +95,8 @@ pub fn parse(json: &str) -> Result<BTreeMap<TableName, Listed>, serde_json::Erro
 
 /// The script that moves the agent's rules to these places.
 pub fn script(name: &TableName, table: &Table, device: &str, places: &[Place]) -> String {
-    let mut script = String::new();
-    for OwnRule { place, id } in &table.own {
-        if let RuleId::Handle(handle) = id {
-            script += &format!("delete rule {name} {} handle {handle}\n", place.chain);
-        }
-    }
+    let mut script: String =
+        table.own.iter().filter_map(|rule| deletion(name, &rule.place.chain, &rule.id)).collect();
     for place in places {
         let command = match table.rule_at(place).map(|rule| &rule.id) {
             Some(RuleId::Handle(handle)) => format!("insert rule {name} {} position {handle}", place.chain),
@@ -108,6 +108,26 @@ pub fn script(name: &TableName, table: &Table, device: &str, places: &[Place]) -
         );
     }
     script
+}
+
+/// The same for the rules for the tunnel.
+pub fn tunnel_script(name: &TableName, TunnelChange { removed, added, device }: &TunnelChange) -> String {
+    let mut script: String = removed.iter().filter_map(|(chain, id)| deletion(name, chain, id)).collect();
+    for (chain, port) in added {
+        let matches = tunnel_matches(device, *port);
+        script += &format!("insert rule {name} {chain} {matches} accept comment \"{TUNNEL_COMMENT}\"\n");
+    }
+    script
+}
+
+/// The part of a rule that selects VXLAN from the tunnel.
+pub fn tunnel_matches(device: &str, port: u16) -> String {
+    format!("iifname \"{device}\" udp dport {port}")
+}
+
+fn deletion(name: &TableName, chain: &str, rule: &RuleId) -> Option<String> {
+    let RuleId::Handle(handle) = rule else { return None };
+    Some(format!("delete rule {name} {chain} handle {handle}\n"))
 }
 
 /// Finds a rule in the output of `nft --handle list ruleset`.
@@ -124,6 +144,7 @@ fn add_rule(listed: &mut Listed, rule: &Value) {
         listed.table.own.push(OwnRule { place: Place { chain: name.to_owned(), index: rules.len() }, id });
         return;
     }
+    let is_for_tunnel = rule["comment"] == TUNNEL_COMMENT;
     let (mut matches, mut last, mut may_end) = (Vec::new(), Action::Count, false);
     for statement in items(&rule["expr"]) {
         let (kind, value) = tagged(statement).unwrap_or(("", statement));
@@ -134,7 +155,9 @@ fn add_rule(listed: &mut Listed, rule: &Value) {
                 let (operator, left, right) = (text(&value["op"]), &value["left"], &value["right"]);
                 let is_known = ["==", "!=", "in", "!"].contains(&operator);
                 let test = if is_known { test(left, right) } else { Test::Unknown };
-                matches.push(Match { test, negated: operator.starts_with('!') });
+                // `missing` and 0 stand for no route.
+                let is_opposite = test == Test::ReversePath && *right != true;
+                matches.push(Match { test, negated: operator.starts_with('!') != is_opposite });
             }
             ("limit", ..) => matches.push(Match { test: Test::Limit, negated: value["inv"] == true }),
             // Each element of a map of verdicts is like a rule.
@@ -142,7 +165,7 @@ fn add_rule(listed: &mut Listed, rule: &Value) {
                 for element in items(&value["data"]["set"]) {
                     let key = Match { test: test(&value["key"], &element[0]), negated: false };
                     let matches = matches.iter().cloned().chain([key]).collect();
-                    rules.push(Rule { id: id.clone(), matches, action: action(&element[1]) });
+                    rules.push(Rule { id: id.clone(), matches, action: action(&element[1]), is_for_tunnel });
                 }
                 return;
             }
@@ -159,7 +182,7 @@ fn add_rule(listed: &mut Listed, rule: &Value) {
             }
         }
     }
-    rules.push(Rule { id, matches, action: last });
+    rules.push(Rule { id, matches, action: last, is_for_tunnel });
 }
 
 fn action(statement: &Value) -> Action {
@@ -197,8 +220,19 @@ fn test(left: &Value, right: &Value) -> Test {
         ("meta", _, "pkttype") => {
             names().map(|types| Test::Unicast(types.iter().any(|name| name == "host" || name == "unicast")))
         }
-        ("meta", _, "l4proto") | ("payload", "ip", "protocol") | ("payload", "ip6", "nexthdr") => {
-            Some(Test::Protocol)
+        ("meta", _, "l4proto") => {
+            Some(Test::Protocol { has_udp: names().map(|names| names.iter().any(|name| name == "udp")) })
+        }
+        // These also test the family.
+        ("payload", "ip", "protocol") | ("payload", "ip6", "nexthdr") => {
+            Some(Test::Protocol { has_udp: None })
+        }
+        ("payload", "udp" | "th", "dport") => values().map(ports).collect::<Option<_>>().map(Test::Port),
+        ("fib", ..) => {
+            let has_flags =
+                ["saddr", "iif"].iter().all(|flag| items(&what["flags"]).iter().any(|it| it == flag));
+            let asks_for_any = right.is_boolean() || *right == 0 || *right == "0";
+            (what["result"] == "oif" && has_flags && asks_for_any).then_some(Test::ReversePath)
         }
         ("ct", _, "state") => names().map(Test::State),
         ("payload", "ip" | "ip6", "saddr") => ranges().map(Test::Source),
@@ -213,6 +247,14 @@ fn range(value: &Value) -> Option<RangeInclusive<IpAddr>> {
         Some(("prefix", prefix)) => address_range(&format!("{}/{}", text(&prefix["addr"]), prefix["len"])),
         Some(("range", ends)) => Some(text(&ends[0]).parse().ok()?..=text(&ends[1]).parse().ok()?),
         _ => address_range(text(value)),
+    }
+}
+
+fn ports(value: &Value) -> Option<RangeInclusive<u16>> {
+    let port = |value: &Value| u16::try_from(value.as_u64()?).ok();
+    match tagged(value) {
+        Some(("range", ends)) => Some(port(&ends[0])?..=port(&ends[1])?),
+        _ => Some(port(value)?..=port(value)?),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Decides whether a rule matches a kind of packets: always, sometimes or never.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
@@ -16,6 +17,19 @@ pub struct Route {
     pub inside: IpNet,
     /// The device that leads to the outside, if there is one.
     pub outside: Option<String>,
+}
+
+/// The VXLAN packets that come out of the tunnel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TunnelInput {
+    /// The tunnel's device.
+    pub device: String,
+    /// The data port.
+    pub port: u16,
+    /// The family of the nodes' addresses.
+    pub family: Family,
+    /// The addresses of the other nodes.
+    pub peers: BTreeSet<IpAddr>,
 }
 
 /// IPv4 or IPv6.
@@ -35,6 +49,15 @@ pub(super) enum Packet {
     Later,
 }
 
+/// A kind of packets.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind<'a> {
+    /// Packets between endpoints and the outside.
+    Forwarded(Packet, &'a Route),
+    /// VXLAN from the tunnel, with this source or with any.
+    Tunneled(&'a TunnelInput, Option<IpAddr>),
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Matches {
     Never,
@@ -48,13 +71,26 @@ impl Packet {
     pub(super) const ALL: [Self; 3] = [Self::First, Self::Reply, Self::Later];
 }
 
+impl Kind<'_> {
+    /// The packets that open the same connections.
+    pub(super) const fn first(self) -> Self {
+        match self {
+            Self::Forwarded(_, route) => Self::Forwarded(Packet::First, route),
+            Self::Tunneled(..) => self,
+        }
+    }
+}
+
+impl Family {
+    pub(super) const fn of(address: IpAddr) -> Self {
+        if address.is_ipv4() { Self::V4 } else { Self::V6 }
+    }
+}
+
 impl Route {
     /// The address family.
-    pub const fn family(&self) -> Family {
-        match self.inside {
-            IpNet::V4(_) => Family::V4,
-            IpNet::V6(_) => Family::V6,
-        }
+    pub fn family(&self) -> Family {
+        Family::of(self.inside.addr())
     }
 }
 
@@ -65,8 +101,8 @@ impl From<bool> for Matches {
 }
 
 impl Rule {
-    pub(super) fn matches(&self, packet: Packet, route: &Route) -> Matches {
-        self.matches.iter().map(|it| it.matches(packet, route)).min().unwrap_or(Matches::Always)
+    pub(super) fn matches(&self, kind: Kind<'_>) -> Matches {
+        self.matches.iter().map(|it| it.matches(kind)).min().unwrap_or(Matches::Always)
     }
 
     /// Whether the rule's author has chosen the packets by their device or their addresses. "All but those of docker0" is no such
@@ -81,7 +117,47 @@ impl Rule {
 }
 
 impl Match {
-    fn matches(&self, packet: Packet, route: &Route) -> Matches {
+    fn matches(&self, kind: Kind<'_>) -> Matches {
+        let family = match kind {
+            Kind::Forwarded(_, route) => route.family(),
+            Kind::Tunneled(tunnel, _) => tunnel.family,
+        };
+        let result = match (&self.test, kind) {
+            // A test of an address includes one of its family, which is not negated.
+            (Test::Source(ranges) | Test::Destination(ranges), _)
+                if ranges.iter().all(|range| Family::of(*range.start()) != family) =>
+            {
+                return Matches::Never;
+            }
+            (Test::Family(wanted), _) => (*wanted == family).into(),
+            (Test::Unicast(unicast), _) => (*unicast).into(),
+            (Test::Limit, _) => Matches::Usually,
+            (_, Kind::Forwarded(packet, route)) => self.tests_forwarded(packet, route),
+            (_, Kind::Tunneled(tunnel, source)) => self.tests_tunneled(tunnel, source),
+        };
+        match (self.negated, result) {
+            (false, result) => result,
+            (true, Matches::Never) => Matches::Always,
+            (true, Matches::Always) => Matches::Never,
+            (true, _) => Matches::Sometimes,
+        }
+    }
+
+    fn tests_tunneled(&self, tunnel: &TunnelInput, source: Option<IpAddr>) -> Matches {
+        match (&self.test, source) {
+            (Test::Input(names), _) => names.iter().any(|name| fits(name, &tunnel.device)).into(),
+            (Test::Source(ranges), Some(source)) => ranges.iter().any(|range| range.contains(&source)).into(),
+            // VXLAN gets no replies: the other direction has other ports.
+            (Test::State(states), _) => states.iter().any(|name| name == "new").into(),
+            (Test::Protocol { has_udp: Some(has_udp) }, _) => (*has_udp).into(),
+            (Test::Port(ranges), _) => ranges.iter().any(|range| range.contains(&tunnel.port)).into(),
+            // The host's routes to the other nodes lead past the tunnel.
+            (Test::Output(_) | Test::ReversePath, _) => Matches::Never,
+            _ => Matches::Sometimes,
+        }
+    }
+
+    fn tests_forwarded(&self, packet: Packet, route: &Route) -> Matches {
         let is_reply = packet == Packet::Reply;
         let on_device = |names: &[String], is_inside: bool| {
             let device = if is_inside { Some(&route.device) } else { route.outside.as_ref() };
@@ -101,13 +177,7 @@ impl Match {
                 Matches::Never
             }
         };
-        let result = match &self.test {
-            // A test of an address includes one of its family, which is not negated.
-            Test::Source(ranges) | Test::Destination(ranges)
-                if ranges.iter().all(|range| range.start().is_ipv4() != route.inside.addr().is_ipv4()) =>
-            {
-                return Matches::Never;
-            }
+        match &self.test {
             Test::Input(names) => on_device(names, !is_reply),
             Test::Output(names) => on_device(names, is_reply),
             Test::Source(ranges) => in_ranges(ranges, !is_reply),
@@ -116,16 +186,7 @@ impl Match {
                 let state = if packet == Packet::First { "new" } else { "established" };
                 states.iter().any(|name| name == state).into()
             }
-            Test::Family(family) => (*family == route.family()).into(),
-            Test::Unicast(unicast) => (*unicast).into(),
-            Test::Limit => Matches::Usually,
-            Test::Protocol | Test::Unknown => Matches::Sometimes,
-        };
-        match (self.negated, result) {
-            (false, result) => result,
-            (true, Matches::Never) => Matches::Always,
-            (true, Matches::Always) => Matches::Never,
-            (true, _) => Matches::Sometimes,
+            _ => Matches::Sometimes,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Finds the places for the agent's rules: before each catch-all, and behind every rule that may do something else to the packets.
 
-use super::packet::{Matches, Packet, Route};
+use super::packet::{Kind, Matches, Packet, Route};
 use super::walk::Walk;
 use super::{Action, Hook, Place, Rule, RuleId, Table, Test};
 
@@ -13,10 +13,12 @@ impl Table {
         let place = |(base, _): (&str, Hook)| {
             let mut kinds = routes.iter().flat_map(|route| Packet::ALL.map(|packet| (route, packet)));
             let path = kinds.find_map(|(route, packet)| {
-                let path = Walk::new(self, packet, route, &[], Matches::Sometimes).dropped(base)?;
+                let path =
+                    Walk::new(self, Kind::Forwarded(packet, route), &[], Matches::Sometimes).dropped(base)?;
                 // The agent's rules also accept new connections. These must not miss a later rule that they would have reached.
                 let catches_all = |rule: &Rule| {
-                    !rule.is_specific() && rule.matches(Packet::First, route) == Matches::Always
+                    !rule.is_specific()
+                        && rule.matches(Kind::Forwarded(Packet::First, route)) == Matches::Always
                 };
                 path.iter().filter_map(|place| self.rule_at(place)).all(catches_all).then_some(path)
             })?;
@@ -55,11 +57,20 @@ impl Table {
             };
             let is_part = match rule.action {
                 Action::Reject if ends_with_rule => only_for(|test| {
-                    matches!(test, Test::Protocol | Test::Limit | Test::Unicast(_) | Test::State(_))
+                    matches!(test, Test::Protocol { .. } | Test::Limit | Test::Unicast(_) | Test::State(_))
                 }),
                 _ => {
                     self.is_harmless(rule)
-                        && only_for(|test| !matches!(test, Test::Input(_) | Test::Output(_) | Test::Unknown))
+                        && only_for(|test| {
+                            !matches!(
+                                test,
+                                Test::Input(_)
+                                    | Test::Output(_)
+                                    | Test::Port(_)
+                                    | Test::ReversePath
+                                    | Test::Unknown
+                            )
+                        })
                         && !rule.is_specific()
                 }
             };
@@ -80,8 +91,11 @@ impl Table {
 
     /// Whether a rule may do something else to endpoints' packets than to accept, count or log them.
     fn matters(&self, rule: &Rule, routes: &[Route]) -> bool {
-        let may_match =
-            |route| Packet::ALL.into_iter().any(|packet| rule.matches(packet, route) > Matches::Never);
+        let may_match = |route| {
+            Packet::ALL
+                .into_iter()
+                .any(|packet| rule.matches(Kind::Forwarded(packet, route)) > Matches::Never)
+        };
         rule.action != Action::Accept && !self.is_harmless(rule) && routes.iter().any(may_match)
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::packet::{Matches, Packet, Route};
+use super::packet::{Kind, Matches, Packet, Route};
 use super::{Action, Hook, Place, Rule, RuleId, Table};
 
 /// The deepest jump that is followed. nftables allows 16.
 const MAX_DEPTH: usize = 64;
 
-/// A rule or a policy that keeps endpoints from the outside.
+/// A rule or a policy that drops the packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocker {
     /// The name of its chain.
@@ -22,8 +22,7 @@ pub struct Blocker {
 /// One pass through the chains.
 pub(super) struct Walk<'a> {
     table: &'a Table,
-    packet: Packet,
-    route: &'a Route,
+    kind: Kind<'a>,
     /// The places of the agent's rules.
     accepted_at: &'a [Place],
     /// Packets leave a chain by a `return` that matches at least so often.
@@ -49,25 +48,30 @@ impl Table {
             let (route, packets) = match hook {
                 Hook::Prerouting => (&unrouted, &[Packet::First][..]),
                 Hook::Forward => (route, &Packet::ALL[..]),
+                Hook::Input => return None,
             };
             packets.iter().find_map(|packet| {
-                let path = Walk::new(self, *packet, route, accepted_at, Matches::Usually).dropped(name)?;
-                // A chain that many rules lead to, such as one that logs and drops, does not tell the reason.
-                let is_reason = |place: &&Place| self.rule_at(place).is_some_and(|rule| rule.is_specific());
-                let drops = |place: &&Place| {
-                    self.rule_at(place)
-                        .is_some_and(|rule| matches!(rule.action, Action::Drop | Action::Reject))
-                };
-                let last = path.last().filter(drops);
-                let place = last.and_then(|last| path.iter().rfind(is_reason).or(Some(last)));
-                Some(Blocker {
-                    chain: place.map_or(name, |place| &place.chain).to_owned(),
-                    rule: place.and_then(|place| self.rule_at(place)).map(|rule| rule.id.clone()),
-                    drops_replies: *packet == Packet::Reply,
-                })
+                let walk = Walk::new(self, Kind::Forwarded(*packet, route), accepted_at, Matches::Usually);
+                Some(self.blocker(name, &walk.dropped(name)?, *packet == Packet::Reply))
             })
         };
         self.base_chains().filter_map(blocker).collect()
+    }
+
+    /// Names the reason for which packets are dropped at the end of this path from a base chain.
+    pub(super) fn blocker(&self, base: &str, path: &[Place], drops_replies: bool) -> Blocker {
+        // A chain that many rules lead to, such as one that logs and drops, does not tell the reason.
+        let is_reason = |place: &&Place| self.rule_at(place).is_some_and(|rule| rule.is_specific());
+        let drops = |place: &&Place| {
+            self.rule_at(place).is_some_and(|rule| matches!(rule.action, Action::Drop | Action::Reject))
+        };
+        let last = path.last().filter(drops);
+        let place = last.and_then(|last| path.iter().rfind(is_reason).or(Some(last)));
+        Blocker {
+            chain: place.map_or(base, |place| &place.chain).to_owned(),
+            rule: place.and_then(|place| self.rule_at(place)).map(|rule| rule.id.clone()),
+            drops_replies,
+        }
     }
 
     pub(super) fn base_chains(&self) -> impl Iterator<Item = (&str, Hook)> {
@@ -78,12 +82,11 @@ impl Table {
 impl<'a> Walk<'a> {
     pub(super) const fn new(
         table: &'a Table,
-        packet: Packet,
-        route: &'a Route,
+        kind: Kind<'a>,
         accepted_at: &'a [Place],
         returns: Matches,
     ) -> Self {
-        Self { table, packet, route, accepted_at, returns, entered: BTreeSet::new(), path: Vec::new() }
+        Self { table, kind, accepted_at, returns, entered: BTreeSet::new(), path: Vec::new() }
     }
 
     /// Returns the jumps from a base chain to the place where the packets are dropped, and that place. For the policy, it is where
@@ -98,7 +101,7 @@ impl<'a> Walk<'a> {
 
     /// An exception for the first packets of some connections is meant for their other packets too.
     fn is_exception(&self, rule: &Rule, matches: Matches) -> bool {
-        let of_first = rule.matches(Packet::First, self.route);
+        let of_first = rule.matches(self.kind.first());
         matches >= self.returns || (self.returns == Matches::Sometimes && of_first >= self.returns)
     }
 
@@ -116,7 +119,7 @@ impl<'a> Walk<'a> {
                 return Outcome::Accepted;
             }
             let Some(rule) = chain.rules.get(index) else { break };
-            match (&rule.action, rule.matches(self.packet, self.route)) {
+            match (&rule.action, rule.matches(self.kind)) {
                 // What a chain drops behind its exceptions, such as behind a list of allowed addresses, is no catch-all.
                 (Action::Return, matches) if depth > 0 && self.is_exception(rule, matches) => break,
                 (Action::Return, Matches::Always) => break,

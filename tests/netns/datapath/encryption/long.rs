@@ -4,34 +4,14 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, ensure};
 use overlay_api::{EncryptionState, NodeDetail};
 use overlay_harness::traffic::Ping;
-use overlay_harness::{ExternalNetwork, Lab, Node, Topology, Tunnel, eventually, is_unanswered};
+use overlay_harness::{ExternalNetwork, Lab, Topology, Tunnel, eventually, is_unanswered};
 
-use super::{Application, drops, turn, turn_on_and_off, wait_for_state, wire};
+use super::{Application, drops, form_encrypted, turn, turn_on_and_off, wait_for_state, wire};
 use crate::services::mesh::Hook;
 use crate::steps::{TIMEOUT, expect_error};
-
-/// Creates an encrypted cluster of these nodes. The first one is its manager.
-pub(super) fn form_encrypted(nodes: &[&Node]) -> Result<String> {
-    let (manager, workers) = nodes.split_first().context("no node")?;
-    manager.start()?;
-    let token = manager.ctl(&[
-        "cluster",
-        "init",
-        "--encrypt",
-        "-q",
-        "--advertise-addr",
-        &manager.addr().to_string(),
-    ])?;
-    for worker in workers {
-        worker.start()?;
-        worker.join_cluster(token.trim(), manager)?;
-    }
-    wait_for_state(nodes, EncryptionState::On)?;
-    Ok(token.trim().to_owned())
-}
 
 #[test]
 fn encryption_goes_on_and_off_over_ipv6() {

@@ -5,8 +5,7 @@ use overlay_api::EncryptionState;
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Home, Lab, Node, Topology, Tunnel, eventually};
 
-use super::long::form_encrypted;
-use super::{Application, PORT, wait_for_state, wire};
+use super::{Application, PORT, form_encrypted, wait_for_state, wire};
 use crate::services::mesh::{attach_backend, create_service, wait_for_backends};
 use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_ping};
 

@@ -1,5 +1,6 @@
 //! Encrypted clusters. Each test that finds no payload on the wire has sent it in the way in which the first test finds it.
 
+mod firewalls;
 #[cfg(any(feature = "long", feature = "kernels"))]
 mod long;
 #[cfg(feature = "long")]
@@ -81,6 +82,26 @@ impl Application {
         }
         Ok(())
     }
+}
+
+/// Creates an encrypted cluster of these nodes. The first one is its manager.
+pub(crate) fn form_encrypted(nodes: &[&Node]) -> Result<String> {
+    let (manager, workers) = nodes.split_first().context("no node")?;
+    manager.start()?;
+    let token = manager.ctl(&[
+        "cluster",
+        "init",
+        "--encrypt",
+        "-q",
+        "--advertise-addr",
+        &manager.addr().to_string(),
+    ])?;
+    for worker in workers {
+        worker.start()?;
+        worker.join_cluster(token.trim(), manager)?;
+    }
+    wait_for_state(nodes, EncryptionState::On)?;
+    Ok(token.trim().to_owned())
 }
 
 fn wait_for_state(nodes: &[&Node], state: EncryptionState) -> Result<()> {

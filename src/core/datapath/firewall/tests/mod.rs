@@ -1,3 +1,5 @@
+mod tunnel;
+
 use super::*;
 
 const DEVICE: &str = "overlay0";
@@ -125,15 +127,19 @@ fn the_agents_rules_move_behind_a_rule_that_was_appended() {
     assert_eq!(iptables::script("filter", &table, DEVICE, &places), expected);
 }
 
-/// A table with one base chain. Each rule's handle is its index.
 fn nft_table(rules: &[&str]) -> Table {
+    nft_chain("forward", rules)
+}
+
+/// A table with one base chain. Each rule's handle is its index.
+fn nft_chain(hook: &str, rules: &[&str]) -> Table {
     let place = r#""family": "inet", "table": "fw""#;
     let rule = |(handle, statements)| {
         format!(r#", {{"rule": {{{place}, "chain": "f", "handle": {handle}, "expr": [{statements}]}}}}"#)
     };
     let rules: String = rules.iter().enumerate().map(rule).collect();
     let json = format!(
-        r#"{{"nftables": [{{"chain": {{{place}, "name": "f", "type": "filter", "hook": "forward"}}}}{rules}]}}"#
+        r#"{{"nftables": [{{"chain": {{{place}, "name": "f", "type": "filter", "hook": "{hook}"}}}}{rules}]}}"#
     );
     nftables::parse(&json).unwrap().into_values().next().unwrap().table
 }
