@@ -103,12 +103,15 @@ impl Reconciler {
             warn!(losses, "published ports use tc instead of XDP from now on");
             self.xdp_failure = Some((ifindex, losses));
         }
+        let nodes = &input.intent.nodes;
+        let failure = self.xdp_failure.as_ref().filter(|(of, _)| Some(*of) == ifindex);
+        let xdp = XdpState {
+            attached: xdp_runs,
+            error: failure.map(|(_, why)| &**why),
+            is_turn: mesh::is_turn(nodes.range(..input.me).count(), nodes.len(), input.now),
+            encryption: input.intent.encryption(),
+        };
         if !underlay_is_awaited {
-            let nodes = &input.intent.nodes;
-            let is_turn = mesh::is_turn(nodes.range(..input.me).count(), nodes.len(), input.now);
-            let failure = self.xdp_failure.as_ref().filter(|(of, _)| Some(*of) == ifindex);
-            let xdp_error = failure.map(|(_, why)| &**why);
-            let xdp = XdpState { attached: xdp_runs, error: xdp_error, is_turn };
             self.mesh = Mesh::decide(&self.config, published, input.underlay, xdp);
         }
         let others = self.interfaces.as_ref().map(|interfaces| interfaces.of_host(&self.config));
@@ -124,8 +127,7 @@ impl Reconciler {
         }
         let host = input.host(&self.config, self.mark);
         let mut desired = desired::hooks(&host, &observed.links, &others, &self.mesh);
-        if self.mesh == Mesh::Idle && xdp_runs {
-            // Services come and go, and network cards may restart when the program does.
+        if self.mesh.keeps_xdp(&self.config, xdp) {
             desired.extend(xdp_hook);
         }
         let (known, mut hooks) = (self.hooks.take(), BTreeMap::new());

@@ -117,7 +117,8 @@ impl Reconciler {
         }
         if !desired.tables.ports.is_empty() {
             // Verifying them takes a while, and a port should open on all hooks at once.
-            let xdp = (self.config.mesh_hook == MeshHook::Xdp).then_some(Program::XdpUnderlay);
+            let has_xdp = self.config.mesh_hook == MeshHook::Xdp && !intent.encryption().needs_tunnel();
+            let xdp = has_xdp.then_some(Program::XdpUnderlay);
             for program in xdp.into_iter().chain([Program::TcClient]) {
                 pass.record(&format!("load {program}"), self.data_path.load_program(program));
             }

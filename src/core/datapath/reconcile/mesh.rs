@@ -4,12 +4,13 @@
 use std::time::Duration;
 
 use super::links::Underlay;
+use crate::cluster::intent::Encryption;
 use crate::config::{Config, MeshHook};
 
 /// Drivers that switch off their receive offloads for XDP. That costs other traffic more than published ports gain.
 const SLOWED_DRIVERS: [&str; 1] = ["virtio_net"];
 
-/// How long each node may attach XDP, before it is another one's turn.
+/// How long each node may attach or detach XDP, before it is another one's turn.
 const TURN: Duration = Duration::from_secs(10);
 /// The most turns in a round. On larger clusters, some nodes have the same one.
 const MAX_TURNS: u64 = 60;
@@ -39,8 +40,17 @@ pub struct XdpState<'a> {
     pub attached: bool,
     /// What the device does that makes it unfit, if that is known.
     pub error: Option<&'a str>,
-    /// Whether it is this node's turn to attach it, see [`is_turn`].
+    /// Whether it is this node's turn to attach or detach it, see [`is_turn`].
     pub is_turn: bool,
+    /// The cluster's encryption. XDP cannot send into the tunnel.
+    pub encryption: Encryption,
+}
+
+impl XdpState<'_> {
+    /// Whether the program is of no use any more, but waits for the node's turn to go.
+    fn awaits_detaching(&self, config: &Config) -> bool {
+        self.encryption.sends() && self.attached && !self.is_turn && config.mesh_hook == MeshHook::Auto
+    }
 }
 
 impl Mesh {
@@ -51,6 +61,17 @@ impl Mesh {
         let in_tc = |why: String| Self::Tc { why };
         if config.is_unpublished(device) {
             return in_tc(format!("{device} is one of unpublished_devices"));
+        }
+        if xdp.encryption.sends() {
+            let why = "the cluster encrypts, and XDP cannot send into the tunnel";
+            let later = "; it is detached within 10 minutes: many network cards restart for that, so the nodes take turns";
+            return in_tc(format!("{why}{}", if xdp.awaits_detaching(config) { later } else { "" }));
+        }
+        // A change may be called off. So until the nodes send through the tunnel, no card restarts for it.
+        if xdp.encryption.needs_tunnel() && !xdp.attached {
+            return in_tc(
+                "encryption is being turned on or off, and XDP cannot send into the tunnel".to_owned(),
+            );
         }
         if underlay.is_vpn() {
             return in_tc(format!("{device} is a VPN, into which XDP cannot send"));
@@ -94,6 +115,12 @@ impl Mesh {
     pub const fn is_xdp(&self) -> bool {
         matches!(self, Self::Xdp { .. })
     }
+
+    /// Whether an attached XDP program stays although the mesh does not need it.
+    pub fn keeps_xdp(&self, config: &Config, xdp: XdpState<'_>) -> bool {
+        // Services come and go, and network cards may restart when the program does.
+        xdp.awaits_detaching(config) || xdp.attached && *self == Self::Idle && !xdp.encryption.sends()
+    }
 }
 
 /// Whether it is the turn of the node that `earlier` of `nodes` nodes come before. `now` is the time since the Unix
@@ -105,6 +132,8 @@ pub fn is_turn(earlier: usize, nodes: usize, now: Duration) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use overlay_api::model::TunnelStage;
+
     use super::*;
     use crate::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Vpn};
 
@@ -122,11 +151,12 @@ mod tests {
             mtu: 1500,
             gso_max_size: USUAL_GSO_MAX_SIZE,
             ipsec: false,
-            tunnel: overlay_api::model::TunnelStage::Off,
+            tunnel: TunnelStage::Off,
         }
     }
 
-    const READY: XdpState<'_> = XdpState { attached: false, error: None, is_turn: true };
+    const OFF: Encryption = Encryption { wanted: false, stage: TunnelStage::Off, step: None };
+    const READY: XdpState<'_> = XdpState { attached: false, error: None, is_turn: true, encryption: OFF };
 
     #[test]
     fn a_hook_in_the_configuration_is_used() {
@@ -163,6 +193,47 @@ mod tests {
         ] {
             let reason = decide(kind, driver, xdp);
             assert!(reason.contains(why), "{reason}");
+        }
+    }
+
+    /// Whether a physical card has the program after a pass.
+    fn has_xdp(mesh_hook: MeshHook, published: bool, xdp: XdpState<'_>) -> bool {
+        let config = Config { mesh_hook, ..Config::default() };
+        let mesh = Mesh::decide(&config, published, Some(&underlay(None, "igb")), xdp);
+        mesh.is_xdp() || mesh.keeps_xdp(&config, xdp)
+    }
+
+    #[test]
+    fn a_cluster_that_encrypts_or_is_about_to_attaches_no_xdp() {
+        let stages = [TunnelStage::Off, TunnelStage::Receiving, TunnelStage::Sending, TunnelStage::Exclusive];
+        for (stage, wanted) in stages.into_iter().flat_map(|stage| [(stage, false), (stage, true)]) {
+            let xdp = XdpState { encryption: Encryption { wanted, stage, step: None }, ..READY };
+            for hook in [MeshHook::Auto, MeshHook::Xdp] {
+                assert_eq!(has_xdp(hook, true, xdp), xdp.encryption.is_off(), "{hook:?} {xdp:?}");
+            }
+        }
+        let xdp = XdpState { encryption: Encryption::ON, ..READY };
+        let mesh = Mesh::decide(&Config::default(), true, Some(&underlay(None, "igb")), xdp);
+        assert_eq!(
+            mesh,
+            Mesh::Tc { why: "the cluster encrypts, and XDP cannot send into the tunnel".to_owned() }
+        );
+    }
+
+    #[test]
+    fn xdp_goes_in_the_nodes_turn_once_it_sends_through_the_tunnel() {
+        for published in [false, true] {
+            let at = |stage, is_turn| XdpState {
+                attached: true,
+                is_turn,
+                encryption: Encryption { stage, ..Encryption::ON },
+                ..READY
+            };
+            assert!(has_xdp(MeshHook::Auto, published, at(TunnelStage::Receiving, true)));
+            assert!(has_xdp(MeshHook::Auto, published, at(TunnelStage::Sending, false)));
+            assert!(!has_xdp(MeshHook::Auto, published, at(TunnelStage::Sending, true)));
+            // It was attached without a turn, too.
+            assert!(!has_xdp(MeshHook::Xdp, published, at(TunnelStage::Sending, false)));
         }
     }
 

@@ -7,10 +7,11 @@ use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_harness::client::ask_often;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Node, Topology, eventually};
+use overlay_harness::{Lab, Node, Topology, Tunnel, eventually};
 
 use super::{Hook, attach_backend, cluster_with_client, create_service};
-use crate::steps::TIMEOUT;
+use crate::datapath::encryption::{form_encrypted, turn};
+use crate::steps::{TIMEOUT, create_network};
 
 #[test]
 fn xdp_stays_attached_while_services_come_and_go() {
@@ -50,6 +51,39 @@ fn the_mesh_runs_in_tc_on_a_veth_underlay() {
                 Ok(())
             })?;
         }
+        wait_for_xdp(&nodes, Some("tc"))
+    });
+}
+
+#[test]
+fn xdp_is_attached_only_while_the_cluster_does_not_encrypt() {
+    Lab::run(Topology::of(2).config("mesh_hook = \"xdp\"\n").for_xdp(), |lab| {
+        let nodes @ [n1, n2] = lab.nodes();
+        let _tunnels = Tunnel::on_all(lab)?;
+        let token = form_encrypted(&[n1])?;
+        create_network(n1, "blue", &[], &[n1])?;
+        create_service(n1, "web", 8080)?;
+        n2.start()?;
+        n2.join_cluster(&token, n1)?;
+        wait_for_xdp(&nodes, Some("tc"))?;
+        // n1 restarts, and n2 boots.
+        nodes.iter().try_for_each(|node| node.stop())?;
+        ensure!(n2.run_agent(&["cleanup", "--keep-state"])?.0, "cleanup has failed");
+        nodes.iter().try_for_each(|node| node.start())?;
+        nodes.iter().try_for_each(|node| node.wait_ready(READY_TIMEOUT))?;
+        wait_for_xdp(&nodes, Some("tc"))?;
+        for node in nodes {
+            ensure!(
+                node.ctl(&["status"])?.contains("the cluster encrypts, and XDP"),
+                "status gives no reason"
+            );
+            ensure!(!node.log().contains("xdp_underlay"), "{} had XDP for a while", node.name());
+        }
+
+        turn(&nodes, false)?;
+        wait_for_xdp(&nodes, Some("xdp"))?;
+        ensure!(n1.log().contains("xdp_underlay"), "the log does not tell when XDP is attached");
+        turn(&nodes, true)?;
         wait_for_xdp(&nodes, Some("tc"))
     });
 }
