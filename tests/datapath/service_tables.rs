@@ -102,7 +102,7 @@ fn puts() -> Vec<ServiceAction> {
 fn deletes(tables: &ServiceTables) -> Vec<ServiceAction> {
     let mut deletes = vec![ServiceAction::SetLookups(Lookups::default())];
     deletes.extend(tables.ports.keys().map(|key| ServiceAction::DeletePort(*key)));
-    deletes.extend(tables.clients.iter().map(|(slot, subnet)| ServiceAction::DeleteClients(*slot, *subnet)));
+    deletes.extend(tables.clients.keys().map(|(slot, subnet)| ServiceAction::DeleteClients(*slot, *subnet)));
     deletes.extend(tables.vips.keys().map(|(vni, address)| ServiceAction::DeleteVip(*vni, *address)));
     deletes.extend(tables.services.keys().map(|slot| ServiceAction::DeleteService(*slot)));
     deletes

@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapError;
 use overlay_abi::events::map::WATCH;
+use overlay_abi::map::Group;
 use overlay_abi::{ABI_VERSION, map, program};
 use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::reconcile::tables::Program;
@@ -19,26 +20,30 @@ use tracing::info;
 
 use super::bpffs::{self, Staging};
 use super::handover::Handover;
-use super::sizes::{self, Group, Sizes};
+use super::sizes::{self, Sizes};
 use super::{DataPath, batch, flow_table, object, tables};
 
 impl DataPath {
-    /// Makes a write, and again with the full size of the group if a map had no room for it.
+    /// Makes a write to the map `name`. If that has no room for it and can grow, its group gets the full size first.
     pub(super) fn write_or_grow(
         &mut self,
-        group: Group,
+        name: &str,
         write: impl Fn(&mut Ebpf) -> Result<()>,
     ) -> Result<()> {
-        match write(&mut self.ebpf) {
-            Err(error) if is_without_room(&error) && self.grow(group)? => write(&mut self.ebpf),
-            result => result,
+        let result = write(&mut self.ebpf);
+        if result.as_ref().is_err_and(is_without_room)
+            && let Some((group, _)) = map::pinned().find(|map| map.name == name).and_then(|map| map.growth)
+            && self.grow(group)?
+        {
+            return write(&mut self.ebpf);
         }
+        result
     }
 
     /// Gives the maps of a group their full size. Returns `false` if they have it already.
     pub(super) fn grow(&mut self, group: Group) -> Result<bool> {
         let mut sizes = Sizes::new();
-        for (name, full) in group.full_sizes()? {
+        for (name, full) in sizes::full(group)? {
             if self.map_data(name)?.info()?.max_entries() < full {
                 sizes.push((name, full));
             }

@@ -34,7 +34,6 @@ use aya::Ebpf;
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
 use overlay_abi::{DropReason, map, program};
-use overlay_api::model::Affinity;
 use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
 use overlay_core::services::lb::{BackendSlot, Region};
 
@@ -46,7 +45,6 @@ pub use handover::set_aside_other_size;
 pub use next_hops::NextHops;
 use object::load;
 pub use observer::{MapUsage, Observer};
-use sizes::Group;
 pub use sizes::{flow_table_sizes, next_flow_table_size};
 use xdp_sent::XdpSent;
 
@@ -154,7 +152,7 @@ impl DataPath {
     /// # Errors
     /// A map cannot be read, or holds a value that no agent of this version writes.
     pub fn observe(&self) -> Result<Tables> {
-        tables::observe(&self.ebpf)
+        Ok(Tables { node: tables::node_entry(&self.ebpf)?, ..Tables::read(self)? })
     }
 
     /// Writes or removes one entry. Removing an entry that does not exist succeeds.
@@ -162,13 +160,7 @@ impl DataPath {
     /// # Errors
     /// The kernel refuses, for example because a map is full at its full size.
     pub fn apply(&mut self, action: &TableAction) -> Result<()> {
-        let applied = match action {
-            TableAction::PutFdb(..) | TableAction::PutNeighbour(..) => {
-                self.write_or_grow(Group::Endpoints, |ebpf| tables::apply(ebpf, action))
-            }
-            _ => tables::apply(&mut self.ebpf, action),
-        };
-        applied.with_context(|| format!("applying {action:?}"))
+        action.write(self).with_context(|| format!("applying {action:?}"))
     }
 
     /// Reads the tables of services, without the content of the Maglev tables.
@@ -176,7 +168,7 @@ impl DataPath {
     /// # Errors
     /// As for [`DataPath::observe`].
     pub fn observe_services(&self) -> Result<ServiceTables> {
-        tables::observe_services(&self.ebpf)
+        Ok(ServiceTables { lookups: tables::lookups(&self.ebpf)?, ..ServiceTables::read(self)? })
     }
 
     /// Writes or removes one entry of the service tables, or writes a Maglev table. Removing an entry that does not
@@ -185,11 +177,7 @@ impl DataPath {
     /// # Errors
     /// As for [`DataPath::apply`].
     pub fn apply_service(&mut self, action: &ServiceAction) -> Result<()> {
-        if matches!(action, ServiceAction::PutService(_, service) if service.affinity != Affinity::None) {
-            self.grow(Group::Affinity)?;
-        }
-        let flows_follow = self.needs_handover();
-        self.write_or_grow(Group::Services, |ebpf| tables::apply_service(ebpf, action, flows_follow))
+        action.write(self)
     }
 
     /// Returns whether a region of the Maglev tables has these entries.

@@ -6,10 +6,8 @@ use std::ops::RangeInclusive;
 use anyhow::{Context as _, Result};
 use nix::sys::sysinfo::sysinfo;
 use overlay_abi::map::{
-    AFFINITY, AFFINITY_SIZE, BACKENDS, BACKENDS_SIZE, BOUND_PORTS, BOUND_PORTS_SIZE, COUNTERS, FDB, FDB_SIZE,
-    FLOW_QUEUE, FLOW_SHARES, FLOW_SHARES_SIZE, FLOW_TABLE, FLOWS, FLOWS_RESERVE, FRAGMENTS, FRAGMENTS_SIZE,
-    MAGLEV, MAGLEV_SIZE, MIN_FLOWS, NEIGHBOURS, NEIGHBOURS_SIZE, SERVICE_DROPS, SERVICE_DROPS_SIZE, SERVICES,
-    SERVICES_SIZE, VIPS, VIPS_SIZE,
+    self, BACKENDS_SIZE, COUNTERS, FLOW_QUEUE, FLOW_SHARES, FLOW_SHARES_SIZE, FLOW_TABLE, FLOWS,
+    FLOWS_RESERVE, FRAGMENTS, FRAGMENTS_SIZE, Group, MIN_FLOWS,
 };
 
 use super::tables;
@@ -30,43 +28,29 @@ const FLOW_GROWTH: u32 = 4;
 /// Each CPU sets up to 128 entries of an LRU map aside, so a smaller one would forget early.
 const MIN_LRU_SIZE: u32 = 4096;
 
-/// Maps that get their full size together.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Group {
-    Endpoints,
-    Services,
-    Affinity,
+/// The full sizes of the maps of a group.
+pub(super) fn full(group: Group) -> Result<Sizes> {
+    Ok(growing()?.filter(|(of, _)| *of == group).map(|(_, size)| size).collect())
 }
 
-impl Group {
-    pub(super) fn full_sizes(self) -> Result<Sizes> {
-        Ok(match self {
-            Self::Endpoints => vec![(FDB, FDB_SIZE), (NEIGHBOURS, NEIGHBOURS_SIZE)],
-            Self::Services => vec![
-                (SERVICES, SERVICES_SIZE),
-                (BACKENDS, BACKENDS_SIZE),
-                (COUNTERS, tables::counters_for_cpus()?),
-                (SERVICE_DROPS, SERVICE_DROPS_SIZE),
-                (MAGLEV, MAGLEV_SIZE),
-                (VIPS, VIPS_SIZE),
-                (BOUND_PORTS, BOUND_PORTS_SIZE),
-            ],
-            Self::Affinity => vec![(AFFINITY, AFFINITY_SIZE)],
-        })
-    }
+/// The maps that grow, each with its group and its full size on this host.
+fn growing() -> Result<impl Iterator<Item = (Group, (&'static str, u32))>> {
+    let counters = tables::counters_for_cpus()?;
+    Ok(map::pinned().filter_map(move |map| {
+        let (group, full) = map.growth?;
+        Some((group, (map.name, if map.name == COUNTERS { counters } else { full })))
+    }))
 }
 
 /// The sizes with which a node begins.
 pub(super) fn first(flows: u32) -> Result<Sizes> {
     let mut sizes = of_flow_table(flows);
-    for group in [Group::Endpoints, Group::Services, Group::Affinity] {
-        // Every backend has counters, if the host has the memory.
-        let first = |name, full: u32| match name {
-            COUNTERS => full.min(BACKENDS_SIZE / FIRST_PART),
-            _ => full / FIRST_PART,
-        };
-        sizes.extend(group.full_sizes()?.into_iter().map(|(name, full)| (name, first(name, full))));
-    }
+    // Every backend has counters, if the host has the memory.
+    let first = |name, full: u32| match name {
+        COUNTERS => full.min(BACKENDS_SIZE / FIRST_PART),
+        _ => full / FIRST_PART,
+    };
+    sizes.extend(growing()?.map(|(_, (name, full))| (name, first(name, full))));
     sizes.push((FRAGMENTS, flows.next_power_of_two().clamp(MIN_LRU_SIZE, FRAGMENTS_SIZE)));
     Ok(sizes)
 }

@@ -39,6 +39,7 @@ macro_rules! shared {
 mod drop_reason;
 pub mod events;
 pub mod layout;
+mod pinned;
 pub mod services;
 
 pub use drop_reason::DropReason;
@@ -84,24 +85,34 @@ pub mod program {
 
 /// Names and full sizes of the maps. Each name's comment says what the map's keys and values are.
 pub mod map {
-    /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
-    pub const NODE: &str = "NODE";
-    /// VNI (`u32`) to [`crate::Network`].
-    pub const NETWORKS: &str = "NETWORKS";
-    /// [`crate::FdbKey`] to [`crate::Destination`].
-    pub const FDB: &str = "FDB";
-    /// [`crate::NeighbourKey`] to [`crate::Neighbour`].
-    pub const NEIGHBOURS: &str = "NEIGHBOURS";
-    /// [`crate::VtepKey`] to [`crate::Vtep`].
-    pub const VTEPS: &str = "VTEPS";
-    /// Index of an endpoint's host device (`u32`) to [`crate::LocalEndpoint`].
-    pub const ENDPOINTS: &str = "ENDPOINTS";
-    /// [`crate::VtepKey`] to the send time (`u64`) of the latest echo request that this peer has replied to.
-    pub const ECHO_REPLIES: &str = "ECHO_REPLIES";
-    /// The same for direct echo requests, see [`overlay_packet::echo`].
-    pub const DIRECT_REPLIES: &str = "DIRECT_REPLIES";
-    /// Per-CPU array, indexed by [`crate::DropReason`]: number of dropped packets (`u64`).
-    pub const DROPS: &str = "DROPS";
+    use crate::pinned::pinned_maps;
+    pub use crate::pinned::{Group, Pinned};
+    use crate::services;
+    pub use crate::services::map::*;
+
+    pinned_maps! {
+        /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
+        NODE;
+        /// VNI (`u32`) to [`crate::Network`].
+        NETWORKS.counted(NETWORKS_SIZE);
+        /// [`crate::FdbKey`] to [`crate::Destination`].
+        FDB.grows(Group::Endpoints, FDB_SIZE).counted(FDB_SIZE);
+        /// [`crate::NeighbourKey`] to [`crate::Neighbour`].
+        NEIGHBOURS.grows(Group::Endpoints, NEIGHBOURS_SIZE).counted(NEIGHBOURS_SIZE);
+        /// [`crate::VtepKey`] to [`crate::Vtep`].
+        VTEPS.counted(VTEPS_SIZE);
+        /// Index of an endpoint's host device (`u32`) to [`crate::LocalEndpoint`].
+        ENDPOINTS.counted(ENDPOINTS_SIZE);
+        /// [`crate::VtepKey`] to the send time (`u64`) of the latest echo request that this peer has replied to.
+        ECHO_REPLIES;
+        /// The same for direct echo requests, see [`overlay_packet::echo`].
+        DIRECT_REPLIES;
+        /// Per-CPU array, indexed by [`crate::DropReason`]: number of dropped packets (`u64`).
+        DROPS;
+        /// Array of [`crate::layout::Field`]. No program reads it.
+        LAYOUT;
+    }
+
     /// Per-CPU array of one [`crate::XdpSent`]. It is not pinned.
     pub const XDP_SENT: &str = "XDP_SENT";
     /// [`crate::VtepKey`] to the index (`u32`) of the VPN that the host's routes choose for this peer. It is not pinned.
@@ -114,40 +125,15 @@ pub mod map {
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
-    /// Array of [`crate::layout::Field`]. No program reads it.
-    pub const LAYOUT: &str = "LAYOUT";
-    pub use crate::services::map::*;
+
+    /// The names of all pinned maps.
+    pub const ALL: [&str; PINNED.len() + services::map::PINNED.len()] =
+        crate::pinned::names(PINNED, services::map::PINNED);
 
     /// All pinned maps.
-    pub const ALL: [&str; 27] = [
-        NODE,
-        NETWORKS,
-        FDB,
-        NEIGHBOURS,
-        VTEPS,
-        ENDPOINTS,
-        ECHO_REPLIES,
-        DIRECT_REPLIES,
-        DROPS,
-        PORTS,
-        BOUND_PORTS,
-        CLIENTS,
-        VIPS,
-        SERVICES,
-        BACKENDS,
-        MAGLEV,
-        LOCAL_BACKENDS,
-        HOST_ADDRESSES,
-        FLOWS,
-        FLOW_QUEUE,
-        FLOW_TABLE,
-        FLOW_SHARES,
-        FRAGMENTS,
-        COUNTERS,
-        SERVICE_DROPS,
-        AFFINITY,
-        LAYOUT,
-    ];
+    pub fn pinned() -> impl Iterator<Item = &'static Pinned> {
+        PINNED.iter().chain(services::map::PINNED)
+    }
 
     /// Networks that have an endpoint on this node.
     pub const NETWORKS_SIZE: u32 = 8192;

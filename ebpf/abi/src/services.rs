@@ -9,43 +9,48 @@ use crate::{Address, Mac};
 
 /// Names and full sizes of the maps. Each name's comment says what the map's keys and values are.
 pub mod map {
-    /// Array of [`super::Port`], indexed by [`super::port_index`]: the ports that are open on all addresses.
-    pub const PORTS: &str = "PORTS";
-    /// [`super::BoundPortKey`] to [`super::Port`]: the ports that are open on one address only.
-    pub const BOUND_PORTS: &str = "BOUND_PORTS";
-    /// LPM trie of [`super::ClientKey`] to 1 (`u32`): the clients that may use a service with [`super::port_flag::RESTRICTED`].
-    pub const CLIENTS: &str = "CLIENTS";
-    /// [`crate::NeighbourKey`] to [`super::Vip`].
-    pub const VIPS: &str = "VIPS";
-    /// Array of [`super::Service`], indexed by a service's slot.
-    pub const SERVICES: &str = "SERVICES";
-    /// Array of [`super::Backend`], indexed by a backend's slot.
-    pub const BACKENDS: &str = "BACKENDS";
-    /// Array of [`super::MaglevElement`]: all Maglev tables, one after the other.
-    pub const MAGLEV: &str = "MAGLEV";
-    /// [`crate::FdbKey`] of a backend on this node to its slot (`u32`).
-    pub const LOCAL_BACKENDS: &str = "LOCAL_BACKENDS";
-    /// [`crate::VtepKey`] of each address of the host to the index of the VPN that replaces its default route, or 0 (`u32`).
-    /// It is filled while a port is published.
-    pub const HOST_ADDRESSES: &str = "HOST_ADDRESSES";
-    /// [`super::FlowKey`] to [`super::Flow`].
-    pub const FLOWS: &str = "FLOWS";
-    /// Array of [`super::FlowPlace`]: a ring buffer with the places of all flows, in the order in which they began.
-    pub const FLOW_QUEUE: &str = "FLOW_QUEUE";
-    /// Array of one [`super::FlowTable`].
-    pub const FLOW_TABLE: &str = "FLOW_TABLE";
-    /// Array of [`super::FlowShare`], indexed by [`super::FlowPlace::share`].
-    pub const FLOW_SHARES: &str = "FLOW_SHARES";
+    use crate::pinned::{Group, Pinned, pinned_maps};
+
+    pinned_maps! {
+        /// Array of [`super::Port`], indexed by [`super::port_index`]: the ports that are open on all addresses.
+        PORTS;
+        /// [`super::BoundPortKey`] to [`super::Port`]: the ports that are open on one address only.
+        BOUND_PORTS.grows(Group::Services, BOUND_PORTS_SIZE);
+        /// LPM trie of [`super::ClientKey`] to 1 (`u32`): the clients that may use a service with [`super::port_flag::RESTRICTED`].
+        CLIENTS;
+        /// [`crate::NeighbourKey`] to [`super::Vip`].
+        VIPS.grows(Group::Services, VIPS_SIZE).counted(VIPS_SIZE);
+        /// Array of [`super::Service`], indexed by a service's slot.
+        SERVICES.grows(Group::Services, SERVICES_SIZE);
+        /// Array of [`super::Backend`], indexed by a backend's slot.
+        BACKENDS.grows(Group::Services, BACKENDS_SIZE);
+        /// Array of [`super::MaglevElement`]: all Maglev tables, one after the other.
+        MAGLEV.grows(Group::Services, MAGLEV_SIZE);
+        /// [`crate::FdbKey`] of a backend on this node to its slot (`u32`).
+        LOCAL_BACKENDS;
+        /// [`crate::VtepKey`] of each address of the host to the index of the VPN that replaces its default route, or 0 (`u32`).
+        /// It is filled while a port is published.
+        HOST_ADDRESSES;
+        /// [`super::FlowKey`] to [`super::Flow`].
+        FLOWS;
+        /// Array of [`super::FlowPlace`]: a ring buffer with the places of all flows, in the order in which they began.
+        FLOW_QUEUE;
+        /// Array of one [`super::FlowTable`].
+        FLOW_TABLE;
+        /// Array of [`super::FlowShare`], indexed by [`super::FlowPlace::share`].
+        FLOW_SHARES;
+        /// LRU hash map of [`super::FragmentKey`] to [`super::FragmentPorts`].
+        FRAGMENTS;
+        /// LRU hash map of [`super::AffinityKey`] to [`super::Affinity`].
+        AFFINITY.grows(Group::Affinity, AFFINITY_SIZE);
+        /// Per-CPU array of [`super::Counter`], indexed by a backend's slot.
+        COUNTERS.grows(Group::Services, BACKENDS_SIZE);
+        /// Per-CPU hash map of [`super::ServiceDropKey`] to a number of packets (`u64`).
+        SERVICE_DROPS.grows(Group::Services, SERVICE_DROPS_SIZE);
+    }
+
     /// Array of one `u64`: the new flows that found no place in a full table. It is not pinned.
     pub const FLOWS_REFUSED: &str = "FLOWS_REFUSED";
-    /// LRU hash map of [`super::FragmentKey`] to [`super::FragmentPorts`].
-    pub const FRAGMENTS: &str = "FRAGMENTS";
-    /// LRU hash map of [`super::AffinityKey`] to [`super::Affinity`].
-    pub const AFFINITY: &str = "AFFINITY";
-    /// Per-CPU array of [`super::Counter`], indexed by a backend's slot.
-    pub const COUNTERS: &str = "COUNTERS";
-    /// Per-CPU hash map of [`super::ServiceDropKey`] to a number of packets (`u64`).
-    pub const SERVICE_DROPS: &str = "SERVICE_DROPS";
 
     /// The ports of both protocols.
     pub const PORTS_SIZE: u32 = 2 * 65536;

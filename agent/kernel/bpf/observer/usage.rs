@@ -3,10 +3,7 @@
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapData;
-use overlay_abi::map::{
-    BACKENDS, BACKENDS_SIZE, ENDPOINTS, ENDPOINTS_SIZE, FDB, FDB_SIZE, FLOWS, NEIGHBOURS, NEIGHBOURS_SIZE,
-    NETWORKS, NETWORKS_SIZE, SERVICES, SERVICES_SIZE, VIPS, VIPS_SIZE, VTEPS, VTEPS_SIZE,
-};
+use overlay_abi::map::{self, BACKENDS, BACKENDS_SIZE, FLOWS, SERVICES, SERVICES_SIZE};
 use overlay_abi::services::FlowShare;
 
 use super::Observer;
@@ -23,17 +20,12 @@ pub struct MapUsage {
 }
 
 /// The hash maps whose entries are counted, with their full sizes.
-const HASH_MAPS: [(&str, u32); 6] = [
-    (NETWORKS, NETWORKS_SIZE),
-    (FDB, FDB_SIZE),
-    (NEIGHBOURS, NEIGHBOURS_SIZE),
-    (VTEPS, VTEPS_SIZE),
-    (ENDPOINTS, ENDPOINTS_SIZE),
-    (VIPS, VIPS_SIZE),
-];
+fn counted() -> impl Iterator<Item = (&'static str, u32)> {
+    map::pinned().filter_map(|map| Some((map.name, map.capacity?)))
+}
 
 pub(super) fn hash_maps(ebpf: &Ebpf) -> Result<Vec<MapData>> {
-    HASH_MAPS.into_iter().map(|(name, _)| tables::duplicate(ebpf, name)).collect()
+    counted().map(|(name, _)| tables::duplicate(ebpf, name)).collect()
 }
 
 impl Observer {
@@ -52,7 +44,7 @@ impl Observer {
                 capacity: BACKENDS_SIZE,
             },
         ];
-        for ((name, capacity), map) in HASH_MAPS.into_iter().zip(&self.maps().hash_maps) {
+        for ((name, capacity), map) in counted().zip(&self.maps().hash_maps) {
             let mut entries = 0;
             batch::for_each_raw_entry(map, |_, _| {
                 entries += 1;

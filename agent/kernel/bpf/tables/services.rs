@@ -1,112 +1,62 @@
-//! Reads and writes the maps of services.
+//! The maps of services, of their virtual addresses, and of their Maglev tables.
 
-use anyhow::{Context as _, Result};
-use aya::maps::{Array, LpmTrie, MapData};
-use aya::{Ebpf, Pod};
-use overlay_abi::map::{
-    BACKENDS, BOUND_PORTS, CLIENTS, HOST_ADDRESSES, LOCAL_BACKENDS, MAGLEV, NODE, PORTS, SERVICES, VIPS,
-};
-use overlay_abi::services::{
-    self as abi, Backend, BoundPortKey, Port, Service, Vip, node_flag, port_index, service_flag,
-};
-use overlay_abi::{Node, VtepKey};
-use overlay_api::model::Protocol;
+use std::num::NonZeroU32;
+
+use anyhow::{Context as _, Error, Result};
+use aya::Ebpf;
+use overlay_abi::map::{Group, MAGLEV, MAGLEV_SIZE, SERVICES, SERVICES_SIZE, VIPS};
+use overlay_abi::services::{self as abi, Service, service_flag};
+use overlay_api::model::{Affinity, ServiceId, SourceIp, Unavailable};
 use overlay_core::datapath::reconcile::tables::{
-    AddressEntry, Lookups, PortKey, ServiceAction, ServiceTables,
+    Entries, ServiceEntry, Services, Set, Store, TablesByFamily, VipEntry, Vips,
 };
-use overlay_core::services::lb::{BackendSlot, Region, Slot};
+use overlay_core::services::lb::{BackendSlot, MaglevTable, Region, ServiceSlot, Slot as _};
 
-use super::super::encode::{Encode, decode_slot};
-use super::super::mmap;
-use super::{counters, data, delete, entries, map, put};
+use super::{InHashMap, counters, data, elements, get, map, set};
+use crate::bpf::encode::{Encode, decode_slot, flag, source_ip};
+use crate::bpf::{DataPath, mmap};
 
-pub(in crate::bpf) fn observe(ebpf: &Ebpf) -> Result<ServiceTables> {
-    let node: Array<_, Node> = Array::try_from(map(ebpf, NODE)?)?;
-    let addresses = entries(
-        ebpf,
-        HOST_ADDRESSES,
-        |key: &VtepKey| Encode::decode(&key.address),
-        |vpn: &u32| Ok(AddressEntry { vpn: (*vpn != 0).then_some(*vpn) }),
-    )?;
-    let mut ports =
-        elements(data(map(ebpf, PORTS)?)?, PORTS, |port: &Port| port.service != 0, port_of, Encode::decode)?;
-    ports.extend(entries(
-        ebpf,
-        BOUND_PORTS,
-        |key: &BoundPortKey| {
-            Ok(PortKey { address: Some(Encode::decode(&key.address)?), ..port_of(key.port)? })
-        },
-        Encode::decode,
-    )?);
-    let clients: LpmTrie<_, abi::ClientKey, u32> = LpmTrie::try_from(map(ebpf, CLIENTS)?)?;
-    let clients = clients.keys().map(|key| Encode::decode(&key?)).collect::<Result<_>>();
-    Ok(ServiceTables {
-        ports,
-        clients: clients.context("reading the BPF map CLIENTS")?,
-        vips: entries(ebpf, VIPS, Encode::decode, Encode::decode)?,
-        services: elements(data(map(ebpf, SERVICES)?)?, SERVICES, is_present, decode_slot, Encode::decode)?,
-        backends: elements(data(map(ebpf, BACKENDS)?)?, BACKENDS, is_backend, decode_slot, Encode::decode)?,
-        local_backends: entries(ebpf, LOCAL_BACKENDS, Encode::decode, |slot: &u32| decode_slot(*slot))?,
-        addresses,
-        lookups: Lookups::decode(&node.get(&0, 0)?.flags)?,
-    })
+/// The core's limits fit the maps.
+const _: () = {
+    assert!(ServiceSlot::MAX < SERVICES_SIZE);
+    assert!(BackendSlot::MAX <= u16::MAX as u32);
+    assert!(Region::CAPACITY <= MAGLEV_SIZE * abi::SLOTS_PER_ELEMENT);
+};
+
+impl InHashMap for Vips {
+    const MAP: &str = VIPS;
 }
 
-/// `flows_follow` says that flows are still to be carried over from former maps.
-pub(in crate::bpf) fn apply(ebpf: &mut Ebpf, action: &ServiceAction, flows_follow: bool) -> Result<()> {
-    match action {
-        ServiceAction::PutBackend(slot, backend) => put_backend(ebpf, slot.get(), &backend.encode()),
-        ServiceAction::DeleteBackend(slot) => set(ebpf, BACKENDS, slot.get(), Backend::default()),
-        ServiceAction::WriteTable(region, slots) => write_table(ebpf, *region, slots),
-        ServiceAction::PutService(slot, service) => {
-            put_service(ebpf, slot.get(), &service.encode(), flows_follow)
+impl Store<Services> for DataPath {
+    type Error = Error;
+
+    fn read(&self) -> Result<Entries<Services>> {
+        elements(data(map(&self.ebpf, SERVICES)?)?, SERVICES, is_present, decode_slot, Encode::decode)
+    }
+
+    fn put(&mut self, slot: ServiceSlot, service: ServiceEntry) -> Result<()> {
+        if service.affinity != Affinity::None {
+            self.grow(Group::Affinity)?;
         }
-        ServiceAction::DeleteService(slot) => set(ebpf, SERVICES, slot.get(), Service::default()),
-        ServiceAction::PutVip(vni, address, vip) => put(ebpf, VIPS, (*vni, *address).encode(), vip.encode()),
-        ServiceAction::DeleteVip(vni, address) => delete::<_, Vip>(ebpf, VIPS, (*vni, *address).encode()),
-        ServiceAction::PutPort(key, entry) => match bound_port(key) {
-            Some(bound) => put(ebpf, BOUND_PORTS, bound, entry.encode()),
-            None => set(ebpf, PORTS, port_map_index(key), entry.encode()),
-        },
-        ServiceAction::DeletePort(key) => match bound_port(key) {
-            Some(bound) => delete::<_, Port>(ebpf, BOUND_PORTS, bound),
-            None => set(ebpf, PORTS, port_map_index(key), Port::default()),
-        },
-        ServiceAction::PutClients(service, subnet) => {
-            let key = (*service, *subnet).encode();
-            clients(ebpf)?.insert(&key, 1, 0).context("writing to the BPF map CLIENTS")
-        }
-        ServiceAction::DeleteClients(service, subnet) => {
-            super::unless_missing(clients(ebpf)?.remove(&(*service, *subnet).encode()))
-                .context("removing from the BPF map CLIENTS")
-        }
-        ServiceAction::PutLocalBackend(vni, mac, slot) => {
-            put(ebpf, LOCAL_BACKENDS, (*vni, *mac).encode(), slot.get())
-        }
-        ServiceAction::DeleteLocalBackend(vni, mac) => {
-            delete::<_, u32>(ebpf, LOCAL_BACKENDS, (*vni, *mac).encode())
-        }
-        ServiceAction::PutAddress(address, entry) => {
-            put(ebpf, HOST_ADDRESSES, VtepKey { address: address.encode() }, entry.vpn.unwrap_or(0))
-        }
-        ServiceAction::DeleteAddress(address) => {
-            delete::<_, u32>(ebpf, HOST_ADDRESSES, VtepKey { address: address.encode() })
-        }
-        ServiceAction::SetLookups(lookups) => super::change_node(ebpf, |node| {
-            node.flags = node.flags & node_flag::TUNNEL | lookups.encode();
-        }),
+        let flows_follow = self.needs_handover();
+        self.write_or_grow(SERVICES, |ebpf| put_service(ebpf, slot.get(), &service.encode(), flows_follow))
+    }
+
+    fn delete(&mut self, slot: ServiceSlot) -> Result<()> {
+        self.write_or_grow(SERVICES, |ebpf| set(ebpf, SERVICES, slot.get(), Service::default()))
     }
 }
 
-/// Writes a backend's slot. If another backend had the slot before, its counters are reset first.
-fn put_backend(ebpf: &mut Ebpf, slot: u32, backend: &Backend) -> Result<()> {
-    if get::<Backend>(ebpf, BACKENDS, slot)?.generation != backend.generation {
-        counters::reset_backend_counters(ebpf, slot)?;
+impl Set<(Region, Vec<BackendSlot>)> for DataPath {
+    type Error = Error;
+
+    fn set(&mut self, (region, slots): (Region, Vec<BackendSlot>)) -> Result<()> {
+        self.write_or_grow(MAGLEV, |ebpf| write_table(ebpf, region, &slots))
     }
-    set(ebpf, BACKENDS, slot, *backend)
 }
 
-/// Writes a service's slot. If another service had the slot before, its drop counters are reset first.
+/// Writes a service's slot. If another service had the slot before, its drop counters are reset first. `flows_follow` says that
+/// flows are still to be carried over from former maps.
 fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service, flows_follow: bool) -> Result<()> {
     let former: Service = get(ebpf, SERVICES, slot)?;
     let is_new = former.id != service.id;
@@ -119,33 +69,8 @@ fn put_service(ebpf: &mut Ebpf, slot: u32, service: &Service, flows_follow: bool
     set(ebpf, SERVICES, slot, Service { flags: service.flags | never_snat, ..*service })
 }
 
-pub(in crate::bpf) const fn is_backend(backend: &Backend) -> bool {
-    backend.generation != 0
-}
-
 pub(in crate::bpf) const fn is_present(service: &Service) -> bool {
     service.flags & service_flag::PRESENT != 0
-}
-
-fn clients(ebpf: &mut Ebpf) -> Result<LpmTrie<&mut MapData, abi::ClientKey, u32>> {
-    Ok(LpmTrie::try_from(ebpf.map_mut(CLIENTS).context("the BPF object has no map CLIENTS")?)?)
-}
-
-const fn port_map_index(key: &PortKey) -> u32 {
-    port_index(matches!(key.protocol, Protocol::Udp), key.port)
-}
-
-/// Returns the key of a port that is open on one address.
-fn bound_port(key: &PortKey) -> Option<BoundPortKey> {
-    key.address.map(|address| BoundPortKey { address: address.encode(), port: port_map_index(key) })
-}
-
-/// Returns the port with an index in the map of ports.
-fn port_of(index: u32) -> Result<PortKey> {
-    let port = (index & u32::from(u16::MAX)) as u16;
-    let keys = [Protocol::Tcp, Protocol::Udp].map(|protocol| PortKey { protocol, port, address: None });
-    let key = keys.into_iter().find(|key| port_map_index(key) == index);
-    key.context("a map holds a port without a protocol")
 }
 
 fn write_table(ebpf: &Ebpf, region: Region, slots: &[BackendSlot]) -> Result<()> {
@@ -169,27 +94,74 @@ fn table_bytes(slots: &[BackendSlot]) -> Result<Vec<u8>> {
 /// The size of one slot of a Maglev table, in bytes.
 const SLOT_SIZE: usize = size_of::<abi::MaglevElement>() / abi::SLOTS_PER_ELEMENT as usize;
 
-fn get<V: Pod>(ebpf: &Ebpf, name: &str, index: u32) -> Result<V> {
-    let array: Array<_, V> = Array::try_from(map(ebpf, name)?)?;
-    array.get(&index, 0).with_context(|| format!("reading the BPF map {name}"))
+impl Encode for Option<MaglevTable> {
+    type Raw = abi::Table;
+
+    fn encode(&self) -> abi::Table {
+        self.map_or_else(abi::Table::default, |MaglevTable { region, digest }| abi::Table {
+            digest,
+            offset: region.offset(),
+            size: region.size(),
+        })
+    }
+
+    fn decode(raw: &abi::Table) -> Result<Self> {
+        if raw.size == 0 {
+            return Ok(None);
+        }
+        let region = Region::new(raw.offset, raw.size)
+            .context("a map holds a Maglev table that ends beyond the array")?;
+        Ok(Some(MaglevTable { region, digest: raw.digest }))
+    }
 }
 
-fn set<V: Pod>(ebpf: &mut Ebpf, name: &str, index: u32, value: V) -> Result<()> {
-    let map = ebpf.map_mut(name).with_context(|| format!("the BPF object has no map {name}"))?;
-    Array::try_from(map)?.set(index, value, 0).with_context(|| format!("writing to the BPF map {name}"))
+impl Encode for VipEntry {
+    type Raw = abi::Vip;
+
+    fn encode(&self) -> abi::Vip {
+        abi::Vip { table: self.table.encode(), service: self.service.get(), padding: 0 }
+    }
+
+    fn decode(raw: &abi::Vip) -> Result<Self> {
+        Ok(Self { service: decode_slot(raw.service)?, table: Encode::decode(&raw.table)? })
+    }
 }
 
-/// Reads and decodes the elements of an array for which `is_used` returns true. `key` converts their index.
-pub(in crate::bpf) fn elements<I: Pod, K: Ord, V>(
-    array: &MapData,
-    name: &str,
-    is_used: impl Fn(&I) -> bool,
-    key: impl Fn(u32) -> Result<K>,
-    value: impl Fn(&I) -> Result<V>,
-) -> Result<std::collections::BTreeMap<K, V>> {
-    let read = || -> Result<_> {
-        let used = mmap::read(array)?.into_iter().filter(|(_, raw)| is_used(raw));
-        used.map(|(index, raw)| Ok((key(index)?, value(&raw)?))).collect()
-    };
-    read().with_context(|| format!("reading the BPF map {name}"))
+impl Encode for ServiceEntry {
+    type Raw = Service;
+
+    fn encode(&self) -> Service {
+        let mut tables = [abi::Table::default(); 4];
+        for (of_family, local) in [(self.all, false), (self.local, true)] {
+            tables[Service::table(false, local)] = of_family.v4.encode();
+            tables[Service::table(true, local)] = of_family.v6.encode();
+        }
+        Service {
+            tables,
+            id: *self.service.as_bytes(),
+            affinity: self.affinity.seconds(),
+            flags: service_flag::PRESENT
+                | flag(self.source_ip == SourceIp::Snat, service_flag::SNAT)
+                | flag(self.unavailable == Unavailable::Drop, service_flag::DROP)
+                | u32::from(self.accepting) << service_flag::ACCEPTING_SHIFT,
+        }
+    }
+
+    fn decode(raw: &Service) -> Result<Self> {
+        let table = |v6, local| Encode::decode(&raw.tables[Service::table(v6, local)]);
+        let of_family =
+            |local| -> Result<_> { Ok(TablesByFamily { v4: table(false, local)?, v6: table(true, local)? }) };
+        Ok(Self {
+            service: ServiceId::from_bytes(raw.id),
+            all: of_family(false)?,
+            local: of_family(true)?,
+            affinity: NonZeroU32::new(raw.affinity).map_or(Affinity::None, Affinity::ClientIp),
+            source_ip: source_ip(raw.flags & service_flag::SNAT != 0),
+            unavailable: match raw.flags & service_flag::DROP {
+                0 => Unavailable::Reject,
+                _ => Unavailable::Drop,
+            },
+            accepting: raw.accepting().try_into()?,
+        })
+    }
 }

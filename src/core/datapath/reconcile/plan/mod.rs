@@ -9,14 +9,14 @@ mod services;
 pub use planner::Planner;
 pub use services::plan_services;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use overlay_api::model::{MacAddr, Vni};
 
 use super::desired::DesiredLinks;
 use super::links::{FarEnd, LinkAction, Links, VethSpec};
-use super::tables::{Destination, Keys, TableAction, Tables};
+use super::tables::{Destination, Keys, Steps, TableAction, Tables};
 use crate::cluster::intent::Intent;
 
 /// Returns the steps from the observed devices to the desired ones.
@@ -123,15 +123,27 @@ fn plan_vxlan(desired: &DesiredLinks, observed: &Links, plan: &mut Vec<LinkActio
 /// `complete` tells whether the facts of all nodes are known. After a restart, that takes a moment. Until then, no
 /// entry for other nodes is removed, so traffic to them continues.
 pub fn plan_tables(desired: &Tables, observed: &Tables, complete: bool) -> Vec<TableAction> {
-    steps(desired, observed, &differences(desired, observed), complete)
+    in_order(steps(desired, observed, None), desired, observed, complete)
 }
 
-/// The steps of [`plan_tables`] for tables that differ at exactly these keys.
-fn steps(desired: &Tables, observed: &Tables, keys: &Keys, complete: bool) -> Vec<TableAction> {
-    let mut plan = puts(desired, observed, keys);
-    let deletes = deletes(desired, observed, keys).into_iter();
-    plan.extend(deletes.filter(|action| complete || is_local(action, desired, observed)));
-    plan
+/// All steps between the tables. With `keys`, they must differ at exactly these.
+fn steps(desired: &Tables, observed: &Tables, keys: Option<&Keys>) -> Steps<TableAction> {
+    let mut steps = desired.steps(observed, keys);
+    let node =
+        desired.node.filter(|node| observed.node != Some(*node) && keys.is_none_or(|keys| keys.small_tables));
+    steps.puts.splice(..0, node.map(TableAction::PutNode));
+    steps
+}
+
+/// Makes the plan of [`plan_tables`] of all steps.
+fn in_order(
+    steps: Steps<TableAction>,
+    desired: &Tables,
+    observed: &Tables,
+    complete: bool,
+) -> Vec<TableAction> {
+    let deletes = steps.deletes.into_iter().filter(|action| complete || is_local(action, desired, observed));
+    steps.puts.into_iter().chain(deletes).collect()
 }
 
 /// Removes the steps from a plan that would delete what leads to these VTEPs, unless a network's constraints shut them out. A
@@ -160,50 +172,6 @@ pub fn spare_peers(
     });
 }
 
-/// The keys at which the tables differ.
-fn differences(desired: &Tables, observed: &Tables) -> Keys {
-    fn of<K: Ord + Copy, V: PartialEq>(desired: &BTreeMap<K, V>, observed: &BTreeMap<K, V>) -> BTreeSet<K> {
-        changed(desired, observed).map(|(key, _)| key).chain(removed(desired, observed)).copied().collect()
-    }
-    Keys {
-        fdb: of(&desired.fdb, &observed.fdb),
-        neighbours: of(&desired.neighbours, &observed.neighbours),
-        small_tables: true,
-    }
-}
-
-fn puts(desired: &Tables, observed: &Tables, keys: &Keys) -> Vec<TableAction> {
-    let nothing = Tables::default();
-    let small = if keys.small_tables { desired } else { &nothing };
-    let node = small.node.filter(|node| observed.node != Some(*node)).map(TableAction::PutNode);
-    let vteps =
-        changed(&small.vteps, &observed.vteps).map(|(vtep, entry)| TableAction::PutVtep(*vtep, *entry));
-    let networks = changed(&small.networks, &observed.networks)
-        .map(|(vni, entry)| TableAction::PutNetwork(*vni, *entry));
-    let fdb =
-        keys.fdb.iter().filter_map(|key| Some(TableAction::PutFdb(key.0, key.1, *desired.fdb.get(key)?)));
-    let neighbours = keys.neighbours.iter();
-    let neighbours = neighbours
-        .filter_map(|key| Some(TableAction::PutNeighbour(key.0, key.1, *desired.neighbours.get(key)?)));
-    let sources = changed(&small.sources, &observed.sources)
-        .map(|(ifindex, source)| TableAction::PutSource(*ifindex, *source));
-    node.into_iter().chain(vteps).chain(networks).chain(fdb).chain(neighbours).chain(sources).collect()
-}
-
-fn deletes(desired: &Tables, observed: &Tables, keys: &Keys) -> Vec<TableAction> {
-    let nothing = Tables::default();
-    let small = if keys.small_tables { observed } else { &nothing };
-    let sources =
-        removed(&desired.sources, &small.sources).map(|ifindex| TableAction::DeleteSource(*ifindex));
-    let neighbours = keys.neighbours.iter().filter(|key| !desired.neighbours.contains_key(key));
-    let neighbours = neighbours.map(|(vni, address)| TableAction::DeleteNeighbour(*vni, *address));
-    let fdb = keys.fdb.iter().filter(|key| !desired.fdb.contains_key(key));
-    let fdb = fdb.map(|(vni, mac)| TableAction::DeleteFdb(*vni, *mac));
-    let networks = removed(&desired.networks, &small.networks).map(|vni| TableAction::DeleteNetwork(*vni));
-    let vteps = removed(&desired.vteps, &small.vteps).map(|vtep| TableAction::DeleteVtep(*vtep));
-    sources.chain(neighbours).chain(fdb).chain(networks).chain(vteps).collect()
-}
-
 /// Whether a removal only concerns local endpoints, after the plan's entries have been written.
 fn is_local(action: &TableAction, desired: &Tables, observed: &Tables) -> bool {
     let remote = |key| match desired.fdb.get(&key).or_else(|| observed.fdb.get(&key)) {
@@ -223,29 +191,4 @@ fn is_local(action: &TableAction, desired: &Tables, observed: &Tables) -> bool {
         }
         _ => false,
     }
-}
-
-/// Returns the entries of `desired` that are missing in `observed` or have another value there. The maps are traversed
-/// in parallel, because 100,000 lookups would take ten times as long.
-fn changed<'a, K: Ord, V: PartialEq>(
-    desired: &'a BTreeMap<K, V>,
-    observed: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = (&'a K, &'a V)> {
-    let mut observed = observed.iter().peekable();
-    desired.iter().filter(move |entry| {
-        while observed.next_if(|(key, _)| *key < entry.0).is_some() {}
-        observed.peek() != Some(entry)
-    })
-}
-
-/// Returns the keys of `observed` that are missing in `desired`, in the same way.
-fn removed<'a, K: Ord, V>(
-    desired: &'a BTreeMap<K, V>,
-    observed: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = &'a K> {
-    let mut desired = desired.keys().peekable();
-    observed.keys().filter(move |key| {
-        while desired.next_if(|wanted| wanted < key).is_some() {}
-        desired.peek() != Some(key)
-    })
 }

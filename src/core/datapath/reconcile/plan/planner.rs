@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use overlay_api::model::{Attachment, EndpointId, NodeId};
 
-use super::{differences, steps};
+use super::{in_order, steps};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::desired::{DesiredTables, Host};
-use crate::datapath::reconcile::tables::{Keys, TableAction, Tables};
+use crate::datapath::reconcile::tables::{Keys, TableAction, Tables, differences};
 
 /// The desired tables, and the keys at which the kernel may differ from them. Its plans equal those of [`super::plan_tables`],
 /// but only these keys are compared.
@@ -22,7 +22,12 @@ pub struct Planner {
 impl Planner {
     /// Compares all entries. Call this whenever the observed tables have changed by anything but the steps of a plan.
     pub fn compare_all(&mut self, observed: &Tables) {
-        self.unsettled = differences(self.desired.tables(), observed);
+        let desired = self.desired.tables();
+        self.unsettled = Keys {
+            fdb: differences(&desired.fdb, &observed.fdb),
+            neighbours: differences(&desired.neighbours, &observed.neighbours),
+            small_tables: true,
+        };
     }
 
     /// See [`DesiredTables::update`].
@@ -50,13 +55,10 @@ impl Planner {
         keys.fdb.retain(|key| desired.fdb.get(key) != observed.fdb.get(key));
         keys.neighbours.extend(neighbours);
         keys.neighbours.retain(|key| desired.neighbours.get(key) != observed.neighbours.get(key));
-        keys.small_tables = (keys.small_tables || small_tables) && !agree_in_small_tables(desired, observed);
-        steps(desired, observed, keys, complete)
+        keys.small_tables |= small_tables;
+        let steps = steps(desired, observed, Some(keys));
+        // Each key of the large tables has one step.
+        keys.small_tables = steps.puts.len() + steps.deletes.len() > keys.fdb.len() + keys.neighbours.len();
+        in_order(steps, desired, observed, complete)
     }
-}
-
-fn agree_in_small_tables(desired: &Tables, observed: &Tables) -> bool {
-    let Tables { node, networks, vteps, sources, fdb: _, neighbours: _ } = desired;
-    (node, networks, vteps, sources)
-        == (&observed.node, &observed.networks, &observed.vteps, &observed.sources)
 }

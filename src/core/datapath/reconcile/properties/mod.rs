@@ -53,18 +53,11 @@ fn apply_links(links: &mut Links, action: LinkAction) {
     }
 }
 
-/// Like [`Tables::apply`], but fails if the step removes an entry that does not exist.
+/// Like [`Tables::apply`], but fails if the step changes nothing, such as one that removes an entry that does not exist.
 fn apply_tables(tables: &mut Tables, action: TableAction) {
-    let exists = match &action {
-        TableAction::DeleteNetwork(vni) => tables.networks.contains_key(vni),
-        TableAction::DeleteFdb(vni, mac) => tables.fdb.contains_key(&(*vni, *mac)),
-        TableAction::DeleteNeighbour(vni, address) => tables.neighbours.contains_key(&(*vni, *address)),
-        TableAction::DeleteVtep(vtep) => tables.vteps.contains_key(vtep),
-        TableAction::DeleteSource(ifindex) => tables.sources.contains_key(ifindex),
-        _ => true,
-    };
-    assert!(exists, "{action}: the entry does not exist");
+    let before = tables.clone();
     tables.apply(&action);
+    assert_ne!(*tables, before, "{action}: nothing changes");
 }
 
 fn vxlan() -> impl Strategy<Value = Vxlan> {
@@ -168,13 +161,12 @@ fn tables() -> impl Strategy<Value = Tables> {
         prop::collection::btree_map(address(), vtep, 0..4),
         prop::collection::btree_map(1u32..5, source, 0..4),
     )
-        .prop_map(|(node, networks, fdb, neighbours, vteps, sources)| Tables {
-            node,
-            networks,
-            fdb,
-            neighbours,
-            vteps,
-            sources,
+        .prop_map(|(node, networks, fdb, neighbours, vteps, sources)| {
+            #[allow(
+                clippy::needless_update,
+                reason = "all tables are compared alike, so a new one may stay empty"
+            )]
+            Tables { node, networks, fdb, neighbours, vteps, sources, ..Tables::default() }
         })
 }
 

@@ -4,7 +4,7 @@
 //! backends by slot. This module does not hold the content of Maglev tables, only their regions and the digests that
 //! identify the content.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
@@ -12,27 +12,76 @@ use overlay_api::model::{
     Affinity, EndpointId, MacAddr, Protocol, ServiceId, SourceIp, Unavailable, Vni, Weight,
 };
 
+use super::table::{Entries, tables};
 use crate::services::lb::{BackendSlot, Generation, MaglevTable, Region, ServiceSlot};
 
-/// The service tables, either desired or observed.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceTables {
-    /// The published ports that are open on this node.
-    pub ports: BTreeMap<PortKey, PortEntry>,
-    /// The clients that may use the ports of services that are not open to all.
-    pub clients: BTreeSet<(ServiceSlot, IpNet)>,
-    /// The virtual addresses in networks that have a local endpoint.
-    pub vips: BTreeMap<(Vni, IpAddr), VipEntry>,
-    /// The services that the ports and virtual addresses refer to.
-    pub services: BTreeMap<ServiceSlot, ServiceEntry>,
-    /// All backends of these services.
-    pub backends: BTreeMap<BackendSlot, BackendEntry>,
+tables! {
+    /// The service tables, either desired or observed.
+    struct ServiceTables {
+        /// The lookups that the BPF programs make.
+        lookups: Lookups,
+    }
+
+    /// One step of a plan. It writes an entry, which may exist already, removes one, or writes a Maglev table.
+    enum ServiceAction {
+        /// Writes a Maglev table to a region that is not in use.
+        WriteTable(region: Region, slots: Vec<BackendSlot>) {
+            shows("write a Maglev table to {region}"),
+        }
+        /// Sets the lookups that the BPF programs make.
+        SetLookups(lookups: Lookups) {
+            shows("look up {lookups}"),
+            sets(lookups = *lookups),
+        }
+    }
+
+    /// All backends of the services. A slot without an entry is free.
+    backends: Backends(slot: BackendSlot) -> backend: BackendEntry {
+        PutBackend("write backend {slot}: {backend}"),
+        DeleteBackend("remove backend {slot}"),
+    }
+
     /// The slots of the local backends, by network and MAC address.
-    pub local_backends: BTreeMap<(Vni, MacAddr), BackendSlot>,
+    local_backends: LocalBackends(vni: Vni, mac: MacAddr) -> slot: BackendSlot {
+        PutLocalBackend("write local backend {mac} in network {vni}: backend {slot}"),
+        DeleteLocalBackend("remove local backend {mac} in network {vni}"),
+    }
+
+    /// The services that the ports and virtual addresses refer to. A slot without an entry is free.
+    services: Services(slot: ServiceSlot) -> entry: ServiceEntry {
+        PutService(
+            "write service {slot} ({:?}): ingress mode with {}; host mode with {}",
+            entry.service, entry.all, entry.local
+        ),
+        DeleteService("remove service {slot}"),
+    }
+
+    /// The virtual addresses in networks that have a local endpoint.
+    vips: Vips(vni: Vni, address: IpAddr) -> entry: VipEntry {
+        PutVip(
+            "write virtual address {address} in network {vni}: service {} with {}",
+            entry.service, TableTarget(entry.table)
+        ),
+        DeleteVip("remove virtual address {address} in network {vni}"),
+    }
+
+    /// The clients that may use the ports of services that are not open to all.
+    clients: Clients(service: ServiceSlot, subnet: IpNet) {
+        PutClients("let {subnet} use the ports of service {service}"),
+        DeleteClients("no longer let {subnet} use the ports of service {service}"),
+    }
+
+    /// The published ports that are open on this node.
+    ports: Ports(key: PortKey) -> entry: PortEntry {
+        PutPort("write {key}: {entry}"),
+        DeletePort("remove {key}"),
+    }
+
     /// The host's addresses on which published ports are open; empty if no port is published.
-    pub addresses: BTreeMap<IpAddr, AddressEntry>,
-    /// The lookups that the BPF programs make.
-    pub lookups: Lookups,
+    addresses: Addresses(address: IpAddr) -> entry: AddressEntry {
+        PutAddress("open published ports on {address}"),
+        DeleteAddress("close published ports on {address}"),
+    }
 }
 
 /// What the data path knows about an address of the host.
@@ -177,43 +226,6 @@ pub enum BackendLocation {
     },
 }
 
-/// One step of a plan. It writes an entry, which may exist already, removes one, or writes a Maglev table.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ServiceAction {
-    /// Writes a backend.
-    PutBackend(BackendSlot, BackendEntry),
-    /// Removes a backend, so its slot is free.
-    DeleteBackend(BackendSlot),
-    /// Writes a Maglev table to a region that is not in use.
-    WriteTable(Region, Vec<BackendSlot>),
-    /// Writes a service.
-    PutService(ServiceSlot, ServiceEntry),
-    /// Removes a service, so its slot is free.
-    DeleteService(ServiceSlot),
-    /// Writes a virtual address.
-    PutVip(Vni, IpAddr, VipEntry),
-    /// Removes a virtual address.
-    DeleteVip(Vni, IpAddr),
-    /// Writes a published port.
-    PutPort(PortKey, PortEntry),
-    /// Removes a published port.
-    DeletePort(PortKey),
-    /// Lets clients use the ports of a service that is not open to all.
-    PutClients(ServiceSlot, IpNet),
-    /// No longer lets clients use the ports of such a service.
-    DeleteClients(ServiceSlot, IpNet),
-    /// Records that a local endpoint is this backend.
-    PutLocalBackend(Vni, MacAddr, BackendSlot),
-    /// Records that a local endpoint is no longer a backend.
-    DeleteLocalBackend(Vni, MacAddr),
-    /// Opens the published ports on an address of the host.
-    PutAddress(IpAddr, AddressEntry),
-    /// Closes the published ports on an address of the host.
-    DeleteAddress(IpAddr),
-    /// Sets the lookups that the BPF programs make.
-    SetLookups(Lookups),
-}
-
 impl ServiceTables {
     /// The maximum number of host addresses.
     pub const ADDRESSES_MAX: usize = 4096;
@@ -221,30 +233,6 @@ impl ServiceTables {
     pub const BOUND_PORTS_MAX: usize = 65_536;
     /// The maximum number of networks of clients, of all services.
     pub const CLIENTS_MAX: usize = 65_536;
-
-    /// Applies a step to the tables, with the same result as in the kernel.
-    pub fn apply(&mut self, action: &ServiceAction) {
-        match *action {
-            ServiceAction::PutBackend(slot, entry) => drop(self.backends.insert(slot, entry)),
-            ServiceAction::DeleteBackend(slot) => drop(self.backends.remove(&slot)),
-            ServiceAction::WriteTable(..) => {}
-            ServiceAction::PutService(slot, entry) => drop(self.services.insert(slot, entry)),
-            ServiceAction::DeleteService(slot) => drop(self.services.remove(&slot)),
-            ServiceAction::PutVip(vni, address, entry) => drop(self.vips.insert((vni, address), entry)),
-            ServiceAction::DeleteVip(vni, address) => drop(self.vips.remove(&(vni, address))),
-            ServiceAction::PutPort(key, entry) => drop(self.ports.insert(key, entry)),
-            ServiceAction::DeletePort(key) => drop(self.ports.remove(&key)),
-            ServiceAction::PutClients(service, net) => drop(self.clients.insert((service, net))),
-            ServiceAction::DeleteClients(service, net) => drop(self.clients.remove(&(service, net))),
-            ServiceAction::PutLocalBackend(vni, mac, slot) => {
-                self.local_backends.insert((vni, mac), slot);
-            }
-            ServiceAction::DeleteLocalBackend(vni, mac) => drop(self.local_backends.remove(&(vni, mac))),
-            ServiceAction::PutAddress(address, entry) => drop(self.addresses.insert(address, entry)),
-            ServiceAction::DeleteAddress(address) => drop(self.addresses.remove(&address)),
-            ServiceAction::SetLookups(lookups) => self.lookups = lookups,
-        }
-    }
 
     /// Returns the Maglev tables that the entries refer to. A table may occur several times.
     pub fn maglev(&self) -> impl Iterator<Item = MaglevTable> {
@@ -257,5 +245,70 @@ impl ServiceEntry {
     /// Returns the Maglev tables that the service refers to. A table may occur several times.
     pub fn maglev(&self) -> impl Iterator<Item = MaglevTable> + use<> {
         [self.all.v4, self.all.v6, self.local.v4, self.local.v6].into_iter().flatten()
+    }
+}
+
+impl fmt::Display for Lookups {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match (self.vips, self.ports) {
+            (false, false) => "no services",
+            (true, false) => "virtual addresses",
+            (false, true) => "published ports",
+            (true, true) => "virtual addresses and published ports",
+        })
+    }
+}
+
+impl fmt::Display for PortEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let backends = if self.local_only { ", only local backends" } else { "" };
+        let clients = if self.restricted { ", not open to all clients" } else { "" };
+        write!(f, "port {} of service {}{backends}{clients}", self.target, self.service)?;
+        self.own_tables.map_or(Ok(()), |slot| write!(f, ", with the tables of {slot}"))
+    }
+}
+
+impl fmt::Display for PortKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} port {}", self.protocol, self.port)?;
+        self.address.map_or(Ok(()), |address| write!(f, " on {address}"))
+    }
+}
+
+impl fmt::Display for BackendEntry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let drained = if self.accepts { "" } else { " (drained)" };
+        write!(f, "{:?} of service {}{drained} ", self.endpoint, self.service)?;
+        match self.location {
+            BackendLocation::Local { ifindex } => write!(f, "on local device {ifindex}"),
+            BackendLocation::Remote { vtep, mtu, returns } => {
+                let returns = if returns { ", replies return here" } else { "" };
+                write!(f, "on peer {vtep} with MTU {mtu}{returns}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for Region {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entries {} to {}", self.offset(), self.end() - 1)
+    }
+}
+
+impl fmt::Display for TablesByFamily {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} for IPv4 and {} for IPv6", TableTarget(self.v4), TableTarget(self.v6))
+    }
+}
+
+/// The Maglev table that an entry refers to, or none.
+struct TableTarget(Option<MaglevTable>);
+
+impl fmt::Display for TableTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Some(table) => write!(f, "{}", table.region),
+            None => f.write_str("no table"),
+        }
     }
 }

@@ -356,15 +356,9 @@ fn the_steps_for_devices_are_readable() {
 #[test]
 fn entries_are_written_after_and_removed_before_those_they_depend_on() {
     let tables = desired(&two_nodes(), Some(&underlay(1500)));
-    let rank = |action: &TableAction| match action {
-        TableAction::PutNode(_) => 0,
-        TableAction::PutVtep(..) | TableAction::DeleteVtep(_) => 1,
-        TableAction::PutNetwork(..) | TableAction::DeleteNetwork(_) => 2,
-        TableAction::PutFdb(..) | TableAction::DeleteFdb(..) => 3,
-        TableAction::PutNeighbour(..) | TableAction::DeleteNeighbour(..) => 4,
-        TableAction::PutSource(..) | TableAction::DeleteSource(_) => 5,
-    };
-    let ranks = |plan: Vec<TableAction>| plan.iter().map(rank).collect::<Vec<u8>>();
+    let order = ["Node(", "Vtep(", "Network(", "Fdb(", "Neighbour(", "Source("];
+    let rank = |action: &TableAction| order.iter().position(|table| format!("{action:?}").contains(table));
+    let ranks = |plan: Vec<TableAction>| plan.iter().filter_map(rank).collect::<Vec<_>>();
     let puts = ranks(plan_tables(&tables, &Tables::default(), true));
     assert!(puts.is_sorted() && (0..=5).all(|rank| puts.contains(&rank)), "{puts:?}");
     let deletes = ranks(plan_tables(&Tables::default(), &tables, true));

@@ -91,7 +91,7 @@ impl ServiceBuilder<'_> {
 
     pub(super) fn add_clients(&mut self) {
         let subnets = self.service.options.allow_from.subnets();
-        self.desired.tables.clients.extend(subnets.map(|subnet| (self.slot, subnet)));
+        self.desired.tables.clients.extend(subnets.map(|subnet| ((self.slot, subnet), ())));
     }
 
     fn add_port(&mut self, publish: &Publish, own_tables: Option<ServiceSlot>) {

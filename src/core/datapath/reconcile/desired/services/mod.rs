@@ -174,7 +174,7 @@ impl DesiredServices {
             self.tables.ports.remove(key);
         }
         self.shortages.extend(excess.first().map(|_| Shortage::BoundPorts));
-        if let Some(first) = self.tables.clients.iter().nth(ServiceTables::CLIENTS_MAX).copied() {
+        if let Some(first) = self.tables.clients.keys().nth(ServiceTables::CLIENTS_MAX).copied() {
             self.tables.clients.split_off(&first);
             self.shortages.insert(Shortage::Clients);
         }

@@ -72,7 +72,7 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
         });
     (
         prop::collection::btree_map(port_key, port, 0..6),
-        prop::collection::btree_set((services(), subnet), 0..4),
+        prop::collection::btree_map((services(), subnet), Just(()), 0..4),
         prop::collection::btree_map((vni(), Just(IpAddr::from([10, 1, 0, 101]))), vip, 0..3),
         prop::collection::btree_map(services(), service, 0..6),
         prop::collection::btree_map(backends(), backend, 0..6),
@@ -91,6 +91,20 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
         }),
     )
         .prop_map(|(ports, clients, vips, services, backends, local_backends, addresses, lookups)| {
-            ServiceTables { ports, clients, vips, services, backends, local_backends, addresses, lookups }
+            #[allow(
+                clippy::needless_update,
+                reason = "all tables are compared alike, so a new one may stay empty"
+            )]
+            ServiceTables {
+                ports,
+                clients,
+                vips,
+                services,
+                backends,
+                local_backends,
+                addresses,
+                lookups,
+                ..Default::default()
+            }
         })
 }

@@ -50,27 +50,14 @@ impl DataPath {
                     "{action}: the slot belongs to another service"
                 );
             }
-            ServiceAction::DeleteBackend(slot) => assert!(self.tables.backends.contains_key(slot)),
-            ServiceAction::DeleteService(slot) => assert!(self.tables.services.contains_key(slot)),
-            ServiceAction::DeleteVip(vni, address) => {
-                assert!(self.tables.vips.contains_key(&(*vni, *address)));
-            }
-            ServiceAction::DeletePort(key) => assert!(self.tables.ports.contains_key(key)),
-            ServiceAction::DeleteClients(service, subnet) => {
-                assert!(self.tables.clients.contains(&(*service, *subnet)));
-            }
-            ServiceAction::DeleteLocalBackend(vni, mac) => {
-                assert!(self.tables.local_backends.contains_key(&(*vni, *mac)));
-            }
-            ServiceAction::DeleteAddress(address) => assert!(self.tables.addresses.contains_key(address)),
-            ServiceAction::PutVip(..)
-            | ServiceAction::PutPort(..)
-            | ServiceAction::PutClients(..)
-            | ServiceAction::PutLocalBackend(..)
-            | ServiceAction::PutAddress(..)
-            | ServiceAction::SetLookups(_) => {}
+            _ => {}
         }
+        let before = self.tables.clone();
         self.tables.apply(action);
+        assert!(
+            self.tables != before || matches!(action, ServiceAction::WriteTable(..)),
+            "{action}: nothing changes"
+        );
     }
 
     /// Checks that every entry refers to existing entries, and that every Maglev table in use is intact.
