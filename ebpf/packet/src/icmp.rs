@@ -4,8 +4,6 @@
 pub const LEN: usize = 8;
 /// The offset of the checksum.
 pub const CHECKSUM_AT: usize = 2;
-/// The offset of the identifier in an echo message.
-pub const ID_AT: usize = 4;
 /// The offset of the MTU in an error about a packet that is too big. In ICMPv6, this is the lower half of a 32-bit
 /// field.
 pub(crate) const MTU_AT: usize = 6;
