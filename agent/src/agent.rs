@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use axum::Router;
+use axum::http::StatusCode;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use overlay_core::config::Config;
+use overlayd_cluster::peers::{TRAFFIC, blocking_route, examination_route};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::{listen, version};
-use overlayd_kernel::bpf::{self, DataPath};
+use overlayd_kernel::bpf::{self, DataPath, Observer};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::preflight;
 use overlayd_kernel::process::heap;
@@ -31,7 +34,7 @@ use crate::diagnosis::trace;
 use crate::eventloop::{EventLoop, flow_growth};
 use crate::localapi::LocalApi;
 use crate::node::attachments::Attachments;
-use crate::node::member::{Lookups, Member};
+use crate::node::member::Member;
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -77,13 +80,14 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     };
     let (examine, questions) = doctor::channel();
     let readiness = Readiness::new(&config);
-    let routes =
-        trace::routes(&packet_events).merge(events::routes(&packet_events)).merge(readiness.routes());
-    let lookups =
-        Lookups { need: network_users::lookup(store.clone()), examine: Arc::clone(&examine), routes };
-    let start_member = async {
-        anyhow::Ok(Member::start(&config, &store, Vec::new(), Arc::clone(&observer), lookups.clone()).await?)
-    };
+    let peer_routes = trace::routes(&packet_events)
+        .merge(events::routes(&packet_events))
+        .merge(readiness.routes())
+        .merge(network_users::routes(store.clone()))
+        .merge(examination_route(Arc::clone(&examine)))
+        .merge(traffic_route(Arc::clone(&observer)));
+    let start_member =
+        async { anyhow::Ok(Member::start(&config, &store, Vec::new(), peer_routes.clone()).await?) };
     // While the programs of an earlier run still work, the membership starts at the same time as the kernel verifies
     // the new programs, so that the other nodes do not take this one for dead. After a boot, the programs are loaded
     // first, because no traffic may be sent to this node before.
@@ -105,7 +109,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?.with_dashboard(dashboard);
     let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let (events, state) =
-        EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, lookups);
+        EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, peer_routes);
     let examiner = Examiner::new(
         &config,
         store.clone(),
@@ -162,6 +166,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // The event loop ends last, because it answers the running requests.
     drop(end);
     events.await.context("the event loop panicked")
+}
+
+/// The route on which other nodes read the data path's counters for services.
+fn traffic_route(observer: Arc<Observer>) -> Router {
+    blocking_route(TRAFFIC, StatusCode::INTERNAL_SERVER_ERROR, move || observer.traffic())
 }
 
 /// Prints each problem that keeps the agent from starting, and returns the last one as the error.

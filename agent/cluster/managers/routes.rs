@@ -29,12 +29,12 @@ use crate::peers::access::{Requester, Routes};
 use crate::peers::body::{HttpError, decode_exact, encode};
 use crate::peers::server::Shutdown;
 use crate::peers::wire::{MAX_QUERY, MAX_REQUEST, PROPOSE, ProposeResponse, READ, WATCH, WatchQuery};
-use crate::peers::{ListenError, LocalAnswers, Server, questions};
+use crate::peers::{ListenError, Server};
 
 /// Finds the node on which an endpoint is, if it is known.
 pub type EndpointOwnerLookup = Arc<dyn Fn(EndpointId) -> Option<NodeId> + Send + Sync>;
 
-/// Serves the API between nodes on `listen`. It answers other nodes with `answers`, and managers' requests while `role`
+/// Serves the API between nodes on `listen`. It answers other nodes on the routes `answers`, and managers' requests while `role`
 /// runs. `log` tells which nodes are members.
 ///
 /// # Errors
@@ -44,7 +44,7 @@ pub async fn serve(
     log: Arc<dyn IntentLog>,
     credentials: Arc<Credentials>,
     role: ManagerRole,
-    answers: LocalAnswers,
+    answers: Router,
     endpoint_owner: EndpointOwnerLookup,
 ) -> Result<Server, ListenError> {
     let limits = Arc::new(RateLimits::new("the manager API"));
@@ -70,7 +70,7 @@ impl Context {
     }
 }
 
-fn routes(context: &Context, answers: LocalAnswers) -> Routes {
+fn routes(context: &Context, answers: Router) -> Routes {
     let Context { log, role, limits, .. } = context.clone();
     let intent = Router::new()
         .route(PROPOSE, post(propose).layer(DefaultBodyLimit::max(MAX_REQUEST)))
@@ -86,7 +86,7 @@ fn routes(context: &Context, answers: LocalAnswers) -> Routes {
             role.clone(),
             limits,
         )),
-        members: questions::router(answers)
+        members: answers
             .merge(intent)
             .merge(admission::renew_route(role.clone()))
             .merge(leader_routes(role.clone()).layer(check(false)))

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 pub type HttpError = (StatusCode, String);
 
 /// Decodes the body of a request.
-pub fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
+pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, HttpError> {
     codec::decode(body).map_err(|error| malformed(&error))
 }
 
@@ -25,7 +25,7 @@ fn malformed(error: &codec::DecodeError) -> HttpError {
 }
 
 /// Makes the response with this body.
-pub fn encode<T: Serialize>(value: &T) -> Result<Response, HttpError> {
+pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Response, HttpError> {
     let body =
         codec::encode(value).map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
     Ok(([(CONTENT_TYPE, "application/octet-stream")], body).into_response())

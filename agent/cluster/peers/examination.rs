@@ -6,23 +6,17 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::Router;
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Extension, State};
 use axum::http::StatusCode;
-use axum::response::Response;
-use axum::routing::post;
 use futures_util::future::BoxFuture;
 use overlay_api::model::Node;
 use overlay_core::cluster::facts::{Knock, Report};
-use overlayd_kernel::clock;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::Peers;
-use super::access::Requester;
-use super::body::{HttpError, decode, encode};
 use super::client::{ClientError, Connection, connect};
-use super::wire::{EXAMINE, MAX_QUERY, REQUEST_TIMEOUT, TIME};
+use super::route::route;
+use super::wire::{EXAMINE, REQUEST_TIMEOUT, TIME};
 use crate::identity::server_name;
 
 /// How long a node may take to tell the time.
@@ -96,24 +90,14 @@ impl Peers {
     }
 }
 
-/// The routes on which this node answers.
-pub(super) fn router(examine: Examine) -> Router {
-    Router::new()
-        .route(EXAMINE, post(answer_examine))
-        .route(TIME, post(async || encode(&clock::since_epoch())))
-        .layer(DefaultBodyLimit::max(MAX_QUERY))
-        .with_state(examine)
-}
-
-async fn answer_examine(
-    State(examine): State<Examine>,
-    Extension(requester): Extension<Requester>,
-    body: Bytes,
-) -> Result<Response, HttpError> {
-    let request: ExamineRequest = decode(&body)?;
-    if request.repair && !requester.certificate.is_some_and(|certificate| certificate.manager) {
-        return Err((StatusCode::FORBIDDEN, "only managers may repair other nodes".to_owned()));
-    }
-    let stops = || (StatusCode::SERVICE_UNAVAILABLE, "the agent is stopping".to_owned());
-    encode(&examine(request).await.ok_or_else(stops)?)
+/// The route on which this node examines itself for others.
+pub fn examination_route(examine: Examine) -> Router {
+    route(EXAMINE, move |request: ExamineRequest, requester| async move {
+        if request.repair && !requester.certificate.is_some_and(|certificate| certificate.manager) {
+            return Err((StatusCode::FORBIDDEN, "only managers may repair other nodes".to_owned()));
+        }
+        examine(request)
+            .await
+            .ok_or_else(|| (StatusCode::SERVICE_UNAVAILABLE, "the agent is stopping".to_owned()))
+    })
 }

@@ -8,7 +8,8 @@
 //! | `server` | the listener: TLS, deadlines, limits on connections |
 //! | `access` | who sends a request, and which routes are open to members only |
 //! | `body` | decodes request bodies and encodes responses |
-//! | `peers` | what any node may ask any other node |
+//! | `route` | makes the route for an answer to any member |
+//! | `questions` | what any node may ask any other node |
 //! | `examination` | what nodes ask each other to find faults |
 //!
 //! The server serves the routes that its caller hands it. It knows nothing of Raft: the routes that need the managers'
@@ -20,16 +21,16 @@ pub(crate) mod client;
 mod examination;
 mod exclusion;
 pub(crate) mod questions;
+mod route;
 pub(crate) mod server;
 pub(crate) mod wire;
 
 pub use access::Requester;
-pub use body::{HttpError, decode, encode};
+pub use body::HttpError;
 pub use client::{ClientError, Connection};
-pub use examination::{Examine, ExamineRequest, Examined};
+pub use examination::{Examine, ExamineRequest, Examined, examination_route};
 pub use exclusion::Exclusion;
-pub use questions::{
-    LocalAnswers, MAX_CONCURRENT, NeedLookup, Peers, ReportLookup, ports_in_use, wait_until_applied,
-};
+pub use questions::{MAX_CONCURRENT, Peers, common_routes, ports_in_use, wait_until_applied};
+pub use route::{blocking_route, route};
 pub use server::{ListenError, Server};
-pub use wire::{MAX_QUERY, NeedRequest, PortInUse, RaftGroupStatus, TUNNEL};
+pub use wire::{NEED, NeedRequest, PortInUse, REPORT, RaftGroupStatus, TRAFFIC, TUNNEL};

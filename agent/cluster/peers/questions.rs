@@ -4,32 +4,27 @@
 //! Every answer is current, and arrives within a limited time. Nothing is cached.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
 use axum::http::StatusCode;
-use axum::response::Response;
-use axum::routing::post;
-use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Node, NodeId, Publish};
 use overlay_core::containers::removal::Need;
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::dashboard::NodeReport;
+use overlayd_kernel::clock;
 use overlayd_kernel::ports::{self, PortHolder};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::body::{HttpError, decode, encode};
 use super::client::{ClientError, Connection};
-use super::examination::{self, Examine};
+use super::route::route;
 use super::wire::{
-    APPLIED, AppliedRequest, MAX_QUERY, NEED, NeedRequest, PORTS_IN_USE, PortInUse, REPORT, TRAFFIC,
+    APPLIED, AppliedRequest, NEED, NeedRequest, PORTS_IN_USE, PortInUse, REPORT, TIME, TRAFFIC,
 };
 use crate::identity::{Credentials, server_name};
 
@@ -132,49 +127,15 @@ impl Peers {
     }
 }
 
-/// Where this node takes its answers to other nodes from.
-#[derive(Clone)]
-pub struct LocalAnswers {
-    /// The version of the intent that this node has applied to its kernel.
-    pub applied: watch::Receiver<u64>,
-    /// Reads the counters of the data path for services. It may block.
-    pub traffic: Arc<dyn Fn() -> anyhow::Result<Traffic> + Send + Sync>,
-    /// Finds out whether this node needs a network.
-    pub need: NeedLookup,
-    /// Has this node examine itself.
-    pub examine: Examine,
-    /// Makes this node's report for a dashboard. It may block.
-    pub report: ReportLookup,
-    /// Further routes for all members, whose handlers need more of the agent than this module knows.
-    pub routes: Router,
-}
-
-/// See [`LocalAnswers::report`]. It is set once the agent's state exists, which is after the server's start.
-pub type ReportLookup = Arc<OnceLock<Box<dyn Fn() -> anyhow::Result<NodeReport> + Send + Sync>>>;
-
-/// See [`LocalAnswers::need`].
-pub type NeedLookup = Arc<dyn Fn(NeedRequest) -> BoxFuture<'static, Option<Need>> + Send + Sync>;
-
-/// The routes on which this node answers other nodes.
-pub(crate) fn router(answers: LocalAnswers) -> Router {
-    let examination = examination::router(Arc::clone(&answers.examine));
-    let further = answers.routes.clone();
-    Router::new()
-        .route(PORTS_IN_USE, post(answer_ports_in_use))
-        .route(APPLIED, post(answer_applied))
-        .route(TRAFFIC, post(answer_traffic))
-        .route(REPORT, post(answer_report))
-        .route(NEED, post(answer_need))
-        .layer(DefaultBodyLimit::max(MAX_QUERY))
-        .with_state(answers)
-        .merge(examination)
-        .merge(further)
-}
-
-async fn answer_ports_in_use(body: Bytes) -> Result<Response, HttpError> {
-    let ports: Vec<Publish> = decode(&body)?;
-    let in_use = tokio::task::spawn_blocking(move || ports_in_use(&ports)).await;
-    encode(&in_use.unwrap_or_default())
+/// The routes that need nothing of the agent but `applied`: the version of the intent that this node has applied to its kernel.
+pub fn common_routes(mut applied: watch::Receiver<u64>) -> Router {
+    let ports = route(PORTS_IN_USE, |ports: Vec<Publish>, _| async move {
+        Ok(tokio::task::spawn_blocking(move || ports_in_use(&ports)).await.unwrap_or_default())
+    });
+    let applied = route(APPLIED, move |AppliedRequest { version, wait }, _| async move {
+        Ok(wait_until_applied(&mut applied, version, wait).await)
+    });
+    ports.merge(applied).merge(route(TIME, |_: IgnoredAny, _| async { Ok(clock::since_epoch()) }))
 }
 
 /// The lowest port of each range that a process of this node uses. It reads `/proc`, so it blocks.
@@ -187,27 +148,6 @@ pub fn ports_in_use(publish: &[Publish]) -> Vec<PortInUse> {
         PortInUse { protocol, port, holder }
     };
     ports::lowest_ports_in_use(publish).into_iter().map(describe).collect()
-}
-
-async fn answer_applied(State(mut answers): State<LocalAnswers>, body: Bytes) -> Result<Response, HttpError> {
-    let AppliedRequest { version, wait } = decode(&body)?;
-    encode(&wait_until_applied(&mut answers.applied, version, wait).await)
-}
-
-async fn answer_traffic(State(answers): State<LocalAnswers>) -> Result<Response, HttpError> {
-    let failed = |error| (StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}"));
-    let traffic = tokio::task::spawn_blocking(move || (answers.traffic)()).await;
-    encode(&traffic.map_err(anyhow::Error::new).flatten().map_err(failed)?)
-}
-
-async fn answer_report(State(answers): State<LocalAnswers>) -> Result<Response, HttpError> {
-    let report = move || answers.report.get().ok_or_else(|| anyhow::anyhow!("its agent is starting"))?();
-    let report = tokio::task::spawn_blocking(report).await.map_err(anyhow::Error::new).flatten();
-    encode(&report.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, format!("{error:#}")))?)
-}
-
-async fn answer_need(State(answers): State<LocalAnswers>, body: Bytes) -> Result<Response, HttpError> {
-    encode(&(answers.need)(decode(&body)?).await)
 }
 
 /// Waits until this node has applied `version` of the intent to its kernel, or until `wait` is over. Returns the

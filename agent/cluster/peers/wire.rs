@@ -55,9 +55,12 @@ pub(crate) const JOIN: &str = "/v1/join";
 pub(crate) const RENEW: &str = "/v1/renew";
 pub(crate) const PORTS_IN_USE: &str = "/v1/held";
 pub(crate) const APPLIED: &str = "/v1/applied";
-pub(crate) const TRAFFIC: &str = "/v1/traffic";
-pub(crate) const REPORT: &str = "/v1/dashboard";
-pub(crate) const NEED: &str = "/v1/need";
+/// The path at which a node is asked for the counters of its data path.
+pub const TRAFFIC: &str = "/v1/traffic";
+/// The path at which a node is asked for its part of the dashboard.
+pub const REPORT: &str = "/v1/dashboard";
+/// The path at which a node is asked whether it needs a network.
+pub const NEED: &str = "/v1/need";
 pub(crate) const EXAMINE: &str = "/v1/examine";
 /// The path at which a node is asked whether its tunnel works.
 pub const TUNNEL: &str = "/v1/tunnel";
@@ -82,7 +85,7 @@ pub(crate) const MAX_JOIN_REQUEST: usize = 64 << 10;
 /// The largest body of a request for a new certificate, in bytes.
 pub(crate) const MAX_RENEW_REQUEST: usize = 16 << 10;
 /// The largest body of a query from one node to another, in bytes: all ports of a service fit into it.
-pub const MAX_QUERY: usize = 16 << 10;
+pub(crate) const MAX_QUERY: usize = 16 << 10;
 /// The largest response that a client reads, in bytes. The intent is the largest one.
 pub(crate) const MAX_RESPONSE: usize = 64 << 20;
 

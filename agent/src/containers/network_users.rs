@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use axum::Router;
 use overlay_api::model::{Attachment, Name};
 use overlay_core::containers::removal::{self, Need};
-use overlayd_cluster::peers::{NeedLookup, NeedRequest};
+use overlayd_cluster::peers::{NEED, NeedRequest, route};
 use overlayd_cluster::store::{Key, Store};
 use serde_json::Value;
 
@@ -17,8 +17,8 @@ const FOLDERS: [&str; 3] = ["etc/containers/networks", "etc/cni/net.d", "opt/cni
 const ROOTS: [&str; 2] = ["/", "/proc/1/root"];
 
 /// Answers the questions of other nodes.
-pub(crate) fn lookup(store: Store) -> NeedLookup {
-    Arc::new(move |network| Box::pin(of_this_node(store.clone(), network)))
+pub(crate) fn routes(store: Store) -> Router {
+    route(NEED, move |network, _| async move { Ok(of_this_node(store, network).await) })
 }
 
 pub(crate) async fn of_this_node(store: Store, network: NeedRequest) -> Option<Need> {

@@ -21,8 +21,7 @@ impl EventLoop {
         if let Some(member) = &self.member {
             return Err(crate::error::already_member(&member.intent()));
         }
-        let observer = self.reconciler.data_path().observer();
-        self.member = Member::start(&self.config, &self.store, seeds, observer, self.lookups.clone()).await?;
+        self.member = Member::start(&self.config, &self.store, seeds, self.peer_routes.clone()).await?;
         self.reconcile().await;
         Ok(())
     }

@@ -30,7 +30,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::{Audit, Reconciler};
 use crate::node::attachments::Attachments;
-use crate::node::member::{Lookups, Member};
+use crate::node::member::Member;
 use crate::node::resolv_conf::NetnsFiles;
 use crate::node::state::{AgentState, Examinations};
 use endpoints::EndpointChanges;
@@ -123,7 +123,7 @@ pub struct EventLoop {
     member: Option<Member>,
     attachments: Attachments,
     /// For the membership, which may start later.
-    lookups: Lookups,
+    peer_routes: axum::Router,
     resolv_conf: NetnsFiles,
     docker_dns: DockerDns,
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
@@ -157,7 +157,7 @@ impl EventLoop {
         monitor: Monitor,
         member: Option<Member>,
         attachments: Attachments,
-        lookups: Lookups,
+        peer_routes: axum::Router,
     ) -> (Self, watch::Receiver<Arc<AgentState>>) {
         let (state, receiver) = watch::channel(Arc::default());
         let (unused_grants, proposals, majority_check, reclaims) = Default::default();
@@ -170,7 +170,7 @@ impl EventLoop {
             monitor,
             member,
             attachments,
-            lookups,
+            peer_routes,
             resolv_conf: NetnsFiles::default(),
             docker_dns: DockerDns::start(),
             unused_grants,

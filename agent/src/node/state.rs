@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use overlay_abi::DropReason;
@@ -14,13 +14,14 @@ use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::tunnel::Device;
+use overlay_core::diagnosis::dashboard::NodeReport;
 use overlay_core::diagnosis::doctor::{History, HostObservation};
 use overlay_core::services::declared;
 use overlayd_cluster::follower::{IntentLog, ManagerLink};
 use overlayd_cluster::gossip::{Pinger, Snapshot};
 use overlayd_cluster::granted::GrantedFacts;
 use overlayd_cluster::managers::ManagerRole;
-use overlayd_cluster::peers::{Peers, ReportLookup};
+use overlayd_cluster::peers::Peers;
 use tokio::sync::watch;
 
 use crate::node::attachments::Endpoints;
@@ -190,3 +191,7 @@ impl MemberHandle {
         self.facts.snapshot()
     }
 }
+
+/// Makes this node's report for a dashboard, and may block. It is set once the agent's state exists, which is after the
+/// membership's start.
+pub type ReportLookup = Arc<OnceLock<Box<dyn Fn() -> anyhow::Result<NodeReport> + Send + Sync>>>;

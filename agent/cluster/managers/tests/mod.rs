@@ -48,7 +48,7 @@ use crate::follower::{
     Follower, IntentLog, JoinError, Majority, NewMembership, ProposeError, Renewal, join, stored_intent,
 };
 use crate::identity::{Credentials, Identity};
-use crate::peers::{Exclusion, LocalAnswers, Peers, Server};
+use crate::peers::{Exclusion, Peers, Server, common_routes};
 use crate::store::{Key, Store, StoreError};
 
 /// Requests a block of addresses for a node, as a worker does.
@@ -200,7 +200,7 @@ async fn start_server(
     role: &ManagerRole,
     credentials: &Arc<Credentials>,
 ) -> Server {
-    let answers = answers(apply_at_once(log.watch()));
+    let answers = common_routes(apply_at_once(log.watch()));
     let log = Arc::clone(log) as Arc<dyn IntentLog>;
     serve(listen, log, Arc::clone(credentials), role.clone(), answers, Arc::new(|_| None)).await.unwrap()
 }
@@ -236,16 +236,4 @@ async fn reopen(dir: &TempDir) -> Store {
         }
     };
     timeout(Duration::from_secs(30), opened).await.expect("the store is still in use")
-}
-
-/// A node's answers to others. Its data path has counted no traffic.
-fn answers(applied: watch::Receiver<u64>) -> LocalAnswers {
-    LocalAnswers {
-        applied,
-        traffic: Arc::new(|| Ok(Traffic::default())),
-        report: Arc::default(),
-        need: Arc::new(|_| Box::pin(async { None })),
-        examine: Arc::new(|_| Box::pin(async { Some(Default::default()) })),
-        routes: axum::Router::new(),
-    }
 }

@@ -5,6 +5,8 @@ use std::net::TcpListener;
 use overlay_api::model::{PortRange, Protocol, Publish, PublishMode, ServiceId};
 
 use super::*;
+use crate::peers::route;
+use crate::peers::wire::TRAFFIC;
 
 /// Starts a worker's API server. Returns the worker's node, with the server's port.
 pub(in crate::managers) async fn serve_worker(
@@ -15,7 +17,7 @@ pub(in crate::managers) async fn serve_worker(
     let id = membership.identity.node;
     let known = log.watch().borrow().nodes[&id].clone();
     let listen = SocketAddr::new(known.addr, 0);
-    let answers = LocalAnswers { traffic: Arc::new(|| Ok(traffic())), ..answers(applied.subscribe()) };
+    let answers = common_routes(applied.subscribe()).merge(route(TRAFFIC, |(), _| async { Ok(traffic()) }));
     let credentials = credentials_of(&membership.identity);
     // The manager role ends when this function returns. The worker does not need it.
     let (role, _role_task) = ManagerRole::start(Arc::clone(&credentials), store, log.watch());

@@ -5,17 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, State};
-use axum::response::Response;
-use axum::routing::post;
 use overlay_api::model::{Node, NodeId, Protocol, TunnelStage};
 use overlay_api::text;
 use overlay_core::cluster::intent::{Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::datapath::tunnel::without_session;
-use overlayd_cluster::peers::{HttpError, MAX_QUERY, TUNNEL, decode, encode};
+use overlayd_cluster::peers::{TUNNEL, route};
 use overlayd_kernel::bpf::EchoClient;
 use overlayd_kernel::clock;
 use tokio::sync::{Mutex, watch};
@@ -60,13 +56,8 @@ impl Readiness {
 
     /// The route on which other nodes ask.
     pub fn routes(self: &Arc<Self>) -> Router {
-        async fn answer(State(readiness): State<Arc<Readiness>>, body: Bytes) -> Result<Response, HttpError> {
-            encode(&readiness.check(decode(&body)?).await.err())
-        }
-        Router::new()
-            .route(TUNNEL, post(answer))
-            .layer(DefaultBodyLimit::max(MAX_QUERY))
-            .with_state(Arc::clone(self))
+        let readiness = Arc::clone(self);
+        route(TUNNEL, move |asked, _| async move { Ok(readiness.check(asked).await.err()) })
     }
 
     /// Asks all nodes about `asked`, and returns those that are not there: with what they lack, or with the error if they have not

@@ -5,11 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use axum::Router;
-use axum::body::Bytes;
-use axum::extract::{DefaultBodyLimit, Extension};
-use axum::routing::post;
 use overlay_api::model::{Node, NodeId};
-use overlayd_cluster::peers::{MAX_QUERY, Requester, decode, encode};
+use overlayd_cluster::peers;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -57,11 +54,9 @@ pub(crate) async fn ask<Q: Question>(
 /// The route on which this node answers the question.
 pub(crate) fn route<Q: Question>(events: &Arc<Events>) -> Router {
     let events = Arc::clone(events);
-    let handle = async move |Extension(requester): Extension<Requester>, body: Bytes| {
-        let question: Q = decode(&body)?;
-        encode(&answer(&events, requester.node(), question).await)
-    };
-    Router::new().route(Q::PATH, post(handle)).layer(DefaultBodyLimit::max(MAX_QUERY))
+    peers::route(Q::PATH, move |question: Q, requester| async move {
+        Ok(answer(&events, requester.node(), question).await)
+    })
 }
 
 async fn answer<Q: Question>(

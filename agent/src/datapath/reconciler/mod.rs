@@ -1,4 +1,5 @@
-//! Applies the core's plans to the kernel. No other part of the agent writes to the kernel.
+//! Applies the core's plans to the kernel: the agent's devices and routes, the tables in the BPF maps, and the programs' hooks.
+//! A thread of its own keeps the firewall's rules as the reconciler asks.
 //!
 //! One pass handles devices, then tables, services and hooks, in this order. The tables name devices by their index,
 //! and a program is attached to a device only after the tables are complete. The program of a new endpoint is attached

@@ -9,6 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::Router;
+use axum::http::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{ApiError, hex};
 use overlay_core::cluster::address::Addresses;
@@ -23,10 +25,9 @@ use overlayd_cluster::identity::{Credentials, Identity};
 use overlayd_cluster::managers::{
     self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask, RecallTask,
 };
-use overlayd_cluster::peers::{Examine, LocalAnswers, NeedLookup, Peers, ReportLookup, Server};
+use overlayd_cluster::peers::{Peers, REPORT, Server, blocking_route, common_routes};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::version;
-use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::clock;
 use overlayd_kernel::netlink::Netlink;
 use tokio::sync::{Notify, watch};
@@ -35,7 +36,7 @@ use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
 use crate::error::internal;
-use crate::node::state::{AddressState, MemberHandle};
+use crate::node::state::{AddressState, MemberHandle, ReportLookup};
 
 /// The interval at which this node checks its description and proposes a changed one.
 const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
@@ -45,17 +46,6 @@ const VERSION_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time in which a node that is being removed tries to reach the other nodes.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// What answers other nodes' questions outside of the membership.
-#[derive(Clone)]
-pub struct Lookups {
-    /// See [`LocalAnswers::need`].
-    pub need: NeedLookup,
-    /// See [`LocalAnswers::examine`].
-    pub examine: Examine,
-    /// See [`LocalAnswers::routes`].
-    pub routes: axum::Router,
-}
 
 /// The running membership.
 pub struct Member {
@@ -82,7 +72,7 @@ pub struct Member {
 
 impl Member {
     /// Starts the stored membership; returns `None` if the store has none. `seeds` are managers to follow, in addition
-    /// to those that the stored intent names. Other nodes can ask for the traffic that `observer` reads, and for the lookups.
+    /// to those that the stored intent names. `peer_routes` are those on which the rest of the agent answers other nodes.
     ///
     /// # Errors
     /// A port is in use, or the store cannot be read or written.
@@ -90,8 +80,7 @@ impl Member {
         config: &Config,
         store: &Store,
         seeds: Vec<SocketAddr>,
-        observer: Arc<Observer>,
-        Lookups { need, examine, routes }: Lookups,
+        peer_routes: Router,
     ) -> Result<Option<Self>, ApiError> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(None) };
         let node = identity.node;
@@ -106,14 +95,8 @@ impl Member {
         let applied = watch::Sender::new(0);
         let facts_cell = Arc::new(OnceLock::new());
         let report = ReportLookup::default();
-        let answers = LocalAnswers {
-            applied: applied.subscribe(),
-            traffic: Arc::new(move || observer.traffic()),
-            need,
-            examine,
-            report: Arc::clone(&report),
-            routes,
-        };
+        let answers =
+            peer_routes.merge(common_routes(applied.subscribe())).merge(report_route(Arc::clone(&report)));
         let server = managers::serve(
             listen,
             Arc::clone(&log),
@@ -326,6 +309,13 @@ impl Member {
         self.role_task.stop().await;
         self.follower.stop();
     }
+}
+
+/// The route on which this node answers the dashboards of other nodes.
+fn report_route(report: ReportLookup) -> Router {
+    blocking_route(REPORT, StatusCode::SERVICE_UNAVAILABLE, move || {
+        report.get().ok_or_else(|| anyhow::anyhow!("its agent is starting"))?()
+    })
 }
 
 /// Finds the node that has an endpoint, by the facts, as soon as there are some.
