@@ -90,7 +90,7 @@ pub struct Status {
     /// The endpoints on all nodes whose containers have too many labels. Proxies do not get them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted_labels: Vec<OmittedLabels>,
-    /// The rules of this host's firewall that keep endpoints from the outside. They may be intended, so the node is ready all the
+    /// The rules of this host's firewall that drop packets of endpoints. They may be intended, so the node is ready all the
     /// same.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub firewall: Vec<FirewallProblem>,
@@ -161,7 +161,7 @@ pub struct SharedName {
     pub hostnames: Vec<String>,
 }
 
-/// A rule of the host's firewall that keeps endpoints from the outside.
+/// A rule of the host's firewall that drops packets of endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FirewallProblem {
     /// The table, the chain and the rule, and what it drops.

@@ -65,7 +65,7 @@ pub struct LocalState {
     pub underlay_error: Option<String>,
     /// The failed steps that the reconciler retries.
     pub failures: Vec<FailedAction>,
-    /// The rules of the host's firewall that keep endpoints from the outside.
+    /// The rules of the host's firewall that drop packets of endpoints.
     pub firewall: Vec<FirewallProblem>,
     /// The hook where the mesh program runs.
     pub mesh: Mesh,

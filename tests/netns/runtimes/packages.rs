@@ -82,7 +82,8 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         n2.run("docker run --rm --network mynet busybox ping -c 1 -W 5 web")?;
 
         let (upgrade, removal) =
-            QuickStart::read("docs/how-to/run-in-container.md", "## Upgrade and remove")?.split("To remove")?;
+            QuickStart::read("docs/how-to/run-in-container.md", "## Upgrade and remove")?
+                .split("To remove")?;
         let traffic = Traffic::start(&client, &web, address(n1, "web")?)?;
         for machine in &machines {
             let before = machine.run("docker inspect --format '{{.Id}}' overlayd")?;

@@ -35,7 +35,7 @@ pub struct AgentObservation {
     pub failures: Vec<FailedAction>,
     /// Whether the cluster has a tunnel, and this node no working device for it.
     pub lacks_tunnel: bool,
-    /// The rules of the host's firewall that keep endpoints from the outside.
+    /// The rules of the host's firewall that drop packets of endpoints.
     pub firewall: Vec<FirewallProblem>,
     /// The containers whose service is not as their labels declare it.
     pub ignored_labels: Vec<IgnoredLabels>,
@@ -169,8 +169,7 @@ impl AgentObservation {
 
     fn firewall(&self) -> impl Iterator<Item = Symptom> {
         self.firewall.iter().filter_map(|FirewallProblem { cause, hint }| {
-            let texts =
-                ["the host's firewall keeps containers from the outside", "all containers there", hint];
+            let texts = ["the host's firewall drops packets of containers", "all containers there", hint];
             shown_by([cause.clone()], symptom(FindingKind::FirewallBlocks, texts))
         })
     }

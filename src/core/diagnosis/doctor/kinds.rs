@@ -135,7 +135,7 @@ kinds! {
         TunnelMissing = "tunnel_missing", Error,
             "The cluster encrypts, and the node's WireGuard device cannot be made or configured.",
             hides [KernelDiffers, PathBlocked, DataPortBlocked, TunnelBlocked, NatBetweenNodes];
-        FirewallBlocks = "firewall_blocks", Warning, "The host's firewall keeps containers from the outside.";
+        FirewallBlocks = "firewall_blocks", Warning, "The host's firewall drops packets of containers.";
         DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
         DockerIncomplete = "docker_incomplete", Warning, "Docker lacks some of the cluster's networks.";
         NotRecovered = "not_recovered", Warning,
