@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_api::http::CallError;
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, Severity};
 use overlay_core::containers::stack::StackError;
@@ -75,6 +76,15 @@ pub(crate) enum Error {
     /// The output could not be written.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Refused(error) => Self::Api(error),
+            CallError::Invalid(cause) => Self::InvalidResponse { cause },
+        }
+    }
 }
 
 impl Error {

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead as _, Read as _};
 
-use serde::Serialize;
+use overlay_api::http::{Call, JsonLines};
 use serde::de::DeserializeOwned;
 
 use super::Client;
@@ -12,26 +12,24 @@ use crate::error::Error;
 const MAX_LINE: u64 = 1 << 20;
 
 impl Client {
-    /// Sends a POST request, and calls `visit` for each value of the response. Only its head has a timeout.
+    /// Sends a request, and calls `visit` for each value of the response. Only its head has a timeout.
     ///
     /// # Errors
-    /// As for [`Client::get`], or `visit` fails.
-    pub(crate) fn post_lines<T: DeserializeOwned>(
+    /// As for [`Client::call`], or `visit` fails.
+    pub(crate) fn lines<T: DeserializeOwned>(
         &self,
-        path: &[&str],
-        body: &impl Serialize,
+        call: &Call<JsonLines<T>>,
         mut visit: impl FnMut(T) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut reader, mut bytes) = (self.stream(path, body)?, Vec::new());
+        let (mut reader, mut bytes) = (self.stream(call)?, Vec::new());
         let failed = |source| self.connection_error(source);
-        let invalid = |error: serde_json::Error| Error::InvalidResponse { cause: error.to_string() };
         reader.get_ref().set_read_timeout(None).map_err(failed)?;
         loop {
             bytes.clear();
             (&mut reader).take(MAX_LINE).read_until(b'\n', &mut bytes).map_err(failed)?;
             match bytes.last() {
                 None => return Ok(()),
-                Some(b'\n') => visit(serde_json::from_slice(&bytes).map_err(invalid)?)?,
+                Some(b'\n') => visit(call.read_line(&bytes)?)?,
                 Some(_) => return Err(Error::Truncated { received: bytes.len() }),
             }
         }

@@ -12,8 +12,8 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use overlay_api::{API_VERSION, ApiError, RISE_HEADER, STALE_HEADER};
-use serde::Serialize;
+use overlay_api::http::{Call, Json};
+use overlay_api::{API_VERSION, RISE_HEADER, STALE_HEADER};
 use serde::de::DeserializeOwned;
 
 use crate::error::Error;
@@ -65,41 +65,24 @@ impl Client {
         self.warnings.borrow().values().cloned().collect()
     }
 
-    /// Sends a GET request. `path` is a list of segments below the API's version.
+    /// Sends a request, and reads its response.
     ///
     /// # Errors
     /// The connection fails, the response is invalid, or the agent returns an error.
-    pub(crate) fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, Error> {
-        self.request("GET", path, &[])
-    }
-
-    /// Sends a POST request with `body` as JSON. It has the same errors as [`Client::get`].
-    pub(crate) fn post<T: DeserializeOwned>(&self, path: &[&str], body: &impl Serialize) -> Result<T, Error> {
-        self.request("POST", path, &serde_json::to_vec(body).map_err(io::Error::from)?)
-    }
-
-    /// Sends a DELETE request. It has the same errors as [`Client::get`].
-    pub(crate) fn delete<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, Error> {
-        self.request("DELETE", path, &[])
-    }
-
-    /// Sends a DELETE request with `body` as JSON. It has the same errors as [`Client::get`].
-    pub(crate) fn delete_with<T: DeserializeOwned>(
+    #[expect(clippy::needless_pass_by_value, reason = "callers make the request in place")]
+    pub(crate) fn call<T: DeserializeOwned, InAgent>(
         &self,
-        path: &[&str],
-        body: &impl Serialize,
+        call: Call<Json<T, InAgent>>,
     ) -> Result<T, Error> {
-        self.request("DELETE", path, &serde_json::to_vec(body).map_err(io::Error::from)?)
+        let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body))?;
+        let (status, body) = self.receive(&response)?;
+        Ok(call.read(status, body)?)
     }
 
-    /// Sends a POST request whose response streams, and returns the connection at the start of the response's body. It has
-    /// the same errors as [`Client::get`].
-    pub(crate) fn stream(
-        &self,
-        path: &[&str],
-        body: &impl Serialize,
-    ) -> Result<BufReader<UnixStream>, Error> {
-        let request = encode("POST", path, &serde_json::to_vec(body).map_err(io::Error::from)?);
+    /// Sends a request whose response streams, and returns the connection at the start of the response's body. It has the same
+    /// errors as [`Client::call`].
+    pub(crate) fn stream<Response>(&self, call: &Call<Response>) -> Result<BufReader<UnixStream>, Error> {
+        let request = encode(call.method.as_str(), &call.target, &call.body);
         let failed = |source| self.connection_error(source);
         let (mut stream, mut response) = (BufReader::new(self.send(&request).map_err(failed)?), Vec::new());
         let mut head = (&mut stream).take(MAX_RESPONSE);
@@ -108,29 +91,16 @@ impl Client {
         if response.split(|byte| *byte == b' ').nth(1) != Some(b"200") {
             head.read_to_end(&mut response).map_err(failed)?;
         }
-        self.body_of("POST", path, &response)?;
+        let (status, body) = self.receive(&response)?;
+        call.check(status, body)?;
         Ok(stream)
     }
 
-    fn request<T: DeserializeOwned>(&self, method: &str, path: &[&str], body: &[u8]) -> Result<T, Error> {
-        let response = self.exchange(&encode(method, path, body))?;
-        serde_json::from_slice(self.body_of(method, path, &response)?)
-            .map_err(|error| Error::InvalidResponse { cause: error.to_string() })
-    }
-
-    /// Returns the body of a response, or the error that it has.
-    fn body_of<'a>(&self, method: &str, path: &[&str], response: &'a [u8]) -> Result<&'a [u8], Error> {
+    /// Returns the status and the body of a response, and keeps its warnings.
+    fn receive<'a>(&self, response: &'a [u8]) -> Result<(u16, &'a [u8]), Error> {
         let HttpResponse { status, body, warnings } = decode(response)?;
         self.warnings.borrow_mut().extend(warnings);
-        if !(200..300).contains(&status) {
-            return Err(serde_json::from_slice::<ApiError>(body).map_or_else(
-                |_| Error::InvalidResponse {
-                    cause: format!("HTTP status {status} for {method} {}", target(path)),
-                },
-                Error::Api,
-            ));
-        }
-        Ok(body)
+        Ok((status, body))
     }
 
     fn send(&self, request: &[u8]) -> io::Result<UnixStream> {
@@ -162,7 +132,8 @@ impl Client {
 
     /// Asks for a path that does not exist. An agent that is only busy refuses that at once.
     fn check_not_frozen(&self) -> Result<(), Error> {
-        match self.with_timeout(WATCH_INTERVAL * 2).exchange(&encode("GET", &[], &[])) {
+        match self.with_timeout(WATCH_INTERVAL * 2).exchange(&encode("GET", &format!("/{API_VERSION}"), &[]))
+        {
             Err(Error::TimedOut { .. }) => Err(Error::Frozen { socket: self.socket.clone() }),
             _ => Ok(()),
         }
@@ -182,33 +153,14 @@ impl Client {
     }
 }
 
-fn encode(method: &str, path: &[&str], body: &[u8]) -> Vec<u8> {
+fn encode(method: &str, target: &str, body: &[u8]) -> Vec<u8> {
     let mut request = format!(
-        "{method} {} HTTP/1.0\r\nHost: overlayd\r\nUser-Agent: overlayctl\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
-        target(path),
+        "{method} {target} HTTP/1.0\r\nHost: overlayd\r\nUser-Agent: overlayctl\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     )
     .into_bytes();
     request.extend_from_slice(body);
     request
-}
-
-/// Builds the request target. In each segment, all characters except the unreserved ones are percent-encoded (RFC 3986,
-/// section 2.3).
-fn target(path: &[&str]) -> String {
-    let mut target = format!("/{API_VERSION}");
-    for segment in path {
-        target.push('/');
-        for byte in segment.bytes() {
-            match byte {
-                b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                    target.push(byte.into());
-                }
-                _ => target.push_str(&format!("%{byte:02X}")),
-            }
-        }
-    }
-    target
 }
 
 /// A complete HTTP response.

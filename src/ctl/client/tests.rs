@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread::{self, JoinHandle};
 
-use overlay_api::{ClusterInit, ClusterInitialized, ErrorCode};
+use overlay_api::{ApiError, ClusterInit, Dashboard, ErrorCode, routes};
 use tempfile::TempDir;
 
 use super::*;
@@ -63,9 +63,9 @@ fn read_request(stream: &UnixStream) -> String {
 }
 
 /// Sends a GET request to an agent that returns `response`.
-fn get(response: impl Into<String>) -> Result<Vec<u32>, Error> {
+fn get(response: impl Into<String>) -> Result<Dashboard, Error> {
     let agent = FakeAgent::with_responses(vec![response.into()]);
-    let result = Client::new(&agent.socket()).get(&["things"]);
+    let result = Client::new(&agent.socket()).call(routes::DASHBOARD.request());
     agent.requests();
     result
 }
@@ -78,8 +78,7 @@ fn a_post_request_and_its_response() {
         &format!(r#"{{"node":"{node}","join_token":"T","manager":"[fd00::1]:2377"}}"#),
     )]);
     let request = ClusterInit { advertise_addr: Some("fd00::1".parse().unwrap()), ..ClusterInit::default() };
-    let cluster: ClusterInitialized =
-        Client::new(&agent.socket()).post(&["cluster", "init"], &request).unwrap();
+    let cluster = Client::new(&agent.socket()).call(routes::INIT_CLUSTER.request(&request)).unwrap();
     assert_eq!(cluster.manager, "[fd00::1]:2377".parse().unwrap());
     insta::assert_snapshot!(agent.requests().concat().replace('\r', ""), @r#"
     POST /v1/cluster/init HTTP/1.0
@@ -96,14 +95,14 @@ fn a_post_request_and_its_response() {
 #[test]
 fn references_are_percent_encoded() {
     assert_eq!(
-        target(&["endpoints", "my net/wéb-1_.~?#%"]),
+        routes::INSPECT_ENDPOINT.request("my net/wéb-1_.~?#%").target,
         "/v1/endpoints/my%20net%2Fw%C3%A9b-1_.~%3F%23%25"
     );
 }
 
 #[test]
 fn a_response_without_a_content_length_ends_with_the_connection() {
-    assert_eq!(get("HTTP/1.1 200 OK\r\n\r\n[1,2]").unwrap(), [1, 2]);
+    assert_eq!(get("HTTP/1.1 200 OK\r\n\r\n{\"url\":\"x\"}").unwrap().url.unwrap(), "x");
 }
 
 #[test]
@@ -115,7 +114,7 @@ fn an_error_of_the_agent_keeps_its_message_and_hint() {
 
 #[test]
 fn an_incomplete_response_is_an_error() {
-    let complete = http(200, "[1,2]");
+    let complete = http(200, r#"{"url":"x"}"#);
     for length in 0..complete.len() {
         let error = get(&complete[..length]).unwrap_err();
         assert!(matches!(error, Error::Truncated { received } if received == length), "{length}: {error}");
@@ -127,9 +126,9 @@ fn an_incomplete_response_is_an_error() {
 fn a_response_that_is_not_from_an_agent_is_an_error() {
     for (response, expected) in [
         ("SSH-2.0-OpenSSH_9.9\r\n".to_owned(), "not HTTP"),
-        (http(404, ""), "HTTP status 404 for GET /v1/things"),
+        (http(404, ""), "HTTP status 404 for GET /v1/dashboard"),
         (http(200, "<html>"), "expected value"),
-        (http(200, r#"{"not":"a list"}"#), "invalid type"),
+        (http(200, r#"{"url":["not a text"]}"#), "invalid type"),
     ] {
         let error = get(response).unwrap_err();
         assert!(matches!(&error, Error::InvalidResponse { cause } if cause.contains(expected)), "{error}");
@@ -140,7 +139,7 @@ fn a_response_that_is_not_from_an_agent_is_an_error() {
 fn an_agent_that_does_not_run() {
     let folder = tempfile::tempdir().unwrap();
     let socket = folder.path().join("agent.sock");
-    let error = || Client::new(&socket).get::<Vec<u32>>(&["things"]).unwrap_err();
+    let error = || Client::new(&socket).call(routes::DASHBOARD.request()).unwrap_err();
 
     assert!(matches!(error(), Error::NotRunning { source, .. } if source.kind() == io::ErrorKind::NotFound));
 
@@ -156,5 +155,5 @@ fn an_agent_that_does_not_respond() {
     let socket = folder.path().join("agent.sock");
     let _listener = UnixListener::bind(&socket).unwrap();
     let client = Client::new(&socket).with_timeout(Duration::ZERO);
-    assert!(matches!(client.get::<Vec<u32>>(&["things"]), Err(Error::TimedOut { .. })));
+    assert!(matches!(client.call(routes::DASHBOARD.request()), Err(Error::TimedOut { .. })));
 }

@@ -4,7 +4,9 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use super::{Client, decode, target};
+use overlay_api::http::{Call, Upgrade};
+
+use super::{Client, decode};
 use crate::error::Error;
 
 /// The most bytes of the response before the other protocol begins.
@@ -14,11 +16,11 @@ const MAX_HEAD: usize = 4096;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
-    /// Opens a connection on which the agent speaks `protocol`. It has the same errors as [`Client::get`].
-    pub(crate) fn upgrade(&self, path: &[&str], protocol: &str) -> Result<UnixStream, Error> {
-        let target = target(path);
+    /// Opens a connection on which the agent speaks `protocol`. It has the same errors as [`Client::call`].
+    pub(crate) fn upgrade(&self, call: &Call<Upgrade>, protocol: &str) -> Result<UnixStream, Error> {
+        let Call { method, target, .. } = call;
         let request = format!(
-            "GET {target} HTTP/1.1\r\nHost: overlayd\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
+            "{method} {target} HTTP/1.1\r\nHost: overlayd\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
         let mut head = Vec::new();
         let mut open = || -> io::Result<_> {
@@ -38,7 +40,7 @@ impl Client {
         let stream = open().map_err(|source| self.connection_error(source))?;
         match decode(&head)?.status {
             101 => Ok(stream),
-            status => Err(Error::InvalidResponse { cause: format!("HTTP status {status} for GET {target}") }),
+            status => Err(call.error(status, &[]).into()),
         }
     }
 }

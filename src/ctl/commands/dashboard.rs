@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode};
+use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -42,7 +42,7 @@ pub(crate) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let Dashboard { url } = client.with_timeout(TIMEOUT).get(&["dashboard"])?;
+    let Dashboard { url } = client.with_timeout(TIMEOUT).call(routes::DASHBOARD.request())?;
     if let (Some(url), None) = (url, args.listen) {
         return Ok(writeln!(out, "{url}")?);
     }
@@ -77,7 +77,7 @@ fn bind(wanted: Option<SocketAddr>) -> Result<TcpListener, Error> {
 /// Copies both directions until the agent closes the connection, which it does after one response or a timeout.
 fn relay(client: &Client, mut browser: &TcpStream) -> io::Result<()> {
     browser.set_write_timeout(Some(TIMEOUT))?;
-    let Ok(agent) = client.upgrade(&["dashboard", "connection"], DASHBOARD_PROTOCOL) else {
+    let Ok(agent) = client.upgrade(&routes::CONNECT_TO_DASHBOARD.request(), DASHBOARD_PROTOCOL) else {
         // To close with the request unread would reset the connection, and the browser would not show the response.
         browser.set_read_timeout(Some(TIMEOUT))?;
         let _request = browser.read(&mut [0; 16 << 10])?;

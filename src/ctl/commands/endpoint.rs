@@ -9,10 +9,7 @@ use std::time::{Duration, Instant};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
 use overlay_api::model::{MacAddr, Name, Publish, Weight};
-use overlay_api::{
-    BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, IntentVersion,
-    NetworkDetail, ServiceDetail,
-};
+use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, routes};
 
 use super::for_each;
 use crate::client::Client;
@@ -147,7 +144,7 @@ fn attach(
         publish: args.publish.clone(),
         ..EndpointAttach::new(args.netns.clone().unwrap_or_default(), &*args.network, name.clone())
     };
-    let row: EndpointRow = client.post(&["endpoints"], &request)?;
+    let row = client.call(routes::ATTACH_ENDPOINT.request(&request))?;
     let text = match args.shown.format {
         NewFormat::Id => format!("{}\n", row.endpoint.id),
         NewFormat::Json => json(&row)?,
@@ -198,7 +195,7 @@ fn wait_until_healthy(
 
 /// Returns the endpoint as a backend. There is none if the endpoint or its service is gone.
 fn find_backend(client: &Client, service: &str, row: &EndpointRow) -> Result<Option<BackendRow>, Error> {
-    match client.get::<ServiceDetail>(&["services", service]) {
+    match client.call(routes::INSPECT_SERVICE.request(service)) {
         Ok(service) => Ok(service
             .backends
             .into_iter()
@@ -234,7 +231,7 @@ fn detach(
         drain(client, &args.endpoints, progress)?;
     }
     let (_, result) = for_each(&args.endpoints, |endpoint| {
-        client.delete::<EndpointRow>(&["endpoints", endpoint])?;
+        client.call(routes::DETACH_ENDPOINT.request(endpoint))?;
         Ok(writeln!(out, "{endpoint}")?)
     });
     result
@@ -242,7 +239,7 @@ fn detach(
 
 /// Drains those of the endpoints that are backends, and waits for the end of their grace periods.
 fn drain(client: &Client, endpoints: &[String], progress: &mut dyn Write) -> Result<(), Error> {
-    let rows = endpoints.iter().map(|endpoint| client.get::<EndpointRow>(&["endpoints", endpoint]));
+    let rows = endpoints.iter().map(|endpoint| client.call(routes::INSPECT_ENDPOINT.request(endpoint)));
     // If one does not exist, nothing is drained.
     let rows = rows.collect::<Result<Vec<_>, _>>()?;
     let mut draining = Vec::new();
@@ -252,7 +249,7 @@ fn drain(client: &Client, endpoints: &[String], progress: &mut dyn Write) -> Res
         let service = membership.service.to_string();
         if find_backend(client, &service, &row)?.is_some() {
             let backend = format!("{service}.{}", row.endpoint.id);
-            client.post::<IntentVersion>(&["backends", &backend], &BackendUpdate { drained: true })?;
+            client.call(routes::UPDATE_BACKEND.request(&backend, &BackendUpdate { drained: true }))?;
             draining.push((service, row));
         }
     }
@@ -290,8 +287,8 @@ Examples:
 fn ls(client: &Client, args: &EndpointLsArgs, out: &mut dyn Write) -> Result<(), Error> {
     let mut rows: Vec<EndpointRow> = match &args.network {
         // A request for the network fails if it does not exist. A filter on all endpoints would just return nothing.
-        Some(network) => client.get::<NetworkDetail>(&["networks", network])?.endpoints,
-        None => client.get(&["endpoints"])?,
+        Some(network) => client.call(routes::INSPECT_NETWORK.request(network))?.endpoints,
+        None => client.call(routes::LIST_ENDPOINTS.request())?,
     };
     if args.local {
         rows.retain(|row| row.local.is_some());
@@ -352,7 +349,7 @@ Examples:
 
 fn inspect(client: &Client, args: &EndpointInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (rows, result) =
-        for_each(&args.endpoints, |endpoint| client.get::<EndpointRow>(&["endpoints", endpoint]));
+        for_each(&args.endpoints, |endpoint| client.call(routes::INSPECT_ENDPOINT.request(endpoint)));
     out.write_all(json(&rows)?.as_bytes())?;
     result
 }

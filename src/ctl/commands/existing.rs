@@ -2,8 +2,7 @@
 
 use std::io::Write;
 
-use overlay_api::ServiceRow;
-use overlay_api::model::Network;
+use overlay_api::routes;
 use overlay_core::cluster::intent::Intent;
 
 use crate::client::Client;
@@ -50,8 +49,8 @@ impl<T> Outcome<T> {
 /// An intent that has only the cluster's networks and services.
 pub(super) fn objects(client: &Client) -> Result<Intent, Error> {
     // A network is older than its services, so this order finds the networks of all of them.
-    let services: Vec<ServiceRow> = client.get(&["services"])?;
-    let networks: Vec<Network> = client.get(&["networks"])?;
+    let services = client.call(routes::LIST_SERVICES.request())?;
+    let networks = client.call(routes::LIST_NETWORKS.request())?;
     Ok(Intent {
         networks: networks.into_iter().map(|network| (network.id, network)).collect(),
         services: services.into_iter().map(|row| (row.service.id, row.service)).collect(),

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use overlay_api::former::ProtocolFilter;
 use overlay_api::model::Seconds;
 use overlay_api::{
-    FlowFlush, FlowList, FlowProtocol, FlowQuery, FlowRow, FlowScope, FlowState, FlowsFlushed,
+    FlowFlush, FlowList, FlowProtocol, FlowQuery, FlowRow, FlowScope, FlowState, FlowsFlushed, routes,
 };
 
 use crate::client::Client;
@@ -86,7 +86,7 @@ fn ls(
         protocol: args.protocol.and_then(ProtocolFilter::in_flow_table),
         limit: args.limit,
     };
-    let FlowList { flows, total } = client.post(&["flows"], &request)?;
+    let FlowList { flows, total } = client.call(routes::LIST_FLOWS.request(&request))?;
     // The request has still checked the other filters. An agent of 98b5dfd would refuse this one.
     if args.protocol == Some(ProtocolFilter::Icmp) {
         writeln!(progress, "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`")?;
@@ -180,6 +180,6 @@ Examples:
 
 fn flush(client: &Client, args: &FlowFlushArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = FlowFlush { all: args.all, service: args.service.clone(), backend: args.backend.clone() };
-    let FlowsFlushed { flows } = client.post(&["flows", "flush"], &request)?;
+    let FlowsFlushed { flows } = client.call(routes::FLUSH_FLOWS.request(&request))?;
     Ok(writeln!(out, "{flows}")?)
 }

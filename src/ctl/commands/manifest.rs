@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use overlay_api::model::Name;
-use overlay_api::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind};
+use overlay_api::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind, routes};
 use overlay_core::services::manifest;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
@@ -64,7 +64,7 @@ pub(crate) fn apply(
     // Mistakes in the file show without an agent too.
     manifest::read(&file, &content)?;
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
-    let applied: Applied = client.post(&["apply"], &request)?;
+    let applied = client.call(routes::APPLY.request(&request))?;
     warn(&applied.warnings, progress)?;
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
         warn_of_ignored(client, progress)?;

@@ -25,7 +25,7 @@ mod wait;
 
 use std::io::Write;
 
-use overlay_api::Status;
+use overlay_api::routes;
 use overlay_core::diagnosis::doctor::FindingKind;
 
 use crate::client::Client;
@@ -59,7 +59,7 @@ fn for_each<T>(
 /// After a change of constraints or of nodes' labels: warns of the endpoints that the nodes ignore now.
 fn warn_of_ignored(client: &Client, progress: &mut dyn Write) -> Result<(), Error> {
     // The change has been made, whatever happens here.
-    let findings = client.get::<Status>(&["status"]).map(|status| status.findings).unwrap_or_default();
+    let findings = client.call(routes::STATUS.request()).map(|status| status.findings).unwrap_or_default();
     let unmet = findings.iter().filter(|finding| FindingKind::ConstraintUnmet.is(&finding.kind));
     warn(&Vec::from_iter(unmet.map(|finding| format!("{}; {}", finding.summary, finding.affected))), progress)
 }

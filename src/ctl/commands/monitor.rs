@@ -7,7 +7,7 @@ use std::time::Duration;
 use chrono::{DateTime, SecondsFormat, Utc};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery};
+use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -85,7 +85,7 @@ pub(crate) fn run(
             .into());
     }
     let mut explained = BTreeSet::new();
-    client.post_lines(&["events"], &query, |event: Event| {
+    client.lines(&routes::EVENTS.request(&query), |event: Event| {
         if event.kind == EventKind::Notice {
             return Ok(progress.write_all(line(&event).as_bytes())?);
         }

@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use overlay_api::former::NetworkBody;
 use overlay_api::model::{Constraint, Name, Network, NetworkOptions};
 use overlay_api::text::Hinted;
-use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail};
+use overlay_api::{ApiError, ErrorCode, NetworkCreate, routes};
 use overlay_core::containers::stack::RESERVED_NETWORKS;
 use overlay_core::services::manifest;
 
@@ -199,11 +199,12 @@ fn create(
         labels: args.labels.iter().cloned().collect(),
     };
     let find = || {
-        let found = client.get::<Vec<Network>>(&["networks"])?.into_iter().find(|it| it.name == args.name);
+        let found = client.call(routes::LIST_NETWORKS.request())?.into_iter().find(|it| it.name == args.name);
         found.map(|network| Ok(manifest::check_network(&network, &request).map(|()| network)?)).transpose()
     };
-    let network = create_or_find(args.if_not_exists, || client.post(&["networks"], &request), find)?
-        .report(&format!("the network {} exists already", args.name), progress)?;
+    let network =
+        create_or_find(args.if_not_exists, || client.call(routes::CREATE_NETWORK.request(&request)), find)?
+            .report(&format!("the network {} exists already", args.name), progress)?;
     warn_if_reserved(&args.name, progress)?;
     let text = match args.format() {
         NewFormat::Id => format!("{}\n", network.id),
@@ -228,7 +229,7 @@ Examples:
   overlayctl network ls --format json";
 
 fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let rows: Vec<Network> = client.get(&["networks"])?;
+    let rows = client.call(routes::LIST_NETWORKS.request())?;
     Ok(out.write_all(networks(&rows, list)?.as_bytes())?)
 }
 
@@ -263,7 +264,7 @@ Examples:
 
 fn inspect(client: &Client, args: &NetworkInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (networks, result) =
-        for_each(&args.networks, |network| client.get::<NetworkDetail>(&["networks", network]));
+        for_each(&args.networks, |network| client.call(routes::INSPECT_NETWORK.request(network)));
     out.write_all(json(&networks)?.as_bytes())?;
     result
 }
@@ -282,7 +283,7 @@ Examples:
 
 fn rm(client: &Client, args: &RmArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (_, result) = for_each(&args.networks, |network| {
-        client.delete::<Network>(&["networks", network])?;
+        client.call(routes::REMOVE_NETWORK.request(network))?;
         Ok(writeln!(out, "{network}")?)
     });
     result

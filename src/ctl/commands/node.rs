@@ -5,10 +5,9 @@ use std::thread;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay_api::model::{Availability, Role, Tunnel};
+use overlay_api::model::{Availability, Role};
 use overlay_api::{
-    IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
-    ShutdownPrepared,
+    ManagerState, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity, ShutdownPrepared, routes,
 };
 
 use super::wait::{WaitArgs, wait_for_nodes};
@@ -88,7 +87,7 @@ Examples:
   overlayctl node ls --format json";
 
 fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let rows: Vec<NodeRow> = client.get(&["nodes"])?;
+    let rows = client.call(routes::LIST_NODES.request())?;
     Ok(out.write_all(nodes(&rows, list)?.as_bytes())?)
 }
 
@@ -157,7 +156,7 @@ Examples:
   overlayctl node inspect web-2 | jq -r '.[].labels'";
 
 fn inspect(client: &Client, args: &NodesArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (nodes, result) = for_each(&args.nodes, |node| client.get::<NodeDetail>(&["nodes", node]));
+    let (nodes, result) = for_each(&args.nodes, |node| client.call(routes::INSPECT_NODE.request(node)));
     out.write_all(json(&nodes)?.as_bytes())?;
     result
 }
@@ -204,7 +203,7 @@ fn update(
         labels_rm: args.change.label_rm.clone(),
         labels_add: args.change.label_add.iter().cloned().collect(),
     };
-    let changed: IntentVersion = client.post(&["nodes", &args.node], &request)?;
+    let changed = client.call(routes::UPDATE_NODE.request(&args.node, &request))?;
     if !request.labels_add.is_empty() || !request.labels_rm.is_empty() {
         warn_of_ignored(client, progress)?;
     }
@@ -217,7 +216,7 @@ Examples:
   overlayctl node prepare-shutdown && poweroff";
 
 fn prepare_shutdown(client: &Client, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
-    let ShutdownPrepared { wait } = client.post(&["local", "prepare-shutdown"], &serde_json::Map::new())?;
+    let ShutdownPrepared { wait } = client.call(routes::PREPARE_SHUTDOWN.request())?;
     if wait.0 > 0 {
         writeln!(progress, "waiting {} s for open connections and load balancers", wait.0)?;
     }
@@ -230,7 +229,7 @@ Examples:
   overlayctl node rotate-key";
 
 fn rotate_key(client: &Client, out: &mut dyn Write) -> Result<(), Error> {
-    let tunnel: Tunnel = client.post(&["local", "rotate-key"], &serde_json::Map::new())?;
+    let tunnel = client.call(routes::ROTATE_TUNNEL_KEY.request())?;
     Ok(writeln!(out, "{}", tunnel.key)?)
 }
 
@@ -245,7 +244,7 @@ Examples:
 /// Promotes or demotes nodes.
 fn set_role(client: &Client, args: &NodesArgs, role: Role, out: &mut dyn Write) -> Result<(), Error> {
     let (_, result) = for_each(&args.nodes, |node| {
-        let _: IntentVersion = client.post(&["nodes", node, "role"], &NodeRole { role })?;
+        client.call(routes::SET_NODE_ROLE.request(node, &NodeRole { role }))?;
         Ok(writeln!(out, "{node} is now a {role}")?)
     });
     result
@@ -268,7 +267,7 @@ Examples:
 fn rm(client: &Client, args: &NodeRmArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = NodeRemove { force: args.force };
     let (_, result) = for_each(&args.nodes.nodes, |node| {
-        let _: NodeRow = client.delete_with(&["nodes", node], &request)?;
+        client.call(routes::REMOVE_NODE.request(node, &request))?;
         Ok(writeln!(out, "{node}")?)
     });
     result

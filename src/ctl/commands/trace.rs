@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use overlay_api::{Trace, TraceQuery, TraceStep, TraceVerdict};
+use overlay_api::{Trace, TraceQuery, TraceStep, TraceVerdict, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -35,8 +35,8 @@ Examples:
   overlayctl trace 203.0.113.9 :8080         a client outside, and a published port";
 
 pub(crate) fn run(client: &Client, args: &TraceArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let trace: Trace =
-        client.post(&["trace"], &TraceQuery { from: args.from.clone(), to: args.to.clone() })?;
+    let trace =
+        client.call(routes::TRACE.request(&TraceQuery { from: args.from.clone(), to: args.to.clone() }))?;
     let text = match args.format {
         StatusFormat::Text => report(&trace),
         StatusFormat::Json => json(&trace)?,

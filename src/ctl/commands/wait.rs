@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use overlay_api::model::Seconds;
-use overlay_api::{ConfirmRequest, ConfirmResponse, IntentVersion};
+use overlay_api::{ConfirmRequest, IntentVersion, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -46,7 +46,7 @@ pub(super) fn wait_for_nodes(
     let mut unconfirmed: Vec<String> = Vec::new();
     loop {
         let request = ConfirmRequest { version: change.version, wait: REQUEST_WAIT };
-        let response: ConfirmResponse = client.post(&["confirm"], &request)?;
+        let response = client.call(routes::CONFIRM.request(&request))?;
         unconfirmed.retain(|hostname| !response.confirmed.contains(hostname));
         let went_down = response.down.iter().filter(|hostname| unconfirmed.contains(hostname));
         let missing: Vec<String> = response

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use overlay_api::model::{Labels, by_family};
-use overlay_api::{EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
+use overlay_api::{EndpointAttach, EndpointRow, ErrorCode, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -67,7 +67,7 @@ fn endpoints_of(
     plugin: &'static str,
     network: &str,
 ) -> Result<Vec<(ContainerInterface, EndpointRow)>, Error> {
-    let rows: Vec<EndpointRow> = client.get(&["local", "endpoints"])?;
+    let rows = client.call(routes::LIST_LOCAL_ENDPOINTS.request())?;
     let attached = rows.into_iter().filter_map(|row| Some((ContainerInterface::of(plugin, &row)?, row)));
     Ok(attached.filter(|(interface, _)| interface.network == network).collect())
 }
@@ -87,17 +87,17 @@ fn one_of_each_family(addresses: &[IpAddr]) -> Result<(Option<Ipv4Addr>, Option<
 /// Attaches a container. Runtimes send its published ports to each of its networks, and an internal one has none.
 fn attach(client: &Client, mut request: EndpointAttach) -> Result<EndpointRow, Error> {
     if !request.publish.is_empty() {
-        let network: NetworkDetail = client.get(&["networks", &request.network])?;
+        let network = client.call(routes::INSPECT_NETWORK.request(&request.network))?;
         if network.network.options.internal {
             request.publish.clear();
         }
     }
-    client.post(&["endpoints"], &request)
+    client.call(routes::ATTACH_ENDPOINT.request(&request))
 }
 
 /// Detaches an endpoint. It is no error if the endpoint is gone already.
 fn detach(client: &Client, row: &EndpointRow) -> Result<(), Error> {
-    match client.delete::<EndpointRow>(&["endpoints", &row.endpoint.id.to_string()]) {
+    match client.call(routes::DETACH_ENDPOINT.request(&row.endpoint.id.to_string())) {
         Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(()),
         result => result.map(drop),
     }

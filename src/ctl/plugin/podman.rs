@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::{MacAddr, Network};
 use overlay_api::text::Hinted;
-use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, NetworkDetail};
+use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, routes};
 use overlay_core::config::Config;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -155,7 +155,7 @@ impl PodmanNetwork {
     }
 
     fn in_overlay(&self) -> Result<Network, Error> {
-        Ok(self.client().get::<NetworkDetail>(&["networks", self.overlay_network()])?.network)
+        Ok(self.client().call(routes::INSPECT_NETWORK.request(self.overlay_network()))?.network)
     }
 }
 

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, value_parser};
-use overlay_api::Capture;
 use overlay_api::text::Hinted;
+use overlay_api::{Capture, routes};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -69,7 +69,7 @@ pub(crate) fn run(
         return Err(Error::Terminal);
     }
     let request = Capture { snapshot_length: args.snapshot_length };
-    let stream = client.stream(&["endpoints", &args.endpoint, "capture"], &request)?;
+    let stream = client.stream(&routes::CAPTURE.request(&args.endpoint, &request))?;
     // Only now: a command that the agent refuses leaves the file as it is. Packets are private, so a new file is, too.
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);

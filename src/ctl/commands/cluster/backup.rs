@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use overlay_api::model::HostAddress;
-use overlay_api::{Backup, ClusterInitialized, ClusterRestore};
+use overlay_api::{Backup, ClusterRestore, routes};
 
 use super::membership::{addresses, cluster_initialized};
 use crate::client::Client;
@@ -26,7 +26,7 @@ Examples:
   overlayctl cluster backup /root/overlay-$(date +%F).json";
 
 pub(super) fn backup(client: &Client, args: &BackupArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let backup: Backup = client.get(&["cluster", "backup"])?;
+    let backup = client.call(routes::BACKUP.request())?;
     let file = &args.file;
     write_private(file, json(&backup)?.as_bytes())
         .map_err(|source| Error::File { file: file.clone(), source })?;
@@ -69,6 +69,6 @@ pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) 
         .map_err(|error| Error::InvalidBackup { file: file.clone(), cause: error.to_string() })?;
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterRestore { backup, advertise_addr, listen_addr };
-    let cluster: ClusterInitialized = client.post(&["cluster", "restore"], &request)?;
+    let cluster = client.call(routes::RESTORE_CLUSTER.request(&request))?;
     Ok(out.write_all(cluster_initialized(&cluster).as_bytes())?)
 }

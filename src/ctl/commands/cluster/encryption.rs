@@ -10,14 +10,12 @@ use overlay_api::model::TunnelStage;
 use overlay_api::text::Hinted;
 use overlay_api::{
     ApiError, AwaitedNode, EncryptionChange, EncryptionProgress, EncryptionState, ErrorCode, Status,
-    TunnelStatus,
+    TunnelStatus, routes,
 };
 use overlay_core::cluster::intent::EncryptionError;
 
 use crate::client::Client;
 use crate::error::Error;
-
-const PATH: [&str; 2] = ["cluster", "encryption"];
 
 /// The time between two requests for the progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -58,13 +56,15 @@ pub(super) fn change(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let Some(on) = args.state.map(|state| state == Switch::On) else {
-        return Ok(out.write_all(encryption(&client.get(&PATH)?).as_bytes())?);
+        return Ok(
+            out.write_all(encryption(&client.call(routes::ENCRYPTION_PROGRESS.request())?).as_bytes())?
+        );
     };
     let (changing, goal) = match on {
         true => (EncryptionState::TurningOn, EncryptionState::On),
         false => (EncryptionState::TurningOff, EncryptionState::Off),
     };
-    let mut now: EncryptionProgress = client.post(&PATH, &EncryptionChange { on })?;
+    let mut now = client.call(routes::CHANGE_ENCRYPTION.request(&EncryptionChange { on }))?;
     if now.state == EncryptionState::TurningOff {
         writeln!(
             progress,
@@ -82,7 +82,7 @@ pub(super) fn change(
             awaited = now.waiting_for;
         }
         thread::sleep(POLL_INTERVAL);
-        now = client.get(&PATH)?;
+        now = client.call(routes::ENCRYPTION_PROGRESS.request())?;
     }
     if now.state != goal && now.state != changing {
         let error = ApiError::new(ErrorCode::Conflict, "another command has called the change off");
@@ -160,7 +160,7 @@ fn tunnel(tunnel: &TunnelStatus) -> String {
 
 /// Fails unless all nodes encrypt.
 pub(in crate::commands) fn check_is_on(client: &Client) -> Result<(), Error> {
-    if client.get::<EncryptionProgress>(&PATH)?.state == EncryptionState::On {
+    if client.call(routes::ENCRYPTION_PROGRESS.request())?.state == EncryptionState::On {
         return Ok(());
     }
     let cause = "the cluster does not encrypt; Overlay encrypts all networks or none";

@@ -10,7 +10,7 @@ use overlay_api::model::{HostAddress, ManagerAddress, Role, Seconds};
 use overlay_api::{
     AddressQuery, ApiError, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
     ClusterLeave, ClusterLeft, ClusterSetAddress, EncryptionState, ErrorCode, JoinToken, JoinTokenQuery,
-    RecoveryReport, Status,
+    RecoveryReport, Status, routes,
 };
 
 use super::encryption;
@@ -76,9 +76,9 @@ pub(super) fn init(
         force_new_cluster: args.force_new_cluster,
         encrypt: args.encrypt,
     };
-    let post = |path| client.post::<ClusterInitialized>(&["cluster", path], &request);
-    let find = || is_member(client)?.then(|| post("check-init")).transpose();
-    let outcome = create_or_find(args.if_not_exists, || post("init"), find)?;
+    let find = || is_member(client)?.then(|| client.call(routes::CHECK_INIT.request(&request))).transpose();
+    let outcome =
+        create_or_find(args.if_not_exists, || client.call(routes::INIT_CLUSTER.request(&request)), find)?;
     let is_new = matches!(outcome, Outcome::Created(_));
     let cluster = outcome.report("this node is a manager of a cluster already", progress)?;
     if is_new && !args.encrypt && !args.force_new_cluster {
@@ -155,13 +155,12 @@ pub(super) fn join(
     let (advertise_addr, listen_addr) =
         addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
     let request = ClusterJoin { token, manager, advertise_addr, listen_addr };
-    let post = |path| client.post::<ClusterJoined>(&["cluster", path], &request);
-    let find = || is_member(client)?.then(|| post("check-join")).transpose();
-    match create_or_find(args.if_not_exists, || post("join"), find)? {
+    let find = || is_member(client)?.then(|| client.call(routes::CHECK_JOIN.request(&request))).transpose();
+    match create_or_find(args.if_not_exists, || client.call(routes::JOIN_CLUSTER.request(&request)), find)? {
         Outcome::Created(cluster) => {
             // The node has joined, whatever becomes of this request.
             if let Ok(Status { encryption: EncryptionState::Off, underlay: Some(own), .. }) =
-                client.get(&["status"])
+                client.call(routes::STATUS.request())
                 && request.listen_addr.is_none()
             {
                 encryption::warn_if_behind_nat(own.vtep, manager.ip(), progress)?;
@@ -221,7 +220,7 @@ Examples:
 
 pub(super) fn join_token(client: &Client, args: &JoinTokenArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = JoinTokenQuery { role: args.role, rotate: args.rotate };
-    let token: JoinToken = client.post(&["cluster", "join-token"], &request)?;
+    let token = client.call(routes::JOIN_TOKEN.request(&request))?;
     let text = if args.quiet { format!("{}\n", token.token) } else { join_instructions(&token) };
     Ok(out.write_all(text.as_bytes())?)
 }
@@ -250,7 +249,7 @@ Examples:
   overlayctl cluster leave --force";
 
 pub(super) fn leave(client: &Client, args: &LeaveArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let left: ClusterLeft = client.post(&["cluster", "leave"], &ClusterLeave { force: args.force })?;
+    let left = client.call(routes::LEAVE_CLUSTER.request(&ClusterLeave { force: args.force }))?;
     Ok(out.write_all(cluster_left(&left).as_bytes())?)
 }
 
@@ -297,7 +296,7 @@ pub(super) fn set_address(client: &Client, args: &SetAddressArgs, out: &mut dyn 
     let (advertise_addr, listen_addr) =
         addresses(client, [&args.advertise_addr, &args.listen_addr], manager.map(|it| it.ip()))?;
     let request = ClusterSetAddress { advertise_addr, listen_addr, manager };
-    let ClusterAddressSet { node, addr } = client.post(&["cluster", "set-address"], &request)?;
+    let ClusterAddressSet { node, addr } = client.call(routes::SET_ADDRESS.request(&request))?;
     Ok(writeln!(out, "This node ({node}) has the address {addr}.")?)
 }
 
@@ -309,7 +308,7 @@ pub(super) fn addresses(
 ) -> Result<(Option<IpAddr>, Option<IpAddr>), Error> {
     let resolve = |address: &Option<HostAddress>, peer| {
         let ask = |address: &HostAddress| {
-            client.post(&["local", "address"], &AddressQuery { address: address.clone(), peer })
+            client.call(routes::FIND_ADDRESS.request(&AddressQuery { address: address.clone(), peer }))
         };
         address.as_ref().map(|address| address.as_ip().map_or_else(|| ask(address), Ok)).transpose()
     };
@@ -319,5 +318,5 @@ pub(super) fn addresses(
 }
 
 fn is_member(client: &Client) -> Result<bool, Error> {
-    Ok(client.get::<Status>(&["status"])?.node.is_some())
+    Ok(client.call(routes::STATUS.request())?.node.is_some())
 }

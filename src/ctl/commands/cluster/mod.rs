@@ -10,7 +10,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use overlay_api::Rotation;
+use overlay_api::http::{Empty, Json, Route};
+use overlay_api::{Rotation, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -90,8 +91,12 @@ pub(crate) fn run(
         ClusterCommand::SetAddress(args) => membership::set_address(client, args, out),
         ClusterCommand::Encryption(args) => encryption::change(client, args, out, progress),
         ClusterCommand::Update(args) => options::update(client, args, out),
-        ClusterCommand::Ca(CaCommand::Rotate(args)) => rotate(client, "ca", *args, out, progress),
-        ClusterCommand::Key(KeyCommand::Rotate(args)) => rotate(client, "key", *args, out, progress),
+        ClusterCommand::Ca(CaCommand::Rotate(args)) => {
+            rotate(client, [routes::ROTATE_CA, routes::CA_ROTATION], *args, out, progress)
+        }
+        ClusterCommand::Key(KeyCommand::Rotate(args)) => {
+            rotate(client, [routes::ROTATE_GOSSIP_KEY, routes::GOSSIP_KEY_ROTATION], *args, out, progress)
+        }
         ClusterCommand::Backup(args) => backup::backup(client, args, out),
         ClusterCommand::Restore(args) => backup::restore(client, args, out),
     }
@@ -133,15 +138,15 @@ pub(crate) struct RotateArgs {
     detach: bool,
 }
 
-/// Starts a rotation of the certificate authority (`ca`) or of the gossip key (`key`), and waits for its end.
+/// Starts a rotation of the certificate authority or of the gossip key, and waits for its end.
 fn rotate(
     client: &Client,
-    key: &str,
+    [start, poll]: [Route<false, Empty, Json<Rotation>>; 2],
     args: RotateArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let mut rotation: Rotation = client.post(&["cluster", key], &serde_json::json!({}))?;
+    let mut rotation = client.call(start.request())?;
     let mut reported = Vec::new();
     while rotation.under_way && !args.detach {
         if rotation.waiting_for != reported {
@@ -149,7 +154,7 @@ fn rotate(
             reported.clone_from(&rotation.waiting_for);
         }
         thread::sleep(POLL_INTERVAL);
-        rotation = client.get(&["cluster", key])?;
+        rotation = client.call(poll.request())?;
     }
     Ok(writeln!(out, "{}", rotation.newest)?)
 }

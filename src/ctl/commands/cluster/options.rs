@@ -4,7 +4,7 @@ use std::io::Write;
 
 use clap::Args;
 use overlay_api::model::PortRange;
-use overlay_api::{ClusterSettings, ClusterUpdate};
+use overlay_api::{ClusterSettings, ClusterUpdate, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -42,6 +42,6 @@ Examples:
 
 pub(super) fn update(client: &Client, args: &ClusterUpdateArgs, out: &mut dyn Write) -> Result<(), Error> {
     let request = ClusterUpdate { worker_ports: args.worker_ports.clone().map(|ports| ports.0) };
-    let ClusterSettings { worker_ports } = client.post(&["cluster", "update"], &request)?;
+    let ClusterSettings { worker_ports } = client.call(routes::UPDATE_CLUSTER.request(&request))?;
     Ok(writeln!(out, "Workers may publish these ports: {}", PortRange::describe(worker_ports.as_deref()))?)
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
-use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode};
+use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode, routes};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::diagnosis::redact;
 
@@ -44,10 +44,11 @@ Examples:
   overlayctl doctor -o json | jq -r '.findings[].summary'";
 
 pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let diagnosis = match client.watchful().post(&["doctor"], &DoctorRequest { repair: args.repair }) {
-        Ok(diagnosis) => diagnosis,
-        Err(error) => without_agent(client, args, error)?,
-    };
+    let diagnosis =
+        match client.watchful().call(routes::DOCTOR.request(&DoctorRequest { repair: args.repair })) {
+            Ok(diagnosis) => diagnosis,
+            Err(error) => without_agent(client, args, error)?,
+        };
     let text = match args.format {
         StatusFormat::Text => findings::diagnosis(&diagnosis),
         StatusFormat::Json => json(&diagnosis)?,

@@ -9,10 +9,10 @@ use std::net::IpAddr;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::former::ServiceBody;
-use overlay_api::model::{Constraint, Name, Publish, PublishMode, Seconds, Service, ServiceOptions};
+use overlay_api::model::{Constraint, Name, Publish, PublishMode, Seconds, ServiceOptions};
 use overlay_api::{
-    BackendRow, BackendState, BackendUpdate, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail,
-    ServiceRow, ServiceUpdate, Unpublish,
+    BackendRow, BackendState, BackendUpdate, ServiceChanged, ServiceCreate, ServiceRow, ServiceUpdate,
+    Unpublish, routes,
 };
 use overlay_core::services::manifest;
 
@@ -158,7 +158,7 @@ fn create(
         Ok(Some(ServiceChanged { service: service.clone(), warnings: Vec::new() }))
     };
     let ServiceChanged { service, warnings } =
-        create_or_find(args.if_not_exists, || client.post(&["services"], &request), find)?
+        create_or_find(args.if_not_exists, || client.call(routes::CREATE_SERVICE.request(&request)), find)?
             .report(&format!("the service {} exists already", request.name), progress)?;
     warn(&warnings, progress)?;
     let text = match args.shown.format {
@@ -174,7 +174,7 @@ Examples:
   overlayctl service ls --format json";
 
 fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let rows: Vec<ServiceRow> = client.get(&["services"])?;
+    let rows = client.call(routes::LIST_SERVICES.request())?;
     Ok(out.write_all(services(&rows, list)?.as_bytes())?)
 }
 
@@ -226,7 +226,7 @@ Examples:
   overlayctl service ps web --format json";
 
 fn ps(client: &Client, args: &PsArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let service: ServiceDetail = client.get(&["services", &args.service])?;
+    let service = client.call(routes::INSPECT_SERVICE.request(&args.service))?;
     Ok(out.write_all(backends(&service.backends, args.list)?.as_bytes())?)
 }
 
@@ -297,7 +297,7 @@ Examples:
 
 fn inspect(client: &Client, args: &ServicesArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (services, result) =
-        for_each(&args.services, |service| client.get::<ServiceDetail>(&["services", service]));
+        for_each(&args.services, |service| client.call(routes::INSPECT_SERVICE.request(service)));
     out.write_all(json(&services)?.as_bytes())?;
     result
 }
@@ -358,7 +358,7 @@ fn update(
         labels_add: args.labels_add.iter().cloned().collect(),
         labels_rm: args.labels_rm.clone(),
     };
-    let changed: ServiceChanged = client.post(&["services", &args.service], &request)?;
+    let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;
     warn(&changed.warnings, progress)?;
     if !request.constraints_add.is_empty() {
         warn_of_ignored(client, progress)?;
@@ -372,7 +372,7 @@ Examples:
 
 fn rm(client: &Client, args: &ServicesArgs, out: &mut dyn Write) -> Result<(), Error> {
     let (_, result) = for_each(&args.services, |service| {
-        client.delete::<Service>(&["services", service])?;
+        client.call(routes::REMOVE_SERVICE.request(service))?;
         Ok(writeln!(out, "{service}")?)
     });
     result
@@ -402,7 +402,7 @@ fn drain(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let request = BackendUpdate { drained: !args.undo };
-    let changed: IntentVersion = client.post(&["backends", &args.backend], &request)?;
+    let changed = client.call(routes::UPDATE_BACKEND.request(&args.backend, &request))?;
     wait_for_nodes(client, changed, args.wait, progress)?;
     Ok(writeln!(out, "{}", args.backend)?)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use overlay_api::{BackendStats, Counts, ServiceStats, Stats};
+use overlay_api::{BackendStats, Counts, ServiceStats, Stats, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -72,8 +72,8 @@ fn watch(
 
 fn request(client: &Client, args: &StatsArgs, progress: &mut dyn Write) -> Result<Stats, Error> {
     let stats: Stats = match &args.service {
-        Some(service) => client.get(&["stats", service])?,
-        None => client.get(&["stats"])?,
+        Some(service) => client.call(routes::SERVICE_STATS.request(service))?,
+        None => client.call(routes::STATS.request())?,
     };
     for node in &stats.missing {
         let (hostname, cause) = (&node.hostname, &node.cause);

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use overlay_api::Status;
+use overlay_api::{Status, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -52,7 +52,7 @@ pub(crate) fn run(
     let status = if args.wait {
         wait(client, args.timeout, progress)?
     } else {
-        client.watchful().get::<Status>(&["status"])?
+        client.watchful().call(routes::STATUS.request())?
     };
     let text = match args.format {
         StatusFormat::Text => text::status(&status),
@@ -68,7 +68,7 @@ fn wait(client: &Client, timeout: Duration, progress: &mut dyn Write) -> Result<
     let mut reported = Vec::new();
     loop {
         let left = timeout.saturating_sub(start.elapsed()).max(MIN_REQUEST_TIMEOUT);
-        let missing = match client.with_timeout(left).get::<Status>(&["status"]) {
+        let missing = match client.with_timeout(left).call(routes::STATUS.request()) {
             Ok(status) if status.ready => return Ok(status),
             Ok(status) if status.waiting_for.is_empty() => vec!["the node to be ready".to_owned()],
             Ok(status) => status.waiting_for,

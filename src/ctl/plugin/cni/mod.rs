@@ -15,7 +15,7 @@ use std::env;
 use std::io::{self, Read as _};
 use std::process::ExitCode;
 
-use overlay_api::{EndpointRow, ErrorCode, NetworkDetail, Status};
+use overlay_api::{EndpointRow, ErrorCode, routes};
 use serde_json::{Value, json};
 
 use super::{ContainerInterface, attach, detach, endpoints_of};
@@ -105,7 +105,7 @@ fn check(client: &Client, config: &Config, container: &Container) -> Result<(), 
     };
     let row = find(client, &config.header, container)?.filter(|row| !row.is_missing());
     let row = row.ok_or_else(|| broken("it is not attached".to_owned()))?;
-    let interface = client.get(&["endpoints", &row.endpoint.id.to_string(), "interface"])?;
+    let interface = client.call(routes::ENDPOINT_INTERFACE.request(&row.endpoint.id.to_string()))?;
     check::fault(&row, &interface, config.prev_result.as_ref()).map(broken).map_or(Ok(()), Err)
 }
 
@@ -117,14 +117,14 @@ fn find(client: &Client, header: &Header, container: &Container) -> Result<Optio
 
 /// Checks that ADD can succeed.
 fn status(client: &Client, config: &Config) -> Result<(), Failure> {
-    let status: Status =
-        client.get(&["status"]).map_err(|error| Failure::from(error).code(Code::CannotAdd))?;
+    let status =
+        client.call(routes::STATUS.request()).map_err(|error| Failure::from(error).code(Code::CannotAdd))?;
     if status.node.is_none() {
         return Err(Failure::new(Code::CannotAdd, "this node is in no cluster")
             .hint("run `overlayctl cluster init` or `overlayctl cluster join`"));
     }
     client
-        .get::<NetworkDetail>(&["networks", config.network()])
+        .call(routes::INSPECT_NETWORK.request(config.network()))
         .map_err(|error| Failure::from(error).code(Code::CannotAdd))?;
     if status.underlay.is_none() {
         let cause = format!("containers cannot reach other nodes: {}", status.waiting_for.join("; "));
