@@ -4,8 +4,8 @@ use anyhow::{Context as _, Result, anyhow};
 use overlay_api::model::{Invalid, Labels, Name, PREFER_LABEL, Preference, ServiceDeclaration};
 
 /// The service whose backend the container is, and the ports that the service publishes.
-const SERVICE: &str = "overlay.service";
-const PUBLISH: &str = "overlay.publish";
+pub(super) const SERVICE: &str = "overlay.service";
+pub(super) const PUBLISH: &str = "overlay.publish";
 
 /// Returns the service that the labels of a container declare. The container has this name, and is in these networks.
 ///

@@ -63,10 +63,14 @@ use driver::Driver;
 use follower::Follower;
 
 /// The name of the driver. Docker's own driver for Swarm has the name "overlay".
-pub(crate) const DRIVER: &str = "overlayd";
+pub const DRIVER: &str = "overlayd";
 
 /// The option of Docker's networks that has the id of the cluster's network.
 const NETWORK_OPTION: &str = "overlay.network";
+
+/// The labels and options that the driver reads or writes. `tests/interface` records them.
+pub const LABELS: &[&str] =
+    &[NETWORK_OPTION, labels::SERVICE, labels::PUBLISH, driver::STATIC_LABEL, way_out::FIRST_LABEL];
 
 /// Where Docker looks for the sockets of plugins.
 const SOCKET: &str = "/run/docker/plugins/overlayd.sock";

@@ -5,11 +5,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use overlay_harness::{binaries, command};
-use syn::Attribute;
-use syn::visit::Visit;
+use overlay_reference::{HIDDEN_COMMANDS, HIDDEN_FLAGS};
 
 use crate::Lines;
-use crate::source::{Source, attribute};
 
 /// Command lines that end without an agent and change nothing. They run in an empty folder.
 const OVERLAYCTL_EXITS: &[&str] = &[
@@ -27,18 +25,14 @@ const OVERLAYCTL_EXITS: &[&str] = &[
 const OVERLAYD_EXITS: &[&str] =
     &["--help", "--version", "--config missing --no-such-flag", "--config missing"];
 
-pub(crate) fn lines(root: &Path) -> Result<Lines> {
-    let mut aliases = HiddenAliases::default();
-    let source = Source::read(root, &["src/ctl", "agent/src/main.rs"])?;
-    source.items.iter().for_each(|item| aliases.visit_item(item));
-
+pub(crate) fn lines() -> Result<Lines> {
     let (mut lines, empty) = (Lines::new(), tempfile::tempdir()?);
     for (name, program, exits) in [
         ("overlayctl", binaries::overlayctl()?, OVERLAYCTL_EXITS),
         ("overlayd", binaries::overlayd()?, OVERLAYD_EXITS),
     ] {
         let program = program.canonicalize()?;
-        list_command(&program, name, &aliases, &mut lines)?;
+        list_command(&program, name, &mut lines)?;
         for arguments in exits {
             let output = Command::new(&program).args(arguments.split(' ')).current_dir(&empty).output()?;
             let code = output.status.code().context("a signal ended the program")?;
@@ -48,22 +42,8 @@ pub(crate) fn lines(root: &Path) -> Result<Lines> {
     Ok(lines)
 }
 
-/// The names that `--help` does not show. Each command is asked whether it takes them.
-#[derive(Default)]
-struct HiddenAliases {
-    flags: Lines,
-    commands: Lines,
-}
-
-impl Visit<'_> for HiddenAliases {
-    fn visit_attribute(&mut self, found: &Attribute) {
-        self.flags.extend(attribute(std::slice::from_ref(found), "arg", "alias"));
-        self.commands.extend(attribute(std::slice::from_ref(found), "command", "alias"));
-    }
-}
-
 /// Lists a command, such as `overlayctl node`, and those below it.
-fn list_command(program: &Path, name: &str, hidden: &HiddenAliases, lines: &mut Lines) -> Result<()> {
+fn list_command(program: &Path, name: &str, lines: &mut Lines) -> Result<()> {
     let help_of = |line: &str| {
         let mut help = Command::new(program);
         help.args(line.split(' ').skip(1)).arg("-h").env_clear();
@@ -93,18 +73,18 @@ fn list_command(program: &Path, name: &str, hidden: &HiddenAliases, lines: &mut 
         }
         lines.extend(noted(&entry, "env").iter().map(|variable| format!("environment {variable}")));
     }
-    for flag in &hidden.flags {
+    for flag in HIDDEN_FLAGS {
         let line = format!("{name} --{flag}");
         if !String::from_utf8(help_of(&line).output()?.stderr)?.contains("unexpected argument") {
             lines.insert(line);
         }
     }
-    for alias in &hidden.commands {
+    for &alias in HIDDEN_COMMANDS {
         if !commands.is_empty() && help_of(&format!("{name} {alias}")).output()?.status.success() {
-            commands.push(alias.clone());
+            commands.push(alias.to_owned());
         }
     }
-    commands.iter().try_for_each(|command| list_command(program, &format!("{name} {command}"), hidden, lines))
+    commands.iter().try_for_each(|command| list_command(program, &format!("{name} {command}"), lines))
 }
 
 /// Splits a help text into its commands, arguments and flags, each on one line and with the title of its section.

@@ -3,50 +3,51 @@
 //! Each file there has the lines that one release added. `make record-interface` adds new lines to `unreleased.txt`, and
 //! never removes one. For a release, rename that file after its commit, add it to [`RELEASES`], and start an empty one.
 //!
-//! To list another checkout, set `OVERLAY_SOURCE_DIR` to it, and `OVERLAY_BIN_DIR` to its programs.
+//! Nothing here reads source code. The lines come from the compiled types, and from running the programs.
 
 mod api;
+mod client_of_0b44f1c;
+mod cni;
 mod command_line;
+mod docker;
 mod fields;
+mod names;
 mod openapi;
-mod runtimes;
 mod schema;
-mod source;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_core::config::Config;
 use overlay_harness::binaries;
+use schemars::SchemaGenerator;
 use siphasher::sip::SipHasher;
 
 use crate::fields::Direction;
-use crate::source::Source;
 
 type Lines = BTreeSet<String>;
 
 /// The releases, and the checksums of their lists. Neither ever changes.
-const RELEASES: &[(&str, u64)] = &[("3b8f79e", 0xe7ee_1b61_d456_d170), ("98b5dfd", 0x57b5_f82b_b1d6_c95f)];
+const RELEASES: &[(&str, u64)] = &[
+    ("3b8f79e", 0xe7ee_1b61_d456_d170),
+    ("98b5dfd", 0x57b5_f82b_b1d6_c95f),
+    ("0b44f1c", 0xef7b_cfe9_2078_313b),
+];
 
 #[test]
 fn the_interface_only_grows() -> Result<()> {
-    let root = env::var_os("OVERLAY_SOURCE_DIR").map_or_else(|| binaries::workspace().into(), PathBuf::from);
-    let mut offered = Lines::new();
-    offered.extend(command_line::lines(&root)?);
-    offered.extend(fields::lines(
-        &Source::read(&root, &["src/core/config", "src/api/model"])?,
-        "setting",
-        "Config",
-        Direction::In,
-    )?);
-    offered.extend(api::lines(&root)?);
-    offered.extend(runtimes::lines(&root)?);
-
     let mut released = Lines::new();
     for (release, _) in RELEASES {
         released.extend(read(&list(release))?);
     }
+    let mut offered = command_line::lines()?;
+    offered.extend(fields::lines("setting", SchemaGenerator::subschema_for::<Config>, Direction::In));
+    offered.extend(api::lines());
+    offered.extend(names::lines());
+    offered.extend(docker::lines());
+    offered.extend(cni::lines(&(&released | &read(&list("unreleased"))?))?);
     compare(&offered, &released, &list("unreleased"), env::var_os("OVERLAY_RECORD_INTERFACE").is_some())
 }
 

@@ -7,19 +7,26 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs, io};
 
-use clap::Command;
+use clap::{Arg, Command};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
+
+/// The aliases of flags that `--help` does not show. `tests/interface` asks each command whether it takes them.
+pub const HIDDEN_FLAGS: &[&str] = &["cert-expiry", "output"];
+
+/// The same for commands.
+pub const HIDDEN_COMMANDS: &[&str] = &["swarm"];
 
 /// Checks a program's page in `docs/reference`, and its man pages in a section of the manual.
 ///
 /// # Panics
-/// A file is not current.
+/// A file is not current, or an alias is missing in [`HIDDEN_FLAGS`] or [`HIDDEN_COMMANDS`].
 pub fn check_program(program: Command, section: &str) {
     // The version names the commit, so no file can have it.
     let mut program = program.version("VERSION").term_width(100).disable_help_subcommand(true);
     program.build();
     let (name, commands) = (program.get_name(), with_subcommands(&program));
+    commands.iter().copied().for_each(check_hidden_aliases);
     check_files("docs/reference", name, &[(format!("{name}.md"), markdown(name, &commands))].into());
     let page = |command: &&Command| {
         let text = man_page(command, section).expect("writing to memory succeeds");
@@ -52,6 +59,17 @@ pub fn check_files(folder: &str, prefix: &str, wanted: &BTreeMap<String, String>
         });
         written.unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     }
+}
+
+fn check_hidden_aliases(command: &Command) {
+    let flags = command.get_arguments().filter_map(Arg::get_aliases).flatten();
+    let commands = command.get_aliases().filter(|alias| !HIDDEN_COMMANDS.contains(alias));
+    let unknown: Vec<_> = flags.filter(|alias| !HIDDEN_FLAGS.contains(alias)).chain(commands).collect();
+    assert!(
+        unknown.is_empty(),
+        "{} has the hidden aliases {unknown:?}\nhint: list them in tests/reference/lib.rs, so that they are recorded",
+        full_name(command)
+    );
 }
 
 fn with_subcommands(command: &Command) -> Vec<&Command> {

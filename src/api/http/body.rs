@@ -10,7 +10,8 @@ use serde_ignored::Path;
 
 use crate::error::{ApiError, ErrorCode};
 
-/// A request with the fields that later versions have added to it. Both parts share one JSON object.
+/// A request with the fields that later versions have added to it. Both parts share one JSON object, so they have
+/// no key in common.
 ///
 /// A route that `takes Json<Extended<Base, More>>` still takes a `Base` alone, because each field of `More` has a default. A
 /// field that has its default is not written, so that earlier agents take the request, too.

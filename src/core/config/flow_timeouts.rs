@@ -1,5 +1,6 @@
 //! The idle timeouts of flows.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{ConfigError, time};
@@ -7,7 +8,7 @@ use super::{ConfigError, time};
 /// How many seconds the data path keeps a flow without packets, for each state of the flow. The defaults are those of
 /// Linux's connection tracking (`nf_conntrack_tcp_timeout_*`, `nf_conntrack_udp_timeout*`). They are longer than RFC
 /// 5382 and RFC 4787 require.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct FlowTimeouts {
     /// TCP, after a SYN without a reply.

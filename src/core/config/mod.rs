@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use overlay_api::model::{HostAddress, LabelPrefixes, ManagerAddress, PortRange};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use error::ConfigError;
@@ -23,7 +24,7 @@ pub use log_targets::LOG_TARGETS;
 
 /// The agent's configuration. Every key has a default. All ports, paths and interface names can be changed, because any
 /// of them may conflict with other software on the host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     /// The node's name in lists and messages. The default is the machine's host name.
@@ -233,7 +234,7 @@ impl Config {
 }
 
 /// The hook at which the routing mesh runs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MeshHook {
     /// XDP if the underlay device is a network card that supports it without slowing down other traffic, otherwise tc.

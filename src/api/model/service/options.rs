@@ -1,5 +1,7 @@
-//! The options of a service. To add one, list it here, and give it a flag in `overlayctl`: requests, commands and the stored
-//! service all contain these types.
+//! The options of a service. Requests, commands and the stored service all contain these types.
+//!
+//! Programs list every field of [`ServiceOptionsChange`] in their requests, so it gets no further field. Later options need a
+//! table of their own, whose types are `#[non_exhaustive]`: see [`Extended`](crate::http::Extended).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,7 +29,7 @@ macro_rules! service_options {
             }
         }
 
-        /// A change of a service's options. An option that is `None` stays as it is.
+        /// The options to set. The others keep their values, or get their defaults in a new service.
         #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
         #[serde(default)]
         pub struct ServiceOptionsChange { $($(#[$doc])* pub $field: Option<$type>,)+ }

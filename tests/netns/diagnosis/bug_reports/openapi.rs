@@ -1,4 +1,4 @@
-//! The OpenAPI description is made by reading the source. Here a validator compares it with what a real agent sends.
+//! The OpenAPI description is derived from the types. Here a validator compares it with what a real agent sends.
 
 use std::fs;
 use std::process::Command;
