@@ -1,4 +1,4 @@
-// The documents that the agent makes in `localapi/dashboard/documents.rs`. Browsers never load this file.
+// The documents that the agent makes in `../documents.rs`. Browsers never load this file.
 
 /**
  * @typedef {object} Overview
