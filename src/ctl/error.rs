@@ -59,20 +59,20 @@ pub(crate) enum Error {
     #[error("the command failed for {} of the arguments", .0.len())]
     Several(Vec<Error>),
     /// A file cannot be read or written.
-    #[error("{}: {source}", .file.display())]
-    File { file: PathBuf, source: io::Error },
+    #[error("{file}: {source}")]
+    File { file: String, source: io::Error },
     /// The content of a file is not a backup.
-    #[error("{} is not a valid backup: {cause}", .file.display())]
-    InvalidBackup { file: PathBuf, cause: String },
+    #[error("{file} is not a valid backup: {cause}")]
+    InvalidBackup { file: String, cause: String },
     /// A stack file cannot be converted.
-    #[error("cannot convert {}: {cause}", .file.display())]
-    InvalidStack { file: PathBuf, cause: StackError },
+    #[error("cannot convert {file}: {cause}")]
+    InvalidStack { file: String, cause: StackError },
     /// The agent has closed the connection of a capture, or has sent nothing for too long.
     #[error("the capture has ended, because overlayd has stopped or hangs")]
     CaptureEnded,
-    /// Binary output would go to a terminal.
-    #[error("the output is binary, and a terminal cannot show it")]
-    Terminal,
+    /// The output would go to a terminal, for which it is not fit.
+    #[error("{0}")]
+    Terminal(&'static str),
     /// The output could not be written.
     #[error("cannot write the output: {0}")]
     Output(#[from] io::Error),
@@ -132,7 +132,10 @@ impl Error {
             Self::File { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
                 "make room, or choose a file on another disk"
             }
-            Self::Terminal => "name a file, or send the output through a pipe",
+            Self::File { source, .. } if source.kind() == io::ErrorKind::BrokenPipe => {
+                "the next program in the pipe has ended before it had read everything; look at its error"
+            }
+            Self::Terminal(_) => "name a file, or send the output through a pipe",
             Self::InvalidBackup { .. } => {
                 "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
             }

@@ -40,7 +40,8 @@ fn main() -> ExitCode {
         Err(Error::Unhealthy(Severity::Warning)) => ExitCode::from(3),
         Err(Error::Unhealthy(Severity::Error)) => ExitCode::from(4),
         Err(error) => {
-            eprint!("{}", error.report());
+            // The exit code must also be right if nobody reads the message.
+            io::stderr().write_all(error.report().as_bytes()).ok();
             ExitCode::FAILURE
         }
     }

@@ -1,11 +1,14 @@
 //! Parsers for the values of arguments. Their errors show an example of a correct value.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
 use overlay_api::model::{Invalid, Name, parse_duration};
 use overlay_api::text::Hinted;
+
+use crate::files;
 
 /// One `--opt` of `network create`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +74,14 @@ pub(crate) fn netns(text: &str) -> Result<String, String> {
     }
     let path = std::path::absolute(text).map_err(|error| error.to_string())?;
     path.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".to_owned())
+}
+
+/// Parses the path of the agent's configuration file. Other processes read it, so it cannot be the standard input.
+pub(crate) fn settings_file() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|file| match files::is_stdin(&file) {
+        true => Err(with_hint("the settings cannot come from the standard input", "name the agent's file")),
+        false => Ok(file),
+    })
 }
 
 /// Parses a time to wait, with units or in seconds.

@@ -131,8 +131,8 @@ enum Command {
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
     let client = Client::new(&cli.socket);
     let result = dispatch(&client, &cli.command, out, progress);
-    warn(&client.warnings(), progress)?;
-    result
+    let warned = warn(&client.warnings(), progress);
+    result.and(warned)
 }
 
 fn dispatch(

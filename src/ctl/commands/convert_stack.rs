@@ -44,7 +44,7 @@ pub(crate) fn run(
             .collect(),
     };
     let converted = stack::convert(&content, &deployment)
-        .map_err(|cause| Error::InvalidStack { file: file.clone(), cause })?;
+        .map_err(|cause| Error::InvalidStack { file: files::name(file), cause })?;
     out.write_all(converted.to_string().as_bytes())?;
     if args.name.is_none() {
         let name = &converted.name;
@@ -68,7 +68,10 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// The folder that a file is in. That of the standard input is the current one.
+/// The folder that a file is in. That of the standard input, or of another pipe, is the current one.
 fn folder(file: &Path) -> Option<PathBuf> {
+    if files::is_stdin(file) || !file.is_file() {
+        return std::env::current_dir().ok();
+    }
     std::path::absolute(file).ok()?.parent()?.canonicalize().ok()
 }

@@ -11,5 +11,6 @@ pub(crate) mod managers;
 pub(crate) mod membership;
 pub(crate) mod nodes;
 pub(crate) mod restart;
+pub(crate) mod standard_streams;
 pub(crate) mod upgrades;
 pub(crate) mod without_manager;

@@ -4,11 +4,9 @@
 mod queue;
 mod receive;
 
-use std::fs::OpenOptions;
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write};
 use std::net::Shutdown;
 use std::num::NonZeroU64;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,6 +25,7 @@ use self::queue::Queue;
 use self::receive::End;
 use crate::client::Client;
 use crate::error::Error;
+use crate::files;
 
 /// For this time after a signal, the packets that are on their way still get into the file.
 const DRAIN_TIME: Duration = Duration::from_millis(250);
@@ -63,18 +62,13 @@ pub(crate) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let file_error = |source| Error::File { file: args.write.clone(), source };
-    let is_stdout = args.write.as_os_str() == "-";
-    if is_stdout && io::stdout().is_terminal() {
-        return Err(Error::Terminal);
-    }
+    let is_stdout = files::is_stdout(&args.write);
+    files::refuse_terminal(&args.write, files::BINARY)?;
     let request = Capture { snapshot_length: args.snapshot_length };
     let stream = client.stream(&routes::CAPTURE.request(&args.endpoint, &request))?;
-    // Only now: a command that the agent refuses leaves the file as it is. Packets are private, so a new file is, too.
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
+    // Only now: a command that the agent refuses leaves the file as it is.
     let out: Box<dyn Write> =
-        if is_stdout { Box::new(out) } else { Box::new(options.open(&args.write).map_err(file_error)?) };
+        if is_stdout { Box::new(out) } else { Box::new(files::overwrite(&args.write)?) };
 
     let queue = Arc::new(Queue::default());
     let interrupted = end_at_signal(stream.get_ref().try_clone()?, Arc::clone(&queue))?;
@@ -89,7 +83,7 @@ pub(crate) fn run(
     writeln!(progress, "{}", queue.summary())?;
     written.map_err(|source| {
         let is_output = is_stdout || source.kind() == io::ErrorKind::BrokenPipe;
-        if is_output { Error::Output(source) } else { file_error(source) }
+        if is_output { Error::Output(source) } else { files::write_error(&args.write, source) }
     })?;
     match receiver.join().unwrap_or(Ok(End::Disconnected))? {
         End::EndpointGone => Ok(writeln!(progress, "The interface of {} is gone.", args.endpoint)?),

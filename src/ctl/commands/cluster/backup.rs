@@ -1,48 +1,60 @@
 //! `overlayctl cluster backup` and `restore`
 
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 
 use clap::Args;
 use overlay_api::model::HostAddress;
+use overlay_api::text::Hinted;
 use overlay_api::{Backup, ClusterRestore, routes};
 
 use super::membership::{addresses, cluster_initialized};
 use crate::client::Client;
 use crate::error::Error;
+use crate::files;
 use crate::output::json;
+
+/// Twice the longest response that the client accepts, and so more than any backup that it has written.
+const MAX_BACKUP_BYTES: usize = 128 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// File to create; an existing file is not overwritten
+    /// File to create, or "-" for the standard output; an existing file is not overwritten
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
 pub(super) const BACKUP_EXAMPLES: &str = "\
 Examples:
-  overlayctl cluster backup /root/overlay-$(date +%F).json";
+  overlayctl cluster backup /root/overlay-$(date +%F).json
+  overlayctl cluster backup - | gpg --encrypt --recipient ops > overlay.json.gpg";
 
-pub(super) fn backup(client: &Client, args: &BackupArgs, out: &mut dyn Write) -> Result<(), Error> {
+pub(super) fn backup(
+    client: &Client,
+    args: &BackupArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    files::refuse_terminal(&args.file, files::SECRET)?;
     let backup = client.call(routes::BACKUP.request())?;
-    let file = &args.file;
-    write_private(file, json(&backup)?.as_bytes())
-        .map_err(|source| Error::File { file: file.clone(), source })?;
-    Ok(writeln!(out, "{}", file.display())?)
+    files::write_new(&args.file, out, |target| target.write_all(json(&backup)?.as_bytes()))?;
+    if files::is_stdout(&args.file) && others_can_read_stdout() {
+        let cause = "other users can read the file, which has the secrets of the cluster";
+        writeln!(progress, "warning: {:#}", Hinted::new(cause, "run `chmod 600` on it"))?;
+    }
+    Ok(())
 }
 
-/// Creates a file that only its owner can read. Fails if the file exists.
-fn write_private(file: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+/// The shell creates the file of a redirection, and its mode depends on the user's umask.
+fn others_can_read_stdout() -> bool {
+    fs::metadata("/proc/self/fd/1").is_ok_and(|file| file.is_file() && file.mode() & 0o044 != 0)
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// File that "overlayctl cluster backup" wrote
+    /// File that "overlayctl cluster backup" wrote, or "-" for the standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Address of this node for the other nodes [default: source address of the default route]
@@ -59,14 +71,18 @@ what came back, and what did not.
 
 Examples:
   overlayctl cluster restore /root/overlay-2026-01-31.json
-  overlayctl cluster restore /root/overlay-2026-01-31.json --advertise-addr 10.0.0.1";
+  overlayctl cluster restore /root/overlay-2026-01-31.json --advertise-addr 10.0.0.1
+  gpg --decrypt overlay.json.gpg | overlayctl cluster restore -";
 
 pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let file = &args.file;
-    let text = std::fs::read(file).map_err(|source| Error::File { file: file.clone(), source })?;
+    let text = files::read(&args.file, MAX_BACKUP_BYTES)?;
+    let invalid = |cause| Error::InvalidBackup { file: files::name(&args.file), cause };
+    if text.len() > MAX_BACKUP_BYTES {
+        return Err(invalid(format!("it has more than {MAX_BACKUP_BYTES} bytes")));
+    }
     // Editors on Windows add a byte order mark.
     let backup: Backup = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
-        .map_err(|error| Error::InvalidBackup { file: file.clone(), cause: error.to_string() })?;
+        .map_err(|error| invalid(error.to_string()))?;
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterRestore { backup, advertise_addr, listen_addr };
     let cluster = client.call(routes::RESTORE_CLUSTER.request(&request))?;

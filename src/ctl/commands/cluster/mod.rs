@@ -97,7 +97,7 @@ pub(crate) fn run(
         ClusterCommand::Key(KeyCommand::Rotate(args)) => {
             rotate(client, [routes::ROTATE_GOSSIP_KEY, routes::GOSSIP_KEY_ROTATION], *args, out, progress)
         }
-        ClusterCommand::Backup(args) => backup::backup(client, args, out),
+        ClusterCommand::Backup(args) => backup::backup(client, args, out, progress),
         ClusterCommand::Restore(args) => backup::restore(client, args, out),
     }
 }

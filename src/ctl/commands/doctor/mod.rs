@@ -14,7 +14,7 @@ use overlay_core::diagnosis::redact;
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::{StatusFormat, json};
-use crate::subprocess;
+use crate::{parse, subprocess};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -25,7 +25,7 @@ pub(crate) struct DoctorArgs {
     repair: bool,
     /// The agent's configuration file. While the agent is stopped or frozen, it leads to the credentials with which the
     /// other nodes are asked [default: /etc/overlay/overlayd.toml, if it exists]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = parse::settings_file())]
     config: Option<PathBuf>,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]

@@ -2,9 +2,8 @@
 
 mod sources;
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, IsTerminal as _, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -14,7 +13,7 @@ use flate2::write::GzEncoder;
 
 use self::sources::Part;
 use crate::error::Error;
-use crate::subprocess;
+use crate::{files, parse, subprocess};
 
 const INTRODUCTION: &str = "\
 `overlayctl support` has collected these files on one node. They have names, addresses and firewall rules.
@@ -29,9 +28,9 @@ pub(crate) struct SupportArgs {
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// The agent's configuration file
-    #[arg(long, value_name = "FILE", default_value = "/etc/overlay/overlayd.toml")]
+    #[arg(long, value_name = "FILE", default_value = "/etc/overlay/overlayd.toml", value_parser = parse::settings_file())]
     config: PathBuf,
-    /// File with the agent's log, if it is not in the journal
+    /// File with the agent's log, if it is not in the journal, or "-" for the standard input
     #[arg(long, value_name = "FILE")]
     log: Option<PathBuf>,
 }
@@ -40,7 +39,7 @@ const EXAMPLES: &str = "\
 Examples:
   overlayctl support
   ssh node2 overlayctl support - > node2.tar.gz
-  docker logs overlayd > overlayd.log 2>&1; overlayctl support --log overlayd.log";
+  docker logs overlayd 2>&1 | overlayctl support --log -";
 
 pub(crate) fn run(
     socket: &Path,
@@ -53,17 +52,9 @@ pub(crate) fn run(
     let host = host.trim().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     let name = format!("overlay-support-{host}-{now}");
     let file = args.file.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
-    let file_error = |source| Error::File { file: file.clone(), source };
-    let create =
-        || OpenOptions::new().write(true).create_new(true).mode(0o600).open(&file).map_err(file_error);
-    let is_stdout = file.as_os_str() == "-";
-    if !is_stdout {
-        // A wrong path is refused before the wait, and Ctrl-C during the wait leaves no empty file.
-        create()?;
-        fs::remove_file(&file).map_err(file_error)?;
-    } else if io::stdout().is_terminal() {
-        return Err(Error::Terminal);
-    }
+    files::refuse_terminal(&file, files::BINARY)?;
+    // A wrong path is refused before the wait, and Ctrl-C during the wait leaves no empty file.
+    files::check_new(&file)?;
     writeln!(progress, "Collecting, for at most {} s.", subprocess::TIMEOUT.as_secs())?;
     let parts = sources::collect(socket, &args.config, args.log.as_deref());
     let incomplete: Vec<_> =
@@ -75,16 +66,7 @@ pub(crate) fn run(
             incomplete.join(", ")
         )?;
     }
-    if is_stdout {
-        return Ok(write_archive(out, &name, now, &parts)?);
-    }
-    let target = create()?;
-    if let Err(source) = write_archive(&target, &name, now, &parts).and_then(|()| target.sync_all()) {
-        // The disk may be full, which half an archive would not help.
-        fs::remove_file(&file).ok();
-        return Err(file_error(source));
-    }
-    Ok(writeln!(out, "{}", file.display())?)
+    files::write_new(&file, out, |target| write_archive(target, &name, now, &parts))
 }
 
 fn write_archive(out: impl Write, folder: &str, now: u64, parts: &[Part]) -> io::Result<()> {

@@ -1,17 +1,19 @@
 //! What the archive has. Nothing here reads the agent's state directory, a backup, the keys of IPsec or WireGuard, or
 //! the command line or environment of a process; and all of it passes [`redact`].
 
+use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::mpsc;
 use std::thread;
 
 use overlay_core::diagnosis::redact;
 
-use crate::VERSION;
-use crate::subprocess::run;
+use crate::subprocess::{TIMEOUT, run};
+use crate::{VERSION, files};
 
 /// The files with the JSON of a command of `overlayctl`. Each is a process, which can be ended if the agent hangs.
 const OVERLAYCTL: &[(&str, &str)] = &[
@@ -102,6 +104,7 @@ pub(super) fn collect(socket: &Path, config: &Path, log: Option<&Path>) -> Vec<P
         }));
         threads.push(scope.spawn(|| file("overlayd.toml", config, redact::settings)));
         threads.push(scope.spawn(|| match log {
+            Some(path) if files::is_stdin(path) => piped_log(),
             Some(path) => file("overlayd.log", path, |log| Ok(redact::log(log))),
             None => program("overlayd.log", JOURNAL, redact::log),
         }));
@@ -154,7 +157,19 @@ fn file(name: &'static str, path: &Path, redact: fn(&str) -> Result<String, Stri
     Part::new(name, &path.display().to_string(), outcome)
 }
 
-/// Reads the last whole lines of a file. The end of a line alone would not show what has to be redacted in it.
+/// The agent's log from the standard input, which might never end.
+fn piped_log() -> Part {
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(tail_of_pipe(io::stdin())).ok());
+    let outcome = match receiver.recv_timeout(TIMEOUT) {
+        Ok(Ok(log)) => (redact::log(&log), None),
+        Ok(Err(error)) => (String::new(), Some(error.to_string())),
+        Err(_) => (String::new(), Some(format!("did not end within {} s", TIMEOUT.as_secs()))),
+    };
+    Part::new("overlayd.log", "standard input", outcome)
+}
+
+/// Reads the last whole lines of a file.
 fn tail(path: &Path) -> io::Result<String> {
     let metadata = path.metadata()?;
     // A pipe or a device might never end.
@@ -164,6 +179,34 @@ fn tail(path: &Path) -> io::Result<String> {
     let (mut file, mut bytes) = (File::open(path)?, Vec::new());
     let start = file.seek(SeekFrom::Start(metadata.len().saturating_sub(MAX_FILE)))?;
     file.take(MAX_FILE).read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    Ok(if start == 0 { &text } else { text.split_once('\n').map_or("", |(_, rest)| rest) }.to_owned())
+    Ok(whole_lines(&bytes, start > 0))
+}
+
+/// Reads the last whole lines of a pipe, up to its end.
+fn tail_of_pipe(mut pipe: impl Read) -> io::Result<String> {
+    let (mut kept, mut is_cut) = (VecDeque::new(), false);
+    while io::copy(&mut (&mut pipe).take(MAX_FILE), &mut kept)? > 0 {
+        let excess = kept.len().saturating_sub(MAX_FILE as usize);
+        kept.drain(..excess);
+        is_cut |= excess > 0;
+    }
+    Ok(whole_lines(kept.make_contiguous(), is_cut))
+}
+
+/// The end of a line alone would not show what has to be redacted in it.
+fn whole_lines(bytes: &[u8], is_cut: bool) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    if is_cut { text.split_once('\n').map_or("", |(_, rest)| rest) } else { &text }.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_a_long_pipe_only_the_last_whole_lines_stay() {
+        assert_eq!(tail_of_pipe(&b"one\ntwo\n"[..]).unwrap(), "one\ntwo\n");
+        let long = io::repeat(b'x').take(2 * MAX_FILE).chain(&b" secret\nlast\n"[..]);
+        assert_eq!(tail_of_pipe(long).unwrap(), "last\n");
+    }
 }
