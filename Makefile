@@ -107,7 +107,7 @@ affected: ## Runs the long suites that the changes since a commit call for (SINC
 record-interface: build ## Records new commands, flags, settings, routes and JSON fields, which then stay for good
 	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
 
-reference: ## Writes what is generated from the code: docs/reference and the man pages
+reference: ## Writes what is generated from the code: docs/reference
 	@scripts/setup demo
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current

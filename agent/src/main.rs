@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use overlay_api::model::{HostAddress, ManagerAddress};
 use overlay_api::text::Hinted;
 use overlay_core::config::{Config, ConfigError, LogFilter, MeshHook, Overrides};
@@ -141,6 +141,9 @@ fn read(file: &Path) -> anyhow::Result<Config> {
 pub(crate) fn main() -> ExitCode {
     overlayd_kernel::process::user_names::use_files_only();
     overlayd_cluster::version::init(build_id::build_id!());
+    if let Some(code) = overlay_man::write_if_asked(|| Cli::command().name("overlayd"), "8") {
+        return code;
+    }
     let cli = Cli::parse();
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -199,7 +202,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
 
 #[test]
 fn the_reference_is_current() {
-    overlay_reference::check_program(<Cli as clap::CommandFactory>::command().name("overlayd"), "8");
+    overlay_reference::check_program(Cli::command().name("overlayd"));
 }
 
 #[test]

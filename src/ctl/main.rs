@@ -17,7 +17,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use overlay_api::Severity;
 use overlay_api::model::Level;
 
@@ -29,6 +29,9 @@ static VERSION: LazyLock<String> = LazyLock::new(|| Level::version_of_build(buil
 fn main() -> ExitCode {
     if let Some(run_plugin) = plugin::for_program(std::env::args_os().next().as_deref()) {
         return run_plugin();
+    }
+    if let Some(code) = overlay_man::write_if_asked(Cli::command, "1") {
+        return code;
     }
     let cli = Cli::parse();
     let mut stdout = io::stdout().lock();

@@ -1,15 +1,14 @@
-//! Keeps the files that are generated from the code current: `docs/reference` and `packaging/man`.
+//! Keeps the files that are generated from the code in `docs/reference` current.
 //!
-//! Tests call this, so the programs and their packages are built without any generator. With `OVERLAY_WRITE_REFERENCE`,
+//! Tests call this, so the programs are built without these generators. With `OVERLAY_WRITE_REFERENCE`,
 //! which `make reference` sets, the tests write the files and do not compare them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::{env, fs, io};
+use std::{env, fs};
 
 use clap::{Arg, Command};
-use clap_mangen::Man;
-use clap_mangen::roff::{Roff, roman};
+use overlay_man::{documented, full_name};
 
 /// The aliases of flags that `--help` does not show. `tests/interface` asks each command whether it takes them.
 pub const HIDDEN_FLAGS: &[&str] = &["cert-expiry", "output"];
@@ -17,22 +16,14 @@ pub const HIDDEN_FLAGS: &[&str] = &["cert-expiry", "output"];
 /// The same for commands.
 pub const HIDDEN_COMMANDS: &[&str] = &["swarm"];
 
-/// Checks a program's page in `docs/reference`, and its man pages in a section of the manual.
+/// Checks a program's page in `docs/reference`.
 ///
 /// # Panics
-/// A file is not current, or an alias is missing in [`HIDDEN_FLAGS`] or [`HIDDEN_COMMANDS`].
-pub fn check_program(program: Command, section: &str) {
-    // The version names the commit, so no file can have it.
-    let mut program = program.version("VERSION").term_width(100).disable_help_subcommand(true);
-    program.build();
-    let (name, commands) = (program.get_name(), with_subcommands(&program));
-    commands.iter().copied().for_each(check_hidden_aliases);
-    check_files("docs/reference", name, &[(format!("{name}.md"), markdown(name, &commands))].into());
-    let page = |command: &&Command| {
-        let text = man_page(command, section).expect("writing to memory succeeds");
-        (format!("{}.{section}", full_name(command).replace(' ', "-")), text)
-    };
-    check_files("packaging/man", name, &commands.iter().map(page).collect());
+/// The page is not current, or an alias is missing in [`HIDDEN_FLAGS`] or [`HIDDEN_COMMANDS`].
+pub fn check_program(program: Command) {
+    let (name, commands) = (program.get_name().to_owned(), documented(program));
+    commands.iter().for_each(check_hidden_aliases);
+    check_files("docs/reference", &name, &[(format!("{name}.md"), markdown(&name, &commands))].into());
 }
 
 /// Checks that the files of a folder whose names start with `prefix` are exactly these.
@@ -72,17 +63,7 @@ fn check_hidden_aliases(command: &Command) {
     );
 }
 
-fn with_subcommands(command: &Command) -> Vec<&Command> {
-    let below = command.get_subcommands().filter(|it| !it.is_hide_set()).flat_map(with_subcommands);
-    std::iter::once(command).chain(below).collect()
-}
-
-/// Such as `overlayctl node ls`.
-fn full_name(command: &Command) -> &str {
-    command.get_bin_name().unwrap_or(command.get_name())
-}
-
-fn markdown(program: &str, commands: &[&Command]) -> String {
+fn markdown(program: &str, commands: &[Command]) -> String {
     let mut index = format!(
         "<!-- `make reference` writes this file from the help texts. -->\n# {program}\n\n\
          `{program} COMMAND --help` and `man {program}` show the same texts. The options of `{program}` itself apply to \
@@ -90,7 +71,7 @@ fn markdown(program: &str, commands: &[&Command]) -> String {
     );
     let mut sections = String::new();
     for (position, command) in commands.iter().enumerate() {
-        let (name, mut shown) = (full_name(command), (*command).clone());
+        let (name, mut shown) = (full_name(command), command.clone());
         if position > 0 {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             index += &format!("| [`{name}`](#{}) | {about} |\n", name.replace(' ', "-"));
@@ -105,37 +86,4 @@ fn markdown(program: &str, commands: &[&Command]) -> String {
         sections += &format!("\n```text\n{}\n```\n", help.join("\n"));
     }
     index + &sections
-}
-
-fn man_page(command: &Command, section: &str) -> io::Result<String> {
-    let man = Man::new(command.clone()).section(section);
-    let mut page = Vec::new();
-    man.render_name_section(&mut page)?;
-    man.render_synopsis_section(&mut page)?;
-    man.render_description_section(&mut page)?;
-    man.render_options_section(&mut page)?;
-    if command.has_subcommands() {
-        man.render_subcommands_section(&mut page)?;
-    }
-    // The library would call this section "EXTRA", and break the lines of its commands.
-    let mut end = Roff::new();
-    for paragraph in command.get_after_help().map(ToString::to_string).unwrap_or_default().split("\n\n") {
-        let mut lines = paragraph.lines().peekable();
-        match lines.next_if(|line| line.ends_with(':') && line.split(' ').count() < 4) {
-            Some(title) => end.control("SH", [title.trim_end_matches(':').to_uppercase().as_str()]),
-            None => end.control("PP", []),
-        };
-        end.control("nf", []);
-        for line in lines {
-            end.text([roman(line.strip_prefix("  ").unwrap_or(line))]);
-        }
-        end.control("fi", []);
-    }
-    end.control("SH", ["SEE ALSO"]).text([roman("overlayctl(1), overlayd(8)")]).to_writer(&mut page)?;
-
-    // Each section starts with the same definitions, which the page needs once.
-    let definitions = Roff::new().render();
-    let title = full_name(command).replace(' ', "-").to_uppercase();
-    let sections = String::from_utf8_lossy(&page).replace(&definitions, "");
-    Ok(format!("{definitions}.TH {title} {section} \"\" Overlay \"Overlay Manual\"\n{sections}"))
 }

@@ -36,7 +36,7 @@ fn each_help_shows_the_common_options_and_only_the_first_offers_the_command_help
 /// The reference is also the snapshot of the help texts.
 #[test]
 fn the_reference_is_current() {
-    overlay_reference::check_program(Cli::command(), "1");
+    overlay_reference::check_program(Cli::command());
 }
 
 #[test]
