@@ -6,9 +6,8 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use overlay_api::model::{HostAddress, ManagerAddress};
 use overlay_api::text::Hinted;
-use overlay_core::config::{Config, ConfigError, LogFilter, MeshHook, Overrides};
+use overlay_core::config::{Config, ConfigError, LogFilter, Overrides};
 use tracing_subscriber::EnvFilter;
 
 /// The configuration file that is read if `--config` names none and this one exists.
@@ -57,49 +56,34 @@ struct Settings {
     /// The configuration file, in TOML [default: /etc/overlay/overlayd.toml, if it exists].
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The node's name for people [default: the machine's host name].
-    #[arg(long, global = true, value_name = "NAME")]
-    hostname: Option<String>,
-    /// The directory for state that must survive a restart [default: /var/lib/overlay].
-    #[arg(long, global = true, value_name = "DIR")]
-    state_dir: Option<PathBuf>,
-    /// The Unix socket of the local API [default: /run/overlay/overlayd.sock].
-    #[arg(long, global = true, value_name = "FILE")]
-    socket: Option<PathBuf>,
-    /// A folder on bpffs for the pinned data path [default: /sys/fs/bpf/overlay].
-    #[arg(long, global = true, value_name = "DIR")]
-    bpf_dir: Option<PathBuf>,
-    /// The VXLAN port, UDP [default: 4789].
-    #[arg(long, global = true, value_name = "PORT")]
-    data_port: Option<u16>,
-    /// The gossip port, UDP and TCP [default: 7946].
-    #[arg(long, global = true, value_name = "PORT")]
-    gossip_port: Option<u16>,
-    /// The manager API's port, TCP [default: 2377].
-    #[arg(long, global = true, value_name = "PORT")]
-    api_port: Option<u16>,
-    /// This node's address for the other nodes, or the interface that has it.
-    #[arg(long, global = true, value_name = "ADDR", env = "OVERLAY_ADVERTISE_ADDR", hide_env_values = true)]
-    advertise_addr: Option<HostAddress>,
-    /// Managers through which the node joins by itself, unless it has ever been in a cluster; separated by commas.
-    #[arg(
-        long,
-        global = true,
-        value_name = "ADDR[:PORT]",
-        env = "OVERLAY_JOIN_MANAGERS",
-        hide_env_values = true,
-        value_delimiter = ','
-    )]
-    join_managers: Option<Vec<ManagerAddress>>,
-    /// The file with the token for that [default: /etc/overlay/join-token].
-    #[arg(long, global = true, value_name = "FILE")]
-    join_token_file: Option<PathBuf>,
-    /// The hook that forwards clients' packets for published ports: auto, xdp or tc [default: auto].
-    #[arg(long, global = true, value_name = "HOOK")]
-    mesh_hook: Option<MeshHook>,
-    /// The log level: error, warn, info, debug, trace, or overlayd=debug and so on [default: info].
-    #[arg(long, global = true, value_name = "FILTER")]
-    log: Option<String>,
+    #[command(flatten)]
+    flags: flags::Flags,
+}
+
+/// The flags that the table of settings asks for. The imports are for the types in its rows.
+mod flags {
+    use std::path::PathBuf;
+
+    use overlay_api::model::*;
+    use overlay_core::config::*;
+
+    macro_rules! define {
+        ($($key:ident: $type:ty, ($name:literal, $help:literal $(, $option:ident = $value:literal)*);)+) => {
+            #[derive(clap::Args)]
+            pub(super) struct Flags {$(
+                #[arg(long, global = true, hide_env_values = true, value_name = $name $(, $option = $value)*)]
+                #[arg(help = flag_help($help, &Config::default().$key))]
+                $key: Option<$type>,
+            )+}
+
+            impl From<Flags> for Overrides {
+                fn from(flags: Flags) -> Self {
+                    Self { $($key: flags.$key,)+ ..Self::default() }
+                }
+            }
+        };
+    }
+    overlay_core::with_flags_of_settings!(define);
 }
 
 impl Settings {
@@ -110,22 +94,7 @@ impl Settings {
             None if Path::new(DEFAULT_CONFIG).exists() => read(Path::new(DEFAULT_CONFIG))?,
             None => Config::default(),
         };
-        let overrides = Overrides {
-            hostname: self.hostname,
-            state_dir: self.state_dir,
-            socket: self.socket,
-            bpf_dir: self.bpf_dir,
-            data_port: self.data_port,
-            gossip_port: self.gossip_port,
-            api_port: self.api_port,
-            advertise_addr: self.advertise_addr,
-            join_managers: self.join_managers,
-            join_token_file: self.join_token_file,
-            mesh_hook: self.mesh_hook,
-            log: self.log,
-            ..Overrides::default()
-        };
-        Ok(overrides.apply(config)?)
+        Ok(Overrides::from(self.flags).apply(config)?)
     }
 }
 
@@ -171,8 +140,8 @@ fn start(cli: Cli) -> anyhow::Result<()> {
     }
     let colours = std::io::stderr().is_terminal();
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours).init();
-    for warning in config.warnings() {
-        tracing::warn!("{warning}");
+    for Hinted { cause, hint, .. } in config.warnings() {
+        tracing::warn!(hint, "{cause}");
     }
 
     let runtime = || tokio::runtime::Runtime::new().context("cannot start the runtime");
@@ -203,6 +172,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
 #[test]
 fn the_reference_is_current() {
     overlay_reference::check_program(Cli::command().name("overlayd"));
+    overlay_reference::check_settings(&Cli::command());
 }
 
 #[test]
@@ -212,4 +182,16 @@ fn each_name_in_log_filters_leads_to_a_module() {
         let module = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
         assert!(module.is_dir() || module.with_extension("rs").is_file(), "{name} has moved");
     }
+}
+
+#[test]
+fn flags_override_the_settings() {
+    let line =
+        "overlayd cleanup --config /dev/null --data-port 1 --hostname n1 --join-managers 10.0.0.1,10.0.0.2";
+    let config = Cli::try_parse_from(line.split(' ')).unwrap().settings.config().unwrap();
+    assert_eq!(
+        (config.data_port, config.hostname.as_deref(), config.join_managers.len()),
+        (1, Some("n1"), 2)
+    );
+    assert_eq!(config.gossip_port, Config::default().gossip_port);
 }

@@ -3,12 +3,16 @@
 //! Tests call this, so the programs are built without these generators. With `OVERLAY_WRITE_REFERENCE`,
 //! which `make reference` sets, the tests write the files and do not compare them.
 
+mod settings;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::{env, fs};
 
 use clap::{Arg, Command};
 use overlay_man::{documented, full_name};
+
+pub use settings::check_settings;
 
 /// The aliases of flags that `--help` does not show. `tests/interface` asks each command whether it takes them.
 pub const HIDDEN_FLAGS: &[&str] = &["cert-expiry", "output"];

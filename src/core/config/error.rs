@@ -12,8 +12,8 @@ pub enum ConfigError {
     #[error("{}", what.trim_end())]
     Malformed { what: String },
     /// There is no such key.
-    #[error("unknown key `{key}`{}", nearest.map(|nearest| format!("; did you mean `{nearest}`?")).unwrap_or_default())]
-    UnknownKey { key: String, nearest: Option<&'static str> },
+    #[error("unknown key `{key}`{}", nearest.as_ref().map(|nearest| format!("; did you mean `{nearest}`?")).unwrap_or_default())]
+    UnknownKey { key: String, nearest: Option<String> },
     /// A port is 0.
     #[error("{key} is 0: a port is from 1 to 65535")]
     PortZero { key: &'static str },
@@ -57,7 +57,7 @@ impl ConfigError {
     pub fn hint(&self) -> String {
         match self {
             Self::Malformed { what } => pasting_hint(what).unwrap_or(SYNTAX_HINT).to_owned(),
-            Self::UnknownKey { .. } => format!("the keys are {}", Config::KEYS.join(", ")),
+            Self::UnknownKey { .. } => format!("the keys are {}", Config::keys().join(", ")),
             Self::PortZero { key } => format!("give {key} a port, or leave the setting out"),
             Self::ZeroFlowTimeout { .. } => "give it at least 1 second, or leave the setting out".to_owned(),
             Self::MaxFlows { .. } => {

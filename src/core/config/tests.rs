@@ -13,7 +13,7 @@ fn an_empty_file_gives_the_defaults() {
 #[test]
 fn egress_ports_is_accepted_with_a_warning() {
     let config = Config::from_toml("egress_ports = \"61000-65535\"").unwrap();
-    assert!(config.warnings().any(|warning| warning.contains("egress_ports has no effect")));
+    assert!(config.warnings().any(|warning| warning.cause.contains("egress_ports has no effect")));
     assert_eq!(Config::default().warnings().count(), 0);
 }
 
@@ -48,7 +48,12 @@ fn the_list_of_keys_matches_the_struct() {
         ..Config::default()
     };
     let table = toml::Table::try_from(&full).unwrap();
-    assert_eq!(keys(&table), Config::KEYS);
+    // TOML leaves out a setting that has no value, and JSON does not.
+    let json = serde_json::to_string(&Config::default()).unwrap().replace("null", "0");
+    let mut all = keys(&serde_json::from_str(&json).unwrap());
+    all.retain(|key| key != WITHOUT_EFFECT);
+    all.sort_unstable();
+    assert_eq!(all, Config::keys());
     assert_eq!(Config::from_toml(&table.to_string()), Ok(full));
 }
 
@@ -104,10 +109,9 @@ fn the_packaged_file_shows_valid_settings_and_true_defaults() {
 
 #[test]
 fn the_error_for_an_unknown_key_suggests_a_similar_one() {
-    insta::assert_snapshot!(refused("dataport = 1"), @r#"
-    unknown key `dataport`; did you mean `data_port`?
-    hint: the keys are advertise_addr, api_port, bpf_dir, dashboard_hosts, dashboard_listen, data_port, dns_ttl, dns_zone, docker_api_group, docker_api_socket, gateway_device, gossip_port, health_listen, hostname, idle.tcp_established, idle.tcp_fin, idle.tcp_rst, idle.tcp_syn, idle.udp, idle.udp_stream, join_listen_addr, join_managers, join_token_file, label_prefixes, log, max_flows, mesh_hook, resolv_conf, restart_hold, socket, socket_group, state_dir, tunnel_device, tunnel_port, unpublished_devices, veth_prefix, vxlan_device
-    "#);
+    let hint = format!("hint: the keys are {}", Config::keys().join(", "));
+    assert_eq!(refused("dataport = 1"), format!("unknown key `dataport`; did you mean `data_port`?\n{hint}"));
+    assert!(hint.contains("idle.tcp_established, idle.tcp_fin") && !hint.contains("egress_ports"), "{hint}");
     assert!(refused("hello = 1").starts_with("unknown key `hello`\nhint: "));
     assert!(refused("veth-prefix = 1").contains("did you mean `veth_prefix`?"));
     assert!(

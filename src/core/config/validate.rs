@@ -2,7 +2,7 @@
 
 use overlay_api::model::{HostAddress, Name, check_ifname};
 
-use super::{Config, ConfigError};
+use super::{Config, ConfigError, FlowTimeouts};
 
 /// The veth prefixes of Docker, Calico and Cilium. The agent recognizes its own veth devices by their names and removes
 /// those that it no longer needs, so its prefix must differ.
@@ -165,5 +165,23 @@ impl Config {
             }
         }
         Ok(())
+    }
+}
+
+impl FlowTimeouts {
+    /// Rejects timeouts of 0, which would end a flow before its first reply.
+    fn validate(&self) -> Result<(), ConfigError> {
+        let times = [
+            ("idle.tcp_syn", self.tcp_syn),
+            ("idle.tcp_established", self.tcp_established),
+            ("idle.tcp_fin", self.tcp_fin),
+            ("idle.tcp_rst", self.tcp_rst),
+            ("idle.udp", self.udp),
+            ("idle.udp_stream", self.udp_stream),
+        ];
+        match times.into_iter().find(|(_, seconds)| *seconds == 0) {
+            Some((key, _)) => Err(ConfigError::ZeroFlowTimeout { key }),
+            None => Ok(()),
+        }
     }
 }
