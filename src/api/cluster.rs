@@ -6,19 +6,19 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
-use crate::model::{HostAddress, Node, NodeId, PortRange, Role, Seconds};
+use crate::model::{ClusterOptions, HostAddress, Node, NodeId, PortRange, Role, Seconds};
 use crate::schema::SocketAddrText;
 
 routes! {
     /// Creates a cluster with this node as its first manager, or recovers one that has lost its majority.
     INIT_CLUSTER: POST "/v1/cluster/init",
-        takes Json<ClusterInit>, gives Json<ClusterInitialized>, gives_secrets;
+        takes Json<Extended<ClusterInit, ClusterOptions>>, gives Json<ClusterInitialized>, gives_secrets;
     /// Joins this node to a cluster.
     JOIN_CLUSTER: POST "/v1/cluster/join",
         takes Json<ClusterJoin>, gives Json<ClusterJoined>, secrets(&["/token"]);
     /// Succeeds if this request for `POST /v1/cluster/init` is fulfilled already. Changes nothing.
     CHECK_INIT: POST "/v1/cluster/check-init",
-        takes Json<ClusterInit>, gives Json<ClusterInitialized>, only_reads, gives_secrets;
+        takes Json<Extended<ClusterInit, ClusterOptions>>, gives Json<ClusterInitialized>, only_reads, gives_secrets;
     /// Succeeds if this request for `POST /v1/cluster/join` is fulfilled already. Changes nothing.
     ///
     /// The token's role and secret are not compared: nodes are promoted, and tokens are rotated.
@@ -36,8 +36,11 @@ routes! {
         takes Json<ClusterRestore>, gives Json<ClusterInitialized>, takes_file, secrets(&["/backup"]), gives_secrets;
     /// Gives this node another address.
     SET_ADDRESS: POST "/v1/cluster/set-address", takes Json<ClusterSetAddress>, gives Json<ClusterAddressSet>;
-    /// Changes settings of the cluster, and returns all of them.
-    UPDATE_CLUSTER: POST "/v1/cluster/update", takes Json<ClusterUpdate>, gives Json<ClusterSettings>;
+    /// Changes options of the cluster: all that are given, or none.
+    UPDATE_CLUSTER: POST "/v1/cluster/update",
+        takes Json<Extended<ClusterUpdate, ClusterOptions>>, gives Json<ClusterSettings>;
+    /// Returns the options of the cluster that do not have their defaults, as this node knows them.
+    CLUSTER_OPTIONS: GET "/v1/cluster/options", gives Json<ClusterOptions>;
     /// Returns the progress of the CA's rotation.
     CA_ROTATION: GET "/v1/cluster/ca", gives Json<Rotation>;
     /// Starts a rotation of the CA.
@@ -174,7 +177,7 @@ pub struct ClusterAddressSet {
     pub addr: IpAddr,
 }
 
-/// Changes settings of the cluster. A field that is left out changes nothing.
+/// Changes options of the cluster. A field that is left out changes nothing.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterUpdate {
     /// The ports that workers may publish from now on, for TCP and UDP. The range `1-65535` ends the limit.

@@ -68,6 +68,7 @@ pub(crate) fn init() -> Command {
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
         worker_ports: None,
+        later_options: Default::default(),
         level: Level::BASE,
         encryption: Encryption::default(),
     };

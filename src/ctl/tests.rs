@@ -3,6 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use clap::Parser;
+use overlay_api::model::{ClusterOption, ClusterOptions};
 
 use crate::cli::{self, Cli};
 use crate::client::tests::{FakeAgent, http};
@@ -279,6 +280,25 @@ fn status_wait_ends_with_a_permanent_error() {
     let internal = http(500, r#"{"code":"internal","error":"broken"}"#);
     let outcome = run("status --wait", vec![internal]);
     assert!(matches!(outcome.result, Err(Error::Api(_))), "{:?}", outcome.result);
+}
+
+#[test]
+fn each_option_of_the_cluster_has_its_flags_and_its_line_in_the_status() {
+    for &ClusterOption { key, flag, example, shown_as: (subject, words), .. } in ClusterOptions::ALL {
+        let json = serde_json::to_string(&ClusterOptions::parse(key, example).unwrap()).unwrap();
+        let outcome = run(&format!("cluster update --{flag} {example}"), vec![http(200, "{}")]);
+        assert_eq!((&outcome.body, outcome.stdout), (&json, format!("{subject} {words}: {example}\n")));
+        let outcome = run(&format!("cluster init --{flag} {example}"), vec![http(200, "{}")]);
+        assert!(outcome.body.ends_with(&json[1..]), "{}", outcome.body);
+        for refused in ["update".to_owned(), format!("init --force-new-cluster --{flag} {example}")] {
+            Cli::try_parse_from(format!("overlayctl cluster {refused}").split(' ')).unwrap_err();
+        }
+
+        let at_fifth_level = status(true, "").split_once("\r\n\r\n{").unwrap().1.to_owned();
+        let at_fifth_level = http(200, &format!(r#"{{"level":5,{at_fifth_level}"#));
+        let shown = run("status", vec![at_fifth_level, http(200, &json)]).stdout;
+        assert!(shown.contains(&format!("{:<11}{words}: {example}\n", format!("{subject}:"))), "{shown}");
+    }
 }
 
 #[test]

@@ -315,6 +315,7 @@ pub(crate) fn init_cluster() -> Command {
         gossip: GossipKeys::default(),
         cert_lifetime: Cluster::CERT_LIFETIME,
         worker_ports: None,
+        later_options: Default::default(),
         level: Level::BASE,
         encryption: Default::default(),
     };

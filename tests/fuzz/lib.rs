@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use overlay_api::model::{
-    Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions, Node, NodeId,
-    PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp,
-    TunnelKey,
+    Availability, ClusterOptions, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions,
+    Node, NodeId, PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange,
+    SourceIp, TunnelKey,
 };
 use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
 use overlay_core::cluster::codec;
@@ -374,6 +374,7 @@ fn commands() -> Vec<Command> {
         gossip: GossipKeys::default(),
         cert_lifetime: overlay_core::cluster::intent::Cluster::CERT_LIFETIME,
         worker_ports: None,
+        later_options: Default::default(),
         level: Level::BASE,
         encryption: Default::default(),
     };
@@ -388,6 +389,8 @@ fn commands() -> Vec<Command> {
     };
     let subnet = "10.1.0.0/24".parse().expect("a subnet");
     let block = Block { node: id, first: Ipv4Addr::new(10, 1, 0, 129).into(), count: 2, granted: 4 };
+    let options =
+        ClusterOptions::ALL.iter().map(|it| ClusterOptions::parse(it.key, it.example).expect("an example"));
     vec![
         Command::InitCluster { cluster: cluster.into(), node: node.clone(), secrets: Box::default() },
         Command::PutNode(node.clone()),
@@ -418,6 +421,7 @@ fn commands() -> Vec<Command> {
         Command::AdvanceEncryption { step: 1 },
         Command::SetWorkerPorts(Some(vec![publish().published()])),
         Command::ForgetNodes([id].into()),
+        Command::SetOptions(options.fold(ClusterOptions::default(), ClusterOptions::or)),
     ]
 }
 

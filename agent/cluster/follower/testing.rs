@@ -70,6 +70,7 @@ pub(crate) fn initial() -> State {
         },
         cert_lifetime: Cluster::CERT_LIFETIME,
         worker_ports: None,
+        later_options: Default::default(),
         level: Level::BASE,
         encryption: Default::default(),
     };

@@ -1,7 +1,7 @@
 //! Creates a cluster with this node as its first member and only manager, and deletes a node's membership.
 
 use overlay_api::hex;
-use overlay_api::model::{Level, Node, Seconds};
+use overlay_api::model::{ClusterOptions, Level, Node, Seconds};
 use overlay_core::cluster::intent::{Cluster, Command, Encryption, GossipKeys, Secrets, State, apply};
 use overlayd_kernel::clock::unix_seconds;
 
@@ -25,7 +25,7 @@ pub struct NewCluster {
 
 /// Creates a cluster: generates its keys, and stores its Raft log, its intent and this node's identity. `node`
 /// describes this node, which becomes a manager whatever the description says. If it has a tunnel, the cluster encrypts. Nodes' certificates will be valid for
-/// `cert_lifetime`. Blocks.
+/// `cert_lifetime`. The cluster starts at the level that its options need. Blocks.
 ///
 /// # Errors
 /// This node belongs to a cluster already, or the store cannot be written.
@@ -33,6 +33,7 @@ pub fn init_cluster(
     store: &Store,
     mut node: Node,
     cert_lifetime: Seconds,
+    options: ClusterOptions,
 ) -> Result<NewCluster, ClusterError> {
     node.manager = true;
     node.ca_generation = 1;
@@ -46,7 +47,7 @@ pub fn init_cluster(
     let token = Token { ca: authority.digest()?, secret: worker.clone() };
     let key = hex::encode(&rand::random::<[u8; 32]>());
     let now = unix_seconds();
-    let cluster = Cluster {
+    let mut cluster = Cluster {
         id: cluster_id,
         epoch: now,
         ca_cert: authority.cert().to_owned(),
@@ -56,9 +57,12 @@ pub fn init_cluster(
         gossip: GossipKeys { current: 0, keys: [(0, key)].into(), rotated_at: now, wanted: false },
         cert_lifetime,
         worker_ports: None,
+        later_options: Default::default(),
         level: if node.tunnel.is_some() { Level::FOURTH } else { Level::BASE },
         encryption: if node.tunnel.is_some() { Encryption::ON } else { Encryption::default() },
     };
+    cluster.set_options(options);
+    cluster.level = cluster.level.max(cluster.options().level());
     let secrets = Secrets {
         ca: Some(authority.keys().clone()),
         next_ca: None,

@@ -79,6 +79,7 @@ fn routes(
         .route(SET_ADDRESS, set_address::set)
         .route(FIND_ADDRESS, addresses::find)
         .route(UPDATE_CLUSTER, settings::update)
+        .route(CLUSTER_OPTIONS, settings::options)
         .route(PREPARE_SHUTDOWN, nodes::prepare_shutdown)
         .route(ROTATE_TUNNEL_KEY, encryption::rotate_key)
         .route(LIST_ENDPOINTS, endpoints::list)

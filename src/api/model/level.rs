@@ -19,6 +19,8 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// The level of encryption, of constraints, and of the limits on workers.
     pub const FOURTH: Self = Self(4);
+    /// The level of the command that sets any option of the cluster. No build supports it until something needs it.
+    pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
     pub const SUPPORTED: Self = Self::FOURTH;
 

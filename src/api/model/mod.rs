@@ -3,6 +3,7 @@
 
 mod address;
 mod attachment;
+mod cluster_options;
 mod constraint;
 mod container;
 mod endpoint;
@@ -25,6 +26,7 @@ pub use address::reserved_address::ReservedAddress;
 pub use address::subnet::Subnet;
 pub use address::vni::Vni;
 pub use attachment::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, NetnsId, NetnsRef};
+pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use endpoint::{Endpoint, by_family};

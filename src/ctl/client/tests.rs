@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::thread::{self, JoinHandle};
 
+use overlay_api::http::Extended;
 use overlay_api::{ApiError, ClusterInit, Dashboard, ErrorCode, routes};
 use tempfile::TempDir;
 
@@ -77,7 +78,8 @@ fn a_post_request_and_its_response() {
         200,
         &format!(r#"{{"node":"{node}","join_token":"T","manager":"[fd00::1]:2377"}}"#),
     )]);
-    let request = ClusterInit { advertise_addr: Some("fd00::1".parse().unwrap()), ..ClusterInit::default() };
+    let base = ClusterInit { advertise_addr: Some("fd00::1".parse().unwrap()), ..ClusterInit::default() };
+    let request = Extended { base, more: Default::default() };
     let cluster = Client::new(&agent.socket()).call(routes::INIT_CLUSTER.request(&request)).unwrap();
     assert_eq!(cluster.manager, "[fd00::1]:2377".parse().unwrap());
     insta::assert_snapshot!(agent.requests().concat().replace('\r', ""), @r#"

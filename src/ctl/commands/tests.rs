@@ -24,7 +24,6 @@ use super::flow::flow_list;
 use super::node::nodes;
 use super::service::stats::{counters, rates};
 use super::service::{backends, services};
-use super::status::text::status;
 use crate::error::Error;
 use crate::output::{ListArgs, ListFormat, json};
 
@@ -33,6 +32,10 @@ const JSON: ListArgs = ListArgs { format: ListFormat::Json, ..TABLE };
 const QUIET: ListArgs = ListArgs { quiet: true, ..TABLE };
 const NO_TRUNC: ListArgs = ListArgs { no_trunc: true, ..TABLE };
 const QUIET_NO_TRUNC: ListArgs = ListArgs { no_trunc: true, ..QUIET };
+
+fn status(status: &Status) -> String {
+    super::status::text::status(status, &Default::default())
+}
 
 fn node_rows() -> Vec<NodeRow> {
     let row = |byte, hostname: &str, addr: &str| NodeRow {

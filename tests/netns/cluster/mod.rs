@@ -10,6 +10,7 @@ pub(crate) mod liveness;
 pub(crate) mod managers;
 pub(crate) mod membership;
 pub(crate) mod nodes;
+pub(crate) mod options;
 pub(crate) mod restart;
 pub(crate) mod standard_streams;
 pub(crate) mod upgrades;

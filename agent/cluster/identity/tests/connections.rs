@@ -54,6 +54,7 @@ fn intent_trusting(ca: &Authority, next: Option<&Authority>) -> Intent {
         gossip: GossipKeys::default(),
         cert_lifetime: HOUR,
         worker_ports: None,
+        later_options: Default::default(),
         level: Level::BASE,
         encryption: Default::default(),
     };

@@ -116,7 +116,9 @@ async fn a_worker_recognizes_that_its_managers_address_belongs_to_another_cluste
     manager.stop().await;
     let dir = tempfile::tempdir().unwrap();
     let node = Node { id: NodeId::from_bytes(rand::random()), ..previous };
-    let cluster = init_cluster(&Store::open(dir.path()).unwrap(), node, Cluster::CERT_LIFETIME).unwrap();
+    let cluster =
+        init_cluster(&Store::open(dir.path()).unwrap(), node, Cluster::CERT_LIFETIME, Default::default())
+            .unwrap();
     let _new_cluster = Manager::restart(dir, cluster).await;
 
     let other = Exclusion::OtherCluster { manager: addr };
@@ -156,7 +158,7 @@ async fn a_certificate_is_renewed_before_it_expires() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
     let lifetime = Cluster::MIN_CERT_LIFETIME;
-    let mut cluster = init_cluster(&store, node(), lifetime).unwrap();
+    let mut cluster = init_cluster(&store, node(), lifetime, Default::default()).unwrap();
     // This certificate has a third of the usual lifetime left.
     let request = CertificateRequest::new(cluster.identity.node).unwrap();
     let old = overlay_api::model::Seconds(lifetime.0 / 3);

@@ -134,7 +134,7 @@ async fn a_worker_writes_its_replica_to_disk() {
 async fn a_manager_knows_its_secrets_as_soon_as_it_has_started() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let cluster = init_cluster(&store, node(), Cluster::CERT_LIFETIME).unwrap();
+    let cluster = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap();
     let replica = watch::Sender::new(Arc::new(stored_intent(&store).unwrap()));
     let (role, task) = ManagerRole::start(credentials_of(&cluster.identity), store, replica.subscribe());
     assert!(role.secrets().is_err(), "the log is open already");
@@ -146,7 +146,9 @@ async fn a_manager_knows_its_secrets_as_soon_as_it_has_started() {
 #[test]
 fn a_node_joins_a_manager_that_is_still_opening_its_log() {
     let dir = tempfile::tempdir().unwrap();
-    let cluster = init_cluster(&Store::open(dir.path()).unwrap(), node(), Cluster::CERT_LIFETIME).unwrap();
+    let cluster =
+        init_cluster(&Store::open(dir.path()).unwrap(), node(), Cluster::CERT_LIFETIME, Default::default())
+            .unwrap();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
     runtime.unwrap().block_on(async {
         // This occupies the only thread that can open the log.
@@ -201,8 +203,8 @@ async fn simultaneous_commands_all_take_effect() {
 async fn a_member_cannot_create_another_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let first = init_cluster(&store, node(), Cluster::CERT_LIFETIME).unwrap();
-    let error = init_cluster(&store, node(), Cluster::CERT_LIFETIME).unwrap_err();
+    let first = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap();
+    let error = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap_err();
     assert!(matches!(error, ClusterError::AlreadyMember(id) if id == first.identity.node), "{error}");
     assert_eq!(store.get::<Identity>(Key::Identity).unwrap(), Some(first.identity));
 }

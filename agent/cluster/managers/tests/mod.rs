@@ -97,8 +97,13 @@ pub(super) struct Manager {
 impl Manager {
     pub(super) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let cluster =
-            init_cluster(&Store::open(dir.path()).unwrap(), node(), Cluster::CERT_LIFETIME).unwrap();
+        let cluster = init_cluster(
+            &Store::open(dir.path()).unwrap(),
+            node(),
+            Cluster::CERT_LIFETIME,
+            Default::default(),
+        )
+        .unwrap();
         Self::restart(dir, cluster).await
     }
 

@@ -128,6 +128,7 @@ async fn a_worker_cannot_change_the_operators_services_or_what_limits_it() {
         Command::ReleaseBlock(overlay_core::cluster::intent::ReleaseBlock { network: network.id, block }),
         Command::UpdateNode { node: worker.membership.identity.node, change, at: 0 },
         Command::SetWorkerPorts(None),
+        Command::SetOptions(Default::default()),
         Command::ForgetNodes(BTreeSet::new()),
     ] {
         // The follower would stop some of these itself.

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use overlay_api::model::{Nat, Node, NodeId, Role, Tunnel};
+use overlay_api::http::Extended;
+use overlay_api::model::{ClusterOptions, Nat, Node, NodeId, Role, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ErrorCode,
@@ -25,7 +26,10 @@ use crate::node::state::MemberHandle;
 /// The time that `join` waits for the first facts from gossip.
 const GOSSIP_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) async fn init(context: Context, request: ClusterInit) -> Result<ClusterInitialized, ApiError> {
+pub(crate) async fn init(
+    context: Context,
+    Extended { base: request, more: options }: Extended<ClusterInit, ClusterOptions>,
+) -> Result<ClusterInitialized, ApiError> {
     if request.force_new_cluster {
         return recovery::force_new_cluster(&context).await;
     }
@@ -44,7 +48,7 @@ pub(crate) async fn init(context: Context, request: ClusterInit) -> Result<Clust
     };
     let id = node.id;
     let store = context.store.clone();
-    let created = tokio::task::spawn_blocking(move || init_cluster(&store, node, lifetime)).await;
+    let created = tokio::task::spawn_blocking(move || init_cluster(&store, node, lifetime, options)).await;
     let token = created.map_err(internal)??.token.to_string();
     start_membership(&context, Vec::new()).await?;
     let manager = SocketAddr::new(addr, context.config.api_port);

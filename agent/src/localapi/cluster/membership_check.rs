@@ -2,7 +2,8 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Node, Role};
+use overlay_api::http::Extended;
+use overlay_api::model::{ClusterOptions, Node, Role};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, Difference, ErrorCode,
 };
@@ -16,7 +17,10 @@ use crate::error::not_member;
 use crate::localapi::Context;
 use crate::node::state::MemberHandle;
 
-pub(crate) async fn init(context: Context, request: ClusterInit) -> Result<ClusterInitialized, ApiError> {
+pub(crate) async fn init(
+    context: Context,
+    Extended { base: request, more: options }: Extended<ClusterInit, ClusterOptions>,
+) -> Result<ClusterInitialized, ApiError> {
     let member = context.member()?;
     let node = this_node(&member)?;
     let mut differences = addresses(&context, &node, request.advertise_addr, request.listen_addr)?;
@@ -31,6 +35,7 @@ pub(crate) async fn init(context: Context, request: ClusterInit) -> Result<Clust
         return Err(IntentError::from(EncryptionError::NotEncrypted).into());
     }
     check(&differences)?;
+    check_options(options, &member.intent().options())?;
     let token = managers::token(&context, &member, Role::Worker).await?;
     Ok(ClusterInitialized { node: node.id, join_token: token.token, manager: token.manager, recovery: None })
 }
@@ -84,6 +89,17 @@ fn difference<T: Copy + PartialEq + ToString>(
 ) -> Option<Difference> {
     let wanted = wanted.filter(|wanted| *wanted != present)?;
     Some(Difference { key: key.to_owned(), from: Some(present.to_string()), to: Some(wanted.to_string()) })
+}
+
+fn check_options(wanted: ClusterOptions, present: &ClusterOptions) -> Result<(), ApiError> {
+    let differences = wanted.differing_from(present).given().map(|(option, to)| Difference {
+        key: format!("--{}", option.flag),
+        from: present.with_defaults().given().find(|(it, _)| *it == option).map(|(_, value)| value),
+        to: Some(to),
+    });
+    check(&Vec::from_iter(differences)).map_err(|error| {
+        error.hint("give the values that it has, or change them with `overlayctl cluster update`")
+    })
 }
 
 fn check(differences: &[Difference]) -> Result<(), ApiError> {

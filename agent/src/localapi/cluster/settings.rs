@@ -1,26 +1,25 @@
-//! Changes the settings of the whole cluster.
+//! Shows and changes the options of the whole cluster.
 
-use overlay_api::model::PortRange;
+use overlay_api::http::Extended;
+use overlay_api::model::ClusterOptions;
 use overlay_api::{ApiError, ClusterSettings, ClusterUpdate};
-use overlay_core::cluster::intent::Command;
 
 use crate::localapi::{Context, consistency};
 
+pub(crate) async fn options(context: Context) -> Result<ClusterOptions, ApiError> {
+    Ok(context.member()?.intent().options())
+}
+
+/// Both parts of the request are read from the whole body, so the options also have the field of [`ClusterUpdate`].
 pub(crate) async fn update(
     context: Context,
-    ClusterUpdate { worker_ports }: ClusterUpdate,
+    Extended { more: wanted, .. }: Extended<ClusterUpdate, ClusterOptions>,
 ) -> Result<ClusterSettings, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let before = member.intent().worker_ports().map(<[_]>::to_vec);
-    let worker_ports = match worker_ports.map(PortRange::merged) {
-        Some(ports) if ports == [PortRange::ALL] => None,
-        Some(ports) => Some(ports),
-        None => before.clone(),
-    };
-    // A command that changes nothing would still raise the level.
-    if worker_ports != before {
-        member.log.propose(Command::SetWorkerPorts(worker_ports.clone())).await?;
+    let intent = member.intent();
+    if let Some(command) = intent.command_for(wanted.clone()) {
+        member.log.propose(command).await?;
     }
-    Ok(ClusterSettings { worker_ports })
+    Ok(ClusterSettings { worker_ports: wanted.or(intent.options()).worker_ports().into_limit() })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use overlay_api::model::{Level, PortRange, Seconds};
+use overlay_api::model::{ClusterOptions, Level, PortRange, Seconds};
 use serde::{Deserialize, Serialize};
 
 use super::Encryption;
@@ -31,6 +31,9 @@ pub struct Cluster {
     /// The ports that workers may publish, in ranges that do not touch each other. `None` allows all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub worker_ports: Option<Vec<PortRange>>,
+    /// The other options that do not have their defaults. [`Cluster::options`] has all.
+    #[serde(default, skip_serializing_if = "ClusterOptions::is_empty")]
+    pub later_options: ClusterOptions,
     /// The level whose rules [`super::apply`] follows.
     #[serde(default, skip_serializing_if = "Level::is_base")]
     pub level: Level,

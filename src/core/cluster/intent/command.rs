@@ -5,8 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    Availability, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId, NetworkOptions,
-    Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions, ServiceOptionsChange,
+    Availability, ClusterOptions, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId,
+    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions,
+    ServiceOptionsChange,
 };
 use serde::{Deserialize, Serialize};
 
@@ -181,6 +182,8 @@ pub enum Command {
     SetWorkerPorts(Option<Vec<PortRange>>),
     /// Forgets that these nodes were removed. Their certificates must have expired.
     ForgetNodes(BTreeSet<NodeId>),
+    /// Changes the options of the cluster that are given. [`super::Intent::command_for`] makes this command.
+    SetOptions(ClusterOptions),
 }
 
 /// The arguments of [`Command::AdmitNode`].

@@ -16,6 +16,7 @@ impl Command {
             | Self::SetTunnel(_)
             | Self::LocateNode { .. } => Level::FOURTH,
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
+            Self::SetOptions(change) => change.level().max(Level::FIFTH),
             Self::Batch(batch) => batch.level(),
             Self::CreateNetwork(request) => request.options.level(),
             Self::CreateService(request) => request.options.level(),

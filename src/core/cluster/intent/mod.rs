@@ -16,6 +16,7 @@
 //! | `encryption` | whether the cluster encrypts; the nodes' keys, and the addresses of those behind NAT |
 //! | `levels` | the cluster's level, and which one a command needs |
 //! | `limits` | what a node may ask for: its address, a worker's ports and quotas |
+//! | `options` | the options of the whole cluster |
 //! | `recovery` | what the nodes' replicas add to a backup |
 //! | `delta` | the difference between two intents |
 
@@ -34,6 +35,7 @@ mod levels;
 mod limits;
 mod members;
 mod networks;
+mod options;
 mod recovery;
 mod services;
 mod state;

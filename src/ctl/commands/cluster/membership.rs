@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use overlay_api::http::Extended;
 use overlay_api::model::{HostAddress, ManagerAddress, Role, Seconds};
 use overlay_api::{
     AddressQuery, ApiError, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
@@ -14,6 +15,7 @@ use overlay_api::{
 };
 
 use super::encryption;
+use super::options::{self, OptionFlags};
 use crate::client::Client;
 use crate::commands::existing::{Outcome, create_or_find};
 use crate::error::Error;
@@ -38,11 +40,13 @@ pub(crate) struct InitArgs {
     /// Encrypt all packets between the nodes, with WireGuard
     #[arg(long)]
     encrypt: bool,
+    #[command(flatten)]
+    options: OptionFlags,
     /// Make this manager the only manager of its existing cluster. Use this only if the majority of the managers is
     /// permanently lost. Managers that come back become workers
-    #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime", "encrypt"])]
+    #[arg(long, conflicts_with_all = ["advertise_addr", "cert_lifetime", "encrypt", options::GROUP])]
     force_new_cluster: bool,
-    /// Succeed if this node is a manager already, with the addresses and the lifetime that you give
+    /// Succeed if this node is a manager already, with the addresses, the lifetime and the options that you give
     #[arg(long, conflicts_with = "force_new_cluster")]
     if_not_exists: bool,
     /// Print only the join token
@@ -69,13 +73,14 @@ pub(super) fn init(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
-    let request = ClusterInit {
+    let base = ClusterInit {
         advertise_addr,
         listen_addr,
         cert_lifetime: args.cert_lifetime,
         force_new_cluster: args.force_new_cluster,
         encrypt: args.encrypt,
     };
+    let request = Extended { base, more: args.options.0.clone() };
     let find = || is_member(client)?.then(|| client.call(routes::CHECK_INIT.request(&request))).transpose();
     let outcome =
         create_or_find(args.if_not_exists, || client.call(routes::INIT_CLUSTER.request(&request)), find)?;

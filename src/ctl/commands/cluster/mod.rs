@@ -3,7 +3,7 @@
 mod backup;
 pub(super) mod encryption;
 pub(super) mod membership;
-mod options;
+pub(super) mod options;
 
 use std::io::Write;
 use std::thread;
@@ -56,8 +56,8 @@ pub(crate) enum ClusterCommand {
     /// Change settings of the cluster
     ///
     /// Run this on a manager. "overlayctl status" shows the settings that you have changed.
-    #[command(after_help = options::UPDATE_EXAMPLES)]
-    Update(options::ClusterUpdateArgs),
+    #[command(after_help = options::UPDATE_EXAMPLES, mut_group(options::GROUP, |flags| flags.required(true)))]
+    Update(options::OptionFlags),
     /// Replace the certificate authority (CA) of the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Ca(CaCommand),

@@ -1,37 +1,46 @@
-//! `overlayctl cluster update`
+//! `overlayctl cluster update`, and the flags of the cluster's options. All come from the table [`ClusterOptions`].
 
 use std::io::Write;
 
-use clap::Args;
-use overlay_api::model::PortRange;
-use overlay_api::{ClusterSettings, ClusterUpdate, routes};
+use clap::{Arg, ArgGroup, ArgMatches, Args, Command, FromArgMatches};
+use overlay_api::http::Extended;
+use overlay_api::model::{AllowedPorts, ClusterOption, ClusterOptions, Level};
+use overlay_api::{ClusterUpdate, Status, routes};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::parse;
 
-#[derive(Debug, Args)]
-#[group(required = true)]
-pub(crate) struct ClusterUpdateArgs {
-    /// Ports that workers may publish, for TCP and UDP: ports and ranges with commas, "all" or "none". Ports that are
-    /// published already stay open
-    #[arg(long, value_name = "PORTS", value_parser = allowed_ports)]
-    worker_ports: Option<AllowedPorts>,
+/// The id of the group of all these flags.
+pub(super) const GROUP: &str = "options";
+
+/// A flag for each option.
+#[derive(Debug)]
+pub(crate) struct OptionFlags(pub(super) ClusterOptions);
+
+impl Args for OptionFlags {
+    fn augment_args(command: Command) -> Command {
+        let flag = |option: &'static ClusterOption| {
+            let flag = Arg::new(option.key).long(option.flag).value_name(option.value_name).help(option.help);
+            flag.value_parser(|text: &str| ClusterOptions::parse(option.key, text)).group(GROUP)
+        };
+        command.group(ArgGroup::new(GROUP).multiple(true)).args(ClusterOptions::ALL.iter().map(flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
 }
 
-/// The value of one flag. Clap would take a plain `Vec` for a flag that is repeated.
-#[derive(Debug, Clone)]
-pub(crate) struct AllowedPorts(pub(crate) Vec<PortRange>);
+impl FromArgMatches for OptionFlags {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = ClusterOptions::ALL.iter().filter_map(|option| matches.get_one(option.key).cloned());
+        Ok(Self(given.fold(ClusterOptions::default(), ClusterOptions::or)))
+    }
 
-fn allowed_ports(text: &str) -> Result<AllowedPorts, String> {
-    let ports = match text.trim().to_ascii_lowercase().as_str() {
-        "all" => Ok(vec![PortRange::ALL]),
-        "none" => Ok(Vec::new()),
-        list => list.split(',').map(|ports| ports.trim().parse()).collect(),
-    };
-    ports.map(AllowedPorts).map_err(|error| {
-        parse::with_hint(format!("{error}"), "write a list such as 80,8000-8999, all or none")
-    })
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0 = Self::from_arg_matches(matches)?.0.or(self.0.clone());
+        Ok(())
+    }
 }
 
 pub(super) const UPDATE_EXAMPLES: &str = "\
@@ -40,8 +49,25 @@ Examples:
   overlayctl cluster update --worker-ports none
   overlayctl cluster update --worker-ports all";
 
-pub(super) fn update(client: &Client, args: &ClusterUpdateArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let request = ClusterUpdate { worker_ports: args.worker_ports.clone().map(|ports| ports.0) };
-    let ClusterSettings { worker_ports } = client.call(routes::UPDATE_CLUSTER.request(&request))?;
-    Ok(writeln!(out, "Workers may publish these ports: {}", PortRange::describe(worker_ports.as_deref()))?)
+pub(super) fn update(
+    client: &Client,
+    OptionFlags(options): &OptionFlags,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    let request = Extended { base: ClusterUpdate::default(), more: options.clone() };
+    client.call(routes::UPDATE_CLUSTER.request(&request))?;
+    for (ClusterOption { shown_as: (subject, words), .. }, value) in options.given() {
+        writeln!(out, "{subject} {words}: {value}")?;
+    }
+    Ok(())
+}
+
+/// The options that do not have their defaults. Up to level 4, they are in the status, and the agent may lack their route.
+pub(in crate::commands) fn changed(client: &Client, status: &Status) -> Result<ClusterOptions, Error> {
+    if status.level >= Some(Level::FIFTH) {
+        return client.call(routes::CLUSTER_OPTIONS.request());
+    }
+    let mut options = ClusterOptions::default();
+    options.worker_ports = status.worker_ports.clone().map(AllowedPorts::from);
+    Ok(options)
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use overlay_api::{Status, routes};
 
+use super::cluster::options;
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::{StatusFormat, json};
@@ -55,7 +56,7 @@ pub(crate) fn run(
         client.watchful().call(routes::STATUS.request())?
     };
     let text = match args.format {
-        StatusFormat::Text => text::status(&status),
+        StatusFormat::Text => text::status(&status, &options::changed(client, &status)?),
         StatusFormat::Json => json(&status)?,
     };
     Ok(out.write_all(text.as_bytes())?)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use overlay_api::model::{PortRange, Seconds};
+use overlay_api::model::{ClusterOption, ClusterOptions, Seconds};
 use overlay_api::{
     DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
     UnreachablePair,
@@ -17,9 +17,11 @@ use crate::output::table;
 const MAX_PAIRS: usize = 10;
 
 /// `status`.
-pub(crate) fn status(status: &Status) -> String {
-    let mut text: String =
-        facts(status).into_iter().map(|(what, value)| format!("{what:<11}{value}\n")).collect();
+pub(crate) fn status(status: &Status, options: &ClusterOptions) -> String {
+    let mut text: String = facts(status, options)
+        .into_iter()
+        .map(|(what, value)| format!("{:<11}{value}\n", format!("{what}:")))
+        .collect();
     text.push_str(&findings::section(&findings_in(status)));
     if !status.evicted_flows.is_empty() {
         text.push_str("\nFlows in use that this node had to forget, because its flow table was full:\n");
@@ -43,7 +45,7 @@ fn counts(title: &str, counts: &BTreeMap<String, DropCount>) -> String {
     format!("\n{title}:\n{}", table(["PACKETS", "REASON", "MEANING"], rows))
 }
 
-fn facts(status: &Status) -> Vec<(&'static str, String)> {
+fn facts(status: &Status, options: &ClusterOptions) -> Vec<(&'static str, String)> {
     let node = match status.node {
         Some(id) => format!("{} ({id})", status.hostname),
         None => format!(
@@ -75,28 +77,29 @@ fn facts(status: &Status) -> Vec<(&'static str, String)> {
         DockerStatus::Incomplete(cause) => format!("does not have all of the cluster's networks: {cause}"),
     });
     let mut facts = vec![
-        ("Node:", node),
-        ("State:", state(status)),
-        ("Manager:", manager),
-        ("Role:", role(status)),
-        ("Nodes:", format!("{} of {} alive", status.nodes_alive, status.nodes_total)),
-        ("Networks:", format!("{} (intent version {})", status.networks, status.intent_version)),
+        ("Node", node),
+        ("State", state(status)),
+        ("Manager", manager),
+        ("Role", role(status)),
+        ("Nodes", format!("{} of {} alive", status.nodes_alive, status.nodes_total)),
+        ("Networks", format!("{} (intent version {})", status.networks, status.intent_version)),
         (
-            "Endpoints:",
+            "Endpoints",
             format!("{} on this node, {} in total", status.endpoints_local, status.endpoints_total),
         ),
-        ("Underlay:", underlay),
-        ("Data port:", data_port(status) + &unreached(&status.data_port.unreached)),
-        ("Traffic:", encryption::traffic(status)),
-        ("Mesh:", mesh),
+        ("Underlay", underlay),
+        ("Data port", data_port(status) + &unreached(&status.data_port.unreached)),
+        ("Traffic", encryption::traffic(status)),
+        ("Mesh", mesh),
     ];
-    let may_publish = |ports| format!("may publish these ports: {}", PortRange::describe(Some(ports)));
-    facts.extend(status.worker_ports.as_deref().map(|ports| ("Workers:", may_publish(ports))));
-    facts.extend(docker.map(|docker| ("Docker:", docker)));
+    facts.extend(options.given().map(|(ClusterOption { shown_as: (subject, words), .. }, value)| {
+        (*subject, format!("{words}: {value}"))
+    }));
+    facts.extend(docker.map(|docker| ("Docker", docker)));
     facts.extend([
-        ("Agent:", agent(status)),
-        ("Failures:", count(status.failures.len() as u64)),
-        ("Drops:", count(status.drops.values().map(|drop| drop.packets).sum())),
+        ("Agent", agent(status)),
+        ("Failures", count(status.failures.len() as u64)),
+        ("Drops", count(status.drops.values().map(|drop| drop.packets).sum())),
     ]);
     facts
 }

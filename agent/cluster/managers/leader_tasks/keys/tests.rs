@@ -177,7 +177,7 @@ async fn rotation_time_during_changes(behind: Option<usize>) -> Duration {
     const CHANGE: Duration = Duration::from_millis(500);
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path()).unwrap();
-    let identity = init_cluster(&store, node(), Cluster::CERT_LIFETIME).unwrap().identity;
+    let identity = init_cluster(&store, node(), Cluster::CERT_LIFETIME, Default::default()).unwrap().identity;
     drop(store);
     let state = read_state(dir.path()).unwrap();
     let intent = watch::Sender::new(Arc::new(state.intent.clone()));

@@ -239,6 +239,7 @@ fn initial() -> State {
         gossip: GossipKeys { keys: [(0, text("key"))].into(), ..GossipKeys::default() },
         cert_lifetime: Cluster::CERT_LIFETIME,
         worker_ports: None,
+        later_options: Default::default(),
         level: Level::BASE,
         encryption: Default::default(),
     };

@@ -67,12 +67,12 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     if intent.level() > old.level().max(Level::BASE) {
         report.recovered.push(format!("level {}, which older versions do not support", intent.level()));
     }
-    // The setting may need a higher level than the old intent has, and a worker may have invented it.
-    if sources.best().worker_ports() != old.worker_ports() {
-        report.unrecovered.push(format!(
-            "the ports that workers may publish; if it is right, run `overlayctl cluster update --worker-ports {}`",
-            overlay_api::model::PortRange::describe(sources.best().worker_ports())
-        ));
+    // An option may need a higher level than the old intent has, and a worker may have invented it.
+    for (option, value) in sources.best().options().with_defaults().differing_from(&old.options()).given() {
+        let (meaning, flag) = (option.meaning, option.flag);
+        report
+            .unrecovered
+            .push(format!("{meaning}; if it is right, run `overlayctl cluster update --{flag} {value}`"));
     }
 
     compare(&mut report, "network", &old.networks, &intent.networks, |network| &network.name);

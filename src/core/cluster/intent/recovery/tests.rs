@@ -1,7 +1,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Endpoint, NetworkId, Node, ServiceId};
+use overlay_api::model::{ClusterOptions, Endpoint, NetworkId, Node, ServiceId};
 
 use super::*;
 use crate::cluster::intent::{Block, Command, GrantBlock, ReleaseBlock, Reply};
@@ -87,6 +87,27 @@ fn a_later_limit_on_the_ports_of_workers_is_named() {
     let Recovered { intent, report, .. } = recover_from(&backup(), &[(2, &later), (3, &later)]);
     assert_eq!(intent.worker_ports(), None);
     assert!(report.unrecovered.iter().any(|line| line.contains("--worker-ports 80`")), "{report:?}");
+}
+
+#[test]
+fn each_option_that_was_set_or_reset_since_is_named() {
+    for option in ClusterOptions::ALL {
+        let wanted = ClusterOptions::parse(option.key, option.example).unwrap();
+        let with_option = |mut intent: Intent| {
+            intent.cluster.as_mut().unwrap().set_options(wanted.clone());
+            intent
+        };
+        let defaults = ClusterOptions::default().with_defaults();
+        let (_, default) = defaults.given().find(|(it, _)| *it == option).unwrap();
+        for (old, later, value) in
+            [(backup(), with_option(later()), option.example), (with_option(backup()), later(), &default)]
+        {
+            let Recovered { intent, report, .. } = recover_from(&old, &[(2, &later), (3, &later)]);
+            assert_eq!(intent.options(), old.options());
+            let command = format!("cluster update --{} {value}`", option.flag);
+            assert!(report.unrecovered.iter().any(|line| line.ends_with(&command)), "{report:?}");
+        }
+    }
 }
 
 #[test]

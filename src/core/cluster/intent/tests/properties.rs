@@ -3,11 +3,11 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use overlay_api::model::{
-    Availability, EndpointId, EndpointMode, MacAddr, NetworkOptions, Protocol, Publish, PublishMode,
-    ServiceOptions, ServiceOptionsChange,
+    Availability, ClusterOptions, EndpointId, EndpointMode, MacAddr, NetworkOptions, Protocol, Publish,
+    PublishMode, ServiceOptions, ServiceOptionsChange,
 };
 use proptest::prelude::*;
-use proptest::sample::select;
+use proptest::sample::{select, subsequence};
 
 use crate::cluster::intent::*;
 use crate::fixtures::{apply, create, create_service, init, node, node_id};
@@ -37,6 +37,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         1 => (1u8..9, any::<bool>()).prop_map(|(n, force)| Command::RemoveNode { id: node_id(n), force }),
         2 => (1u8..9, any::<bool>()).prop_map(|(n, manager)| Command::SetRole { node: node_id(n), manager }),
         1 => admit(),
+        1 => set_options(),
         4 => trust_command(),
         2 => release(0..6, &NETS),
         2 => grant_mac(0..6),
@@ -91,6 +92,18 @@ fn batch() -> impl Strategy<Value = Command> {
         batch.put_services.retain(|request| !batch.remove_services.contains(&request.id));
         Command::Batch(batch)
     })
+}
+
+/// Sets some options of the cluster to their examples, and the others to their defaults or not at all.
+fn set_options() -> impl Strategy<Value = Command> {
+    (subsequence(ClusterOptions::ALL, 0..=ClusterOptions::ALL.len()), any::<bool>()).prop_map(
+        |(options, reset)| {
+            let examples =
+                options.iter().map(|option| ClusterOptions::parse(option.key, option.example).unwrap());
+            let change = examples.fold(ClusterOptions::default(), ClusterOptions::or);
+            Command::SetOptions(if reset { change.with_defaults() } else { change })
+        },
+    )
 }
 
 fn admit() -> impl Strategy<Value = Command> {

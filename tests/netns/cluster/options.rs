@@ -1,0 +1,49 @@
+//! The options of the whole cluster, each with the example of its row in the table.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_api::model::{ClusterOption, ClusterOptions, Level};
+use overlay_harness::{Lab, Node, Topology, command};
+
+use crate::steps::{TIMEOUT, expect_error};
+
+#[test]
+fn each_option_is_given_to_init_survives_a_restart_and_is_reset() {
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        let addr = node.addr().to_string();
+        for (option, default) in ClusterOptions::default().with_defaults().given() {
+            let ClusterOption { key, level, example, shown_as: (_, words), .. } = *option;
+            let flag = format!("--{}", option.flag);
+            let init =
+                |value| ["cluster", "init", "--if-not-exists", "--advertise-addr", &addr, &flag, value];
+
+            node.ctl(&init(&default))?;
+            ensure!(node.status()?.level == Some(Level::BASE), "the default of {key} has raised the level");
+            node.ctl(&["cluster", "leave", "--force"])?;
+
+            node.ctl(&init(example))?;
+            node.stop()?;
+            node.start()?;
+            node.wait_ready(TIMEOUT)?;
+            ensure!(node.status()?.level == Some(level));
+            ensure!(Ok(changed_options(node)?) == ClusterOptions::parse(key, example));
+            let status = node.ctl(&["status"])?;
+            ensure!(status.contains(&format!("{words}: {example}")), "{status}");
+            node.ctl(&init(example))?;
+            expect_error(node, &init(&default), &[&flag, example, "overlayctl cluster update"])?;
+
+            node.ctl(&["cluster", "update", &flag, &default])?;
+            ensure!(changed_options(node)?.is_empty());
+            node.ctl(&["cluster", "leave", "--force"])?;
+        }
+        Ok(())
+    });
+}
+
+fn changed_options(node: &Node) -> Result<ClusterOptions> {
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--fail-with-body", "--unix-socket"]).arg(node.socket());
+    Ok(serde_json::from_str(&command::output(curl.arg("http://localhost/v1/cluster/options"))?)?)
+}
