@@ -16,6 +16,7 @@
 mod capture;
 mod cluster;
 mod dashboard;
+mod docker;
 mod doctor;
 mod encryption;
 mod endpoint;
@@ -40,6 +41,7 @@ mod trace;
 pub use capture::*;
 pub use cluster::*;
 pub use dashboard::*;
+pub use docker::*;
 pub use doctor::*;
 pub use encryption::*;
 pub use endpoint::*;

@@ -14,6 +14,6 @@ macro_rules! routes_of {
 }
 
 routes_of!(
-    capture, cluster, dashboard, doctor, encryption, endpoint, event, flow, manifest, network, node, service,
-    stats, status, trace
+    capture, cluster, dashboard, docker, doctor, encryption, endpoint, event, flow, manifest, network, node,
+    service, stats, status, trace
 );

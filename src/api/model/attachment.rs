@@ -107,6 +107,16 @@ pub const CONTAINER_LABEL: &str = "docker.container";
 /// The label of containers that Docker attaches by its network driver: Docker's id of the connection.
 pub const CONNECTION_LABEL: &str = "docker.connection";
 
+/// The label of Docker's containers that lists the addresses which the user has chosen with `--ip` and `--ip6`, separated by
+/// commas.
+pub const STATIC_LABEL: &str = "docker.static-addresses";
+
+/// The label of endpoints whose interface Docker has moved. It says whether the endpoint's network is the first of the container.
+pub const FIRST_LABEL: &str = "docker.first-network";
+
+/// The label of endpoints with whose addresses Docker is starting a container. Only the agent reads its value.
+pub const LEASE_LABEL: &str = "docker.lease";
+
 impl Attachment {
     /// Keeps the name and addresses of a container whose namespace is gone. Returns false for other endpoints: nobody would give them
     /// up.

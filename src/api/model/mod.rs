@@ -25,7 +25,10 @@ pub use address::mac::MacAddr;
 pub use address::reserved_address::ReservedAddress;
 pub use address::subnet::Subnet;
 pub use address::vni::Vni;
-pub use attachment::{Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, NetnsId, NetnsRef};
+pub use attachment::{
+    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, LEASE_LABEL, NetnsId, NetnsRef,
+    STATIC_LABEL,
+};
 pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
+//! | [`life`] | the life of a Docker container in a network, as a state machine |
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`removal`] | whether a network may be removed |
 //! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
@@ -10,6 +11,7 @@
 
 pub mod attach;
 pub mod catalog;
+pub mod life;
 pub mod names;
 pub mod removal;
 pub mod stack;

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use overlay_api::model::{
     Attachment, Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, MacAddr, NetnsRef,
-    Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceMembership, Subnet, by_family,
-    check_ifname,
+    Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership, Subnet,
+    by_family, check_ifname,
 };
 
 use self::names::Names;
@@ -198,6 +198,15 @@ pub fn update(
     Ok(attachment)
 }
 
+/// The declaration in a change, if the endpoint is not yet a backend of the service as declared.
+pub fn new_declaration<'a>(
+    endpoint: &Endpoint,
+    change: &'a overlay_api::EndpointUpdate,
+) -> Option<&'a ServiceDeclaration> {
+    let declaration = change.container_info.as_ref()?.declaration.as_ref()?;
+    (endpoint.service.is_none() || endpoint.declaration() != Some(declaration)).then_some(declaration)
+}
+
 impl<'a> AttachContext<'a> {
     fn in_network(&self, network: &Network) -> impl Iterator<Item = (NodeId, &'a Endpoint)> {
         let id = network.id;
@@ -234,7 +243,7 @@ impl<'a> AttachContext<'a> {
     }
 
     /// Checks that this node takes new endpoints.
-    fn check_node(&self) -> Result<(), AttachError> {
+    pub(super) fn check_node(&self) -> Result<(), AttachError> {
         match self.intent.nodes.get(&self.me) {
             Some(Node { hostname, availability, .. }) if *availability != Availability::Active => {
                 Err(AttachError::NodeUnavailable { hostname: hostname.clone(), availability: *availability })

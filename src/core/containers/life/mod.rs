@@ -1,0 +1,175 @@
+//! The life of a Docker container in a network, as a state machine. This module changes nothing: the agent stores each
+//! [`Transition`] in one write, so that a crash finds a step either done or not begun. Every step may be repeated.
+//!
+//! ```text
+//!            Offer            Admit             Join, HandOver, Describe
+//!  (none) ---------> Offered -------> Admitted -------------------------> Attached
+//!    ^                ^   | Cancel       | Disconnect                        | Disconnect
+//!    |  Forget  Offer |   v              |                                   |
+//!    +-------------- Stopped <-----------+-----------------------------------+
+//! ```
+//!
+//! | Docker's call | step | module |
+//! |---|---|---|
+//! | `RequestAddress` | `Offer`, or `Cancel` after a refusal | `start` |
+//! | `CreateEndpoint` | `Admit`, or `Cancel` after a refusal | `start` |
+//! | `Join` | `Join` | `join` |
+//! | `EndpointOperInfo` | `HandOver` | `run` |
+//! | none: an event of the container | `Describe` | `run` |
+//! | `DeleteEndpoint` | `Disconnect` | `run` |
+//! | none: the container is gone | `Forget` | `run` |
+//!
+//! Docker 29 takes a container out of its network for good if `Join` fails, and the next start succeeds without the network.
+//! So `Admit` refuses whatever `Join` would refuse. It can, because the same version is the first to tell the container's
+//! name with `RequestAddress`.
+
+mod error;
+mod join;
+mod run;
+mod stage;
+mod start;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use overlay_api::model::{Attachment, EndpointId, NetnsRef, Network, NetworkId, ServiceDeclaration};
+use overlay_api::{ApiError, ContainerStep};
+
+use super::attach::{AttachContext, Random};
+use crate::cluster::intent::Command;
+
+pub use error::StepError;
+pub use run::is_abandoned;
+
+/// What the agent has found out for a step.
+#[derive(Debug, Clone)]
+pub struct StepInput {
+    /// The network namespace that a `Join` names.
+    pub netns: NetnsRef,
+    /// The outcome of [`Need::Service`]: the service's name, if it is in the network.
+    pub service: Option<Result<Option<String>, ApiError>>,
+    /// Random bits for a new endpoint.
+    pub random: Random,
+}
+
+/// How a step changes this node's endpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Transition {
+    /// The endpoints that go.
+    pub removed: Vec<EndpointId>,
+    /// The endpoints that are new or changed.
+    pub stored: Vec<Attachment>,
+    /// The endpoint that the driver gets as its answer.
+    pub subject: Option<EndpointId>,
+}
+
+/// What the caller must get from the managers, before it calls [`decide`] again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Need {
+    /// The grant for an address.
+    Grant(Box<Command>),
+    /// The service that the container's labels declare, for its endpoint in this network.
+    Service(Box<ServiceDeclaration>, NetworkId),
+}
+
+/// Why a step makes no transition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Halt {
+    /// The step can go on afterwards.
+    Needs(Need),
+    /// The step is refused.
+    Refused(Box<StepError>),
+}
+
+impl<E: Into<StepError>> From<E> for Halt {
+    fn from(error: E) -> Self {
+        Self::Refused(Box::new(error.into()))
+    }
+}
+
+/// Decides what a step changes.
+///
+/// # Errors
+/// The step is refused, or needs something first.
+pub fn decide(
+    step: &ContainerStep,
+    input: &StepInput,
+    context: &AttachContext<'_>,
+) -> Result<Transition, Halt> {
+    let (present, missing) = (context.attachments.clone(), context.missing.clone());
+    let mut machine = Machine { before: *context, input, present, missing };
+    let subject = match step {
+        ContainerStep::Offer(offer) => Some(machine.offer(offer)?),
+        ContainerStep::Admit(admit) => Some(machine.admit(admit)?),
+        ContainerStep::Join(join) => Some(machine.join(join)?),
+        ContainerStep::HandOver { connection } => machine.hand_over(connection),
+        ContainerStep::Describe { connection, change } => machine.describe(connection, change)?,
+        ContainerStep::Disconnect { connection } => machine.disconnect(connection),
+        ContainerStep::Cancel { network } => {
+            machine.cancel(*network);
+            None
+        }
+        ContainerStep::Forget { endpoints } => {
+            machine.forget(endpoints);
+            None
+        }
+        _ => return Err(StepError::UnknownStep.into()),
+    };
+    Ok(machine.transition(subject))
+}
+
+/// A copy of this node's endpoints that one step works on.
+#[derive(Clone)]
+struct Machine<'a> {
+    before: AttachContext<'a>,
+    input: &'a StepInput,
+    present: BTreeMap<EndpointId, Attachment>,
+    missing: BTreeMap<EndpointId, Attachment>,
+}
+
+impl<'a> Machine<'a> {
+    /// The context with the changes so far. The machine itself checks whether the node takes new endpoints.
+    fn context(&self) -> AttachContext<'_> {
+        AttachContext { attachments: &self.present, missing: &self.missing, comes_back: true, ..self.before }
+    }
+
+    const fn now(&self) -> Duration {
+        self.before.now
+    }
+
+    fn network(&self, id: NetworkId) -> Result<&'a Network, Halt> {
+        self.before.intent.networks.get(&id).ok_or_else(|| StepError::NetworkRemoved.into())
+    }
+
+    /// Adds or replaces an endpoint.
+    fn store(&mut self, attachment: Attachment) -> EndpointId {
+        let id = attachment.endpoint.id;
+        self.present.remove(&id);
+        self.missing.remove(&id);
+        let place = if attachment.netns.is_reservation() { &mut self.missing } else { &mut self.present };
+        place.insert(id, attachment);
+        id
+    }
+
+    /// The outcome of providing the declared service.
+    fn service(
+        &self,
+        declaration: &ServiceDeclaration,
+        network: NetworkId,
+    ) -> Result<Result<Option<String>, ApiError>, Halt> {
+        let need = || Halt::Needs(Need::Service(Box::new(declaration.clone()), network));
+        self.input.service.clone().ok_or_else(need)
+    }
+
+    fn transition(self, subject: Option<EndpointId>) -> Transition {
+        let Self { before, present, missing, .. } = self;
+        let is_gone = |id: &&EndpointId| !present.contains_key(id) && !missing.contains_key(id);
+        let removed =
+            before.attachments.keys().chain(before.missing.keys()).filter(is_gone).copied().collect();
+        let former = |id| before.attachments.get(&id).or_else(|| before.missing.get(&id));
+        let all = present.into_values().chain(missing.into_values());
+        Transition { removed, stored: all.filter(|it| former(it.endpoint.id) != Some(it)).collect(), subject }
+    }
+}

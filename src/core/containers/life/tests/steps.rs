@@ -1,0 +1,224 @@
+//! What each step refuses, and what it keeps.
+
+use std::collections::BTreeSet;
+
+use overlay_api::ErrorCode;
+use overlay_api::model::{Availability, DefaultRoute, LEASE_LABEL, MacAddr, Preference};
+
+use super::*;
+use crate::containers::attach;
+use crate::fixtures::{attachment, create_service, node_id, publish, service, set_zone, zone_a};
+
+/// One start of a container in one network. The number is its connection and its namespace.
+struct Start {
+    offer: ContainerOffer,
+    admit: ContainerAdmit,
+    join: ContainerJoin,
+}
+
+impl Start {
+    /// As Docker 29 does it.
+    fn named(name: &str, number: u8) -> Self {
+        let mut start = Self::unnamed(name, number);
+        (start.offer.name, start.admit.spec) = (Some(name.to_owned()), Some(spec(name)));
+        start
+    }
+
+    /// As Docker 28 does it.
+    fn unnamed(name: &str, number: u8) -> Self {
+        let mut offer = ContainerOffer::new(NETWORK, false);
+        offer.candidates = vec![name.to_owned()];
+        let mut join = ContainerJoin::new(number.to_string(), name.to_owned(), number.to_string());
+        join.spec = Some(spec(name));
+        Self { offer, admit: ContainerAdmit::new(number.to_string(), Vec::new()), join }
+    }
+
+    fn declaring(mut self, service: &str) -> Self {
+        let (publish, networks) = (BTreeSet::new(), BTreeSet::new());
+        let declaration = ServiceDeclaration {
+            service: Name::fit(service),
+            publish,
+            networks,
+            project: None,
+            prefer: Preference::None,
+        };
+        for spec in self.admit.spec.iter_mut().chain(&mut self.join.spec) {
+            spec.declaration = Some(declaration.clone());
+        }
+        self
+    }
+
+    fn admit(&self, agent: &mut Agent) -> Result<(), ApiError> {
+        let offered = agent.step(&ContainerStep::Offer(self.offer.clone()))?.unwrap();
+        let mut admit = self.admit.clone();
+        admit.addresses = vec![address_of(&offered, false)];
+        agent.step(&ContainerStep::Admit(admit)).map(drop)
+    }
+
+    fn join(&self, agent: &mut Agent) -> Result<Attachment, ApiError> {
+        agent.step(&ContainerStep::Join(self.join.clone())).map(Option::unwrap)
+    }
+
+    fn run(&self, agent: &mut Agent) -> Attachment {
+        self.admit(agent).unwrap();
+        self.join(agent).unwrap();
+        let mut step = describe(&self.join.connection, &self.join.container);
+        if let ContainerStep::Describe { change, .. } = &mut step {
+            change.container_info.as_mut().unwrap().declaration = self.join.spec.clone().unwrap().declaration;
+        }
+        agent.step(&step).unwrap().unwrap()
+    }
+
+    /// The start is refused before `Join`, and leaves the same endpoints behind.
+    fn is_refused(&self, agent: &mut Agent, cause: &str) {
+        let ids = |agent: &Agent| agent.all().map(|it| it.endpoint.id).collect::<Vec<_>>();
+        let before = ids(agent);
+        let error = self.admit(agent).unwrap_err();
+        assert!(error.error.contains(cause) && error.hint.is_some(), "{error:?}");
+        agent.step(&ContainerStep::Cancel { network: self.offer.network }).unwrap();
+        assert_eq!(ids(agent), before);
+    }
+}
+
+fn port_in_use() -> Result<Option<String>, ApiError> {
+    Err(ApiError::new(ErrorCode::Conflict, "TCP port 8080 is in use").hint("stop that process"))
+}
+
+#[test]
+fn what_others_have_is_refused_before_the_join() {
+    let mut agent = Agent::new();
+    let other = attachment(5, &agent.world.network("both"), [10, 2, 0, 5]);
+    agent.world.add_remote(2, other.clone());
+    service(&mut agent.world.intent, create_service(1, "site", &[2], &[publish("8080", 80)])).unwrap();
+
+    let mut start = Start::unnamed("web", 1);
+    start.offer.chosen = Some([10, 2, 0, 5].into());
+    start.is_refused(&mut agent, "the address 10.2.0.5 is taken");
+    let mut start = Start::unnamed("web", 2);
+    start.admit.mac = Some(other.endpoint.mac);
+    start.is_refused(&mut agent, "the MAC address");
+    let mut start = Start::unnamed("web", 3);
+    start.admit.host_ports = vec![publish("8080", 80)];
+    start.is_refused(&mut agent, "the service site publishes port 8080");
+}
+
+#[test]
+fn a_service_that_cannot_be_provided_is_refused_before_the_join() {
+    let mut agent = Agent::new();
+    Start::named("web", 1).declaring("site").run(&mut agent);
+    agent.step(&disconnect("1")).unwrap();
+    agent.service = port_in_use();
+    Start::named("new", 2).declaring("site").is_refused(&mut agent, "8080 is in use");
+
+    let mut while_docker_starts = Start::named("web", 3);
+    while_docker_starts.admit.spec = None;
+    while_docker_starts.is_refused(&mut agent, "8080 is in use");
+}
+
+#[test]
+fn a_late_conflict_refuses_the_join_only_if_docker_keeps_the_network() {
+    for (start, joins) in [(Start::named("web", 1), true), (Start::unnamed("web", 1), false)] {
+        let (mut agent, start) = (Agent::new(), start.declaring("site"));
+        start.admit(&mut agent).unwrap();
+        agent.service = port_in_use();
+        assert_eq!(start.join(&mut agent).ok().map(|it| it.endpoint.service), joins.then_some(None));
+    }
+}
+
+#[test]
+fn a_network_that_overlaps_another_of_the_container_is_refused_before_the_join() {
+    let mut agent = Agent::new();
+    let mut twin = agent.world.network("both");
+    (twin.id, twin.name) = (NetworkId::from_bytes([3; 16]), Name::fit("twin"));
+    let mut start = Start::named("web", 2);
+    start.offer.network = twin.id;
+    agent.world.intent.networks.insert(twin.id, twin);
+    Start::named("web", 1).run(&mut agent);
+    start.is_refused(&mut agent, "overlap");
+}
+
+#[test]
+fn a_drained_node_takes_only_its_own_containers_and_a_constraint_none() {
+    let mut agent = Agent::new();
+    let first = Start::named("web", 1).run(&mut agent);
+    agent.step(&disconnect("1")).unwrap();
+    agent.world.intent.nodes.get_mut(&node_id(1)).unwrap().availability = Availability::Drain;
+    let mut new = Start::named("new", 2);
+    new.is_refused(&mut agent, "takes no new endpoints");
+    new.offer.chosen = Some([10, 2, 0, 30].into());
+    new.is_refused(&mut agent, "takes no new endpoints");
+    assert_eq!(Start::named("web", 3).run(&mut agent).endpoint.ip4, first.endpoint.ip4);
+
+    agent.step(&disconnect("3")).unwrap();
+    agent.world.intent.networks.get_mut(&NETWORK).unwrap().options.constraints = zone_a();
+    set_zone(&mut agent.world.intent, 1, "b");
+    Start::named("web", 4).is_refused(&mut agent, "zone");
+}
+
+#[test]
+fn a_stop_keeps_name_and_addresses_and_frees_the_service_and_the_mac_address() {
+    let mut agent = Agent::new();
+    service(&mut agent.world.intent, create_service(1, "site", &[2], &[])).unwrap();
+    agent.service = Ok(Some("site".to_owned()));
+    let mut start = Start::named("web", 1).declaring("site");
+    start.admit.mac = Some(MacAddr::locally_administered([6; 6]));
+    let running = start.run(&mut agent).endpoint;
+    assert!(running.service.is_some() && !running.labels.contains_key(LEASE_LABEL));
+    assert_eq!(Some(running.mac), start.admit.mac);
+
+    let stopped = agent.step(&disconnect("1")).unwrap().unwrap();
+    assert!(stopped.netns.is_reservation() && stopped.endpoint.addresses().eq(running.addresses()));
+    assert!(stopped.endpoint.service.is_none() && stopped.endpoint.mac.is_derived_from_ip());
+    assert_eq!(stopped.endpoint.name, running.name);
+}
+
+#[test]
+fn a_static_address_is_offered_to_nobody_else() {
+    let mut agent = Agent::new();
+    let mut start = Start::unnamed("db", 1);
+    start.offer.chosen = Some([10, 2, 0, 30].into());
+    let db = start.run(&mut agent);
+    agent.step(&disconnect("1")).unwrap();
+    let mut other = Start::unnamed("web", 2);
+    other.offer.candidates = vec!["db".to_owned(), "web".to_owned()];
+    assert_ne!(other.run(&mut agent).endpoint.ip4, db.endpoint.ip4);
+}
+
+#[test]
+fn two_starts_cannot_choose_one_address() {
+    let mut agent = Agent::new();
+    let [mut first, mut second] = [Start::named("one", 1), Start::named("two", 2)];
+    first.offer.chosen = Some([10, 2, 0, 30].into());
+    second.offer.chosen = first.offer.chosen;
+    first.admit(&mut agent).unwrap();
+    second.is_refused(&mut agent, "another container is starting with the address 10.2.0.30");
+    first.join(&mut agent).unwrap();
+}
+
+#[test]
+fn a_container_with_ports_has_its_default_route_in_its_first_network() {
+    for (ports, other, expected) in [
+        (None, "mynet", DefaultRoute::ByRuntime),
+        (Some(vec![53]), "mynet", DefaultRoute::Preferred { runtime_udp_ports: vec![53] }),
+        (Some(vec![53]), "z_bridge", DefaultRoute::Fallback),
+    ] {
+        let mut start = Start::named("web", 1);
+        start.join.runtime_udp_ports = ports;
+        start.join.spec.as_mut().unwrap().gateway_priorities =
+            ["both", other].map(|name| (name.to_owned(), 0)).into();
+        assert_eq!(start.run(&mut Agent::new()).default_route, expected);
+    }
+}
+
+/// A driver of 0.1.0 attaches the namespace with the addresses that it finds in a reservation.
+#[test]
+fn the_former_request_replaces_a_reservation() {
+    let mut agent = Agent::new();
+    Start::named("web", 1).admit(&mut agent).unwrap();
+    let reserved = &agent.all().next().unwrap().endpoint;
+    let request = overlay_api::EndpointAttach {
+        ip: reserved.ip4,
+        ..overlay_api::EndpointAttach::new("1", "both", Name::fit("web"))
+    };
+    assert!(reserved.is_joined_by_docker() && attach::replaces(&request, reserved, &agent.world.intent));
+}
