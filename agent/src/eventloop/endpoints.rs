@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{Attachment, ContainerInfo, Endpoint, EndpointId};
+use overlay_api::model::{Attachment, ContainerInfo, Endpoint, EndpointId, NetnsId};
 use overlay_api::{ApiError, EndpointUpdate};
 use overlay_core::containers::attach::{self, AttachContext, AttachDecision};
 use overlayd_kernel::{clock, docker_dns};
 use tracing::warn;
 
+use super::steps::PendingStep;
 use super::{AttachOutcome, AttachRequest, DRAIN_REMOVAL_DELAY, EventLoop, Reply};
 use crate::error;
 use crate::node::attachments::Endpoints;
@@ -22,6 +23,7 @@ use crate::node::resolv_conf::Resolvers;
 pub(super) struct EndpointChanges {
     attached: Vec<PendingAttach>,
     detached: Vec<(Attachment, Reply<Endpoint>)>,
+    pub(super) steps: Vec<PendingStep>,
     /// Whether the health of backends has changed.
     pub(super) health: bool,
 }
@@ -147,7 +149,7 @@ impl EventLoop {
     }
 
     /// Keeps only those labels of an endpoint's container that travel to the other nodes.
-    fn select_labels(&self, Endpoint { id, name, container_info, .. }: &mut Endpoint) {
+    pub(super) fn select_labels(&self, Endpoint { id, name, container_info, .. }: &mut Endpoint) {
         let Some(info) = container_info else { return };
         let others = self.attachments.present().values().filter(|other| other.endpoint.id != *id);
         info.select(
@@ -174,14 +176,21 @@ impl EventLoop {
 
     /// Stores the changed endpoints, runs a pass, and answers the requests.
     pub(super) async fn apply_changes(&mut self, changes: EndpointChanges) {
-        let EndpointChanges { attached, detached, health } = changes;
-        if attached.is_empty() && detached.is_empty() && !health {
-            return;
+        let EndpointChanges { attached, detached, steps, health } = changes;
+        let needs_pass = !attached.is_empty()
+            || !detached.is_empty()
+            || health
+            || steps.iter().any(|step| step.needs_pass);
+        if !needs_pass && !steps.iter().any(PendingStep::has_changes) {
+            return self.finish_steps(steps, &Ok(()));
         }
         let saved = self.attachments.save().map_err(ApiError::from);
-        if saved.is_ok() {
-            self.reconcile().await;
+        match saved {
+            Ok(()) if needs_pass => self.reconcile().await,
+            Ok(()) => self.publish(),
+            Err(_) => {}
         }
+        self.finish_steps(steps, &saved);
         let mut failed = false;
         for PendingAttach { attachment, is_new, reply } in attached {
             let result = saved.clone().and_then(|()| self.check_interface(&attachment));
@@ -190,13 +199,12 @@ impl EventLoop {
                 self.endpoint_detached(&attachment.endpoint);
                 failed = true;
             }
-            let has_names = self.docker_dns.wait_for(attachment.netns.id);
-            let has_egress = self.reconciler.firewall_prepared();
-            tokio::spawn(async move {
-                has_names.await;
-                has_egress.await;
-                drop(reply.send(result.map(|()| AttachOutcome::Attached(Box::new(attachment)))));
-            });
+            let netns = attachment.netns.id;
+            self.answer_when_ready(
+                netns,
+                reply,
+                result.map(|()| AttachOutcome::Attached(Box::new(attachment))),
+            );
         }
         for (attachment, reply) in detached {
             if saved.is_ok() {
@@ -212,8 +220,23 @@ impl EventLoop {
         }
     }
 
+    /// Answers as soon as a namespace finds names and reaches the outside.
+    pub(super) fn answer_when_ready<T: Send + 'static>(
+        &self,
+        netns: NetnsId,
+        reply: Reply<T>,
+        answer: Result<T, ApiError>,
+    ) {
+        let (has_names, has_egress) = (self.docker_dns.wait_for(netns), self.reconciler.firewall_prepared());
+        tokio::spawn(async move {
+            has_names.await;
+            has_egress.await;
+            drop(reply.send(answer));
+        });
+    }
+
     /// Checks that an endpoint that was just attached has its interface. The error says why it does not.
-    fn check_interface(&self, attachment: &Attachment) -> Result<(), ApiError> {
+    pub(super) fn check_interface(&self, attachment: &Attachment) -> Result<(), ApiError> {
         let host = attachment.host_ifname(&self.config.veth_prefix);
         if attachment.netns.is_reservation() || self.reconciler.veths().contains(&host) {
             return Ok(());
@@ -224,7 +247,7 @@ impl EventLoop {
     }
 
     /// Returns the grants of a detached endpoint to the managers, and removes its drain.
-    fn endpoint_detached(&mut self, endpoint: &Endpoint) {
+    pub(super) fn endpoint_detached(&mut self, endpoint: &Endpoint) {
         if let Some(member) = &self.member {
             self.unused_grants.detached(member.node(), &member.intent(), endpoint);
             self.check_majority();

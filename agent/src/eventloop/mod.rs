@@ -7,6 +7,7 @@ pub(crate) mod flow_growth;
 mod membership;
 mod pass;
 mod proposals;
+mod steps;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,6 +36,8 @@ use crate::node::resolv_conf::NetnsFiles;
 use crate::node::state::{AgentState, Examinations};
 use endpoints::EndpointChanges;
 
+pub use steps::{StepOutcome, StepRequest};
+
 /// The interval at which the loop reads everything from the kernel and compares it, without an event. Changes that
 /// others make to the tables raise no event, and are repaired after this time, or [later](Reconciler::resync) if these are
 /// large. Steps that failed are tried again, too.
@@ -58,6 +61,8 @@ pub enum Request {
     Update(EndpointId, Box<EndpointUpdate>, Reply<AttachOutcome>),
     /// Detaches a local endpoint.
     Detach(EndpointId, Reply<Endpoint>),
+    /// Takes a step in the life of a Docker container.
+    Step(Box<StepRequest>, Reply<StepOutcome>),
     /// Tells all nodes that this host is about to shut down.
     PrepareShutdown(Reply<()>),
     /// Publishes the current state, with current counters.
@@ -254,6 +259,8 @@ impl EventLoop {
                 Request::Attach(request, reply) => self.attach(*request, reply, &mut changes).await,
                 Request::Update(id, change, reply) => self.update(id, &change, reply, &mut changes),
                 Request::Detach(id, reply) => self.detach(id, reply, &mut changes),
+                Request::Step(_, reply) if reply.is_closed() => {}
+                Request::Step(request, reply) => changes.steps.extend(self.step(&request, reply).await),
                 Request::Health { endpoint, netns, health } => {
                     changes.health |= self.attachments.set_health(endpoint, netns, health);
                 }

@@ -12,7 +12,7 @@ use super::cluster::{
     addresses, encryption, managers, membership, membership_check, nodes, recovery, rotation, set_address,
     settings,
 };
-use super::containers::{endpoints, networks};
+use super::containers::{endpoints, networks, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
@@ -89,6 +89,7 @@ fn routes(
         .route(UPDATE_ENDPOINT, endpoints::update)
         .route(DETACH_ENDPOINT, endpoints::detach)
         .route(ENDPOINT_INTERFACE, endpoints::interface)
+        .route(TAKE_CONTAINER_STEP, steps::take)
         .route(LIST_LOCAL_NETWORKS, networks::list_local)
         .route(UPDATE_BACKEND, manage::drain)
         .route(CONFIRM, manage::confirm)

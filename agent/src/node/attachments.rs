@@ -70,6 +70,11 @@ impl Attachments {
         &self.missing
     }
 
+    /// An endpoint, present or missing.
+    pub fn get(&self, id: EndpointId) -> Option<&Attachment> {
+        self.present.get(&id).or_else(|| self.missing.get(&id))
+    }
+
     /// The endpoints that use or reserve addresses. Other missing endpoints ask for theirs again when they come back.
     pub fn with_reserved(&self) -> impl Iterator<Item = (&EndpointId, &Attachment)> {
         let reserved = self.missing.iter().filter(|(_, attachment)| attachment.netns.is_reservation());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use overlay_api::model::{Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId};
 use overlay_api::{ApiError, EndpointUpdate, ErrorCode};
 use overlay_core::cluster::intent::{Command, ServiceChange};
+use overlay_core::containers::attach;
 use overlay_core::services::declared::{self, Members, Plan};
 use tokio::time::{Instant, sleep};
 use tracing::debug;
@@ -59,10 +60,7 @@ pub(crate) async fn provide_late(
     endpoint: &Endpoint,
     change: &mut EndpointUpdate,
 ) -> Result<(), ApiError> {
-    let declaration = change.container_info.as_ref().and_then(|info| info.declaration.as_ref());
-    let is_new =
-        |new: &&ServiceDeclaration| endpoint.service.is_none() || endpoint.declaration() != Some(new);
-    if let Some(declaration) = declaration.filter(is_new) {
+    if let Some(declaration) = attach::new_declaration(endpoint, change) {
         change.service = provide(context, member, declaration, endpoint.network).await?;
     }
     Ok(())

@@ -1,19 +1,15 @@
 //! Attaches and detaches endpoints of this node, and lists the endpoints of all nodes.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
-
 use overlay_api::model::{Attachment, Endpoint, NetnsRef, NodeId};
 use overlay_api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
 };
-use overlay_core::cluster::intent::{Command, IntentError, Reply};
+use overlay_core::cluster::intent::IntentError;
 use overlay_core::containers::attach::{self, Random};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{host_access, netns};
-use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep};
 
+use super::attempts::{Attempts, interfaces_in};
 use super::{declared, ports};
 use crate::containers::attached;
 use crate::error::{internal, not_local};
@@ -21,19 +17,6 @@ use crate::eventloop::{AttachOutcome, AttachRequest, Request};
 use crate::localapi::{Context, consistency};
 use crate::node::resolv_conf;
 use crate::node::state::{AgentState, MemberHandle};
-
-/// The lock that allows a request to ask for grants. One request has it at a time.
-type GrantLock<'a> = MutexGuard<'a, Option<(Instant, ApiError)>>;
-
-/// The maximum number of grants for an endpoint: one for each address family, one for the MAC address, and one more
-/// because another endpoint may take the last address of a granted block.
-const MAX_GRANTS: usize = 4;
-
-/// The time during which an attachment is retried if another node still has the name or the address. The other node may
-/// have given it up just now.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval between these attempts.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn list(context: Context) -> Result<Vec<EndpointRow>, ApiError> {
     let member = context.member()?;
@@ -71,44 +54,21 @@ pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Res
     ports::check_ports_of_endpoint(&member, &request).await?;
     let netns =
         if request.netns.is_empty() { NetnsRef::reservation() } else { netns::resolve(&request.netns)? };
-    let deadline = Instant::now() + RETRY_TIMEOUT;
     let random = Random { id: rand::random(), mac: rand::random() };
-    let (mut grant_lock, mut grants) = (None, 0);
+    let mut attempts = Attempts::new(&context, &member);
     loop {
-        let ifnames = match netns.is_reservation() {
-            true => BTreeSet::new(),
-            false => Netlink::interfaces_in(&netns).await.map_err(internal)?,
-        };
-        // That may have blocked for long, on a lock of the kernel. Here the server drops the request if its client has gone.
-        tokio::task::yield_now().await;
+        let ifnames = interfaces_in(&netns).await?;
         let params = AttachRequest { endpoint: request.clone(), netns: netns.clone(), ifnames, random };
-        match (context.ask(|reply| Request::Attach(Box::new(params), reply)).await?, &mut grant_lock) {
-            (AttachOutcome::Attached(attachment), _) => {
-                return row_of(&context, &member, &attachment);
-            }
-            (AttachOutcome::Retry(error), _) if Instant::now() > deadline => return Err(error),
-            (AttachOutcome::Retry(_), grant_lock) => {
-                *grant_lock = None;
-                sleep(RETRY_INTERVAL).await;
-            }
-            (AttachOutcome::NeedsGrant(_), grant_lock) if grant_lock.is_none() => {
-                *grant_lock = Some(lock_grants(&context).await?);
-            }
-            (AttachOutcome::NeedsGrant(command), Some(grant_lock)) if grants < MAX_GRANTS => {
-                request_grant(&member, *command, grant_lock).await?;
-                grants += 1;
-            }
-            (AttachOutcome::NeedsGrant(_), _) => {
-                let error = "no addresses are available for the endpoint";
-                return Err(ApiError::new(ErrorCode::Unavailable, error)
-                    .hint("other endpoints used all addresses of each new grant; try again"));
-            }
+        match context.ask(|reply| Request::Attach(Box::new(params), reply)).await? {
+            AttachOutcome::Attached(attachment) => return row_of(&context, &member, &attachment),
+            AttachOutcome::Retry(error) => attempts.pause(error).await?,
+            AttachOutcome::NeedsGrant(command) => attempts.get_grant(*command).await?,
         }
     }
 }
 
 /// Checks that this node may have a backend of the service, and that the host's ports are free for it.
-async fn check_service(member: &MemberHandle, reference: &str) -> Result<(), ApiError> {
+pub(super) async fn check_service(member: &MemberHandle, reference: &str) -> Result<(), ApiError> {
     let publish = consistency::find_local_first(member, |intent| {
         let service = intent.service(reference)?;
         intent.check_in_service(member.node, service)?;
@@ -197,7 +157,7 @@ pub(crate) fn resolve(
     Ok((found.owner, found.endpoint.clone()))
 }
 
-fn row_of(
+pub(super) fn row_of(
     context: &Context,
     member: &MemberHandle,
     attachment: &Attachment,
@@ -241,38 +201,4 @@ pub(crate) fn row(
     });
     let ignored = intent.why_ignored(node, &endpoint).map(|unmet| unmet.to_string());
     Ok(EndpointRow { endpoint, network_name: network.name.clone(), node, hostname, local, ignored })
-}
-
-/// Waits until no other request asks for grants. If many containers start together, the first request gets a block of
-/// addresses, and the others try to use it. If the managers did not answer the first request, all requests that waited
-/// fail with the same error.
-async fn lock_grants(context: &Context) -> Result<GrantLock<'_>, ApiError> {
-    let since = Instant::now();
-    let grant_lock = context.grant_lock.lock().await;
-    match &*grant_lock {
-        Some((at, error)) if *at >= since => Err(error.clone()),
-        _ => Ok(grant_lock),
-    }
-}
-
-/// Proposes a command that grants addresses, and waits until the grant has arrived here.
-async fn request_grant(
-    member: &MemberHandle,
-    command: Command,
-    grant_lock: &mut GrantLock<'_>,
-) -> Result<(), ApiError> {
-    let granted = member.log.propose(command).await.map_err(ApiError::from);
-    if let Err(error) = &granted
-        && error.code == ErrorCode::Unavailable
-    {
-        **grant_lock = Some((Instant::now(), error.clone()));
-    }
-    let Reply::Block(block) = granted? else {
-        return Err(internal(anyhow::anyhow!("the manager's answer is not a block of addresses")));
-    };
-    consistency::wait_for_intent(member, |intent| {
-        intent.grants.values().any(|grants| grants.blocks.contains(&block))
-    })
-    .await;
-    Ok(())
 }

@@ -1,6 +1,8 @@
-//! Requests about networks and endpoints, and the services that their labels declare.
+//! Requests about networks, endpoints and Docker's containers, and the services that their labels declare.
 
+mod attempts;
 pub(crate) mod declared;
 pub(crate) mod endpoints;
 pub(crate) mod networks;
 pub(crate) mod ports;
+pub(crate) mod steps;
