@@ -12,9 +12,9 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use overlay_api::http::{Call, CallError, Json};
-use overlay_api::model::{EndpointId, Name, Network, NetworkId};
+use overlay_api::model::{Name, Network, NetworkId};
 use overlay_api::text::Hinted;
-use overlay_api::{ApiError, DockerStatus, EndpointAttach, EndpointRow, EndpointUpdate, ServiceRow, routes};
+use overlay_api::{ApiError, ContainerStep, DockerStatus, EndpointRow, routes};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,9 @@ const DRIVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The socket of dockerd.
 const DOCKERD: &str = "/run/docker.sock";
 
+/// How the agents of all releases begin their error for a route that they lack.
+const NO_SUCH_PATH: &str = "the local API has no path";
+
 /// A server on a Unix socket.
 #[derive(Clone)]
 struct Server {
@@ -48,7 +51,7 @@ struct Server {
 impl Server {
     /// Sends a request, and returns the response, whatever its status is.
     async fn request(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Response<Incoming>> {
-        let connect = || format!("{} does not answer; hint: {}", self.name, self.hint);
+        let connect = || Hinted::new(format!("{} does not answer", self.name), self.hint);
         let stream = UnixStream::connect(&*self.socket).await.with_context(connect)?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
@@ -92,7 +95,8 @@ impl Server {
                 Ok(result) => return result,
                 Err(_) => {
                     let (name, seconds, hint) = (self.name, TIMEOUT.as_secs(), self.hint);
-                    let text = format!("{name} did not answer within {seconds} s; hint: {hint}");
+                    let text =
+                        Hinted::new(format!("{name} did not answer within {seconds} s"), hint).to_string();
                     bail!(std::io::Error::new(std::io::ErrorKind::TimedOut, text))
                 }
             }
@@ -120,14 +124,14 @@ struct Refused {
 }
 
 /// Whether nobody listens on the socket, or the server has ended, or cannot answer yet.
-pub fn is_transient(error: &anyhow::Error) -> bool {
+pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     error.is::<std::io::Error>()
         || error.is::<hyper::Error>()
         || has_status(error, StatusCode::SERVICE_UNAVAILABLE)
 }
 
 /// Whether the server has no such thing.
-pub fn is_missing(error: &anyhow::Error) -> bool {
+pub(crate) fn is_missing(error: &anyhow::Error) -> bool {
     has_status(error, StatusCode::NOT_FOUND)
 }
 
@@ -142,47 +146,47 @@ fn explain(status: StatusCode, answer: &[u8]) -> anyhow::Error {
     anyhow!(Refused { status, text: text.to_owned() })
 }
 
+/// The error in an answer of the agent. An agent that is older than this driver counts as one that is not ready: that happens if
+/// the driver restarts in the middle of an upgrade, and the agent follows within seconds.
+fn refusal(status: StatusCode, ApiError { error, hint, .. }: ApiError) -> anyhow::Error {
+    if status == StatusCode::NOT_FOUND && error.starts_with(NO_SUCH_PATH) {
+        let hint = "run `systemctl restart overlayd overlayd-docker`; if the agent runs in a container, copy the driver from its image";
+        let text = Hinted::new("the agent is older than Docker's driver", hint).to_string();
+        return anyhow!(Refused { status: StatusCode::SERVICE_UNAVAILABLE, text });
+    }
+    let text = hint.map(|hint| Hinted::new(error.clone(), hint).to_string()).unwrap_or(error);
+    anyhow!(Refused { status, text })
+}
+
 /// The agent of this host.
 #[derive(Clone)]
-pub struct Agent(Server);
+pub(crate) struct Agent(Server);
 
 impl Agent {
-    pub fn new(socket: &Path) -> Self {
+    pub(crate) fn new(socket: &Path) -> Self {
         let hint = "start it with `systemctl start overlayd`";
         Self(Server { socket: Arc::new(socket.to_owned()), name: "Overlay's agent", hint })
     }
 
     /// The cluster's networks, as far as this node knows them.
-    pub async fn networks(&self) -> Result<Vec<Network>> {
+    pub(crate) async fn networks(&self) -> Result<Vec<Network>> {
         self.call(routes::LIST_LOCAL_NETWORKS.request()).await
     }
 
-    pub async fn endpoints(&self) -> Result<Vec<EndpointRow>> {
+    pub(crate) async fn endpoints(&self) -> Result<Vec<EndpointRow>> {
         self.call(routes::LIST_LOCAL_ENDPOINTS.request()).await
     }
 
-    pub async fn attach(&self, request: &EndpointAttach) -> Result<EndpointRow> {
-        self.call(routes::ATTACH_ENDPOINT.request(request)).await
+    pub(crate) async fn step(&self, step: &ContainerStep) -> Result<Option<EndpointRow>> {
+        self.call(routes::TAKE_CONTAINER_STEP.request(step)).await
     }
 
-    pub async fn update(&self, endpoint: EndpointId, change: &EndpointUpdate) -> Result<EndpointRow> {
-        self.call(routes::UPDATE_ENDPOINT.request(&endpoint.to_string(), change)).await
-    }
-
-    pub async fn detach(&self, endpoint: EndpointId) -> Result<()> {
-        self.call(routes::DETACH_ENDPOINT.request(&endpoint.to_string())).await.map(drop)
-    }
-
-    pub async fn services(&self) -> Result<Vec<ServiceRow>> {
-        self.call(routes::LIST_SERVICES.request()).await
-    }
-
-    pub async fn remove_unused_network(&self, network: NetworkId) -> Result<()> {
+    pub(crate) async fn remove_unused_network(&self, network: NetworkId) -> Result<()> {
         self.call(routes::REMOVE_UNUSED_NETWORK.request(&network.to_string())).await.map(drop)
     }
 
     /// Sends a request. While the agent is not there or not ready, it tries again.
-    pub async fn call<T: DeserializeOwned, InAgent>(&self, call: Call<Json<T, InAgent>>) -> Result<T> {
+    async fn call<T: DeserializeOwned, InAgent>(&self, call: Call<Json<T, InAgent>>) -> Result<T> {
         self.0.retry(|| self.exchange(&call)).await
     }
 
@@ -190,10 +194,7 @@ impl Agent {
         let response = self.0.request(call.method.as_str(), &call.target, call.body.clone()).await?;
         let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
         call.read(status.as_u16(), &body).map_err(|error| match error {
-            CallError::Refused(ApiError { error, hint, .. }) => {
-                let text = hint.map(|hint| Hinted::new(error.clone(), hint).to_string()).unwrap_or(error);
-                anyhow!(Refused { status, text })
-            }
+            CallError::Refused(error) => refusal(status, error),
             CallError::Invalid(cause) => {
                 anyhow!("{}: an unknown answer of {}: {cause}", call.target, self.0.name)
             }
@@ -203,84 +204,71 @@ impl Agent {
 
 /// Docker's daemon. Only requests that take none of its locks may be sent while it waits for the driver.
 #[derive(Clone)]
-pub struct Dockerd(Server);
-
-impl Default for Dockerd {
-    fn default() -> Self {
-        Self::new()
-    }
-}
+pub(crate) struct Dockerd(Server);
 
 impl Dockerd {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let hint = "start it with `systemctl start docker`";
         Self(Server { socket: Arc::new(on_host(DOCKERD)), name: "Docker", hint })
     }
 
     /// The daemon, if this host has one.
-    pub fn find() -> Option<Self> {
+    pub(crate) fn find() -> Option<Self> {
         on_host(DOCKERD).exists().then(Self::new)
     }
 
     /// The containers whose id or name the filter selects, running or not. This takes no lock.
-    pub async fn containers<A: DeserializeOwned>(&self, filters: &Value) -> Result<A> {
+    pub(crate) async fn containers<A: DeserializeOwned>(&self, filters: &Value) -> Result<A> {
         self.0.send(Method::GET, &format!("/containers/json?all=1&filters={}", encode(filters)), &()).await
     }
 
     /// A container with all details. Docker answers only when no other request changes the container, so a call of Docker must not
     /// wait for this.
-    pub async fn inspect<A: DeserializeOwned>(&self, id: &str) -> Result<A> {
+    pub(crate) async fn inspect<A: DeserializeOwned>(&self, id: &str) -> Result<A> {
         self.0.send(Method::GET, &format!("/containers/{id}/json"), &()).await
     }
 
-    pub async fn start(&self, id: &str) -> Result<()> {
+    pub(crate) async fn start(&self, id: &str) -> Result<()> {
         self.0.send::<Value>(Method::POST, &format!("/containers/{id}/start"), &()).await.map(drop)
     }
 
-    /// What happens to containers from now on, if it is of one of these kinds.
-    pub async fn events(&self, kinds: &[&str]) -> Result<Events> {
-        self.open_events(&["container"], kinds).await
-    }
-
-    /// As [`Dockerd::events`], with the events of networks.
-    pub async fn events_with_networks(&self, kinds: &[&str]) -> Result<Events> {
-        self.open_events(&["container", "network"], kinds).await
-    }
-
-    async fn open_events(&self, subjects: &[&str], kinds: &[&str]) -> Result<Events> {
-        let path = format!("/events?filters={}", encode(&json!({"type": subjects, "event": kinds})));
-        let body = self.0.open(Method::GET, &path, &()).await?.into_body();
-        Ok(Events { body, received: Vec::new() })
+    /// What happens to containers and networks from now on, if it is one of these actions.
+    pub(crate) async fn events(&self, actions: &[&str]) -> Result<Incoming> {
+        let path = format!(
+            "/events?filters={}",
+            encode(&json!({"type": ["container", "network"], "event": actions}))
+        );
+        Ok(self.0.open(Method::GET, &path, &()).await?.into_body())
     }
 
     /// The networks of this driver.
-    pub async fn networks<A: DeserializeOwned>(&self) -> Result<A> {
+    pub(crate) async fn networks<A: DeserializeOwned>(&self) -> Result<A> {
         let filters = json!({"driver": [DRIVER]});
         self.0.send(Method::GET, &format!("/networks?filters={}", encode(&filters)), &()).await
     }
 
     /// The network with this name, of any driver.
-    pub async fn network<A: DeserializeOwned>(&self, name: &Name) -> Result<A> {
+    pub(crate) async fn network<A: DeserializeOwned>(&self, name: &Name) -> Result<A> {
         self.0.send(Method::GET, &format!("/networks/{name}"), &()).await
     }
 
-    pub async fn create_network<A: DeserializeOwned>(&self, request: &Value) -> Result<A> {
+    pub(crate) async fn create_network<A: DeserializeOwned>(&self, request: &Value) -> Result<A> {
         self.0.send(Method::POST, "/networks/create", request).await
     }
 
-    pub async fn connect(&self, network: &str, request: &Value) -> Result<()> {
+    pub(crate) async fn connect(&self, network: &str, request: &Value) -> Result<()> {
         self.0.send::<Value>(Method::POST, &format!("/networks/{network}/connect"), request).await.map(drop)
     }
 
     /// Prunes the networks with a label that none has. Docker refuses that while another prune runs. There is only one try: a later
     /// one would say nothing about this moment.
-    pub async fn prune_nothing(&self) -> Result<()> {
+    pub(crate) async fn prune_nothing(&self) -> Result<()> {
         let filters = json!({"label": [format!("{DRIVER}.nothing={:032x}", rand::random::<u128>())]});
         let path = format!("/networks/prune?filters={}", encode(&filters));
         self.0.exchange::<Value>(&Method::POST, &path, &json!({})).await.map(drop)
     }
 
-    pub async fn remove_network(&self, id: &str) -> Result<()> {
+    pub(crate) async fn remove_network(&self, id: &str) -> Result<()> {
         self.0.send::<Value>(Method::DELETE, &format!("/networks/{id}"), &()).await.map(drop)
     }
 }
@@ -304,66 +292,28 @@ fn on_host(socket: &str) -> PathBuf {
 /// A network as Docker shows it.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct DockerNetwork {
-    pub id: String,
+pub(crate) struct DockerNetwork {
+    pub(crate) id: String,
     #[serde(default)]
-    pub options: BTreeMap<String, String>,
-}
-
-/// Docker's events, which arrive as lines of JSON.
-pub struct Events {
-    body: Incoming,
-    received: Vec<u8>,
-}
-
-/// Something that has happened to a container.
-#[derive(Deserialize)]
-pub struct Event {
-    #[serde(rename = "Action")]
-    pub action: String,
-    #[serde(rename = "Actor")]
-    pub subject: Subject,
-}
-
-/// The container of an event.
-#[derive(Deserialize)]
-pub struct Subject {
-    #[serde(rename = "ID", default)]
-    pub id: String,
-    #[serde(rename = "Attributes", default)]
-    attributes: Value,
-}
-
-impl Event {
-    /// The id of the container, also if it has joined or left a network.
-    pub fn container(&self) -> &str {
-        let is_of_network = matches!(self.action.as_str(), "connect" | "disconnect");
-        self.subject.attributes["container"].as_str().filter(|_| is_of_network).unwrap_or(&self.subject.id)
-    }
-}
-
-impl Subject {
-    /// The number of the signal, in the event `kill`.
-    pub fn signal(&self) -> Option<i32> {
-        self.attributes["signal"].as_str()?.parse().ok()
-    }
-}
-
-impl Events {
-    /// Waits for the next event. There is none after Docker has stopped.
-    pub async fn next(&mut self) -> Result<Option<Event>> {
-        loop {
-            if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.received.drain(..=end).collect();
-                return Ok(Some(serde_json::from_slice(&line)?));
-            }
-            let Some(frame) = self.body.frame().await else { return Ok(None) };
-            self.received.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
-        }
-    }
+    pub(crate) options: BTreeMap<String, String>,
 }
 
 /// Percent-encodes all but letters and digits.
 fn encode(value: &Value) -> String {
     utf8_percent_encode(&value.to_string(), NON_ALPHANUMERIC).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::ErrorCode;
+
+    use super::*;
+
+    #[test]
+    fn the_driver_waits_for_an_agent_that_lacks_its_route() {
+        let not_found = |text| refusal(StatusCode::NOT_FOUND, ApiError::new(ErrorCode::NotFound, text));
+        let older = not_found("the local API has no path POST /v1/local/container-steps");
+        assert!(is_transient(&older) && older.to_string().contains("systemctl restart overlayd"), "{older}");
+        assert!(!is_transient(&not_found("the cluster does not have this network")));
+    }
 }

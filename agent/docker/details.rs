@@ -13,20 +13,20 @@ const MAX_SENT_LABEL_BYTES: usize = 128 << 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Details {
-    pub id: String,
-    pub name: String,
-    pub state: State,
-    pub config: Settings,
-    pub host_config: HostConfig,
-    pub network_settings: NetworkSettings,
+pub(crate) struct Details {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) state: ProcessState,
+    pub(crate) config: Settings,
+    pub(crate) host_config: HostConfig,
+    pub(crate) network_settings: NetworkSettings,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct State {
-    pub running: bool,
-    pub pid: u32,
+pub(crate) struct ProcessState {
+    pub(crate) running: bool,
+    pub(crate) pid: u32,
     paused: bool,
     health: Option<Health>,
 }
@@ -39,7 +39,7 @@ struct Health {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Settings {
+pub(crate) struct Settings {
     labels: Option<Labels>,
     /// The keys are like `80/tcp`.
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
@@ -56,7 +56,7 @@ impl Settings {
     const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// Whether a signal tells the container to end. Others may tell it to reload its configuration.
-    pub fn is_stopped_by(&self, signal: i32) -> bool {
+    pub(crate) fn is_stopped_by(&self, signal: i32) -> bool {
         let text = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
         let name = text.trim_start_matches("SIG");
         let own = match name.strip_prefix("RTMIN+") {
@@ -66,7 +66,7 @@ impl Settings {
         own == Some(signal) || [libc::SIGTERM, libc::SIGKILL].contains(&signal)
     }
 
-    pub fn stop_timeout(&self) -> Duration {
+    pub(crate) fn stop_timeout(&self) -> Duration {
         let seconds = self.stop_timeout.and_then(|seconds| u32::try_from(seconds).ok());
         seconds.map_or(Self::STOP_TIMEOUT, |seconds| Duration::from_secs(seconds.into()))
     }
@@ -74,48 +74,48 @@ impl Settings {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct NetworkSettings {
+pub(crate) struct NetworkSettings {
     /// By the network's name.
-    pub networks: BTreeMap<String, Connection>,
+    pub(crate) networks: BTreeMap<String, EndpointSettings>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct HostConfig {
-    pub dns: Option<Vec<String>>,
+pub(crate) struct HostConfig {
+    pub(crate) dns: Option<Vec<String>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub struct Connection {
+pub(crate) struct EndpointSettings {
     #[serde(rename = "EndpointID")]
     id: String,
-    pub aliases: Option<Vec<String>>,
+    pub(crate) aliases: Option<Vec<String>>,
     /// All names that Docker's resolver has for the container.
     #[serde(rename = "DNSNames")]
-    pub dns_names: Option<Vec<String>>,
-    pub links: Option<Vec<String>>,
-    pub gw_priority: i64,
-    pub gateway: String,
+    pub(crate) dns_names: Option<Vec<String>>,
+    pub(crate) links: Option<Vec<String>>,
+    pub(crate) gw_priority: i64,
+    pub(crate) gateway: String,
     #[serde(rename = "IPAddress")]
-    pub ip_address: String,
+    pub(crate) ip_address: String,
     #[serde(rename = "GlobalIPv6Address")]
-    pub ipv6_address: String,
+    pub(crate) ipv6_address: String,
 }
 
 impl Details {
-    pub fn labels(&self) -> &Labels {
+    pub(crate) fn labels(&self) -> &Labels {
         const NONE: &Labels = &Labels::new();
         self.config.labels.as_ref().unwrap_or(NONE)
     }
 
     /// Whether Docker has completed the connection with this id.
-    pub fn has_connection(&self, id: Option<&String>) -> bool {
-        self.network_settings.networks.values().any(|connection| Some(&connection.id) == id)
+    pub(crate) fn has_connection(&self, id: &str) -> bool {
+        self.network_settings.networks.values().any(|connection| connection.id == id)
     }
 
     /// What all endpoints of the container have in common. The agent chooses which of the labels travel.
-    pub fn info(&self) -> ContainerInfo {
+    pub(crate) fn info(&self) -> ContainerInfo {
         let exposed = |text: &String| {
             let (port, protocol) = text.split_once('/')?;
             Some(ExposedPort { port: port.parse().ok()?, protocol: protocol.parse().ok()? })

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, ContainerState};
-use overlay_api::{EndpointRow, EndpointUpdate};
+use overlay_api::{ContainerStep, EndpointRow, EndpointUpdate};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::api::{Agent, Dockerd, Event, is_missing, is_transient};
+use super::api::{Agent, Dockerd, is_missing, is_transient};
 use super::details::Details;
+use super::events::{ContainerEvent, EventHandler};
 use super::names::Names;
 use super::{containers, labels};
 
@@ -22,83 +23,87 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A container that still runs for so long after its time to stop has ignored the signal, and nobody is about to kill it.
 const KILL_TIME: Duration = Duration::from_secs(5);
 
-pub(super) struct Follower {
+pub(crate) struct Follower {
     agent: Agent,
     dockerd: Dockerd,
-    /// The signals that containers have got since their start, by the containers' ids.
-    signals: Mutex<BTreeMap<String, BTreeSet<i32>>>,
-    /// What Docker has last said about each container that has an endpoint.
-    known: Mutex<BTreeMap<String, Arc<Details>>>,
+    heard: Mutex<Heard>,
+}
+
+/// What Docker has said. The containers are known by their ids.
+#[derive(Default)]
+struct Heard {
+    /// Whether Docker sends its events, and so answers other requests too.
+    is_answering: bool,
+    /// The signals that containers have got since their start.
+    signals: BTreeMap<String, BTreeSet<i32>>,
+    /// The latest details of each container that has an endpoint.
+    details: BTreeMap<String, Arc<Details>>,
     /// Held during the update of a container, so that an older state does not overwrite a newer one.
-    updating: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    updating: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
+}
+
+impl EventHandler for Arc<Follower> {
+    const ACTIONS: &[&str] = &["health_status", "rename", "pause", "unpause", "kill", "die"];
+
+    async fn wait_for_need(&mut self) -> bool {
+        self.heard.lock().is_answering = false;
+        true
+    }
+
+    async fn catch_up(&mut self) -> Result<()> {
+        self.heard.lock().is_answering = true;
+        let rows = self.agent.endpoints().await?;
+        let attached: BTreeSet<_> =
+            rows.iter().filter(|row| !row.is_reserved()).filter_map(containers::joined).collect();
+        attached.into_iter().for_each(|id| self.update(id));
+        Ok(())
+    }
+
+    async fn handle(&mut self, event: ContainerEvent) -> Result<()> {
+        match (event.action.as_str(), event.signal()) {
+            ("die", _) => drop(self.heard.lock().signals.remove(event.container())),
+            ("kill", Some(signal)) => self.signalled(event.container().to_owned(), signal),
+            _ => self.update(event.container()),
+        }
+        Ok(())
+    }
 }
 
 impl Follower {
-    pub(super) fn new(agent: Agent, dockerd: Dockerd) -> Arc<Self> {
-        Arc::new(Self {
-            agent,
-            dockerd,
-            signals: Mutex::default(),
-            known: Mutex::default(),
-            updating: Mutex::default(),
-        })
+    pub(crate) fn new(agent: Agent, dockerd: Dockerd) -> Arc<Self> {
+        Arc::new(Self { agent, dockerd, heard: Mutex::default() })
     }
 
-    /// Runs forever.
-    pub(super) async fn run(self: Arc<Self>) {
-        loop {
-            // Docker or the agent may be about to restart. `networks::follow` reports that.
-            drop(self.follow_events().await);
-            sleep(RETRY_INTERVAL).await;
-        }
-    }
-
-    async fn follow_events(self: &Arc<Self>) -> Result<()> {
-        let mut events =
-            self.dockerd.events(&["health_status", "rename", "pause", "unpause", "kill", "die"]).await?;
-        // What has changed before.
-        let rows = self.agent.endpoints().await?;
-        let attached = rows.iter().filter(|row| !row.is_reserved());
-        attached
-            .filter_map(containers::joined)
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .for_each(|id| self.update(id));
-        while let Some(Event { action, subject, .. }) = events.next().await? {
-            match (action.as_str(), subject.signal()) {
-                ("die", _) => drop(self.signals.lock().remove(&subject.id)),
-                ("kill", Some(signal)) => self.signalled(subject.id, signal),
-                _ => self.update(&subject.id),
-            }
-        }
-        Ok(())
+    /// Whether Docker answers requests. It does not while it starts.
+    pub(crate) fn hears_docker(&self) -> bool {
+        self.heard.lock().is_answering
     }
 
     /// Docker has no event for the beginning of `docker stop`, only for its signal.
     fn signalled(self: &Arc<Self>, container: String, signal: i32) {
-        self.signals.lock().entry(container.clone()).or_default().insert(signal);
+        self.heard.lock().signals.entry(container.clone()).or_default().insert(signal);
         self.update(&container);
         let this = Arc::clone(self);
         tokio::spawn(async move {
             let details = this.dockerd.inspect::<Details>(&container).await;
             sleep(details.map_or(Duration::ZERO, |details| details.config.stop_timeout() + KILL_TIME)).await;
-            if this.signals.lock().remove(&container).is_some() {
+            if this.heard.lock().signals.remove(&container).is_some() {
                 this.update(&container);
             }
         });
     }
 
     /// Docker starts the container. The event of its last signal can come after the event of its end.
-    pub(super) fn joined(self: &Arc<Self>, container: &str) {
-        self.signals.lock().remove(container);
+    pub(crate) fn joined(self: &Arc<Self>, container: &str) {
+        self.heard.lock().signals.remove(container);
         self.update(container);
     }
 
     /// Updates the endpoints of a container in the background, as soon as Docker and the agent answer.
-    pub(super) fn update(self: &Arc<Self>, container: &str) {
+    pub(crate) fn update(self: &Arc<Self>, container: &str) {
         let (this, container) = (Arc::clone(self), container.to_owned());
         let turn = {
-            let mut updating = self.updating.lock();
+            let updating = &mut self.heard.lock().updating;
             updating.retain(|_, turn| turn.strong_count() > 0);
             let turn = updating.get(&container).and_then(Weak::upgrade).unwrap_or_default();
             updating.insert(container.clone(), Arc::downgrade(&turn));
@@ -120,52 +125,48 @@ impl Follower {
     }
 
     async fn update_now(&self, container: &str) -> Result<()> {
-        let details = match self.details(container).await {
-            Err(error) if is_missing(&error) => return Ok(()),
-            details => details?,
+        let mut rows = self.agent.endpoints().await?;
+        let known = self.remembered(container, &rows);
+        rows.retain(|row| !row.is_reserved() && containers::joined(row).is_some_and(|id| id == container));
+        if rows.is_empty() {
+            return Ok(());
+        }
+        // Once a container's program has ended, Docker says nothing about it until it has removed its interfaces. That can take
+        // seconds, in which the container would still get clients. So a signal to stop needs no question.
+        let (details, is_current) = match known.filter(|known| self.is_told_to_stop(known)) {
+            Some(known) => (known, false),
+            None => match self.dockerd.inspect(container).await {
+                Err(error) if is_missing(&error) => return Ok(()),
+                details => (Arc::new(details?), true),
+            },
         };
-        let rows = self.agent.endpoints().await?;
-        self.remember(&details, &rows);
-        let is_its = |row: &EndpointRow| containers::joined(row).is_some_and(|id| id == container);
-        let (reserved, attached): (Vec<_>, Vec<_>) =
-            rows.into_iter().filter(is_its).partition(EndpointRow::is_reserved);
+        self.heard.lock().details.insert(container.to_owned(), Arc::clone(&details));
         let mut result = Ok(());
-        // A connection that the details lack has ended, or has begun since. Then another update follows.
-        for row in
-            attached.iter().filter(|row| details.has_connection(row.endpoint.labels.get(CONNECTION_LABEL)))
-        {
-            // The container has started with another address, and its reservation still has its name.
-            if let Some(old) = reserved.iter().find(|old| old.endpoint.network == row.endpoint.network) {
-                self.agent.detach(old.endpoint.id).await?;
-            }
-            match self.agent.update(row.endpoint.id, &self.change(&details, row)).await {
-                Err(error) if !is_missing(&error) => result = result.and(Err(error)),
-                _ => {}
-            }
+        for row in &rows {
+            let connection = row.endpoint.labels.get(CONNECTION_LABEL).cloned().unwrap_or_default();
+            let step = if details.has_connection(&connection) {
+                ContainerStep::Describe { connection, change: self.change(&details, row).into() }
+            } else if is_current {
+                // The endpoint is older than the details, so its connection has ended. A crash may have lost that step.
+                ContainerStep::Disconnect { connection }
+            } else {
+                continue;
+            };
+            result = result.and(self.agent.step(&step).await.map(drop));
         }
         result
     }
 
-    /// Once a container's program has ended, Docker says nothing about it until it has removed its interfaces. That can take
-    /// seconds, in which the container would still get clients. So a signal to stop needs no question.
-    async fn details(&self, container: &str) -> Result<Arc<Details>> {
-        let known = self.known.lock().get(container).cloned();
-        match known.filter(|known| self.is_told_to_stop(known)) {
-            Some(known) => Ok(known),
-            None => self.dockerd.inspect(container).await.map(Arc::new),
-        }
-    }
-
-    /// Also forgets the containers that have none of these endpoints.
-    fn remember(&self, details: &Arc<Details>, endpoints: &[EndpointRow]) {
+    /// Returns what Docker has last said about a container, and forgets those that have none of these endpoints.
+    fn remembered(&self, container: &str, endpoints: &[EndpointRow]) -> Option<Arc<Details>> {
         let attached: BTreeSet<_> = endpoints.iter().filter_map(containers::joined).collect();
-        let mut known = self.known.lock();
-        known.insert(details.id.clone(), Arc::clone(details));
-        known.retain(|container, _| attached.contains(container));
+        let details = &mut self.heard.lock().details;
+        details.retain(|container, _| attached.contains(container));
+        details.get(container).cloned()
     }
 
     fn is_told_to_stop(&self, details: &Details) -> bool {
-        let signals = self.signals.lock();
+        let signals = &self.heard.lock().signals;
         signals.get(&details.id).into_iter().flatten().any(|signal| details.config.is_stopped_by(*signal))
     }
 

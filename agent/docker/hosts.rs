@@ -3,44 +3,37 @@
 //! Docker 28 writes an IPv4 address from a plugin as `::ffff:10.0.0.5`, and programs that look up their own host name then
 //! announce that. It does so after `Join`, and calls `EndpointOperInfo` before it lets the container run.
 
-use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{Read as _, Seek as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use overlay_api::model::by_family;
-use parking_lot::Mutex;
 use tracing::warn;
 
 /// A container can write to its file. One that is longer than this stays as it is.
 const MAX_LENGTH: u64 = 1 << 20;
 
-/// The files and the IPv4 addresses of containers, by Docker's ids of the connections.
-#[derive(Default)]
-pub(super) struct HostsFiles(Mutex<BTreeMap<String, (PathBuf, Ipv4Addr)>>);
+/// The line of one connection in a container's file.
+pub(crate) struct HostsFile {
+    path: PathBuf,
+    address: Ipv4Addr,
+}
 
-impl HostsFiles {
-    /// Remembers a new connection of the container with this id and this process.
-    pub(super) fn join(&self, connection: &str, id: &str, process: &Path, addresses: &[IpAddr]) {
-        if let ((Some(address), _), Some(file)) = (by_family(addresses), find(id, process)) {
-            self.0.lock().insert(connection.to_owned(), (file, address));
-        }
+impl HostsFile {
+    /// Finds the file of the container with this id and this process.
+    pub(crate) fn find(id: &str, process: &Path, address: Ipv4Addr) -> Option<Self> {
+        Some(Self { path: find(id, process)?, address })
     }
 
-    /// Corrects the line that Docker has written for the connection.
-    pub(super) fn correct(&self, connection: &str) {
-        if let Some((file, address)) = self.0.lock().get(connection) {
-            replace(file, address.to_ipv6_mapped().into(), (*address).into());
-        }
+    /// Corrects the line that Docker has written.
+    pub(crate) fn correct(&self) {
+        replace(&self.path, self.address.to_ipv6_mapped().into(), self.address.into());
     }
 
     /// Gives the line its form again. Docker is about to remove it, and knows it only in this form.
-    pub(super) fn leave(&self, connection: &str) {
-        if let Some((file, address)) = self.0.lock().remove(connection) {
-            replace(&file, address.into(), address.to_ipv6_mapped().into());
-        }
+    pub(crate) fn restore(&self) {
+        replace(&self.path, self.address.into(), self.address.to_ipv6_mapped().into());
     }
 }
 

@@ -1,7 +1,8 @@
 //! The labels by which a container declares a service.
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Context as _, Result};
 use overlay_api::model::{Invalid, Labels, Name, PREFER_LABEL, Preference, ServiceDeclaration};
+use overlay_api::text::Hinted;
 
 /// The service whose backend the container is, and the ports that the service publishes.
 pub(super) const SERVICE: &str = "overlay.service";
@@ -11,7 +12,7 @@ pub(super) const PUBLISH: &str = "overlay.publish";
 ///
 /// # Errors
 /// A label is invalid.
-pub(super) fn declaration<'a>(
+pub(crate) fn declaration<'a>(
     container: &str,
     labels: &Labels,
     networks: impl Iterator<Item = &'a str>,
@@ -36,15 +37,16 @@ pub(super) fn declaration<'a>(
         port.parse().map_err(|error: Invalid| {
             let error = error.to_string();
             let cause = error.lines().next().unwrap_or_default();
-            anyhow!("the label {PUBLISH}: {cause}; hint: write it as in 8080:80,53:53/udp")
+            Hinted::new(format!("the label {PUBLISH}: {cause}"), "write it as in 8080:80,53:53/udp")
         })
     };
     let prefer = label(PREFER_LABEL).map_or(Ok(Preference::None), str::parse);
     Ok(Some(ServiceDeclaration {
-        prefer: prefer
-            .map_err(|error| anyhow!("the label {PREFER_LABEL}: {error}; hint: correct or remove it"))?,
+        prefer: prefer.map_err(|error| {
+            Hinted::new(format!("the label {PREFER_LABEL}: {error}"), "correct or remove it")
+        })?,
         service,
-        publish: ports.filter(|port| !port.is_empty()).map(parse).collect::<Result<_>>()?,
+        publish: ports.filter(|port| !port.is_empty()).map(parse).collect::<Result<_, _>>()?,
         networks: networks.filter_map(|name| name.parse().ok()).collect(),
         project: compose("project").map(str::to_owned),
     }))

@@ -3,41 +3,41 @@
 //! This is a process of its own, a client of the agent and of dockerd. Docker needs its drivers all the time: without an answer,
 //! containers neither start nor stop. So it keeps running while the agent is replaced, and systemd holds its socket.
 //!
+//! The driver decides nothing about a container: it translates each call into a step of [`overlay_core::containers::life`].
+//!
 //! | module | does |
 //! |---|---|
-//! | `api` | requests to the agent and to dockerd |
-//! | `ipam` | gives containers their addresses |
-//! | `driver` | attaches containers to networks |
-//! | `containers` | finds the container behind a request, and its labels |
-//! | `details` | a container as `docker inspect` shows it |
-//! | `names` | the names of a container |
-//! | `hosts` | corrects a container's own addresses in its `/etc/hosts` |
-//! | `labels` | the service that a container declares |
+//! | `calls` | the bodies of Docker's calls |
+//! | `driver` | answers the calls about containers |
+//! | `pools` | answers the calls that create a network |
 //! | `follower` | tells the agent of changes to containers |
-//! | `way_out` | who gives a container its interface and its default route |
 //! | `networks` | creates and removes Docker's networks as the cluster's come and go |
 //! | `removal` | tells `docker network rm` from a prune, and finds the containers that need a network |
 //! | `restarts` | starts containers that Docker could not restart while the agent was away |
-//!
-//! Docker tells a driver nothing about the container that it starts (`daemon/libnetwork/docs/remote.md`). Its process exists by
-//! then, and its control group has the container's id.
+//! | `processes` | finds the container behind a call |
+//! | `hosts` | corrects a container's own addresses in its `/etc/hosts` |
+//! | `containers`, `details` | a container as `docker ps` and as `docker inspect` show it |
+//! | `names`, `labels` | the names of a container, and the service that it declares |
+//! | `api` | requests to the agent and to dockerd |
+//! | `events` | follows Docker's events, for the driver and for the agent |
+//! | `inspection` | what the agent asks Docker about containers |
 
-#[expect(missing_docs, reason = "the names are those of Docker's API")]
-pub mod api;
-#[expect(missing_docs, reason = "the names are those of Docker's API")]
-pub mod containers;
-#[expect(missing_docs, reason = "the names are those of Docker's API")]
-pub mod details;
+mod api;
+mod calls;
+mod containers;
+mod details;
 mod driver;
+mod events;
 mod follower;
 mod hosts;
-mod ipam;
+mod inspection;
 mod labels;
 mod names;
 mod networks;
-pub mod removal;
+mod pools;
+mod processes;
+mod removal;
 mod restarts;
-mod way_out;
 
 use std::os::fd::FromRawFd as _;
 use std::os::unix::net::UnixListener as StdUnixListener;
@@ -51,16 +51,21 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
+use overlay_api::model::{FIRST_LABEL, LEASE_LABEL, STATIC_LABEL};
 use overlay_core::config::Config;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tracing::{info, warn};
 
-pub use api::status;
-use api::{Agent, Dockerd};
+use api::{Agent, Dockerd, is_transient};
 use driver::Driver;
 use follower::Follower;
+
+pub use api::status;
+pub use events::{ContainerEvent, EventHandler, follow};
+pub use inspection::{Inspection, RunningContainer, inspect, running_containers};
+pub use removal::containers_in;
 
 /// The name of the driver. Docker's own driver for Swarm has the name "overlay".
 pub const DRIVER: &str = "overlayd";
@@ -70,7 +75,7 @@ const NETWORK_OPTION: &str = "overlay.network";
 
 /// The labels and options that the driver reads or writes. `tests/interface` records them.
 pub const LABELS: &[&str] =
-    &[NETWORK_OPTION, labels::SERVICE, labels::PUBLISH, driver::STATIC_LABEL, way_out::FIRST_LABEL];
+    &[NETWORK_OPTION, labels::SERVICE, labels::PUBLISH, STATIC_LABEL, FIRST_LABEL, LEASE_LABEL];
 
 /// Where Docker looks for the sockets of plugins.
 const SOCKET: &str = "/run/docker/plugins/overlayd.sock";
@@ -91,7 +96,7 @@ pub async fn run(config: &Config) -> Result<()> {
     let follower = Follower::new(agent.clone(), dockerd.clone());
     let driver = Arc::new(Driver::new(agent.clone(), dockerd.clone(), Arc::clone(&follower)));
     info!(socket = SOCKET, "serving Docker");
-    tokio::spawn(follower.run());
+    tokio::spawn(follow(follower));
     tokio::spawn(networks::follow(agent, dockerd, Arc::clone(&driver)));
     axum::serve(listener, router(driver)).await.context("serving Docker")
 }
@@ -130,7 +135,7 @@ async fn dispatch(State(driver): State<Arc<Driver>>, uri: axum::http::Uri, body:
         "NetworkDriver.CreateNetwork" => run_call(&body, |request| driver.create_network(request)).await,
         "NetworkDriver.CreateEndpoint" => run_call(&body, |request| driver.create_endpoint(request)).await,
         "NetworkDriver.Join" => run_call(&body, |request| driver.join(request)).await,
-        "NetworkDriver.EndpointOperInfo" => run_call(&body, |request| driver.complete(request)).await,
+        "NetworkDriver.EndpointOperInfo" => run_call(&body, |request| driver.hand_over(request)).await,
         "NetworkDriver.Leave" => run_call(&body, async |request| Ok(driver.leave(&request))).await,
         "NetworkDriver.DeleteEndpoint" => run_call(&body, |request| driver.delete_endpoint(request)).await,
         "NetworkDriver.DeleteNetwork" => {
@@ -146,14 +151,13 @@ async fn dispatch(State(driver): State<Arc<Driver>>, uri: axum::http::Uri, body:
         }
         "IpamDriver.RequestPool" => run_call(&body, |request| driver.request_pool(request)).await,
         "IpamDriver.RequestAddress" => run_call(&body, |request| driver.request_address(request)).await,
-        "IpamDriver.ReleaseAddress" => {
-            run_call(&body, async |request| driver.release_address(&request)).await
-        }
-        "IpamDriver.ReleasePool" => Ok(json!({})),
+        // A container that stops keeps its addresses, and a start that fails has given them back.
+        "IpamDriver.ReleaseAddress" | "IpamDriver.ReleasePool" => Ok(json!({})),
         STATUS_CALL => Ok(json!(driver.status())),
         _ => return StatusCode::NOT_FOUND.into_response(),
     };
     answer(result.unwrap_or_else(|error| {
+        driver.memory.lock().has_resumed &= !is_transient(&error);
         let error = restarts::describe(&error);
         warn!(call, error, "a call of Docker failed");
         // Each kind of driver has its own name for the field.

@@ -1,21 +1,20 @@
 //! The names under which other containers find a container. No name that Docker takes is an error here.
 
-use overlay_api::EndpointRow;
 use overlay_api::model::{Labels, Name};
 
 use super::details::Details;
 
 /// The names of a container in one network.
-pub(super) struct Names {
-    pub(super) name: Name,
-    pub(super) aliases: Vec<Name>,
+pub(crate) struct Names {
+    pub(crate) name: Name,
+    pub(crate) aliases: Vec<Name>,
     /// See [`overlay_api::model::ContainerInfo::dns_names`].
-    pub(super) dns_names: Vec<String>,
+    pub(crate) dns_names: Vec<String>,
 }
 
 impl Names {
     /// Those that Docker's resolver has: the container's name, its aliases, its short id and its host name.
-    pub(super) fn of(details: &Details, network: &Name) -> Self {
+    pub(crate) fn of(details: &Details, network: &Name) -> Self {
         let connection = details.network_settings.networks.get(network.as_str());
         let aliases = connection.into_iter().flat_map(|connection| connection.aliases.iter().flatten());
         let aliases: Vec<Name> = aliases.filter_map(|alias| alias.parse().ok()).collect();
@@ -29,17 +28,11 @@ impl Names {
 
 /// The name of a container's endpoints: that of the container. The names that Compose makes up are the same on every host, so the
 /// host's name follows.
-pub(super) fn endpoint_name(container: &str, labels: &Labels) -> Name {
+pub(crate) fn endpoint_name(container: &str, labels: &Labels) -> Name {
     let name = container.trim_start_matches('/');
     let parts = ["project", "service", "container-number"];
     let parts = parts.map(|part| labels.get(&format!("com.docker.compose.{part}")).map_or("", |part| part));
     if parts.join("-") == name { with_host(name) } else { Name::fit(name) }
-}
-
-/// The endpoint with the name of this container. See [`endpoint_name`]. The agent adds the host's name too, if the name is taken.
-pub(super) fn named<'a>(rows: &[&'a EndpointRow], container: &str) -> Option<&'a EndpointRow> {
-    let find = |name: Name| rows.iter().find(|row| row.endpoint.name == name).copied();
-    find(Name::fit(container)).or_else(|| find(with_host(container)))
 }
 
 fn with_host(container: &str) -> Name {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use overlay_api::DockerStatus;
 use overlay_api::model::{Name, Network, NetworkId};
+use overlay_api::text::Hinted;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -22,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 type Present = BTreeMap<String, NetworkId>;
 
 /// Runs forever.
-pub(super) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) {
+pub(crate) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) {
     loop {
         pass_removals_on(&agent, &driver).await;
         let status = match update(&agent, &dockerd, &driver).await {
@@ -32,7 +33,7 @@ pub(super) async fn follow(agent: Agent, dockerd: Dockerd, driver: Arc<Driver>) 
         if let (DockerStatus::Incomplete(error), true) = (&status, driver.status() != status) {
             warn!(error, "cannot update Docker's networks");
         }
-        driver.set_status(status);
+        driver.memory.lock().status = Some(status);
         sleep(INTERVAL).await;
     }
 }
@@ -42,7 +43,7 @@ async fn pass_removals_on(agent: &Agent, driver: &Driver) {
     for network in driver.removals.take().await {
         // Containers that were removed just before must not keep the network in use.
         let removed = async {
-            driver.release().await?;
+            driver.sweep().await?;
             agent.remove_unused_network(network).await
         };
         match removed.await {
@@ -56,7 +57,7 @@ async fn pass_removals_on(agent: &Agent, driver: &Driver) {
 async fn update(agent: &Agent, dockerd: &Dockerd, driver: &Driver) -> Result<()> {
     let wanted = agent.networks().await?;
     let present = list(dockerd).await?;
-    driver.set_networks(present.clone());
+    driver.memory.lock().networks.clone_from(&present);
     let mut result = Ok(());
     for (docker, network) in &present {
         if wanted.iter().any(|wanted| wanted.id == *network) {
@@ -71,14 +72,20 @@ async fn update(agent: &Agent, dockerd: &Dockerd, driver: &Driver) -> Result<()>
     for network in wanted.iter().filter(|network| !present.values().any(|id| *id == network.id)) {
         let (name, created) = (&network.name, create(dockerd, driver, network).await);
         let created = created.inspect(|()| info!(network = %name, "Docker has the network now"));
-        result = result.and(created.with_context(|| {
-            format!(
-                "cannot create {name}; hint: if Docker has another network with this name, remove it with `docker \
-                 network rm {name}`"
-            )
+        result = result.and(created.map_err(|error| {
+            let hint = format!(
+                "if Docker has another network with this name, remove it with `docker network rm {name}`"
+            );
+            Hinted::new(format!("cannot create {name}: {error:#}"), hint).into()
         }));
     }
-    result.and(driver.release().await).and(restarts::resume(dockerd).await)
+    result.and(driver.sweep().await).and(resume(driver).await)
+}
+
+/// Starts what could not start without the agent. If it is still too early, the next call does.
+async fn resume(driver: &Driver) -> Result<()> {
+    let has_resumed = std::mem::replace(&mut driver.memory.lock().has_resumed, true);
+    if has_resumed { Ok(()) } else { restarts::resume(&driver.dockerd).await }
 }
 
 async fn list(dockerd: &Dockerd) -> Result<Present> {

@@ -26,14 +26,14 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const SHORT_ID: usize = 12;
 
 #[derive(Deserialize)]
-pub(super) struct DeleteNetwork {
+pub(crate) struct DeleteNetwork {
     #[serde(rename = "NetworkID")]
     network: String,
 }
 
 /// The networks that users have removed by name.
 #[derive(Default)]
-pub(super) struct Removals(Mutex<State>);
+pub(crate) struct Removals(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -44,18 +44,18 @@ struct State {
 
 impl Removals {
     /// From now on, a user who removes this network of Docker means the cluster's.
-    pub(super) async fn watch(&self, docker: &str, network: NetworkId) {
+    pub(crate) async fn watch(&self, docker: &str, network: NetworkId) {
         self.0.lock().await.known.insert(docker.to_owned(), network);
     }
 
     /// The driver itself is about to remove this network of Docker.
-    pub(super) async fn ignore(&self, docker: &str) {
+    pub(crate) async fn ignore(&self, docker: &str) {
         self.0.lock().await.known.remove(docker);
     }
 
     /// Handles Docker's call. Its events do not show every prune: one that is interrupted has none. But Docker runs one prune at a
     /// time, and waits for this call, so a prune that succeeds now proves that the call is part of no other.
-    pub(super) async fn delete_network(&self, dockerd: &Dockerd, request: DeleteNetwork) -> Result<Value> {
+    pub(crate) async fn delete_network(&self, dockerd: &Dockerd, request: DeleteNetwork) -> Result<Value> {
         let mut state = self.0.lock().await;
         if let Some(network) = state.known.remove(&request.network) {
             match timeout(TIMEOUT, dockerd.prune_nothing()).await.map_err(Into::into).flatten() {
@@ -67,7 +67,7 @@ impl Removals {
     }
 
     /// Returns each network once.
-    pub(super) async fn take(&self) -> Vec<NetworkId> {
+    pub(crate) async fn take(&self) -> Vec<NetworkId> {
         std::mem::take(&mut self.0.lock().await.requested)
     }
 }

@@ -1,6 +1,7 @@
 //! Starts containers whose restart has failed because the agent or this driver was away. Docker does not try again.
-
-use std::sync::atomic::{AtomicBool, Ordering};
+//!
+//! Docker 29 forgets a container's network if `Join` fails (`connectToNetwork` in `daemon/container_operations.go`). Such a
+//! container would start without that network, so it must stay stopped.
 
 use anyhow::{Error, Result};
 use serde_json::{Value, json};
@@ -15,23 +16,31 @@ const AGENT_AWAY: &str = "Overlay's agent is not ready";
 /// Docker's own error if it has waited for this driver in vain.
 const DRIVER_AWAY: &str = r#"plugin "overlayd" not found"#;
 
-/// Whether Docker may have got one of these errors.
-static HAS_FAILED: AtomicBool = AtomicBool::new(true);
+/// Stands before Docker's id of the network, in an error of `Join`.
+const JOINING: &str = "cannot join the network ";
+
+/// The number of digits of that id.
+const SHORT_ID: usize = 12;
 
 /// The text for Docker when a call has failed.
-pub(super) fn describe(error: &Error) -> String {
-    if !is_transient(error) {
-        return format!("{error:#}");
-    }
-    HAS_FAILED.store(true, Ordering::Relaxed);
-    format!("{AGENT_AWAY}: {error:#}")
+pub(crate) fn describe(error: &Error) -> String {
+    if is_transient(error) { format!("{AGENT_AWAY}: {error:#}") } else { format!("{error:#}") }
 }
 
-/// Tries again, now that the agent answers. If it is still too early, the next call does.
-pub(super) async fn resume(dockerd: &Dockerd) -> Result<()> {
-    if !HAS_FAILED.swap(false, Ordering::Relaxed) {
-        return Ok(());
+/// Adds the network to an error of `Join`, if the user or [`resume`] needs to know it.
+pub(crate) fn of_join(error: Error, network: &str, is_forgotten: bool) -> Error {
+    let id = network.get(..SHORT_ID).unwrap_or(network);
+    match (is_forgotten, is_transient(&error)) {
+        (true, _) => error.context(format!(
+            "{JOINING}{id}, so Docker takes the container out of it until `docker network connect {id} CONTAINER`"
+        )),
+        (false, true) => error.context(format!("{JOINING}{id}")),
+        (false, false) => error,
     }
+}
+
+/// Tries again, now that the agent answers.
+pub(crate) async fn resume(dockerd: &Dockerd) -> Result<()> {
     let stopped: Vec<Container> = dockerd.containers(&json!({"status": ["exited"]})).await?;
     for Container { id, .. } in stopped {
         if let Err(error) = start_if_failed(dockerd, &id).await {
@@ -42,13 +51,78 @@ pub(super) async fn resume(dockerd: &Dockerd) -> Result<()> {
 }
 
 async fn start_if_failed(dockerd: &Dockerd, id: &str) -> Result<()> {
-    let details: Value = dockerd.inspect(id).await?;
-    let error = details["State"]["Error"].as_str().unwrap_or_default();
-    if details["HostConfig"]["RestartPolicy"]["Name"] != "no"
-        && [AGENT_AWAY, DRIVER_AWAY].iter().any(|cause| error.contains(cause))
-    {
-        info!(container = id, "starting the container, because Docker could not while Overlay was away");
-        dockerd.start(id).await?;
+    match verdict(&dockerd.inspect(id).await?) {
+        Verdict::Leave => {}
+        Verdict::Start => {
+            info!(container = id, "starting the container, because Docker could not while Overlay was away");
+            dockerd.start(id).await?;
+        }
+        Verdict::LacksNetwork => warn!(
+            container = id,
+            hint = "run `docker network connect NETWORK CONTAINER`, and start the container",
+            "the container stays stopped, because Docker has taken it out of a network while Overlay was away"
+        ),
     }
     Ok(())
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Leave,
+    Start,
+    LacksNetwork,
+}
+
+/// What to do with a stopped container, given what `docker inspect` shows.
+fn verdict(details: &Value) -> Verdict {
+    let error = details["State"]["Error"].as_str().unwrap_or_default();
+    if details["HostConfig"]["RestartPolicy"]["Name"] == "no"
+        || ![AGENT_AWAY, DRIVER_AWAY].iter().any(|cause| error.contains(cause))
+    {
+        return Verdict::Leave;
+    }
+    // Any network will do if the error names none, as those of a driver of 0.1.0.
+    let needed = error.split_once(JOINING).and_then(|(_, rest)| rest.get(..SHORT_ID)).unwrap_or_default();
+    let networks = details["NetworkSettings"]["Networks"].as_object().into_iter().flat_map(|it| it.values());
+    let mut ids = networks.map(|network| network["NetworkID"].as_str().unwrap_or_default());
+    if ids.any(|id| id.starts_with(needed)) { Verdict::Start } else { Verdict::LacksNetwork }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FRONT: &str = "f0f0f0f0f0f0f0f0";
+    const BACK: &str = "b0b0b0b0b0b0b0b0";
+
+    fn away() -> Error {
+        std::io::Error::from(std::io::ErrorKind::ConnectionRefused).into()
+    }
+
+    fn verdict_after(error: &Error, policy: &str, networks: &[&str]) -> Verdict {
+        let networks = networks.iter().map(|id| ((*id).to_owned(), json!({"NetworkID": id})));
+        verdict(&json!({
+            "State": {"Error": format!("failed to set up container networking: remote: {}", describe(error))},
+            "HostConfig": {"RestartPolicy": {"Name": policy}},
+            "NetworkSettings": {"Networks": networks.collect::<serde_json::Map<_, _>>()},
+        }))
+    }
+
+    #[test]
+    fn only_a_container_with_a_policy_that_has_waited_for_the_agent_is_started() {
+        assert_eq!(verdict_after(&away(), "always", &[FRONT]), Verdict::Start);
+        assert_eq!(verdict_after(&away(), "no", &[FRONT]), Verdict::Leave);
+        assert_eq!(verdict_after(&anyhow::anyhow!("the port is taken"), "always", &[FRONT]), Verdict::Leave);
+    }
+
+    #[test]
+    fn a_container_that_has_lost_a_network_is_never_started() {
+        // A driver that has just started does not know yet whether Docker forgets networks.
+        for is_forgotten in [false, true] {
+            let error = of_join(away(), BACK, is_forgotten);
+            assert_eq!(verdict_after(&error, "always", &[FRONT, BACK]), Verdict::Start);
+            assert_eq!(verdict_after(&error, "always", &[FRONT]), Verdict::LacksNetwork);
+        }
+        assert_eq!(verdict_after(&away(), "always", &[]), Verdict::LacksNetwork);
+    }
 }

@@ -22,7 +22,7 @@ pub(crate) fn routes(store: Store) -> Router {
 }
 
 pub(crate) async fn of_this_node(store: Store, network: NeedRequest) -> Option<Need> {
-    let docker = overlayd_docker::removal::containers_in(network.id, &network.name).await;
+    let docker = overlayd_docker::containers_in(network.id, &network.name).await;
     let found = tokio::task::spawn_blocking(move || {
         let attachments: Vec<Attachment> = store.get(Key::Attachments)?.unwrap_or_default();
         anyhow::Ok(removal::need(network.id, &attachments, docker, configuration(&network.name)))

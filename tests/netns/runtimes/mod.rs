@@ -28,6 +28,8 @@ mod quick_start;
 #[cfg(feature = "runtimes")]
 mod quick_starts;
 #[cfg(feature = "runtimes")]
+mod refusals;
+#[cfg(feature = "runtimes")]
 mod removal;
 #[cfg(feature = "runtimes")]
 mod stacks;

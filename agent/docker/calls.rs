@@ -1,0 +1,181 @@
+//! The bodies of Docker's calls, as `daemon/libnetwork/docs/remote.md` and `ipam.md` in its source describe them.
+
+use std::net::IpAddr;
+
+use anyhow::{Context as _, Result};
+use ipnet::IpNet;
+use overlay_api::model::{MacAddr, NetworkId, PortRange, Protocol, Publish, PublishMode};
+use serde::Deserialize;
+use serde_json::Value;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct RequestPool {
+    #[serde(default)]
+    pub(crate) options: Value,
+    #[serde(default)]
+    pub(crate) v6: bool,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct RequestAddress {
+    #[serde(rename = "PoolID")]
+    pool: String,
+    /// The address that the user chose, or an empty text.
+    #[serde(rename = "Address", default)]
+    chosen: String,
+    #[serde(rename = "Options", default)]
+    options: Value,
+}
+
+/// The id of a pool, which is a subnet of a network of the cluster.
+pub(crate) fn pool_id(network: NetworkId, ipv6: bool) -> String {
+    format!("{network}/{}", if ipv6 { 6 } else { 4 })
+}
+
+impl RequestAddress {
+    /// The arguments of [`pool_id`].
+    pub(crate) fn pool(&self) -> Result<(NetworkId, bool)> {
+        let (network, family) = self.pool.rsplit_once('/').context("an unknown pool")?;
+        Ok((network.parse().context("an unknown pool")?, family == "6"))
+    }
+
+    pub(crate) fn chosen(&self) -> Option<IpAddr> {
+        self.chosen.parse().ok()
+    }
+
+    /// The container's name. Docker tells it since version 29.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.options["com.docker.network.endpoint.name"].as_str()
+    }
+
+    /// Whether Docker creates a network, and asks for the address of its gateway.
+    pub(crate) fn is_for_gateway(&self) -> bool {
+        self.options["RequestAddressType"] == "com.docker.network.gateway"
+    }
+}
+
+#[derive(Deserialize)]
+pub(crate) struct CreateNetwork {
+    #[serde(rename = "NetworkID")]
+    pub(crate) network: String,
+    #[serde(rename = "Options", default)]
+    pub(crate) options: Value,
+    #[serde(rename = "IPv4Data", default)]
+    pools: Vec<Pool>,
+    #[serde(rename = "IPv6Data", default)]
+    pools6: Vec<Pool>,
+}
+
+#[derive(Deserialize)]
+struct Pool {
+    #[serde(rename = "AddressSpace", default)]
+    space: String,
+}
+
+impl CreateNetwork {
+    /// Where Docker takes the network's addresses from.
+    pub(crate) fn address_spaces(&self) -> impl Iterator<Item = &str> {
+        self.pools.iter().chain(&self.pools6).map(|pool| pool.space.as_str())
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct CreateEndpoint {
+    #[serde(rename = "NetworkID")]
+    pub(crate) network: String,
+    #[serde(rename = "EndpointID")]
+    pub(crate) connection: String,
+    #[serde(default)]
+    interface: Option<Interface>,
+    #[serde(default)]
+    options: Option<Options>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Interface {
+    #[serde(rename = "Address")]
+    address: String,
+    #[serde(rename = "AddressIPv6")]
+    address6: String,
+    #[serde(rename = "MacAddress")]
+    mac: String,
+}
+
+impl CreateEndpoint {
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
+        let texts = self.interface.iter().flat_map(|it| [&it.address, &it.address6]);
+        texts.filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr())).collect()
+    }
+
+    pub(crate) fn mac(&self) -> Option<MacAddr> {
+        self.interface.as_ref()?.mac.parse().ok()
+    }
+
+    /// The ports of the host that Docker will open. Those that it chooses itself have no number yet.
+    pub(crate) fn host_ports(&self) -> Vec<Publish> {
+        let publish = |binding: &PortBinding| {
+            let port = PortRange::new(binding.host_port, binding.host_port).ok()?;
+            Publish::new(port, port.first(), binding.protocol(), PublishMode::Host).ok()
+        };
+        self.options.iter().flat_map(Options::ports).filter_map(publish).collect()
+    }
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Join {
+    #[serde(rename = "NetworkID")]
+    pub(crate) network: String,
+    #[serde(rename = "EndpointID")]
+    pub(crate) connection: String,
+    #[serde(rename = "SandboxKey")]
+    pub(crate) sandbox: String,
+    #[serde(rename = "Options", default)]
+    options: Option<Options>,
+}
+
+impl Join {
+    /// See [`overlay_api::ContainerJoin::runtime_udp_ports`].
+    pub(crate) fn runtime_udp_ports(&self) -> Option<Vec<u16>> {
+        let ports = self.options.as_ref().map(Options::ports).filter(|ports| !ports.is_empty())?;
+        Some(ports.iter().filter(|it| it.protocol() == Protocol::Udp).map(|it| it.port).collect())
+    }
+}
+
+/// A call that only names a connection.
+#[derive(Deserialize)]
+pub(crate) struct OfConnection {
+    #[serde(rename = "EndpointID")]
+    pub(crate) connection: String,
+}
+
+#[derive(Deserialize)]
+struct Options {
+    #[serde(rename = "com.docker.network.portmap", default)]
+    ports: Option<Vec<PortBinding>>,
+}
+
+impl Options {
+    fn ports(&self) -> &[PortBinding] {
+        self.ports.as_deref().unwrap_or_default()
+    }
+}
+
+/// A port of the host that `docker run -p` opens.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PortBinding {
+    /// The number of the protocol.
+    proto: u8,
+    /// The container's port.
+    port: u16,
+    host_port: u16,
+}
+
+impl PortBinding {
+    fn protocol(&self) -> Protocol {
+        if i32::from(self.proto) == libc::IPPROTO_UDP { Protocol::Udp } else { Protocol::Tcp }
+    }
+}
