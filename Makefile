@@ -135,11 +135,12 @@ bench: ## Measures the overlay beside the bare underlay, as ratios in one run (B
 	cargo test --quiet --release -p overlayd-cluster --lib -- --nocapture --test-threads 1 \
 	  managers::tests::fanout gossip::simulation::joiner
 
-check: setup build ## Checks format, lints, scripts, dependencies, called programs, and that Linux 6.1 loads the BPF programs
+check: setup build ## Checks format, lints, scripts, links, dependencies, called programs, and that Linux 6.1 loads the BPF programs
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
 	shellcheck -x $(SCRIPTS)
 	scripts/check-page
+	scripts/check-links
 	scripts/check-deps
 	scripts/check-programs
 	scripts/affected --check
