@@ -12,6 +12,7 @@ use crate::steps::{TIMEOUT, expect_error};
 fn each_option_is_given_to_init_survives_a_restart_and_is_reset() {
     Lab::run(Topology::of(1), |lab| {
         let [node] = lab.nodes();
+        node.start()?;
         let addr = node.addr().to_string();
         for (option, default) in ClusterOptions::default().with_defaults().given() {
             let ClusterOption { key, level, example, shown_as: (_, words), .. } = *option;
