@@ -139,6 +139,8 @@ check: setup build ## Checks format, lints, scripts, links, dependencies, called
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
 	shellcheck -x $(SCRIPTS)
+	/usr/bin/pyflakes3 scripts/check-links
+	/usr/bin/mypy --strict --cache-dir=/dev/null scripts/check-links
 	scripts/check-page
 	scripts/check-links
 	scripts/check-deps
