@@ -49,6 +49,13 @@ pub(super) fn read(device: &str) -> Result<Vec<Table>> {
                 none => none.insert(parse(&nft::ruleset_json(family_name)?)?),
             };
             let Some(mut listed) = ruleset.remove(name) else { continue };
+            if listed.has_garbled_flag {
+                let text = nft::ruleset(family_name)?;
+                if nftables::has_flag(&text, name, "dormant") {
+                    continue;
+                }
+                listed.is_owned = nftables::has_flag(&text, name, "owner");
+            }
             listed.ignore(&read_chains);
             // A rule that nft has written would make iptables refuse the chain, also the copy that k3s brings along.
             let has_chain_of_iptables = BASE_CHAINS.iter().any(|it| listed.base_chains().contains(it));

@@ -31,6 +31,8 @@ pub struct Listed {
     pub table: Table,
     /// Whether only the program that made it can change it.
     pub is_owned: bool,
+    /// Whether it has a flag that only [`has_flag`] can tell. In JSON, nft 1.0.6 prints another text in the place of a single flag.
+    pub has_garbled_flag: bool,
     /// Whether it has rules that only iptables makes.
     pub has_xtables: bool,
 }
@@ -73,7 +75,9 @@ pub fn parse(json: &str) -> Result<BTreeMap<TableName, Listed>, serde_json::Erro
             "table" => {
                 let has_flag = |flag| items(&object["flags"]).iter().any(|value| value == flag);
                 dormant.extend(has_flag("dormant").then(|| name.clone()));
-                tables.entry(name).or_default().is_owned = has_flag("owner");
+                let listed = tables.entry(name).or_default();
+                listed.is_owned = has_flag("owner");
+                listed.has_garbled_flag = object["flags"].is_string() && !listed.is_owned;
             }
             "chain" => {
                 let chain = tables.entry(name).or_default().table.chains.entry(field("name")).or_default();
@@ -135,6 +139,15 @@ pub fn rule_text<'a>(ruleset: &'a str, name: &TableName, handle: u64) -> Option<
     let (start, end) = (format!("table {name} {{"), format!(" # handle {handle}"));
     let table = ruleset.lines().skip_while(|line| !line.starts_with(&start)).skip(1);
     table.take_while(|line| *line != "}").find_map(|line| line.trim().strip_suffix(&end))
+}
+
+/// Whether a table has a flag, by the output of `nft list ruleset`.
+pub fn has_flag(ruleset: &str, name: &TableName, flag: &str) -> bool {
+    let start = format!("table {name} {{");
+    let table = ruleset.lines().skip_while(|line| !line.starts_with(&start)).take_while(|line| *line != "}");
+    // The flags of sets are indented further.
+    let mut flags = table.filter_map(|line| line.strip_prefix("\tflags ")).flat_map(|line| line.split(','));
+    flags.any(|it| it.trim() == flag)
 }
 
 fn add_rule(listed: &mut Listed, rule: &Value) {
