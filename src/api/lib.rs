@@ -1,6 +1,6 @@
 //! The local API of the agent, for `overlayctl` and plugins: HTTP with JSON bodies on a Unix socket.
 //!
-//! Each noun has a file with its types and its routes, and [`routes`] lists all of those. `make reference` writes
+//! Each noun has a file in `nouns` with its types and its routes, and [`routes`] lists all of those. `make reference` writes
 //! `docs/reference/openapi.json` from these declarations and their doc comments.
 //!
 //! # Later fields go into new types
@@ -13,49 +13,18 @@
 //! Networks and services have some of their `options` also as fields of their own: see [`former`].
 #![forbid(unsafe_code)]
 
-mod capture;
-mod cluster;
-mod dashboard;
-mod docker;
-mod doctor;
-mod encryption;
-mod endpoint;
 mod error;
-mod event;
-mod flow;
 pub mod former;
 pub mod hex;
 pub mod http;
-mod manifest;
 pub mod model;
-mod network;
-mod node;
-pub mod routes;
+mod nouns;
 mod schema;
-mod service;
-mod stats;
-mod status;
 pub mod text;
-mod trace;
 
-pub use capture::*;
-pub use cluster::*;
-pub use dashboard::*;
-pub use docker::*;
-pub use doctor::*;
-pub use encryption::*;
-pub use endpoint::*;
 pub use error::{ApiError, ErrorCode};
-pub use event::*;
-pub use flow::*;
-pub use manifest::*;
 pub use model::Severity;
-pub use network::*;
-pub use node::*;
-pub use service::*;
-pub use stats::*;
-pub use status::*;
-pub use trace::*;
+pub use nouns::*;
 
 // The names of 3b8f79e.
 pub use self::{

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{DropCount, UnconfirmedNode};
 use crate::http::routes;
 use crate::model::{EndpointId, Name, ServiceId};
+use crate::{DropCount, UnconfirmedNode};
 
 routes! {
     /// Returns the traffic counters of all services.

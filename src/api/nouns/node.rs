@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Finding;
+use crate::Finding;
 use crate::IntentVersion;
 use crate::http::routes;
 use crate::model::{Availability, Labels, NodeId, Role, Seconds, Tunnel};

@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{EncryptionState, Finding, TunnelStatus};
 use crate::http::routes;
 use crate::model::{Level, NodeId, PortRange};
 use crate::schema::SocketAddrText;
+use crate::{EncryptionState, Finding, TunnelStatus};
 
 routes! {
     /// Returns the state of this node.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
+use crate::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use crate::http::routes;
 use crate::model::{
     Constraint, EndpointId, HealthState, Invalid, Labels, Name, NodeId, PortRange, Protocol, Publish,

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::UnconfirmedNode;
+use crate::UnconfirmedNode;
 use crate::http::routes;
 use crate::model::Severity;
 

@@ -1,0 +1,39 @@
+//! The types and the routes of the local API, in one file for each noun.
+
+mod capture;
+mod cluster;
+mod dashboard;
+mod docker;
+mod doctor;
+mod encryption;
+mod endpoint;
+mod event;
+mod flow;
+mod manifest;
+mod network;
+mod node;
+mod service;
+mod stats;
+mod status;
+mod trace;
+
+macro_rules! export {
+    ($($noun:ident),+) => {
+        $(pub use $noun::*;)+
+
+        /// Every route of the local API. Each is declared beside its types.
+        pub mod routes {
+            $(pub use super::$noun::routes::*;)+
+
+            /// Describes each route.
+            pub fn all() -> impl Iterator<Item = &'static crate::http::Description> {
+                [$(super::$noun::routes::DESCRIPTIONS),+].into_iter().flatten()
+            }
+        }
+    };
+}
+
+export!(
+    capture, cluster, dashboard, docker, doctor, encryption, endpoint, event, flow, manifest, network, node,
+    service, stats, status, trace
+);
