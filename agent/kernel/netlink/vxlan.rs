@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use netlink_packet_route::link::InfoKind;
 use overlay_api::text::Hinted;
 use overlay_core::datapath::reconcile::links::Vxlan;
+use overlay_packet::vxlan;
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVxlan};
 
 use super::{Netlink, is_errno};
@@ -25,6 +26,8 @@ impl Netlink {
             .collect_metadata(true)
             .learning(false)
             .port(spec.port)
+            // The default is the host's range of local ports, which may include the reserved one. The end is exclusive.
+            .port_range(vxlan::source_port(0), vxlan::RESERVED_SOURCE_PORT)
             .udp_zero_csum6_rx(true)
             .mtu(MTU)
             .build();

@@ -38,10 +38,14 @@ pub const fn vni(header: &[u8; LEN]) -> Option<u32> {
     Some(u32::from_be_bytes([0, header[4], header[5], header[6]]))
 }
 
+/// Azure keeps this UDP source port for its hosts, and drops what virtual machines send from it.
+pub const RESERVED_SOURCE_PORT: u16 = 65330;
+
 /// The UDP source port for a flow, from 49152 to 65535 (section 5). Routers use it to spread flows over several paths.
 #[inline(always)]
 pub const fn source_port(flow_hash: u32) -> u16 {
-    49152 | ((flow_hash ^ flow_hash >> 16) & 0x3fff) as u16
+    let port = 49152 | ((flow_hash ^ flow_hash >> 16) & 0x3fff) as u16;
+    port + (port == RESERVED_SOURCE_PORT) as u16
 }
 
 /// The fields of the outer headers.
@@ -226,5 +230,10 @@ mod tests {
             assert!(source_port(hash) >= 49152, "{hash:x}");
         }
         assert_ne!(source_port(0x1234), source_port(0x1235));
+    }
+
+    #[test]
+    fn no_flow_gets_the_source_port_that_azure_drops() {
+        assert!((0..=0xffff).all(|hash| source_port(hash) != 65330));
     }
 }
