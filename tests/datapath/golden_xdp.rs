@@ -100,6 +100,17 @@ fn client_packets_are_forwarded_to_peers() {
 }
 
 #[test]
+fn a_packet_without_headroom_passes_to_tc() {
+    for underlay6 in [false, true] {
+        let mut services = services(underlay6);
+        let packet = L4Protocol::Udp.packet(client(false), (node_ip(1, false), REMOTE_PORT));
+        let case = case("client packet", from_router(&packet), Expect::Pass);
+        run_until_redirected(&mut services.node, &case, underlay6);
+        assert_eq!(services.node.run_without_headroom(&case.packet), (PASS, case.packet.clone()));
+    }
+}
+
+#[test]
 fn physical_devices_get_packets_back_without_a_redirect() {
     let mut services = services(false);
     let node = &mut services.node;

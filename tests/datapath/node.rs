@@ -394,6 +394,24 @@ impl TestNode {
             dropped: BTreeMap::new(),
         }
     }
+
+    /// Runs the XDP program on a packet that has no room in front of it, and returns the verdict and the packet. Metadata
+    /// takes that room, of which Linux allows enough since 6.8.
+    pub(crate) fn run_without_headroom(&mut self, packet: &[u8]) -> (i32, Vec<u8>) {
+        const METADATA: usize = 200;
+        let (data, mut out) = ([&[0; METADATA], packet].concat(), vec![0; 4096]);
+        // The fields of `struct xdp_md` begin with `data` and `data_end`.
+        let context = [METADATA, data.len(), 0, 0, 0, 0].map(|field| (field as u32).to_ne_bytes());
+        let options = TestRunOptions {
+            data_in: Some(&data),
+            data_out: Some(&mut out),
+            ctx_in: Some(context.as_flattened()),
+            ..TestRunOptions::default()
+        };
+        let result = self.data_path.xdp(Program::XdpUnderlay).unwrap().test_run(options).unwrap();
+        let verdict = verdict(Program::XdpUnderlay, result.return_value);
+        (verdict, out[METADATA..result.data_size_out as usize].to_vec())
+    }
 }
 
 /// Converts an XDP verdict to the matching tc verdict, which the cases use.

@@ -4,7 +4,6 @@
 //! All checks of tc are made here as well. If one fails, the packet passes to tc, which repeats the check and counts the drop.
 
 use aya_ebpf::bindings::xdp_action;
-use aya_ebpf::helpers::bpf_xdp_adjust_head;
 use aya_ebpf::programs::XdpContext;
 use overlay_abi::services::{FlowKey, scope};
 use overlay_abi::{Address, DropReason, Mac, Node, gateway_mac};
@@ -119,7 +118,5 @@ fn read<const V4: bool>(ctx: &XdpContext, node: &Node, room: usize) -> Option<Re
 /// Removes the outer headers and writes the next hop's MAC addresses. The ethertype stays.
 #[inline(always)]
 fn decap(ctx: &XdpContext, room: usize, next_hop: &ClientNextHop) -> bool {
-    // SAFETY: the context is valid.
-    let stripped = unsafe { bpf_xdp_adjust_head(ctx.ctx, room as i32) } == 0;
-    stripped && xdp::store(ctx, 0, next_hop.headers)
+    xdp::move_start(ctx, room as i32) && xdp::store(ctx, 0, next_hop.headers)
 }

@@ -5,7 +5,6 @@
 //! which also delivers to backends on this node.
 
 use aya_ebpf::bindings::xdp_action;
-use aya_ebpf::helpers::bpf_xdp_adjust_head;
 use aya_ebpf::programs::XdpContext;
 use overlay_abi::DropReason;
 use overlay_abi::services::{Backend, FlowKey, Port, scope};
@@ -88,10 +87,16 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     }
     let node = maps::node()?;
     let next_hop = next_hop::to_peer(node, &backend.vtep, packet.now, XDP_RENEWAL_INTERVAL)?;
-    if snat_port != 0 && !translate(ctx, packet, snat_port) {
+    let room = if node.vtep.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
+    // Some drivers leave no room in front of a packet. tc must then get the packet as it came.
+    if !xdp::move_start(ctx, -(room as i32)) {
         return None;
     }
-    let encapped = match node.vtep.is_v4() {
+    if snat_port != 0 && !translate(ctx, packet, snat_port, room) {
+        xdp::move_start(ctx, room as i32);
+        return None;
+    }
+    let encapped = match room == vxlan::OUTER4_LEN {
         true => encap::<true>(ctx, backend, packet, &next_hop.headers),
         false => encap::<false>(ctx, backend, packet, &next_hop.headers),
     };
@@ -153,15 +158,17 @@ impl ClientPacket {
     }
 }
 
-/// Puts this node's address and `port` in the client's place. False if another client has that port by now; the packet is unchanged
-/// then, and tc finds another port. Not inlined, so that its data is on the stack only with SNAT.
+/// Puts this node's address and `port` in the client's place, in the frame that begins after `room` bytes. False if another
+/// client has that port by now; the packet is unchanged then, and tc finds another port.
+///
+/// Not inlined, so that its data is on the stack only with SNAT.
 #[inline(never)]
-fn translate(ctx: &XdpContext, packet: &ClientPacket, port: u16) -> bool {
+fn translate(ctx: &XdpContext, packet: &ClientPacket, port: u16, room: usize) -> bool {
     let key = &packet.key;
     let (v4, udp) = (packet.ethertype == ethernet::IPV4, key.protocol == ip::protocol::UDP);
     let client = OldEnd { is_destination: false, address: &key.source, port: key.source_port };
     (port == key.source_port || track_reply_flow(packet, port))
-        && xdp::rewrite(ctx, ethernet::LEN, (v4, udp), client, &key.destination, port)
+        && xdp::rewrite(ctx, room + ethernet::LEN, (v4, udp), client, &key.destination, port)
 }
 
 /// Updates the flow of the replies to `port`, if it is this client's. For a client that kept its own port, the lookup of the backend
@@ -180,7 +187,7 @@ fn track_reply_flow(packet: &ClientPacket, port: u16) -> bool {
     }
 }
 
-/// Writes the outer headers and a new inner Ethernet header in front of the packet.
+/// Writes the outer headers and a new inner Ethernet header into the room in front of the packet.
 #[inline(always)]
 fn encap<const V4: bool>(
     ctx: &XdpContext,
@@ -189,10 +196,6 @@ fn encap<const V4: bool>(
     template: &Template,
 ) -> bool {
     let room = if V4 { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
-    // SAFETY: the context is valid.
-    if unsafe { bpf_xdp_adjust_head(ctx.ctx, -(room as i32)) } != 0 {
-        return false;
-    }
     let start = ctx.data();
     if start + room + ethernet::LEN > ctx.data_end() {
         return false;

@@ -1,7 +1,7 @@
 //! The packet of an XDP program, read and written in place. What is out of bounds is `None` or false; the program then leaves
 //! the packet to tc.
 
-use aya_ebpf::helpers::bpf_xdp_get_buff_len;
+use aya_ebpf::helpers::{bpf_xdp_adjust_head, bpf_xdp_get_buff_len};
 use aya_ebpf::programs::XdpContext;
 use overlay_abi::Address;
 use overlay_abi::services::FlowKey;
@@ -42,6 +42,13 @@ pub fn store<T: Copy>(ctx: &XdpContext, offset: usize, number: T) -> bool {
     // SAFETY: as in `load`.
     unsafe { *(start as *mut T) = number };
     true
+}
+
+/// Removes so many bytes from the frame's start, or adds room there if the number is negative. False if nothing has changed.
+#[inline(always)]
+pub fn move_start(ctx: &XdpContext, bytes: i32) -> bool {
+    // SAFETY: the context is valid.
+    unsafe { bpf_xdp_adjust_head(ctx.ctx, bytes) == 0 }
 }
 
 /// Whether the frame has at least this length. It may be longer, since Ethernet pads short frames.
