@@ -81,7 +81,7 @@ fn the_next_agent_takes_over_the_same_programs_with_their_unpinned_maps() {
     let (netns, bpffs) = (Netns::new(), Bpffs::new());
     create_device(&netns, "dev0");
     netns.enter(|| {
-        let programs = [Program::TcEndpoint, Program::XdpUnderlay];
+        let programs = [Program::TcEndpoint, Program::XdpEntry, Program::XdpUnderlay];
         let mut first = bpffs.data_path();
         first.apply(&TableAction::PutVtep(vtep(2, false), VtepEntry { mtu: 1280, vpn: Some(7) })).unwrap();
         for program in programs {
@@ -91,10 +91,41 @@ fn the_next_agent_takes_over_the_same_programs_with_their_unpinned_maps() {
             (programs.map(|program| first.info(program).unwrap().id()), first.observe().unwrap());
         drop(first);
 
-        let mut second = bpffs.data_path();
+        let second = bpffs.data_path();
         assert_eq!(programs.map(|program| second.info(program).unwrap().id()), ids);
         assert!(programs.into_iter().all(|program| second.attached(program, "dev0").unwrap()));
         assert_eq!(second.observe().unwrap(), tables);
+    });
+}
+
+/// Some drivers restart the card for each new program.
+#[test]
+fn the_card_keeps_its_xdp_program_when_the_mesh_is_replaced_or_detached() {
+    let (netns, bpffs) = (Netns::new(), Bpffs::new());
+    create_device(&netns, "dev0");
+    let at_card = || {
+        let link = Command::new("ip").args(["link", "show", "dev0"]).output().unwrap().stdout;
+        let link = String::from_utf8(link).unwrap();
+        link.split_once("prog/xdp id ").unwrap().1.split(' ').next().unwrap().to_owned()
+    };
+    netns.enter(|| {
+        let mut first = bpffs.data_path();
+        first.attach(Program::XdpEntry, "dev0").unwrap();
+        first.attach(Program::XdpUnderlay, "dev0").unwrap();
+        let before = at_card();
+        drop(first);
+        // The programs of another build are as foreign as those on another map.
+        fs::remove_file(pinned_maps(&bpffs.dir()).join("DROPS")).unwrap();
+
+        let mut second = bpffs.data_path();
+        assert!(second.runs_earlier_program(Program::XdpUnderlay, "dev0").unwrap());
+        second.attach(Program::XdpEntry, "dev0").unwrap();
+        second.attach(Program::XdpUnderlay, "dev0").unwrap();
+        assert!(second.attached(Program::XdpUnderlay, "dev0").unwrap());
+        second.detach(Program::XdpUnderlay, "dev0").unwrap();
+        assert!(!second.attached(Program::XdpUnderlay, "dev0").unwrap());
+        assert_eq!(second.links().unwrap(), [(Program::XdpEntry, "dev0".to_owned())]);
+        assert_eq!(at_card(), before);
     });
 }
 
@@ -137,7 +168,7 @@ fn count_running(program: Program, ifname: &str) -> usize {
 
 #[test]
 fn programs_are_attached_again_to_a_recreated_device() {
-    for program in [Program::TcEndpoint, Program::XdpUnderlay] {
+    for program in [Program::TcEndpoint, Program::XdpEntry] {
         let (netns, bpffs) = (Netns::new(), Bpffs::new());
         create_device(&netns, "dev0");
         let mut data_path = netns.enter(|| {

@@ -118,7 +118,7 @@ impl DataPath {
     }
 
     /// The hooks at which this agent's programs run.
-    fn own_hooks(&mut self) -> Result<Vec<(Program, String)>> {
+    fn own_hooks(&self) -> Result<Vec<(Program, String)>> {
         let mut hooks = self.links()?;
         hooks.retain(|(program, ifname)| self.attached(*program, ifname).unwrap_or(false));
         Ok(hooks)

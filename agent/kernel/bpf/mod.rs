@@ -19,9 +19,11 @@ mod mmap;
 mod next_hops;
 mod object;
 mod observer;
+mod pins;
 mod pod;
 mod sizes;
 mod tables;
+mod xdp;
 mod xdp_sent;
 
 use std::collections::BTreeMap;
@@ -49,7 +51,7 @@ pub use sizes::{flow_table_sizes, next_flow_table_size};
 use xdp_sent::XdpSent;
 
 /// All programs of the object.
-const ALL_PROGRAMS: [Program; 10] = [
+const ALL_PROGRAMS: [Program; 11] = [
     Program::TcEndpoint,
     Program::TcUnderlay,
     Program::TcOverlay,
@@ -58,12 +60,13 @@ const ALL_PROGRAMS: [Program; 10] = [
     Program::TcClient,
     Program::TcEthernet,
     Program::TcGateway,
+    Program::XdpEntry,
     Program::XdpUnderlay,
     Program::TcVpnGuard,
 ];
 
-/// The large programs that only nodes with published ports need.
-const ON_DEMAND: [Program; 2] = [Program::TcClient, Program::XdpUnderlay];
+/// The programs that only nodes with published ports need.
+const ON_DEMAND: [Program; 3] = [Program::TcClient, Program::XdpEntry, Program::XdpUnderlay];
 
 /// Returns the name that a program has in the object, in `bpftool` and in the names of pins.
 pub const fn program_name(program: Program) -> &'static str {
@@ -77,6 +80,7 @@ pub const fn program_name(program: Program) -> &'static str {
         Program::TcClient => program::TC_CLIENT,
         Program::TcEthernet => program::TC_ETHERNET,
         Program::TcGateway => program::TC_GATEWAY,
+        Program::XdpEntry => program::XDP_ENTRY,
         Program::XdpUnderlay => program::XDP_UNDERLAY,
     }
 }

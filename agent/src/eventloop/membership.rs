@@ -64,7 +64,7 @@ impl EventLoop {
         }
         self.abandon_proposals();
         (self.underlay, self.underlay_error, self.next_pass) = (None, None, None);
-        self.is_serving = false;
+        (self.is_serving, self.is_booting) = (false, false);
         self.monitor.set_peers(None, &BTreeMap::new());
         self.monitor.measure(&BTreeSet::new(), &BTreeMap::new());
         managers::delete_membership(&self.store)?;
@@ -77,6 +77,7 @@ impl EventLoop {
             underlay: None,
             reachability: &ReachabilityReport::default(),
             tunnel_secret: None,
+            is_booting: false,
             now: clock::since_epoch(),
         };
         self.reconciler.run(&empty).await;

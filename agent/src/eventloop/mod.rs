@@ -145,6 +145,8 @@ pub struct EventLoop {
     next_pass: Option<Instant>,
     /// The intent, the facts, and whether these were complete, in the last pass.
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
+    /// See [`crate::datapath::reconciler::ReconcileInput`].
+    is_booting: bool,
     /// See [`crate::node::state::LocalState`], also for the next three fields.
     is_serving: bool,
     encryption: Encryption,
@@ -168,6 +170,7 @@ impl EventLoop {
         let (unused_grants, proposals, majority_check, reclaims) = Default::default();
         let (underlay, underlay_error, next_pass, last_input) = Default::default();
         let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
+        let is_booting = member.is_some() && !is_serving;
         let this = Self {
             config,
             store,
@@ -186,6 +189,7 @@ impl EventLoop {
             underlay_error,
             next_pass,
             last_input,
+            is_booting,
             is_serving,
             encryption: Encryption::default(),
             shuts_down: false,

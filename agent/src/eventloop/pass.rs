@@ -87,6 +87,7 @@ impl EventLoop {
                 underlay: self.underlay.as_ref(),
                 reachability: &reachability,
                 tunnel_secret: keys::for_tunnel(&self.store, &intent, member.node()),
+                is_booting: self.is_booting,
                 now,
             };
             let grace = intent.next_grace_end(now).map(|end| end - now);
@@ -98,6 +99,7 @@ impl EventLoop {
                 self.is_serving |=
                     reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
             }
+            self.is_booting &= self.underlay.is_none();
             if was_deaf && !self.reconciler.data_path().needs_handover() {
                 self.monitor.set_peers(None, &BTreeMap::new());
             }

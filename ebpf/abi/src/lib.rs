@@ -72,6 +72,8 @@ pub mod program {
     /// tc ingress of the gateway device.
     pub const TC_GATEWAY: &str = "tc_gateway";
     /// XDP on the underlay device.
+    pub const XDP_ENTRY: &str = "xdp_entry";
+    /// In the map [`crate::map::XDP_SLOT`].
     pub const XDP_UNDERLAY: &str = "xdp_underlay";
     /// Attached nowhere. The agent runs it on a [`crate::services::CarriedFlow`], and it returns 1 if it has stored the flow.
     pub const CARRY_FLOW: &str = "carry_flow";
@@ -123,6 +125,8 @@ pub mod map {
     pub const TUNNEL: &str = "TUNNEL";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
+    /// Array of one program: the one that `xdp_entry` jumps to. It is pinned beside the links.
+    pub const XDP_SLOT: &str = "XDP_SLOT";
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 

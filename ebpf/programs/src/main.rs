@@ -98,6 +98,11 @@ pub fn send_probe(ctx: TcContext) -> i32 {
 }
 
 #[xdp(frags)]
+pub fn xdp_entry(ctx: XdpContext) -> u32 {
+    hook::xdp_entry::run(&ctx)
+}
+
+#[xdp(frags)]
 pub fn xdp_underlay(ctx: XdpContext) -> u32 {
     hook::xdp_underlay::run(&ctx)
 }

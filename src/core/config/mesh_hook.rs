@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MeshHook {
-    /// XDP if the underlay device is a network card that supports it without slowing down other traffic, otherwise tc.
+    /// XDP on network cards that are known to work well with it, from the next boot or drain on; otherwise tc.
     #[default]
     Auto,
     /// XDP in the device's driver.

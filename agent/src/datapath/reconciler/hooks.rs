@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use overlay_core::config::MeshHook;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::links::{HostDevice, Links};
-use overlay_core::datapath::reconcile::mesh::{self, Mesh, XdpState};
+use overlay_core::datapath::reconcile::mesh::{Busy, Mesh, XdpState};
 use overlay_core::datapath::reconcile::tables::Program;
 use overlayd_kernel::netlink::OverlayDevices;
 use tracing::{info, warn};
@@ -91,7 +91,7 @@ impl Reconciler {
         let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty());
         let ifindex = input.underlay.map(|underlay| underlay.ifindex);
         let underlay_is_awaited = input.underlay_is_awaited();
-        let xdp_hook = input.underlay.map(|underlay| (Program::XdpUnderlay, underlay.device.clone()));
+        let xdp_hook = input.underlay.map(|underlay| (Program::XdpEntry, underlay.device.clone()));
         let xdp_runs = xdp_hook.as_ref().is_some_and(|hook @ (program, device)| match &self.hooks {
             Some(hooks) => hooks.contains_key(hook),
             None => {
@@ -103,12 +103,11 @@ impl Reconciler {
             warn!(losses, "published ports use tc instead of XDP from now on");
             self.xdp_failure = Some((ifindex, losses));
         }
-        let nodes = &input.intent.nodes;
         let failure = self.xdp_failure.as_ref().filter(|(of, _)| Some(*of) == ifindex);
         let xdp = XdpState {
             attached: xdp_runs,
             error: failure.map(|(_, why)| &**why),
-            is_turn: mesh::is_turn(nodes.range(..input.me).count(), nodes.len(), input.now),
+            busy: Busy::of(input.intent, input.me, input.now).filter(|_| !input.is_booting),
             encryption: input.intent.encryption(),
         };
         if !underlay_is_awaited {
@@ -149,9 +148,12 @@ impl Reconciler {
                 earlier_programs_run = true;
                 continue;
             }
+            if *program == Program::XdpUnderlay && !hooks.contains_key(&(Program::XdpEntry, ifname.clone())) {
+                continue;
+            }
             info!(%program, ifname, "attach");
             let attached = self.data_path.attach(*program, ifname);
-            if let (Program::XdpUnderlay, MeshHook::Auto, Some(ifindex), Err(error)) =
+            if let (Program::XdpEntry, MeshHook::Auto, Some(ifindex), Err(error)) =
                 (program, self.config.mesh_hook, ifindex, &attached)
             {
                 // The tc program still does the same work, so no traffic is lost. The next pass reports the reason.

@@ -60,6 +60,8 @@ pub struct ReconcileInput<'a> {
     pub reachability: &'a ReachabilityReport,
     /// The private key for the tunnel, if the cluster has one.
     pub tunnel_secret: Option<SecretKey>,
+    /// Whether the node comes back after its host's boot, and has not had its underlay since. It has no clients yet.
+    pub is_booting: bool,
     /// The time since the Unix epoch, by this host's clock.
     pub now: Duration,
 }

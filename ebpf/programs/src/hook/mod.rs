@@ -11,7 +11,8 @@
 //! | `tc_client` | ingress of the host's other devices with an address, loopback included | clients of published ports |
 //! | `tc_ethernet` | the same hook, if the device has no Ethernet headers | adds one to each packet, for `tc_client` and `tc_underlay` |
 //! | `tc_gateway` | ingress of the gateway device | what the agent sends to endpoints from their gateways |
-//! | `xdp_underlay` | XDP on the underlay device | the common cases of published ports, before the kernel allocates a packet |
+//! | `xdp_entry` | XDP on the underlay device | jumps to `xdp_underlay` |
+//! | `xdp_underlay` | the slot of `xdp_entry` | the common cases of published ports, before the kernel allocates a packet |
 //! | `carry_flow` | none; the agent runs it | flows from the maps of another version or size |
 //! | `send_probe` | none; the agent runs it | the packet with which `overlayctl trace` stands in for a client |
 //!
@@ -29,5 +30,6 @@ pub mod tc_host;
 pub mod tc_overlay;
 pub mod tc_underlay;
 pub mod tc_vpn_guard;
+pub mod xdp_entry;
 mod xdp_snat_reply;
 pub mod xdp_underlay;

@@ -51,6 +51,12 @@ impl Intent {
         self.drain_state(service, backend, Some(node), Duration::ZERO) == DrainState::Active
     }
 
+    /// Whether the node is drained, and the grace periods of all services have ended there.
+    pub fn has_drained(&self, node: &Node, now: Duration) -> bool {
+        drained_at(node)
+            .is_some_and(|since| self.services.values().all(|service| now >= grace_end(service, since)))
+    }
+
     /// How long a host with these endpoints drains before it shuts down: the longest grace period of the services whose clients
     /// may use it. That is no time at all if there is no such service, or no other node.
     pub fn shutdown_drain<'a>(&self, endpoints: impl Iterator<Item = &'a Endpoint>) -> Duration {

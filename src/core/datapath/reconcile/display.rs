@@ -62,6 +62,7 @@ impl fmt::Display for Program {
             Self::TcHost => "tc_host",
             Self::TcClient => "tc_client",
             Self::TcEthernet => "tc_ethernet",
+            Self::XdpEntry => "xdp_entry",
             Self::XdpUnderlay => "xdp_underlay",
         })
     }
@@ -78,7 +79,7 @@ impl Program {
             | Self::TcEthernet
             | Self::TcGateway => "ingress",
             Self::TcGuard | Self::TcHost | Self::TcVpnGuard => "egress",
-            Self::XdpUnderlay => "XDP",
+            Self::XdpEntry | Self::XdpUnderlay => "XDP",
         };
         format!("{self} on the {direction} of {ifname}")
     }

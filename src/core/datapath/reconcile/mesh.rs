@@ -1,19 +1,21 @@
 //! Chooses the hook for the routing mesh. XDP runs before the kernel's own receive path and is faster, but only tc
-//! works on every device, and some devices pay for XDP.
+//! works on every device, and some devices pay for XDP. Many cards restart when they get XDP or lose it, so `auto` does neither
+//! while the node has clients.
 
 use std::time::Duration;
 
+use overlay_api::model::{Availability, NodeId};
+
 use super::links::Underlay;
-use crate::cluster::intent::Encryption;
+use crate::cluster::intent::{Encryption, Intent};
 use crate::config::{Config, MeshHook};
 
-/// Drivers that switch off their receive offloads for XDP. That costs other traffic more than published ports gain.
-const SLOWED_DRIVERS: [&str; 1] = ["virtio_net"];
-
-/// How long each node may attach or detach XDP, before it is another one's turn.
-const TURN: Duration = Duration::from_secs(10);
-/// The most turns in a round. On larger clusters, some nodes have the same one.
-const MAX_TURNS: u64 = 60;
+/// The drivers whose source shows that they send what XDP gives them, and that other traffic pays little for XDP.
+/// `docs/how-to/xdp.md` has the reasons against others.
+const FIT_DRIVERS: &[&str] =
+    &["bnxt_en", "ena", "i40e", "ice", "igb", "igc", "ixgbe", "mlx4_en", "mlx5_core", "sfc"];
+/// The largest MTU whose packets fit into one page. Several drivers mishandle larger ones in XDP.
+const MAX_MTU: u16 = 3498;
 
 /// The hook at which the routing mesh runs, and the reason for the choice.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,20 +38,54 @@ pub enum Mesh {
 /// What is known about XDP on the underlay device.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct XdpState<'a> {
-    /// Whether the program is attached.
+    /// Whether the card has a program.
     pub attached: bool,
     /// What the device does that makes it unfit, if that is known.
     pub error: Option<&'a str>,
-    /// Whether it is this node's turn to attach or detach it, see [`is_turn`].
-    pub is_turn: bool,
+    /// Why the card must not restart now. `None` if it may.
+    pub busy: Option<Busy<'a>>,
     /// The cluster's encryption. XDP cannot send into the tunnel.
     pub encryption: Encryption,
 }
 
-impl XdpState<'_> {
-    /// Whether the program is of no use any more, but waits for the node's turn to go.
-    fn awaits_detaching(&self, config: &Config) -> bool {
-        self.encryption.sends() && self.attached && !self.is_turn && config.mesh_hook == MeshHook::Auto
+/// Why a restart of the node's card would do harm.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Busy<'a> {
+    /// The node, which has this name, takes clients.
+    Active(&'a str),
+    /// It is drained, but its clients' grace period has not ended.
+    Draining,
+    /// It is a manager, and the manager with this name is drained too. Together, they might cost the majority.
+    BesideManager(&'a str),
+}
+
+impl<'a> Busy<'a> {
+    /// The state of a node that has served since its host's boot. `now` is the time since the Unix epoch.
+    pub fn of(intent: &'a Intent, me: NodeId, now: Duration) -> Option<Self> {
+        let own = intent.nodes.get(&me)?;
+        if own.availability != Availability::Drain {
+            return Some(Self::Active(&own.hostname));
+        }
+        if !intent.has_drained(own, now) {
+            return Some(Self::Draining);
+        }
+        let mut others = intent.managers().filter(|other| own.manager && other.id != me);
+        others
+            .find(|other| other.availability == Availability::Drain)
+            .map(|other| Self::BesideManager(&other.hostname))
+    }
+
+    /// Why tc serves, and how to get XDP.
+    fn explain(self, device: &str) -> String {
+        let until = match self {
+            Self::Active(node) => format!(
+                "the node has no clients; to get it now, run `overlayctl node update {node} --availability drain` on a \
+                 manager, and make the node active again when this line shows xdp"
+            ),
+            Self::Draining => "the grace period of the node's clients has ended".to_owned(),
+            Self::BesideManager(other) => format!("the manager {other} is active again"),
+        };
+        format!("{device} may restart for XDP, so XDP waits until {until}")
     }
 }
 
@@ -63,9 +99,7 @@ impl Mesh {
             return in_tc(format!("{device} is one of unpublished_devices"));
         }
         if xdp.encryption.sends() {
-            let why = "the cluster encrypts, and XDP cannot send into the tunnel";
-            let later = "; it is detached within 10 minutes: many network cards restart for that, so the nodes take turns";
-            return in_tc(format!("{why}{}", if xdp.awaits_detaching(config) { later } else { "" }));
+            return in_tc("the cluster encrypts, and XDP cannot send into the tunnel".to_owned());
         }
         // A change may be called off. So until the nodes send through the tunnel, no card restarts for it.
         if xdp.encryption.needs_tunnel() && !xdp.attached {
@@ -95,17 +129,15 @@ impl Mesh {
             (MeshHook::Auto, None, _) if !underlay.others.is_empty() => {
                 in_tc(format!("{} leads to other nodes as well", underlay.others[0].device))
             }
-            (MeshHook::Auto, None, Some(driver)) if SLOWED_DRIVERS.contains(&&**driver) => in_tc(format!(
-                "the driver of {device}, {driver}, would slow down other traffic for native XDP"
-            )),
-            (MeshHook::Auto, None, _) => match xdp {
-                XdpState { error: Some(error), .. } => {
-                    in_tc(format!("{device} {error}"))
+            (MeshHook::Auto, None, driver) => match (driver.as_deref().unwrap_or("unknown"), xdp) {
+                (driver, _) if !FIT_DRIVERS.contains(&driver) => in_tc(format!(
+                    "the driver of {device}, {driver}, is not known to work well with native XDP"
+                )),
+                _ if underlay.mtu > MAX_MTU => {
+                    in_tc(format!("{device} has jumbo frames, which several drivers mishandle in XDP"))
                 }
-                XdpState { attached: false, is_turn: false, .. } => in_tc(
-                    "XDP follows within 10 minutes: many network cards restart for it, so the nodes take turns"
-                        .to_owned(),
-                ),
+                (_, XdpState { error: Some(error), .. }) => in_tc(format!("{device} {error}")),
+                (_, XdpState { attached: false, busy: Some(busy), .. }) => in_tc(busy.explain(device)),
                 _ => Self::Xdp { why: format!("{device} is a physical device") },
             },
         }
@@ -116,18 +148,12 @@ impl Mesh {
         matches!(self, Self::Xdp { .. })
     }
 
-    /// Whether an attached XDP program stays although the mesh does not need it.
+    /// Whether the card keeps its program although the mesh does not need it. That program then passes all packets on.
     pub fn keeps_xdp(&self, config: &Config, xdp: XdpState<'_>) -> bool {
-        // Services come and go, and network cards may restart when the program does.
-        xdp.awaits_detaching(config) || xdp.attached && *self == Self::Idle && !xdp.encryption.sends()
+        // Services come and go.
+        let may_be_needed = *self == Self::Idle && !xdp.encryption.sends();
+        xdp.attached && (may_be_needed || config.mesh_hook == MeshHook::Auto && xdp.busy.is_some())
     }
-}
-
-/// Whether it is the turn of the node that `earlier` of `nodes` nodes come before. `now` is the time since the Unix
-/// epoch.
-pub fn is_turn(earlier: usize, nodes: usize, now: Duration) -> bool {
-    let turns = (nodes as u64).clamp(1, MAX_TURNS);
-    now.as_secs() / TURN.as_secs() % turns == earlier as u64 % turns
 }
 
 #[cfg(test)]
@@ -136,6 +162,7 @@ mod tests {
 
     use super::*;
     use crate::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Vpn};
+    use crate::fixtures::{self, node_id};
 
     fn underlay(kind: Option<&str>, driver: &str) -> Underlay {
         Underlay {
@@ -156,7 +183,8 @@ mod tests {
     }
 
     const OFF: Encryption = Encryption { wanted: false, stage: TunnelStage::Off, step: None };
-    const READY: XdpState<'_> = XdpState { attached: false, error: None, is_turn: true, encryption: OFF };
+    const READY: XdpState<'_> = XdpState { attached: false, error: None, busy: None, encryption: OFF };
+    const ACTIVE: Option<Busy<'_>> = Some(Busy::Active("web-1"));
 
     #[test]
     fn a_hook_in_the_configuration_is_used() {
@@ -184,12 +212,14 @@ mod tests {
             }
         };
         assert_eq!(decide(None, "igb", READY), "");
-        assert_eq!(decide(None, "igb", XdpState { attached: true, is_turn: false, ..READY }), "");
+        assert_eq!(decide(None, "igb", XdpState { attached: true, busy: ACTIVE, ..READY }), "");
         for (kind, driver, xdp, why) in [
             (Some("veth"), "veth", READY, "eth0 is a veth device"),
-            (None, "virtio_net", READY, "virtio_net, would slow down"),
+            (None, "virtio_net", READY, "virtio_net, is not known to work well"),
+            (None, "hv_netvsc", READY, "hv_netvsc, is not known to work well"),
+            (None, "vmxnet3", READY, "vmxnet3, is not known to work well"),
             (None, "igb", XdpState { error: Some("no memory"), ..READY }, "no memory"),
-            (None, "igb", XdpState { is_turn: false, ..READY }, "take turns"),
+            (None, "igb", XdpState { busy: ACTIVE, ..READY }, "node update web-1 --availability drain"),
         ] {
             let reason = decide(kind, driver, xdp);
             assert!(reason.contains(why), "{reason}");
@@ -221,26 +251,28 @@ mod tests {
     }
 
     #[test]
-    fn xdp_goes_in_the_nodes_turn_once_it_sends_through_the_tunnel() {
+    fn an_encrypting_node_gives_up_xdp_when_it_has_no_clients() {
         for published in [false, true] {
-            let at = |stage, is_turn| XdpState {
+            let at = |stage, busy| XdpState {
                 attached: true,
-                is_turn,
+                busy,
                 encryption: Encryption { stage, ..Encryption::ON },
                 ..READY
             };
-            assert!(has_xdp(MeshHook::Auto, published, at(TunnelStage::Receiving, true)));
-            assert!(has_xdp(MeshHook::Auto, published, at(TunnelStage::Sending, false)));
-            assert!(!has_xdp(MeshHook::Auto, published, at(TunnelStage::Sending, true)));
-            // It was attached without a turn, too.
-            assert!(!has_xdp(MeshHook::Xdp, published, at(TunnelStage::Sending, false)));
+            assert!(has_xdp(MeshHook::Auto, published, at(TunnelStage::Receiving, None)));
+            assert!(has_xdp(MeshHook::Auto, published, at(TunnelStage::Sending, ACTIVE)));
+            assert!(!has_xdp(MeshHook::Auto, published, at(TunnelStage::Sending, None)));
+            // It was attached beside clients, too.
+            assert!(!has_xdp(MeshHook::Xdp, published, at(TunnelStage::Sending, ACTIVE)));
         }
     }
 
     #[test]
-    fn xdp_is_not_used_beside_vlans() {
-        let underlay = Underlay { has_vlans: true, ..underlay(None, "igb") };
-        assert!(!Mesh::decide(&Config::default(), true, Some(&underlay), READY).is_xdp());
+    fn xdp_is_not_used_beside_vlans_or_with_jumbo_frames() {
+        let igb = underlay(None, "igb");
+        for underlay in [Underlay { has_vlans: true, ..igb.clone() }, Underlay { mtu: 9000, ..igb }] {
+            assert!(!Mesh::decide(&Config::default(), true, Some(&underlay), READY).is_xdp());
+        }
     }
 
     #[test]
@@ -259,14 +291,25 @@ mod tests {
     }
 
     #[test]
-    fn each_node_has_a_turn_of_its_own() {
-        for nodes in [1, 3, 60] {
-            for second in (0..1800).step_by(5) {
-                let on_turn = (0..nodes).filter(|node| is_turn(*node, nodes, Duration::from_secs(second)));
-                assert_eq!(on_turn.count(), 1, "{nodes} nodes after {second} s");
-            }
+    fn a_card_restarts_only_after_the_drain_and_for_one_manager_at_a_time() {
+        let mut intent = fixtures::cluster(3);
+        let service = fixtures::bare_service(1, &[]);
+        let grace = service.options.stop_grace_period.duration();
+        intent.services.insert(service.id, service);
+        for (n, node) in (1..).zip(intent.nodes.values_mut()) {
+            node.manager = n < 3;
         }
-        let of_last = (0..600).filter(|second| is_turn(999, 1000, Duration::from_secs(*second)));
-        assert_eq!(of_last.count(), 10);
+        let drain = |intent: &mut Intent, n| {
+            let node = intent.nodes.get_mut(&node_id(n)).unwrap();
+            (node.availability, node.drained_at) = (Availability::Drain, 100);
+        };
+        let (start, end) = (Duration::from_secs(100), Duration::from_secs(100) + grace);
+        assert_eq!(Busy::of(&intent, node_id(1), end), Some(Busy::Active("host-1")));
+        drain(&mut intent, 1);
+        drain(&mut intent, 3);
+        assert_eq!(Busy::of(&intent, node_id(1), start), Some(Busy::Draining));
+        assert_eq!([1, 3].map(|n| Busy::of(&intent, node_id(n), end)), [None, None]);
+        drain(&mut intent, 2);
+        assert_eq!(Busy::of(&intent, node_id(1), end), Some(Busy::BesideManager("host-2")));
     }
 }

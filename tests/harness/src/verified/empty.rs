@@ -42,6 +42,11 @@ pub(super) fn empty(map: &MapData) -> Result<()> {
         MapType::Array => clear_in_memory(map, &info).or_else(|_| fill_with_zeros(fd, &info, 1)),
         MapType::PerCpuArray => fill_with_zeros(fd, &info, nr_cpus().map_err(|(_, error)| error)?),
         MapType::Hash | MapType::PerCpuHash | MapType::LruHash | MapType::LpmTrie => delete_all(fd, &info),
+        MapType::ProgramArray => match delete_all(fd, &info) {
+            // It has one slot, which may be empty.
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            result => result,
+        },
         // An agent discards what it finds there when it starts.
         MapType::RingBuf => Ok(()),
         other => bail!("the harness cannot empty a map of the type {other:?}"),

@@ -77,12 +77,12 @@ fn xdp_is_attached_only_while_the_cluster_does_not_encrypt() {
                 node.ctl(&["status"])?.contains("the cluster encrypts, and XDP"),
                 "status gives no reason"
             );
-            ensure!(!node.log().contains("xdp_underlay"), "{} had XDP for a while", node.name());
+            ensure!(!node.log().contains("xdp_entry"), "{} had XDP for a while", node.name());
         }
 
         turn(&nodes, false)?;
         wait_for_xdp(&nodes, Some("xdp"))?;
-        ensure!(n1.log().contains("xdp_underlay"), "the log does not tell when XDP is attached");
+        ensure!(n1.log().contains("xdp_entry"), "the log does not tell when XDP is attached");
         turn(&nodes, true)?;
         wait_for_xdp(&nodes, Some("tc"))
     });

@@ -33,7 +33,10 @@ pub enum Program {
     TcEthernet,
     /// tc ingress of the gateway device. The program delivers what the agent sends to endpoints.
     TcGateway,
-    /// XDP of the underlay device. The program runs the routing mesh.
+    /// XDP of the underlay device. The program only jumps to [`Program::XdpUnderlay`], or passes the packet on without that one.
+    /// The card may restart when it comes or goes.
+    XdpEntry,
+    /// The slot of [`Program::XdpEntry`]. The program runs the routing mesh, and the card does not notice when it changes.
     XdpUnderlay,
     /// tc egress of a VPN that leads to peers. The program drops the same packets as [`Program::TcGuard`].
     TcVpnGuard,
