@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::activation::would_start_docker;
 use super::{DRIVER, SOCKET, STATUS_CALL};
 
 /// Docker waits without limit for a driver, and holds locks meanwhile. After a boot, though, it starts containers before the agent is
@@ -46,12 +47,17 @@ struct Server {
     /// What nobody hears from if it does not answer, and what to do.
     name: &'static str,
     hint: &'static str,
+    /// Whether it is stopped, although its socket accepts connections.
+    is_stopped: fn() -> bool,
 }
 
 impl Server {
     /// Sends a request, and returns the response, whatever its status is.
     async fn request(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Response<Incoming>> {
         let connect = || Hinted::new(format!("{} does not answer", self.name), self.hint);
+        if (self.is_stopped)() {
+            return Err(std::io::Error::other("it is stopped")).with_context(connect);
+        }
         let stream = UnixStream::connect(&*self.socket).await.with_context(connect)?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
@@ -165,7 +171,12 @@ pub(crate) struct Agent(Server);
 impl Agent {
     pub(crate) fn new(socket: &Path) -> Self {
         let hint = "start it with `systemctl start overlayd`";
-        Self(Server { socket: Arc::new(socket.to_owned()), name: "Overlay's agent", hint })
+        Self(Server {
+            socket: Arc::new(socket.to_owned()),
+            name: "Overlay's agent",
+            hint,
+            is_stopped: || false,
+        })
     }
 
     /// The cluster's networks, as far as this node knows them.
@@ -209,7 +220,8 @@ pub(crate) struct Dockerd(Server);
 impl Dockerd {
     pub(crate) fn new() -> Self {
         let hint = "start it with `systemctl start docker`";
-        Self(Server { socket: Arc::new(on_host(DOCKERD)), name: "Docker", hint })
+        let is_stopped = || would_start_docker(DOCKERD);
+        Self(Server { socket: Arc::new(on_host(DOCKERD)), name: "Docker", hint, is_stopped })
     }
 
     /// The daemon, if this host has one.
@@ -276,7 +288,8 @@ impl Dockerd {
 /// What the network driver says about this host's Docker, if there is one.
 pub async fn status() -> Option<DockerStatus> {
     Dockerd::find()?;
-    let driver = Server { socket: Arc::new(on_host(SOCKET)), name: "the driver", hint: "" };
+    let driver =
+        Server { socket: Arc::new(on_host(SOCKET)), name: "the driver", hint: "", is_stopped: || false };
     let path = format!("/{STATUS_CALL}");
     let answer =
         timeout_at(Instant::now() + DRIVER_TIMEOUT, driver.exchange(&Method::POST, &path, &())).await;

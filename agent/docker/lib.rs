@@ -19,9 +19,11 @@
 //! | `containers`, `details` | a container as `docker ps` and as `docker inspect` show it |
 //! | `names`, `labels` | the names of a container, and the service that it declares |
 //! | `api` | requests to the agent and to dockerd |
+//! | `activation` | keeps these requests from starting a stopped Docker |
 //! | `events` | follows Docker's events, for the driver and for the agent |
 //! | `inspection` | what the agent asks Docker about containers |
 
+mod activation;
 mod api;
 mod calls;
 mod containers;
