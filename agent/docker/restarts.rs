@@ -4,6 +4,7 @@
 //! container would start without that network, so it must stay stopped.
 
 use anyhow::{Error, Result};
+use overlay_api::text::{Hinted, split_chain};
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
@@ -24,7 +25,9 @@ const SHORT_ID: usize = 12;
 
 /// The text for Docker when a call has failed.
 pub(crate) fn describe(error: &Error) -> String {
-    if is_transient(error) { format!("{AGENT_AWAY}: {error:#}") } else { format!("{error:#}") }
+    let (cause, hint) = split_chain(error.as_ref(), |_| None);
+    let cause = if is_transient(error) { format!("{AGENT_AWAY}: {cause}") } else { cause };
+    hint.map_or_else(|| cause.clone(), |hint| Hinted::new(&cause, hint).to_string())
 }
 
 /// Adds the network to an error of `Join`, if the user or [`resume`] needs to know it.
@@ -113,6 +116,12 @@ mod tests {
         assert_eq!(verdict_after(&away(), "always", &[FRONT]), Verdict::Start);
         assert_eq!(verdict_after(&away(), "no", &[FRONT]), Verdict::Leave);
         assert_eq!(verdict_after(&anyhow::anyhow!("the port is taken"), "always", &[FRONT]), Verdict::Leave);
+    }
+
+    #[test]
+    fn the_hint_comes_after_all_causes() {
+        let text = describe(&away().context(Hinted::new("it does not answer", "start it")));
+        assert!(text.ends_with("it does not answer: connection refused; hint: start it"), "{text}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! local API share.
 
 use overlay_api::model::{EndpointId, Seconds};
-use overlay_api::text::split_hint;
+use overlay_api::text::split_chain;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::ConfigError;
@@ -18,19 +18,13 @@ pub fn print(error: &anyhow::Error) {
     }
 }
 
-/// The outermost hint counts.
 fn cause_and_hint(error: &anyhow::Error) -> (String, Option<String>) {
-    let (mut causes, mut first_hint) = (Vec::new(), None);
-    for link in error.chain() {
-        let text = link.to_string();
-        let (cause, hint) = split_hint(&text);
-        causes.push(cause.to_owned());
+    split_chain(error.as_ref(), |link| {
         let api = link.downcast_ref::<ApiError>().and_then(|error| error.hint.clone());
         let config = link.downcast_ref::<ConfigError>().map(ConfigError::hint);
         let store = link.downcast_ref::<StoreError>().map(|error| error.hint().to_owned());
-        first_hint = first_hint.or(api).or(config).or(store).or(hint.map(str::to_owned));
-    }
-    (causes.join(": "), first_hint)
+        api.or(config).or(store)
+    })
 }
 
 /// The node is not a member of a cluster.

@@ -1,5 +1,6 @@
 //! The forms that all messages for users share: hints, and lists of names.
 
+use std::error::Error;
 use std::fmt;
 
 /// What stands between a cause and its hint in one line, and in two.
@@ -32,12 +33,28 @@ impl fmt::Display for Hinted {
     }
 }
 
-impl std::error::Error for Hinted {}
+impl Error for Hinted {}
 
 /// Returns the cause in the text of an error, and its hint if it has one.
 pub fn split_hint(text: &str) -> (&str, Option<&str>) {
     let parts = SEPARATORS.iter().find_map(|separator| text.rsplit_once(separator));
     parts.map_or((text, None), |(cause, hint)| (cause, Some(hint)))
+}
+
+/// Returns the causes of an error and its sources as one text, and the outermost hint. `hint_of` finds a hint that is not in an
+/// error's text.
+pub fn split_chain(
+    error: &(dyn Error + 'static),
+    hint_of: impl Fn(&(dyn Error + 'static)) -> Option<String>,
+) -> (String, Option<String>) {
+    let (mut causes, mut first_hint) = (Vec::new(), None);
+    for link in std::iter::successors(Some(error), |link| (*link).source()) {
+        let text = link.to_string();
+        let (cause, hint) = split_hint(&text);
+        causes.push(cause.to_owned());
+        first_hint = first_hint.or_else(|| hint_of(link)).or(hint.map(str::to_owned));
+    }
+    (causes.join(": "), first_hint)
 }
 
 /// Joins names as "a, b and c", or as "a, b and 7 more" if there are more than `limit`.
