@@ -8,6 +8,7 @@ mod machine;
 
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use overlay_api::model::Protocol;
@@ -17,8 +18,19 @@ use overlay_core::config::Config;
 use super::netlink::{Device, Netlink};
 use super::ports::{self, PortHolder};
 
+/// How long a port may stay in use after its agent was killed: a child that it was starting has a copy of each socket.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
+
 /// Finds all problems for an agent with this configuration. It must run before the agent binds any port.
 pub async fn check(config: &Config) -> Vec<Hinted> {
+    if check_once(config).await.is_empty() {
+        return Vec::new();
+    }
+    tokio::time::sleep(RELEASE_TIME).await;
+    check_once(config).await
+}
+
+async fn check_once(config: &Config) -> Vec<Hinted> {
     let mut problems = machine::check();
     let devices = match Netlink::open() {
         Ok(netlink) => {
