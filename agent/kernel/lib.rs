@@ -7,6 +7,7 @@ pub mod docker_dns;
 mod driver;
 pub mod firewall;
 pub mod host_access;
+pub mod host_settings;
 pub mod ipsec;
 pub mod mtu;
 pub mod netlink;

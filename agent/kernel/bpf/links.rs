@@ -46,9 +46,6 @@ impl DataPath {
     /// The device does not exist, or the kernel refuses.
     pub fn attach(&mut self, program: Program, ifname: &str) -> Result<()> {
         self.load_program(program)?;
-        if program == Program::TcClient {
-            accept_own_addresses()?;
-        }
         let attached = match direction(program) {
             None if program == Program::XdpEntry => self.attach_xdp_entry(ifname),
             None => self.fill_xdp_slot(ifname),
@@ -144,17 +141,6 @@ impl DataPath {
         let ours = running.iter().filter(|info| info.name_as_str() == Some(program_name(program)));
         Ok(ours.map(ProgramInfo::id).collect())
     }
-}
-
-/// Makes the loopback device accept packets that come from the host's own addresses, 127.0.0.1 included. The data path sends
-/// such packets there when it answers the host's own processes, and the kernel's routing would drop them otherwise
-/// (`accept_local` and `route_localnet`, Documentation/networking/ip-sysctl.rst). IPv6 has no such checks.
-fn accept_own_addresses() -> Result<()> {
-    for setting in ["accept_local", "route_localnet"] {
-        let path = format!("/proc/sys/net/ipv4/conf/lo/{setting}");
-        fs::write(&path, "1").with_context(|| format!("writing {path}"))?;
-    }
-    Ok(())
 }
 
 /// The direction at which a tc program is attached; `None` for XDP.

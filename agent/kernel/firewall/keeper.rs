@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::nfnetlink::Generation;
-use super::own_table::{self, OwnTable};
+use super::own_table::OwnTable;
 use super::{Egress, Outcome, legacy, ruleset, tunnel};
 
 /// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
@@ -142,7 +142,7 @@ impl Keeper {
         if is_resync {
             has_changed
                 || version.nftables.is_none()
-                || wanted.egress.is_some() && own_table::forwarding_is_off()
+                || wanted.egress.is_some() && self.own_table.has_lost_settings()
         } else {
             has_changed && self.seen == before && self.credit.0 > POLL_INTERVAL
         }

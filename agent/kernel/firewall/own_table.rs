@@ -71,20 +71,30 @@ impl OwnTable {
         let is_new = self.applied.is_none() && rules.is_none();
         let others = devices.iter().filter(|device| is_new && **device != access.device).cloned().collect();
         let to_enable = self.close(&others);
-        let to_raise =
-            if to_enable.contains(&FORWARD6) { devices_with_accept_ra("1")? } else { BTreeSet::new() };
-        self.raised.extend(to_raise.iter().cloned());
+        if to_enable.contains(&FORWARD6) {
+            self.raised.extend(devices_with_accept_ra("1")?);
+        }
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
         if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
             nft::apply(&self.rules(access))?;
             let rules = list()?.context("another program has removed the agent's table at once")?;
             self.applied = Some((access.clone(), Some(rules)));
         }
-        to_raise.iter().try_for_each(|device| set_accept_ra(device, "2"))?;
+        self.lowered().iter().try_for_each(|device| set_accept_ra(device, "2"))?;
         for setting in to_enable {
             fs::write(setting, "1").with_context(|| format!("writing {setting}"))?;
         }
         Ok(())
+    }
+
+    /// Whether somebody has switched forwarding off, or has undone another setting.
+    pub(super) fn has_lost_settings(&self) -> bool {
+        [FORWARD4, FORWARD6].into_iter().any(is_off) || !self.lowered().is_empty()
+    }
+
+    /// The devices that lack their raised `accept_ra`. One with 0 is meant to take no advertisements by now.
+    fn lowered(&self) -> Vec<&String> {
+        self.raised.iter().filter(|device| has_accept_ra(device, "1")).collect()
     }
 
     /// Returns the settings that still keep the host from forwarding packets between endpoints and the outside. The
@@ -177,11 +187,6 @@ impl OwnTable {
     }
 }
 
-/// Whether somebody has switched forwarding off.
-pub(super) fn forwarding_is_off() -> bool {
-    [FORWARD4, FORWARD6].into_iter().any(is_off)
-}
-
 /// A kernel without IPv6 has no setting for it.
 fn is_off(setting: &str) -> bool {
     fs::read_to_string(setting).is_ok_and(|value| value.trim() == "0")
@@ -204,14 +209,13 @@ pub(super) fn remove(devices: &BTreeSet<String>) -> Result<()> {
 }
 
 fn devices_with_accept_ra(wanted: &str) -> Result<BTreeSet<String>> {
-    let mut devices = BTreeSet::new();
-    for device in fs::read_dir(DEVICES6)? {
-        let device = device?;
-        if fs::read_to_string(device.path().join("accept_ra")).is_ok_and(|value| value.trim() == wanted) {
-            devices.extend(device.file_name().into_string());
-        }
-    }
-    Ok(devices)
+    let devices =
+        fs::read_dir(DEVICES6)?.flatten().filter_map(|device| device.file_name().into_string().ok());
+    Ok(devices.filter(|device| has_accept_ra(device, wanted)).collect())
+}
+
+fn has_accept_ra(device: &str, wanted: &str) -> bool {
+    fs::read_to_string(format!("{DEVICES6}/{device}/accept_ra")).is_ok_and(|value| value.trim() == wanted)
 }
 
 /// A device that is gone meanwhile needs no setting.

@@ -39,10 +39,6 @@ impl Netlink {
     pub async fn complete_tunnel(&self, name: &str, mtu: u16) -> Result<()> {
         let index = self.find(name).await?.context("the device is gone")?.index;
         self.disable_link_local(index).await.context("disabling its IPv6 link-local address")?;
-        // The host's routes to the senders of its packets lead elsewhere. Of this value and that for all devices, the larger
-        // one holds, and 2 is the loose check (Documentation/networking/ip-sysctl.rst).
-        let path = format!("/proc/sys/net/ipv4/conf/{name}/rp_filter");
-        std::fs::write(&path, "2").with_context(|| format!("writing {path}"))?;
         let message = LinkUnspec::new_with_index(index).mtu(mtu.into()).up().build();
         self.set(message).await.context("bringing it up")
     }

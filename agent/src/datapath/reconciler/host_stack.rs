@@ -6,7 +6,7 @@ use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use overlay_core::datapath::reconcile::links::Links;
 use overlayd_kernel::firewall::Egress;
-use overlayd_kernel::host_access;
+use overlayd_kernel::host_settings;
 
 use super::{Pass, ReconcileInput, Reconciler};
 
@@ -21,8 +21,10 @@ impl Reconciler {
         else {
             return Ok(());
         };
-        let allowed = host_access::allow_route_lookups(&vxlan.name);
-        pass.record(&"let the data path look up routes", allowed);
+        pass.record(&"let the data path look up routes", host_settings::allow_route_lookups(&vxlan.name));
+        if !services.ports.is_empty() {
+            pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
+        }
         let Some(access) = HostAccess::new(&vxlan.name, tables, services) else {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want_egress(None, std::iter::empty());

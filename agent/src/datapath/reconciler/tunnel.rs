@@ -9,7 +9,7 @@ use overlay_abi::mark_for_tunnel;
 use overlay_core::datapath::reconcile::links::{LinkAction, TunnelDevice};
 use overlay_core::datapath::tunnel::{self, Peers, Step};
 use overlayd_kernel::netlink::{OverlayDevices, TunnelRoutes};
-use overlayd_kernel::{clock, wireguard};
+use overlayd_kernel::{clock, host_settings, wireguard};
 use tracing::{debug, info};
 
 use super::{Pass, ReconcileInput, Reconciler};
@@ -70,6 +70,9 @@ impl Reconciler {
             self.netlink.update_named(interfaces, &name).await?;
         }
         let Some((device, index)) = interfaces.tunnel(&name) else { return Ok(()) };
+        if is_wanted {
+            pass.record(&"let packets out of the tunnel", host_settings::loosen_source_check(&name));
+        }
         let own = input.intent.nodes.get(&input.me);
         let address = own.filter(|_| is_wanted).and_then(tunnel::device_address);
         let mtu = input.underlay.map_or(device.mtu.max(MTU_UNKNOWN), |underlay| underlay.mtu);
