@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `keeper` | the thread: notices changes, and repairs |
 //! | `own_table` | the table `inet overlay`, and the settings for forwarding |
+//! | `features` | finds the parts of nftables that the kernel lacks for that table |
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
 //! | `tunnel` | the same for the tunnel |
 //! | `table` | changes one of these tables, and names its rules |
@@ -17,6 +18,7 @@
 //! | `nft` | runs the program `nft` |
 //! | `nfnetlink`, `legacy` | ask the kernel whether rules have changed |
 
+mod features;
 mod firewalld;
 mod iptables;
 mod keeper;

@@ -38,6 +38,11 @@ pub(crate) fn apply(script: &str) -> Result<()> {
     run(&["-f", "-"], script).map(drop)
 }
 
+/// Whether the kernel would accept a script. Nothing changes.
+pub(super) fn accepts(script: &str) -> bool {
+    run(&["--check", "-f", "-"], script).is_ok()
+}
+
 fn run(arguments: &[&str], input: &str) -> Result<String> {
     let output = host_program::run("nft", arguments, input).map_err(explain)?;
     ensure!(output.status.success(), "nft: {}", String::from_utf8_lossy(&output.stderr).trim());

@@ -10,7 +10,9 @@ use anyhow::{Context as _, Result};
 use ipnet::IpNet;
 use overlay_abi::node_local;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
+use tracing::warn;
 
+use super::features::{self, CONNECTION_COUNT, Feature, RATE};
 use super::{nfnetlink, nft};
 
 /// The node-local addresses.
@@ -54,6 +56,8 @@ pub(super) struct OwnTable {
     /// The devices that accept router advertisements although the host forwards packets now. Otherwise it would lose the
     /// routes that it has learnt from them (`accept_ra`, Documentation/networking/ip-sysctl.rst).
     raised: BTreeSet<String>,
+    /// The features that the table does without, because the kernel lacks them.
+    missing: Vec<Feature>,
 }
 
 impl OwnTable {
@@ -76,7 +80,7 @@ impl OwnTable {
         }
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
         if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
-            nft::apply(&self.rules(access))?;
+            self.write(access)?;
             let rules = list()?.context("another program has removed the agent's table at once")?;
             self.applied = Some((access.clone(), Some(rules)));
         }
@@ -85,6 +89,22 @@ impl OwnTable {
             fs::write(setting, "1").with_context(|| format!("writing {setting}"))?;
         }
         Ok(())
+    }
+
+    fn write(&mut self, access: &HostAccess) -> Result<()> {
+        let Err(error) = nft::apply(&self.rules(access)) else { return Ok(()) };
+        let missing = features::missing(nft::accepts)?;
+        if missing == self.missing {
+            return Err(error);
+        }
+        for Feature { option, .. } in &missing {
+            warn!(
+                option,
+                "the kernel lacks a feature, so one container can fill the host's table of connections"
+            );
+        }
+        self.missing = missing;
+        nft::apply(&self.rules(access))
     }
 
     /// Whether somebody has switched forwarding off, or has undone another setting.
@@ -133,6 +153,15 @@ impl OwnTable {
                 {family} saddr {inside} oifname != \"{device}\" masquerade"
             )
         };
+        let refuse = |feature, change: &str, set: &str, test: String| {
+            let rule = |version, family| {
+                format!("{change} @{set}{version} {{ {family} saddr {test} }} counter name {REFUSED} drop\n")
+            };
+            if self.missing.contains(&feature) { String::new() } else { rule(4, "ip") + &rule(6, "ip6") }
+        };
+        let too_many = refuse(CONNECTION_COUNT, "add", "connections", format!("ct count over {limit}"));
+        let too_fast =
+            refuse(RATE, "update", "opened", format!("limit rate over {rate}/second burst {burst} packets"));
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
@@ -149,13 +178,9 @@ impl OwnTable {
                 chain from_endpoints {{
                     type nat hook prerouting priority -199
                     iifname != \"{device}\" accept
-                    add @connections4 {{ ip saddr ct count over {limit} }} counter name {REFUSED} drop
-                    add @connections6 {{ ip6 saddr ct count over {limit} }} counter name {REFUSED} drop
+                    {too_many}
                     meta l4proto != tcp accept
-                    update @opened4 {{ ip saddr limit rate over {rate}/second burst {burst} packets }} \
-                        counter name {REFUSED} drop
-                    update @opened6 {{ ip6 saddr limit rate over {rate}/second burst {burst} packets }} \
-                        counter name {REFUSED} drop
+                    {too_fast}
                 }}
                 chain leaving {{
                     ct state invalid,untracked drop
