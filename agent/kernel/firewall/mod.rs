@@ -12,6 +12,7 @@
 //! | `features` | finds the parts of nftables that the kernel lacks for that table |
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
 //! | `tunnel` | the same for the tunnel |
+//! | `ports` | finds the agent's ports that these tables close |
 //! | `table` | changes one of these tables, and names its rules |
 //! | `iptables`, `nftables` | read them |
 //! | `firewalld` | puts a device into a zone |
@@ -27,6 +28,7 @@ mod nfnetlink;
 pub(super) mod nft;
 mod nftables;
 mod own_table;
+mod ports;
 mod ruleset;
 mod table;
 mod tunnel;
@@ -43,6 +45,7 @@ use tokio::sync::watch;
 
 use keeper::{Report, Request, Wanted};
 pub use own_table::refused_connections;
+pub use ports::closed_ports;
 
 /// The longest time that [`Firewall::prepared`] waits.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -79,12 +79,16 @@ impl Table {
         )
     }
 
-    /// Names a rule as its author would list it.
-    pub(super) fn locate(&self, Blocker { chain, rule, .. }: &Blocker) -> String {
-        let table = match &self.source {
+    pub(super) fn name(&self) -> String {
+        match &self.source {
             TableOwner::Iptables(program) => program.to_string(),
             TableOwner::Nftables { name, .. } => format!("nftables, table {name}"),
-        };
+        }
+    }
+
+    /// Names a rule as its author would list it.
+    pub(super) fn locate(&self, Blocker { chain, rule, .. }: &Blocker) -> String {
+        let table = self.name();
         match rule {
             Some(rule) => format!("{table}, chain {chain}: the rule `{}`", self.text(rule)),
             None => format!("{table}, chain {chain}: the policy"),

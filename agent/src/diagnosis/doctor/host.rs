@@ -2,12 +2,13 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::statvfs::{FsFlags, statvfs};
 use overlay_api::model::{Publish, PublishMode, Service};
+use overlay_api::text::Hinted;
 use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
@@ -15,6 +16,8 @@ use overlay_core::containers::names::ResolvConf;
 use overlay_core::diagnosis::doctor::{Depth, Disk, FindingKind, HeldPort, HostObservation, Usage};
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
 use overlayd_kernel::bpf::Observer;
+use overlayd_kernel::firewall;
+use overlayd_kernel::netlink::Netlink;
 use tokio::time::Instant;
 
 use crate::containers::gateway;
@@ -25,8 +28,7 @@ const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
 
 /// Observes the host.
 pub(super) struct Host {
-    state_dir: PathBuf,
-    resolv_conf: PathBuf,
+    config: Config,
     observer: Arc<Observer>,
     /// The result of [`lost_flows`] at the last observation.
     lost_flows: Option<u64>,
@@ -35,9 +37,8 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(config: &Config, observer: Arc<Observer>) -> Self {
-        let (state_dir, resolv_conf) = (config.state_dir.clone(), config.resolv_conf.clone());
         let lost_flows = lost_flows(&observer);
-        Self { state_dir, resolv_conf, observer, lost_flows, resolvers_asked: Instant::now() }
+        Self { config: config.clone(), observer, lost_flows, resolvers_asked: Instant::now() }
     }
 
     pub(super) async fn observe(
@@ -47,7 +48,7 @@ impl Host {
         depth: Depth,
     ) -> HostObservation {
         let (state_dir, observer, shared) =
-            (self.state_dir.clone(), Arc::clone(&self.observer), Arc::clone(state));
+            (self.config.state_dir.clone(), Arc::clone(&self.observer), Arc::clone(state));
         let of_kernel = tokio::task::spawn_blocking(move || {
             let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
             (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), lost_flows(&observer))
@@ -55,11 +56,14 @@ impl Host {
         let (of_kernel, resolvers, docker) =
             tokio::join!(of_kernel, self.resolvers(before, depth), overlayd_docker::status());
         let (disk, conntrack, held_ports, lost) = of_kernel.unwrap_or_default();
+        let is_asked_alone = state.member.is_none() && depth == Depth::Thorough;
+        let closed_ports = if is_asked_alone { closed_ports(self.config.clone()).await } else { None };
         let lost_before = std::mem::replace(&mut self.lost_flows, lost);
         HostObservation {
             disk,
             conntrack,
             held_ports,
+            closed_ports: closed_ports.unwrap_or_default(),
             resolvers,
             docker,
             lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
@@ -74,7 +78,7 @@ impl Host {
             return Vec::new();
         }
         self.resolvers_asked = Instant::now();
-        let text = fs::read(&self.resolv_conf).unwrap_or_default();
+        let text = fs::read(&self.config.resolv_conf).unwrap_or_default();
         if !String::from_utf8_lossy(&text)
             .lines()
             .any(|line| line.contains("nameserver") && !line.starts_with(['#', ';']))
@@ -83,6 +87,11 @@ impl Host {
         }
         gateway::try_resolvers(&ResolvConf::parse(&text, "")).await
     }
+}
+
+async fn closed_ports(config: Config) -> Option<Vec<Hinted>> {
+    let outside = Netlink::open().ok()?.default_devices().await;
+    tokio::task::spawn_blocking(move || firewall::closed_ports(&config, &outside)).await.ok()?.ok()
 }
 
 fn disk(state_dir: &Path) -> Option<Disk> {

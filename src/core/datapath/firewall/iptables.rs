@@ -150,10 +150,12 @@ fn test(option: &str, value: &str) -> Option<Test> {
         ("-o", _) => Test::Output(device()),
         ("-s", _) => addresses(Test::Source),
         ("-d", _) => addresses(Test::Destination),
-        ("-p", _) => Test::Protocol { has_udp: Some(value == "udp" || value == "17") },
-        ("--dport" | "--dports", _) => {
-            value.split(',').map(ports).collect::<Option<_>>().map_or(Test::Unknown, Test::Port)
-        }
+        ("-p", _) => Test::Protocol(Some(Vec::from_iter(super::protocol(value)))),
+        ("--dport" | "--dports", _) => value
+            .split(',')
+            .map(ports)
+            .collect::<Option<_>>()
+            .map_or(Test::Unknown, |ports| Test::Port(None, ports)),
         ("--state" | "--ctstate", _) => Test::State(value.split(',').map(str::to_lowercase).collect()),
         ("--limit", _) => Test::Limit,
         ("--pkt-type", _) => Test::Unicast(value == "unicast"),

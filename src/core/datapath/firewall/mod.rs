@@ -26,7 +26,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-pub use packet::{Family, Route, TunnelInput};
+use overlay_api::model::Protocol;
+
+pub use packet::{Arrival, Family, Route, TunnelInput};
 pub use tunnel::TunnelChange;
 pub use walk::Blocker;
 
@@ -109,12 +111,10 @@ enum Test {
     Family(Family),
     /// Whether the packet is unicast.
     Unicast(bool),
-    /// Protocols. It is not always known whether UDP is among them.
-    Protocol {
-        has_udp: Option<bool>,
-    },
-    /// Destination ports of a protocol that may be UDP.
-    Port(Vec<RangeInclusive<u16>>),
+    /// TCP and UDP, as far as they are among the protocols. `None` if that is not known.
+    Protocol(Option<Vec<Protocol>>),
+    /// Destination ports, of this protocol or of any.
+    Port(Option<Protocol>, Vec<RangeInclusive<u16>>),
     /// Whether the route back to the source leads to the device on which the packet has arrived.
     ReversePath,
     /// A rate that the packets stay below.
@@ -181,6 +181,15 @@ impl Action {
             Self::Jump(chain) | Self::Goto(chain) => Some(chain),
             _ => None,
         }
+    }
+}
+
+/// Reads the name or the number of TCP or UDP.
+fn protocol(text: &str) -> Option<Protocol> {
+    match text {
+        "tcp" | "6" => Some(Protocol::Tcp),
+        "udp" | "17" => Some(Protocol::Udp),
+        _ => None,
     }
 }
 

@@ -233,14 +233,14 @@ fn test(left: &Value, right: &Value) -> Test {
         ("meta", _, "pkttype") => {
             names().map(|types| Test::Unicast(types.iter().any(|name| name == "host" || name == "unicast")))
         }
-        ("meta", _, "l4proto") => {
-            Some(Test::Protocol { has_udp: names().map(|names| names.iter().any(|name| name == "udp")) })
-        }
+        ("meta", _, "l4proto") => Some(Test::Protocol(
+            names().map(|names| names.iter().filter_map(|name| super::protocol(name)).collect()),
+        )),
         // These also test the family.
-        ("payload", "ip", "protocol") | ("payload", "ip6", "nexthdr") => {
-            Some(Test::Protocol { has_udp: None })
+        ("payload", "ip", "protocol") | ("payload", "ip6", "nexthdr") => Some(Test::Protocol(None)),
+        ("payload", header @ ("tcp" | "udp" | "th"), "dport") => {
+            values().map(ports).collect::<Option<_>>().map(|ports| Test::Port(super::protocol(header), ports))
         }
-        ("payload", "udp" | "th", "dport") => values().map(ports).collect::<Option<_>>().map(Test::Port),
         ("fib", ..) => {
             let has_flags =
                 ["saddr", "iif"].iter().all(|flag| items(&what["flags"]).iter().any(|it| it == flag));

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
+use overlay_api::model::Protocol;
 
 use super::{Match, Rule, Test};
 
@@ -32,6 +33,19 @@ pub struct TunnelInput {
     pub peers: BTreeSet<IpAddr>,
 }
 
+/// The first packet of another node to a port of the host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Arrival<'a> {
+    /// The device on which it arrives.
+    pub device: &'a str,
+    /// Its address family.
+    pub family: Family,
+    /// Its protocol.
+    pub protocol: Protocol,
+    /// Its destination port.
+    pub port: u16,
+}
+
 /// IPv4 or IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
@@ -56,6 +70,8 @@ pub(super) enum Kind<'a> {
     Forwarded(Packet, &'a Route),
     /// VXLAN from the tunnel, with this source or with any.
     Tunneled(&'a TunnelInput, Option<IpAddr>),
+    /// Packets to a port of the host, from any source.
+    Arriving(Arrival<'a>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +92,7 @@ impl Kind<'_> {
     pub(super) const fn first(self) -> Self {
         match self {
             Self::Forwarded(_, route) => Self::Forwarded(Packet::First, route),
-            Self::Tunneled(..) => self,
+            Self::Tunneled(..) | Self::Arriving(_) => self,
         }
     }
 }
@@ -105,6 +121,11 @@ impl Rule {
         self.matches.iter().map(|it| it.matches(kind)).min().unwrap_or(Matches::Always)
     }
 
+    /// Whether the rule is for certain ports or senders.
+    pub(super) fn names_ports_or_senders(&self) -> bool {
+        self.matches.iter().any(|it| !it.negated && matches!(it.test, Test::Port(..) | Test::Source(_)))
+    }
+
     /// Whether the rule's author has chosen the packets by their device or their addresses. "All but those of docker0" is no such
     /// choice.
     pub(super) fn is_specific(&self) -> bool {
@@ -121,6 +142,7 @@ impl Match {
         let family = match kind {
             Kind::Forwarded(_, route) => route.family(),
             Kind::Tunneled(tunnel, _) => tunnel.family,
+            Kind::Arriving(arrival) => arrival.family,
         };
         let result = match (&self.test, kind) {
             // A test of an address includes one of its family, which is not negated.
@@ -133,7 +155,16 @@ impl Match {
             (Test::Unicast(unicast), _) => (*unicast).into(),
             (Test::Limit, _) => Matches::Usually,
             (_, Kind::Forwarded(packet, route)) => self.tests_forwarded(packet, route),
-            (_, Kind::Tunneled(tunnel, source)) => self.tests_tunneled(tunnel, source),
+            // The host's routes to the other nodes lead past the tunnel.
+            (Test::ReversePath, Kind::Tunneled(..)) => Matches::Never,
+            (Test::Source(ranges), Kind::Tunneled(_, Some(source))) => {
+                ranges.iter().any(|range| range.contains(&source)).into()
+            }
+            // VXLAN gets no replies, so each packet is a first one: the other direction has other ports.
+            (_, Kind::Tunneled(TunnelInput { device, port, .. }, _)) => {
+                self.tests_arrival(Arrival { device, family, protocol: Protocol::Udp, port: *port })
+            }
+            (_, Kind::Arriving(arrival)) => self.tests_arrival(arrival),
         };
         match (self.negated, result) {
             (false, result) => result,
@@ -143,16 +174,15 @@ impl Match {
         }
     }
 
-    fn tests_tunneled(&self, tunnel: &TunnelInput, source: Option<IpAddr>) -> Matches {
-        match (&self.test, source) {
-            (Test::Input(names), _) => names.iter().any(|name| fits(name, &tunnel.device)).into(),
-            (Test::Source(ranges), Some(source)) => ranges.iter().any(|range| range.contains(&source)).into(),
-            // VXLAN gets no replies: the other direction has other ports.
-            (Test::State(states), _) => states.iter().any(|name| name == "new").into(),
-            (Test::Protocol { has_udp: Some(has_udp) }, _) => (*has_udp).into(),
-            (Test::Port(ranges), _) => ranges.iter().any(|range| range.contains(&tunnel.port)).into(),
-            // The host's routes to the other nodes lead past the tunnel.
-            (Test::Output(_) | Test::ReversePath, _) => Matches::Never,
+    fn tests_arrival(&self, Arrival { device, protocol, port, .. }: Arrival<'_>) -> Matches {
+        match &self.test {
+            Test::Input(names) => names.iter().any(|name| fits(name, device)).into(),
+            Test::State(states) => states.iter().any(|name| name == "new").into(),
+            Test::Protocol(Some(protocols)) => protocols.contains(&protocol).into(),
+            Test::Port(Some(other), _) if *other != protocol => Matches::Never,
+            Test::Port(_, ranges) => ranges.iter().any(|range| range.contains(&port)).into(),
+            Test::Output(_) => Matches::Never,
+            Test::ReversePath => Matches::Always,
             _ => Matches::Sometimes,
         }
     }

@@ -57,7 +57,7 @@ impl Table {
             };
             let is_part = match rule.action {
                 Action::Reject if ends_with_rule => only_for(|test| {
-                    matches!(test, Test::Protocol { .. } | Test::Limit | Test::Unicast(_) | Test::State(_))
+                    matches!(test, Test::Protocol(_) | Test::Limit | Test::Unicast(_) | Test::State(_))
                 }),
                 _ => {
                     self.is_harmless(rule)
@@ -66,7 +66,7 @@ impl Table {
                                 test,
                                 Test::Input(_)
                                     | Test::Output(_)
-                                    | Test::Port(_)
+                                    | Test::Port(..)
                                     | Test::ReversePath
                                     | Test::Unknown
                             )

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::packet::{Kind, Matches, Packet, Route};
+use super::packet::{Arrival, Kind, Matches, Packet, Route};
 use super::{Action, Hook, Place, Rule, RuleId, Table};
 
 /// The deepest jump that is followed. nftables allows 16.
@@ -58,6 +58,12 @@ impl Table {
         self.base_chains().filter_map(blocker).collect()
     }
 
+    /// Whether the table drops these packets, whoever sends them.
+    pub fn closes(&self, arrival: Arrival<'_>) -> bool {
+        let walk = || Walk::new(self, Kind::Arriving(arrival), &[], Matches::Sometimes);
+        self.base_chains().any(|(name, hook)| hook != Hook::Forward && walk().dropped(name).is_some())
+    }
+
     /// Names the reason for which packets are dropped at the end of this path from a base chain.
     pub(super) fn blocker(&self, base: &str, path: &[Place], drops_replies: bool) -> Blocker {
         // A chain that many rules lead to, such as one that logs and drops, does not tell the reason.
@@ -105,6 +111,14 @@ impl<'a> Walk<'a> {
         matches >= self.returns || (self.returns == Matches::Sometimes && of_first >= self.returns)
     }
 
+    /// A port that is open to some senders may be open to the nodes.
+    fn opens_for_some(&mut self, rule: &'a Rule) -> bool {
+        matches!(self.kind, Kind::Arriving(_))
+            && rule.names_ports_or_senders()
+            && (rule.action == Action::Accept
+                || rule.action.target().is_some_and(|target| matches!(self.enter(target), Outcome::Accepted)))
+    }
+
     fn enter(&mut self, name: &'a str) -> Outcome {
         let depth = self.path.len();
         let Some(chain) = self.table.chains.get(name) else { return Outcome::Returned };
@@ -130,6 +144,9 @@ impl<'a> Walk<'a> {
                     Outcome::Returned => {}
                     outcome => return outcome,
                 },
+                (_, Matches::Sometimes | Matches::Usually) if self.opens_for_some(rule) => {
+                    return Outcome::Accepted;
+                }
                 _ => {}
             }
         }

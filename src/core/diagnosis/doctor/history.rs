@@ -2,7 +2,7 @@
 //! announced once it has lasted, and its measurements are not updated.
 
 use super::Depth;
-use super::kinds::concerns_all_nodes;
+use super::kinds::{FindingKind, concerns_all_nodes};
 use super::text::first_lines;
 use crate::cluster::facts::{Path, Report, Symptom};
 
@@ -71,7 +71,10 @@ impl History {
     /// What the node tells the others.
     pub fn announced(&self) -> Report {
         let mut report = self.confirmed.clone();
-        report.symptoms.retain(|symptom| !concerns_all_nodes(&symptom.kind));
+        // By the time that others listen to a node, these have ended.
+        let is_over =
+            |kind: &str| [FindingKind::NotMember, FindingKind::PortsClosed].iter().any(|it| it.is(kind));
+        report.symptoms.retain(|symptom| !concerns_all_nodes(&symptom.kind) && !is_over(&symptom.kind));
         report
     }
 

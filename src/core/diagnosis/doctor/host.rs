@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use overlay_api::DockerStatus;
 use overlay_api::model::{Name, Protocol};
+use overlay_api::text::Hinted;
 
 use super::agent::{AgentObservation, kernel_differs};
 use super::kinds::{FindingKind, hides};
@@ -30,6 +31,8 @@ pub struct HostObservation {
     pub docker: Option<DockerStatus>,
     /// The published ports on which processes of the host listen.
     pub held_ports: Vec<HeldPort>,
+    /// The agent's ports that the host's firewall closes, if the host was in no cluster.
+    pub closed_ports: Vec<Hinted>,
     /// The services whose tables in the kernel are not as they were written.
     pub damaged_tables: Vec<Name>,
     /// What is wrong inside the network namespaces of its endpoints.
@@ -91,7 +94,7 @@ impl HostObservation {
             self.docker(),
             self.tables(),
         ];
-        let of_host = single.into_iter().flatten().chain(self.held_ports());
+        let of_host = single.into_iter().flatten().chain(self.held_ports()).chain(self.closed_ports(agent));
         let all: Vec<Symptom> = agent.symptoms().chain(of_host).collect();
         let shown = all.iter().filter(|effect| !all.iter().any(|cause| hides(&cause.kind, &effect.kind)));
         shown.chain(&self.of_endpoints).cloned().collect()
@@ -191,6 +194,16 @@ impl HostObservation {
     fn tables(&self) -> Option<Symptom> {
         let changed = |service| format!("the table of the backends of {service} was changed");
         kernel_differs(self.damaged_tables.iter().map(changed))
+    }
+
+    fn closed_ports(&self, agent: &AgentObservation) -> impl Iterator<Item = Symptom> {
+        self.closed_ports.iter().filter(|_| agent.is_in_no_cluster).filter_map(
+            |Hinted { cause, hint, .. }| {
+                let texts =
+                    ["the firewall closes Overlay's ports", "other nodes would not reach this one", hint];
+                shown_by([cause.clone()], symptom(FindingKind::PortsClosed, texts))
+            },
+        )
     }
 
     fn held_ports(&self) -> impl Iterator<Item = Symptom> {

@@ -136,6 +136,7 @@ kinds! {
             "The cluster encrypts, and the node's WireGuard device cannot be made or configured.",
             hides [KernelDiffers, PathBlocked, DataPortBlocked, TunnelBlocked, NatBetweenNodes];
         FirewallBlocks = "firewall_blocks", Warning, "The host's firewall drops packets of containers.";
+        PortsClosed = "ports_closed", Warning, "The host has not joined yet, and its firewall closes ports that other nodes need.";
         DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
         DockerIncomplete = "docker_incomplete", Warning, "Docker lacks some of the cluster's networks.";
         NotRecovered = "not_recovered", Warning,

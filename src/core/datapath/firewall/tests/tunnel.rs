@@ -50,6 +50,23 @@ fn only_a_chain_that_drops_the_packets_gets_the_rule() {
 }
 
 #[test]
+fn a_port_is_closed_only_if_no_sender_reaches_it() {
+    let arrival = Arrival { device: "eth0", family: Family::V4, protocol: Protocol::Tcp, port: 2377 };
+    for (policy, rules, is_closed) in [
+        ("ACCEPT", "", false),
+        ("ACCEPT", "-A INPUT -p udp -j DROP; -A INPUT -s 192.0.2.9/32 -j DROP", false),
+        ("ACCEPT", "-A INPUT -p tcp -m tcp --dport 2377 -j REJECT", true),
+        ("DROP", "-A INPUT -i lo -j ACCEPT; -A INPUT -m state --state ESTABLISHED -j ACCEPT", true),
+        ("DROP", "-A INPUT -p udp -m udp --dport 2377 -j ACCEPT", true),
+        ("DROP", "-A INPUT -s 192.0.2.0/24 -p tcp -m tcp --dport 22 -j ACCEPT", true),
+        ("DROP", "-A INPUT -s 192.0.2.0/24 -p tcp -m tcp --dport 2377 -j ACCEPT", false),
+        ("DROP", "-A INPUT -s 192.0.2.0/24 -j A; -A A -j ACCEPT", false),
+    ] {
+        assert_eq!(table(policy, rules).closes(arrival), is_closed, "{policy}: {rules}");
+    }
+}
+
+#[test]
 fn the_rule_stays_until_it_is_passed_over_or_wrong_or_unwanted() {
     let wanted = tunnel("2001:db8::2");
     let of = |rules: &str, wanted| change(&table("DROP", rules), wanted);
