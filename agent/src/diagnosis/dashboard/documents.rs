@@ -2,10 +2,11 @@
 //! field is chosen here, so that labels and other secrets stay out.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::Result;
 use overlay_api::model::{Network, NodeId, Service};
-use overlay_api::{BackendRow, EncryptionState, EndpointRow, NodeRow};
+use overlay_api::{ApiError, BackendRow, EncryptionState, EndpointRow, NodeRow};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic;
 use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
@@ -13,13 +14,45 @@ use overlayd_cluster::version;
 use overlayd_kernel::clock;
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 
-use super::reading::subnets;
+use super::reading::{self, subnets};
 use super::sources::Sources;
-use crate::diagnosis::doctor;
+use crate::diagnosis::{doctor, metrics};
+use crate::error::internal;
 use crate::node::member::description::hostname;
 
-pub(super) fn overview(sources: &Sources) -> Result<Vec<u8>> {
+/// What is made from the agent's state when a client asks for it.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Document {
+    Metrics,
+    /// Findings, nodes, networks and services.
+    Overview,
+    /// The matrix of paths.
+    Paths,
+    /// All endpoints, for the search.
+    Endpoints,
+}
+
+impl Document {
+    pub(super) async fn make(self, sources: Arc<Sources>) -> Result<Vec<u8>, ApiError> {
+        let made = match self {
+            Self::Metrics => {
+                let status = sources.views.status().await?;
+                spawn_blocking(move || Ok(metrics::encode(&reading::take(&sources, &status)?)?.into_bytes()))
+            }
+            Self::Overview => {
+                sources.ask_nodes().await;
+                spawn_blocking(move || overview(&sources))
+            }
+            Self::Paths => spawn_blocking(move || paths(&sources)),
+            Self::Endpoints => spawn_blocking(move || endpoints(&sources)),
+        };
+        made.await.map_err(internal)?.map_err(internal)
+    }
+}
+
+fn overview(sources: &Sources) -> Result<Vec<u8>> {
     let state = sources.state();
     let member = state.member.as_ref();
     let intent = member.map(|member| member.intent()).unwrap_or_default();
@@ -109,7 +142,7 @@ struct Matrix<'a> {
     rows: Vec<Option<Vec<Option<Path>>>>,
 }
 
-pub(super) fn paths(sources: &Sources) -> Result<Vec<u8>> {
+fn paths(sources: &Sources) -> Result<Vec<u8>> {
     let intent = sources.member().map(|member| member.intent()).unwrap_or_default();
     let mut nodes: Vec<_> = intent.nodes.values().map(|node| (node.hostname.as_str(), node.id)).collect();
     nodes.sort_unstable();
@@ -124,7 +157,7 @@ pub(super) fn paths(sources: &Sources) -> Result<Vec<u8>> {
     Ok(serde_json::to_vec(&Matrix { nodes, rows })?)
 }
 
-pub(super) fn endpoints(sources: &Sources) -> Result<Vec<u8>> {
+fn endpoints(sources: &Sources) -> Result<Vec<u8>> {
     let rows = sources.member().map(|member| sources.views.endpoints(&member)).unwrap_or_default();
     let endpoint = |EndpointRow { endpoint, network_name, hostname, .. }: &EndpointRow| {
         let aliases = endpoint.aliases.iter().map(|alias| alias.as_str()).chain(endpoint.dns_names());

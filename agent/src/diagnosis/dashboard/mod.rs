@@ -6,7 +6,7 @@
 //!
 //! | module | does |
 //! |---|---|
-//! | `sources` | asks the other nodes, keeps this node's history, and has each document made |
+//! | `sources` | asks the other nodes, and keeps this node's history |
 //! | `documents` | makes the JSON that the page loads |
 //! | `reading` | reads what the metrics show |
 //! | `meter` | measures this node's traffic |
@@ -38,7 +38,7 @@ use prometheus_client::encoding::prometheus_text;
 use tokio::net::TcpListener;
 
 use self::cache::Cache;
-use self::sources::Document;
+use self::documents::Document;
 pub(crate) use self::sources::{LocalViews, Sources};
 use crate::node::member::description::hostname;
 
@@ -139,7 +139,7 @@ impl Server {
                 "there is no such page\nhint: the dashboard is at /, and the metrics are at /metrics\n";
             return (StatusCode::NOT_FOUND, text).into_response();
         };
-        match cache.get(Arc::clone(&self.sources).make(*document)).await {
+        match cache.get(document.make(Arc::clone(&self.sources))).await {
             Ok(content) => ([(header::CONTENT_TYPE, *kind)], content).into_response(),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", error.error)).into_response(),
         }

@@ -19,25 +19,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::meter::Meter;
-use super::{documents, reading};
-use crate::diagnosis::metrics;
-use crate::error::internal;
 use crate::node::state::{AgentState, MemberHandle};
 
 /// How long a document waits for the other nodes. Later answers get into the next one.
 const ROUND_WAIT: Duration = Duration::from_millis(500);
-
-/// What is made from the agent's state when a client asks for it.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Document {
-    Metrics,
-    /// Findings, nodes, networks and services.
-    Overview,
-    /// The matrix of paths.
-    Paths,
-    /// All endpoints, for the search.
-    Endpoints,
-}
 
 /// What the local API shows. The page and the metrics show the same, so that they agree with `overlayctl`.
 pub(crate) trait LocalViews: Send + Sync {
@@ -90,24 +75,8 @@ impl Sources {
         self.state().member.clone()
     }
 
-    pub(super) async fn make(self: Arc<Self>, document: Document) -> Result<Vec<u8>, ApiError> {
-        let made = match document {
-            Document::Metrics => {
-                let status = self.views.status().await?;
-                spawn_blocking(move || Ok(metrics::encode(&reading::take(&self, &status)?)?.into_bytes()))
-            }
-            Document::Overview => {
-                self.ask_nodes().await;
-                spawn_blocking(move || documents::overview(&self))
-            }
-            Document::Paths => spawn_blocking(move || documents::paths(&self)),
-            Document::Endpoints => spawn_blocking(move || documents::endpoints(&self)),
-        };
-        made.await.map_err(internal)?.map_err(internal)
-    }
-
     /// Asks the nodes whose turn it is for their reports. Nothing else asks them, so nobody does while no page is open.
-    async fn ask_nodes(self: &Arc<Self>) {
+    pub(super) async fn ask_nodes(self: &Arc<Self>) {
         let Some(member) = self.member() else { return };
         let due = self.survey().begin_round(clock::since_boot(), (*member.snapshot().alive).clone());
         let intent = member.intent();
