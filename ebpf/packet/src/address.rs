@@ -128,10 +128,10 @@ impl Address {
     }
 
     /// Whether it is a multicast address, or in IPv4's reserved range 240.0.0.0/4, which ends with the broadcast
-    /// address.
+    /// address. 241.0.0.0/8 does not count: nodes behind NAT have such addresses, and their own processes ask them.
     #[inline(always)]
     pub fn is_multicast_or_broadcast(&self) -> bool {
-        if self.is_v4() { self.0[12] >= 224 } else { self.0[0] == 0xff }
+        if self.is_v4() { self.0[12] >= 224 && self.0[12] != 241 } else { self.0[0] == 0xff }
     }
 }
 
@@ -181,6 +181,7 @@ mod tests {
         assert_eq!(kinds("224.0.0.1"), (true, false));
         assert_eq!(kinds("255.255.255.255"), (true, false));
         assert_eq!(kinds("223.255.255.255"), (false, false));
+        assert_eq!(kinds("241.0.7.1"), (false, false));
         assert_eq!(kinds("ff02::1"), (true, false));
         assert_eq!(kinds("febf::1"), (false, true));
         assert_eq!(kinds("fec0::1"), (false, false));

@@ -2,11 +2,12 @@
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::EncryptionState;
+use overlay_harness::client::ask_often;
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Home, Lab, Node, Topology, Tunnel, eventually};
 
 use super::{Application, PORT, form_encrypted, wait_for_state, wire};
-use crate::services::mesh::{attach_backend, create_service, wait_for_backends};
+use crate::services::mesh::{PROTOCOLS, attach_backend, create_service, wait_for_backends};
 use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_ping};
 
 /// Joins as users do: without an address.
@@ -31,6 +32,15 @@ fn a_worker_at_home_serves_a_rented_servers_port_and_follows_its_public_address(
         expect_error(n1, &["node", "promote", "n2"], &["behind NAT"])?;
         expect_error(n1, &["cluster", "encryption", "off"], &["behind NAT", "n2"])?;
         n1.ctl(&["doctor"])?;
+
+        // A process at home asks 127.0.0.1, and the backend is on the server.
+        create_service(n1, "api", PORT + 1)?;
+        let _api = attach_backend(lab, n1, "api", "api", "1")?;
+        for protocol in PROTOCOLS {
+            eventually("the port answers on loopback", TIMEOUT, || {
+                ask_often(n2.netns(), protocol, ([127, 0, 0, 1], PORT + 1).into(), 4)
+            })?;
+        }
 
         let mut address = None;
         application.keeps_connections(|| home.change_address(101).map(|new| address = Some(new)))?;
@@ -103,12 +113,7 @@ fn workers_behind_routers_meet_where_they_can() {
         let vip: std::net::IpAddr = vips[0]["vips"][0]["address"].as_str().context(service)?.parse()?;
         let caller = lab.attach(n2, "blue", "caller", &[])?;
         eventually("no client of n2 is sent to n5", 2 * TIMEOUT, || {
-            let counts = overlay_harness::client::ask_often(
-                &caller.netns,
-                overlay_api::model::Protocol::Tcp,
-                (vip, 80).into(),
-                64,
-            )?;
+            let counts = ask_often(&caller.netns, overlay_api::model::Protocol::Tcp, (vip, 80).into(), 64)?;
             ensure!(counts.keys().eq(["n2", "n3", "n4"]), "{counts:?}");
             Ok(())
         })
