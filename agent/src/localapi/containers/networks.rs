@@ -3,9 +3,10 @@
 use overlay_api::former::{NetworkBody, NetworkCreateBody};
 use overlay_api::model::{Network, NetworkId, Node};
 use overlay_api::{ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService};
-use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, Reply};
+use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, IntentError, Reply};
 use overlay_core::containers::removal::{self, Keep, Need};
 use overlay_core::datapath::reconcile::desired;
+use overlayd_cluster::follower::ProposeError;
 use overlayd_cluster::peers::NeedRequest;
 
 use crate::containers::network_users;
@@ -27,19 +28,41 @@ pub(crate) async fn list_local(context: Context) -> Result<Vec<NetworkBody>, Api
 pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Result<NetworkBody, ApiError> {
     let request = NetworkCreate::try_from(request)?;
     let member = context.member()?;
-    let command = Command::CreateNetwork(CreateNetwork {
+    let asked = CreateNetwork {
         id: NetworkId::from_bytes(rand::random()),
         name: request.name,
         subnets: request.subnets,
         gateways: request.gateways,
         options: request.options,
         labels: request.labels,
-    });
-    let Reply::Network(network) = member.log.propose(command).await? else {
+    };
+    let Reply::Network(network) = propose_with_subnet(&member, &asked).await? else {
         return Err(internal(anyhow::anyhow!("the manager's answer is not a network")));
     };
     consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
     Ok(network.into())
+}
+
+/// Chooses again if another network has taken the default subnet meanwhile.
+async fn propose_with_subnet(member: &MemberHandle, asked: &CreateNetwork) -> Result<Reply, ApiError> {
+    let choose = || {
+        let mut network = asked.clone();
+        member.intent().choose_subnets(std::slice::from_mut(&mut network));
+        network
+    };
+    loop {
+        let network = choose();
+        let outcome = member.log.propose(Command::CreateNetwork(network.clone())).await;
+        let overlaps = matches!(
+            outcome,
+            Err(ProposeError::Refused(
+                IntentError::NetworkOverlap { .. } | IntentError::UnderlayOverlap { .. }
+            ))
+        );
+        if !overlaps || consistency::sync_replica(member).await.is_err() || choose() == network {
+            return Ok(outcome?);
+        }
+    }
 }
 
 pub(crate) async fn inspect(context: Context, reference: String) -> Result<NetworkDetail, ApiError> {

@@ -12,11 +12,34 @@ const DEFAULT_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 0, 0, 0), 8)
 /// The prefix length of subnets from the default pool.
 const DEFAULT_PREFIX: u8 = 20;
 
+/// The part of that range with which proposers begin. LANs, clouds, VPNs and the pools of Docker, Podman and Kubernetes keep to
+/// other parts by default.
+const RARE_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 72, 0, 0), 13);
+
+impl Intent {
+    /// Gives each of these new networks an IPv4 subnet that few hosts use, unless it names one or an IPv4 gateway. Call this
+    /// before proposing: `apply` must decide as it does in all releases, and begins at 10.0.0.0.
+    pub fn choose_subnets(&self, networks: &mut [CreateNetwork]) {
+        let mut named: Vec<IpNet> = networks.iter().flat_map(|network| network.subnets.clone()).collect();
+        for network in networks {
+            let mut addresses =
+                network.subnets.iter().map(IpNet::addr).chain(network.gateways.iter().copied());
+            if !addresses.any(|address| address.is_ipv4())
+                && let Some(subnet) = free_subnet(self, RARE_POOL, &named)
+            {
+                network.subnets.push(subnet);
+                named.push(subnet);
+            }
+        }
+    }
+}
+
 /// The subnets of a new network with their gateways, IPv4 first.
 pub(super) fn of_new_network(intent: &Intent, request: &CreateNetwork) -> Result<Vec<Subnet>, IntentError> {
     let mut nets = request.subnets.clone();
     if !nets.iter().any(|net| matches!(net, IpNet::V4(_))) {
-        nets.push(free_subnet_from_pool(intent)?);
+        let exhausted = IntentError::PoolExhausted { pool: DEFAULT_POOL.into(), prefix: DEFAULT_PREFIX };
+        nets.push(free_subnet(intent, DEFAULT_POOL, &[]).ok_or(exhausted)?);
     }
     nets.sort();
     if let Some(pair) =
@@ -41,20 +64,13 @@ fn with_gateway(net: IpNet, gateways: &[IpAddr]) -> Result<Subnet, IntentError> 
     Subnet::new(net, gateway).map_err(|invalid| IntentError::InvalidSubnet { what: invalid.to_string() })
 }
 
-/// The lowest subnet of the default pool that overlaps neither a network nor a subnet of a node's own interfaces.
-fn free_subnet_from_pool(intent: &Intent) -> Result<IpNet, IntentError> {
+/// The lowest subnet of a pool that overlaps neither a network, nor a subnet of a node's own interfaces, nor one of `others`.
+fn free_subnet(intent: &Intent, pool: Ipv4Net, others: &[IpNet]) -> Option<IpNet> {
     let networks = intent.networks.values().flat_map(|network| &network.subnets).map(|subnet| subnet.net);
-    let underlays = intent.nodes.values().flat_map(|node| &node.underlay).copied();
+    let underlays = intent.nodes.values().flat_map(|node| &node.underlay).chain(others).copied();
     let taken: Vec<IpNet> = IpNet::aggregate(&networks.chain(underlays).map(|net| net.trunc()).collect());
-    let exhausted = IntentError::PoolExhausted { pool: DEFAULT_POOL.into(), prefix: DEFAULT_PREFIX };
-    DEFAULT_POOL
-        .subnets(DEFAULT_PREFIX)
-        .ok()
-        .and_then(|mut candidates| {
-            candidates.find(|candidate| !taken.iter().any(|taken| overlap(&IpNet::from(*candidate), taken)))
-        })
-        .map(IpNet::from)
-        .ok_or(exhausted)
+    let mut candidates = pool.subnets(DEFAULT_PREFIX).ok()?.map(IpNet::from);
+    candidates.find(|candidate| !taken.iter().any(|taken| overlap(candidate, taken)))
 }
 
 /// Checks that a network overlaps neither the nodes' own subnets nor, unless it may, another network.
@@ -94,4 +110,22 @@ fn pairs<'a, A, B>(left: &'a [A], right: &'a [B]) -> impl Iterator<Item = (&'a A
 
 fn overlap(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{cluster, create, network, node_id};
+
+    #[test]
+    fn proposers_choose_rare_subnets_that_are_free() {
+        let mut intent = cluster(1);
+        intent.nodes.get_mut(&node_id(1)).unwrap().underlay.push("10.72.0.0/24".parse().unwrap());
+        network(&mut intent, create(9, "old", &["10.72.16.0/24"])).unwrap();
+        let mut new =
+            [create(1, "a", &[]), create(2, "b", &["10.72.32.0/24"]), create(3, "c", &["fd00::/64"])];
+        intent.choose_subnets(&mut new);
+        let subnets = new.map(|network| format!("{:?}", network.subnets));
+        assert_eq!(subnets, ["[10.72.48.0/20]", "[10.72.32.0/24]", "[fd00::/64, 10.72.64.0/20]"]);
+    }
 }
