@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use overlay_api::model::{Labels, Level, Node, NodeId, ReservedAddress};
+use overlay_api::model::{Labels, Level, Nat, Node, NodeId, ReservedAddress};
 
 use super::refusal;
 use crate::cluster::codec;
@@ -32,7 +32,7 @@ impl Intent {
         if let Some(other) = self.nodes.values().find(|other| other.id.has_short_form_of(node.id)) {
             return Err(refusal(format!("the id {} starts like that of {}", node.id, other.hostname), hint));
         }
-        self.check(node, replaces)
+        self.check_in_place_of(node, replaces)
     }
 
     /// Checks what is new in a member's description of itself.
@@ -52,10 +52,15 @@ impl Intent {
             let cause = format!("the name {} stands for the node {}", node.hostname, other.display_name());
             return Err(refusal(cause, "give this host another name, or remove that node"));
         }
-        self.check(node, None)
+        self.check_in_place_of(node, None)
     }
 
-    fn check(&self, node: &Node, except: Option<NodeId>) -> Result<(), IntentError> {
+    /// As [`Intent::check_description`], without the rule for new names, for a node that takes the place of `except`.
+    pub(in crate::cluster::intent) fn check_in_place_of(
+        &self,
+        node: &Node,
+        except: Option<NodeId>,
+    ) -> Result<(), IntentError> {
         let known = self.nodes.get(&node.id);
         if known.is_none_or(|known| known.hostname != node.hostname)
             && (node.hostname.len() > MAX_HOSTNAME || node.hostname.contains(char::is_control))
@@ -78,6 +83,11 @@ impl Intent {
             return Ok(());
         }
         self.check_sole_user(node, except)?;
+        if Nat::is_granted(node.addr) {
+            let cause =
+                format!("no node can choose the address {}: the managers grant it behind NAT", node.addr);
+            return Err(refusal(cause, OTHER_ADDRESS));
+        }
         self.check_underlay_address(node.addr)
     }
 

@@ -153,11 +153,19 @@ fn recover_gossip_keys(intent: &mut Intent, sources: &Sources<'_>) {
     }
 }
 
-/// A recovery never turns encryption off: the nodes would send in clear on the word of a witness, or of an old backup.
+/// A recovery never turns encryption off: the nodes would send in clear on the word of a witness, or of an old backup. Nor
+/// does it turn encryption on if only one of several witnesses has it: nodes without WireGuard would be cut off.
 fn recover_encryption(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
     let theirs = sources.best().encryption();
     let Some(cluster) = &mut intent.cluster else { return };
-    if theirs.needs_tunnel() && theirs != cluster.encryption && cluster.encryption != Encryption::ON {
+    let is_news =
+        theirs.needs_tunnel() && theirs != cluster.encryption && cluster.encryption != Encryption::ON;
+    if is_news && !cluster.encryption.needs_tunnel() && !sources.confirm(|it| it.encryption().needs_tunnel())
+    {
+        let text =
+            "encryption: only one node knows of it; if it is right, run `overlayctl cluster encryption on`";
+        report.unrecovered.push(text.to_owned());
+    } else if is_news {
         // Some nodes may not have reached the stage yet.
         cluster.encryption = Encryption { wanted: true, stage: theirs.stage, step: Some(0) };
         cluster.level = cluster.level.max(Level::FOURTH);

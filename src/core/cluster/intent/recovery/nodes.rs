@@ -35,7 +35,7 @@ pub(super) fn recover(
         let name = own.display_name();
         if intent.nodes.contains_key(&own.id) {
             // The node proposes its description again by itself, and shows why it is refused.
-            if members::check_node(intent, &own, None).is_ok() {
+            if intent.check_description(&own).and_then(|()| members::check_node(intent, &own, None)).is_ok() {
                 intent.nodes.insert(own.id, own);
             }
         } else if vouched.contains(&own.id) {
@@ -92,7 +92,9 @@ fn admit(intent: &mut Intent, witness: &Witness, node: Node, witnesses: &[&Witne
             && witnesses.iter().all(|witness| witness.node != other.id)
     };
     let replaced = intent.nodes.values().find(is_replaced).map(|other| other.id);
-    members::check_node(intent, &node, replaced).map_err(|error| error.to_string())?;
+    let checked =
+        intent.check_in_place_of(&node, replaced).and_then(|()| members::check_node(intent, &node, replaced));
+    checked.map_err(|error| error.to_string())?;
     if let Some(replaced) = replaced {
         members::delete(intent, replaced);
     }

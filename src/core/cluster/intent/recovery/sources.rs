@@ -93,6 +93,16 @@ impl<'a> Sources<'a> {
         self.all().max_by_key(rank).map_or(self.old(), |source| source.intent)
     }
 
+    /// Whether this holds for two witnesses, or for the only one.
+    pub(super) fn confirm(&self, holds: impl Fn(&Intent) -> bool) -> bool {
+        self.all().filter(|source| holds(source.intent)).map(|source| source.weight).sum::<usize>()
+            >= self.needed()
+    }
+
+    fn needed(&self) -> usize {
+        self.all().map(|source| source.weight).sum::<usize>().clamp(1, CONFIRMED)
+    }
+
     /// All versions of the things that were not removed, in the order of their rank. A thing was removed if two newer
     /// witnesses lack it, or the only one.
     pub(super) fn candidates<K: Ord + 'a, T: PartialEq>(
@@ -114,7 +124,7 @@ impl<'a> Sources<'a> {
                 }
             }
         }
-        let needed = self.all().map(|source| source.weight).sum::<usize>().clamp(1, CONFIRMED);
+        let needed = self.needed();
         let exists = |versions: &Vec<Candidate<'a, T>>| {
             let last_seen = versions.iter().map(|version| version.newest).max();
             let newer = self.all().filter(|source| Some(Revision::of(source.intent)) > last_seen);

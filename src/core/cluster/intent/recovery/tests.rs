@@ -286,3 +286,32 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     assert_eq!(intent.level(), backup().level());
     assert!(intent.networks.values().all(|it| it.options.constraints.is_empty()));
 }
+
+#[test]
+fn a_witness_cannot_describe_itself_as_the_managers_would_not_let_it() {
+    let old = backup();
+    let lies = [
+        Node { hostname: "host-3".to_owned(), ..node(2) },
+        Node { hostname: "a\nb".to_owned(), ..node(2) },
+        Node { addr: [127, 0, 0, 1].into(), ..node(2) },
+        Node { addr: [241, 0, 0, 7].into(), ..node(2) },
+    ];
+    for lie in lies {
+        let mut replica = old.clone();
+        replica.nodes.insert(lie.id, lie.clone());
+        let liar = Witness { addr: lie.addr, ..witness(2, &replica) };
+        assert_eq!(recover(&old, node_id(ME), &[liar], NOW).intent.nodes, old.nodes, "{lie:?}");
+    }
+}
+
+#[test]
+fn one_of_several_witnesses_cannot_turn_encryption_on() {
+    let (old, mut encrypted) = (backup(), later());
+    encrypted.cluster.as_mut().unwrap().encryption = Encryption::ON;
+    let Recovered { intent, report, .. } = recover_from(&old, &[(2, &encrypted), (3, &old)]);
+    assert!(intent.encryption().is_off());
+    assert!(report.unrecovered.iter().any(|line| line.contains("cluster encryption on")), "{report:?}");
+    for witnesses in [&[(2, &encrypted)][..], &[(2, &encrypted), (3, &encrypted), (4, &old)]] {
+        assert!(recover_from(&old, witnesses).intent.encryption().wanted);
+    }
+}
