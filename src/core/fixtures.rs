@@ -52,6 +52,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         version: "0.1.0".to_owned(),
         unreached: BTreeMap::new(),
         shuts_down: false,
+        private: Vec::new(),
         report: Default::default(),
     }
 }

@@ -294,6 +294,7 @@ fn fact(number: u32) -> NodeFact {
         version: String::new(),
         unreached: BTreeMap::new(),
         shuts_down: false,
+        private: Vec::new(),
         report: Default::default(),
     }
 }

@@ -92,6 +92,7 @@ impl ServiceCluster {
             version: String::new(),
             unreached: BTreeMap::new(),
             shuts_down: false,
+            private: Vec::new(),
             report: Default::default(),
         });
         for number in 0..services {

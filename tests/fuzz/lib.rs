@@ -480,6 +480,7 @@ fn delta() -> Delta {
         version: "0.1.0".to_owned(),
         unreached: BTreeMap::new(),
         shuts_down: false,
+        private: Vec::new(),
         report: Default::default(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")

@@ -51,6 +51,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         version: "0.1.0".into(),
         unreached: Default::default(),
         shuts_down: false,
+        private: Vec::new(),
         report: Default::default(),
     }
 }

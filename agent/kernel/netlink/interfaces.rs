@@ -236,6 +236,23 @@ impl Interfaces {
         subnets.into_iter().collect()
     }
 
+    /// This machine's addresses in private networks of a family, with their prefix lengths and the MTUs of their devices. The
+    /// bridges of container runtimes, which come and go and have their subnet's first address, are left out.
+    pub fn private_addresses(&self, config: &Config, ipv4: bool) -> Vec<(IpNet, u16)> {
+        let is_private = |net: IpNet| match net.addr() {
+            IpAddr::V4(address) => ipv4 && address.is_private(),
+            IpAddr::V6(address) => !ipv4 && address.is_unique_local(),
+        };
+        let usable = self.addresses.iter().filter(|held| is_private(held.net)).filter_map(|held| {
+            let device = self.devices.get(&held.index)?;
+            let is_gateway = device.kind().as_deref() == Some("bridge")
+                && held.net.hosts().next() == Some(held.net.addr());
+            (!device.loopback && !is_overlays(&device.name, config) && !is_gateway)
+                .then(|| (held.net, device.mtu16()))
+        });
+        usable.collect()
+    }
+
     /// The devices with an address of this machine, without loopback and those of Overlay. Devices with other headers than
     /// Ethernet's, such as IPIP tunnels, are left out.
     pub fn of_host(&self, config: &Config) -> BTreeSet<HostDevice> {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Attachment, Name, Nat, NodeId};
-use overlay_core::cluster::facts::{NodeFact, View};
+use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Peer;
 use overlay_core::containers::attach;
 use overlay_core::datapath::reconcile::scope;
+use overlay_core::datapath::tunnel::TRIAL;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
 use tokio::time::Instant;
@@ -90,15 +91,17 @@ impl EventLoop {
                 is_booting: self.is_booting,
                 now,
             };
-            let grace = intent.next_grace_end(now).map(|end| end - now);
-            let delay = grace.into_iter().chain(intent.encryption().step.map(|_| TUNNEL_INTERVAL)).min();
-            self.next_pass = delay.and_then(|delay| Instant::now().checked_add(delay));
+            let started = Instant::now();
             if self.reconciler.run(&input).await {
                 self.encryption = intent.encryption();
                 member.applied(intent.version);
                 self.is_serving |=
                     reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
             }
+            let grace = intent.next_grace_end(now).map(|end| end - now);
+            let trial = self.reconciler.tries_shortcut().then(|| started.elapsed() + TRIAL);
+            let delays = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL), trial];
+            self.next_pass = delays.into_iter().flatten().min().and_then(|delay| started.checked_add(delay));
             self.is_booting &= self.underlay.is_none();
             if was_deaf && !self.reconciler.data_path().needs_handover() {
                 self.monitor.set_peers(None, &BTreeMap::new());
@@ -180,8 +183,10 @@ impl EventLoop {
         let endpoints = self.attachments.present().values().map(|attachment| attachment.endpoint.clone());
         let endpoints =
             endpoints.filter(|endpoint| intent.networks.contains_key(&endpoint.network)).collect();
+        let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
         let fact = NodeFact {
             shuts_down: self.shuts_down,
+            private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
             report: self.examined.history.announced(),
             ..node_fact(underlay, self.monitor.unreached_since())
         };

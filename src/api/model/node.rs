@@ -63,6 +63,16 @@ impl Node {
         self.tunnel.as_ref()?.nat.as_ref()
     }
 
+    /// Whether an address is in a subnet of the node's own interfaces.
+    pub fn has_on_link(&self, address: IpAddr) -> bool {
+        self.underlay.iter().any(|subnet| subnet.contains(&address))
+    }
+
+    /// Whether the node's host lacks the advertised address, so a router or a cloud translates it.
+    pub fn is_translated(&self) -> bool {
+        !self.has_on_link(self.addr)
+    }
+
     /// Takes the fields that the managers decide from `known`, and all others from `self`.
     pub fn with_managed_fields_of(self, known: &Self) -> Self {
         Self {

@@ -42,6 +42,8 @@ pub(super) async fn locate(mut state: watch::Receiver<Arc<AgentState>>) {
         let (Some(member), Some(tunnel)) = (leader(&now), &now.local.tunnel) else { continue };
         for node in member.intent().nodes_behind_nat() {
             let found = node.tunnel.as_ref().and_then(|theirs| tunnel.found.get(&theirs.key)).copied();
+            // An address of the node's own LAN is of no use to nodes elsewhere.
+            let found = found.filter(|found| !node.has_on_link(found.ip()));
             if let Some(public) = found.filter(|_| node.nat().is_some_and(|nat| nat.public != found)) {
                 let outcome = member.log.propose(Command::LocateNode { node: node.id, public }).await;
                 info!(node = node.hostname, %public, is_recorded = outcome.is_ok(), "found a node behind NAT");

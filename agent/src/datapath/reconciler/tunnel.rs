@@ -5,9 +5,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use ipnet::IpNet;
 use overlay_abi::mark_for_tunnel;
-use overlay_core::datapath::reconcile::links::{LinkAction, TunnelDevice};
-use overlay_core::datapath::tunnel::{self, Peers, Step};
+use overlay_api::model::{Node, TunnelStage, UnderlayFamily};
+use overlay_core::cluster::reachability::SMALL_ECHO;
+use overlay_core::datapath::reconcile::links::{LinkAction, TunnelDevice, Underlay};
+use overlay_core::datapath::tunnel::{self, Peers, Shortcuts, Step};
 use overlayd_kernel::netlink::{OverlayDevices, TunnelRoutes};
 use overlayd_kernel::{clock, host_settings, wireguard};
 use tracing::{debug, info};
@@ -22,6 +25,7 @@ const MTU_UNKNOWN: u16 = 1280;
 #[derive(Default)]
 pub(super) struct Tunnel {
     peers: Peers,
+    shortcuts: Shortcuts,
     state: Option<TunnelState>,
     /// The index of the device to which `state` belongs, unless that must be read again.
     read_from: Option<u32>,
@@ -43,6 +47,22 @@ impl Reconciler {
     /// The tunnel, if this node has one.
     pub const fn tunnel(&self) -> Option<&TunnelState> {
         self.tunnel.state.as_ref()
+    }
+
+    /// Whether the next pass is due after [`tunnel::TRIAL`].
+    pub fn tries_shortcut(&self) -> bool {
+        self.tunnel.shortcuts.is_trying()
+    }
+
+    /// The host's addresses in the private networks that carry the tunnel's packets whole.
+    pub fn private_addresses(&self, underlay: &Underlay) -> Vec<IpNet> {
+        let Some(interfaces) = self.interfaces.as_ref().filter(|_| underlay.tunnel != TunnelStage::Off)
+        else {
+            return Vec::new();
+        };
+        let family = UnderlayFamily::of(underlay.vtep);
+        let private = interfaces.private_addresses(&self.config, underlay.vtep.is_ipv4()).into_iter();
+        private.filter(|(_, mtu)| tunnel::mtu(*mtu, family) >= underlay.mtu).map(|(net, _)| net).collect()
     }
 
     /// Creates, completes or removes the device.
@@ -112,6 +132,8 @@ impl Reconciler {
             Some((device, index)) if is_wanted => {
                 let result = self.configure_wireguard(input, device, index);
                 pass.record(&"set the tunnel's key and peers", result);
+                let result = self.try_shortcuts(input, device);
+                pass.record(&"lead the tunnel through a private network", result);
             }
             // Only its program removes a device in user space.
             Some((device, _)) if self.tunnel.state.take().is_some() => {
@@ -121,6 +143,9 @@ impl Reconciler {
                 pass.record(&"remove the tunnel's peers", result);
             }
             _ => self.tunnel.state = None,
+        }
+        if self.tunnel.state.is_none() || input.underlay.is_none() {
+            self.tunnel.shortcuts = Shortcuts::default();
         }
     }
 
@@ -151,14 +176,45 @@ impl Reconciler {
         Ok(())
     }
 
+    fn try_shortcuts(&mut self, input: &ReconcileInput<'_>, device: &TunnelDevice) -> Result<()> {
+        let (Some(underlay), Some(state), Some(own)) =
+            (input.underlay, &self.tunnel.state, input.intent.nodes.get(&input.me))
+        else {
+            return Ok(());
+        };
+        let subnets = self.private_addresses(underlay);
+        let shortcuts_to = |peer: &Node| {
+            let answers =
+                input.intent.encryption().sends() && input.reachability.answers(peer.id) == Some(true);
+            let private = &input.view.node(peer.id).filter(|_| answers)?.private;
+            Some(tunnel::shortcuts(input.intent, (own, &subnets), (peer, private)))
+        };
+        let steps =
+            self.tunnel.shortcuts.plan(input.intent, &state.wireguard, clock::since_boot(), shortcuts_to);
+        if steps.is_empty() {
+            return Ok(());
+        }
+        self.tunnel.read_from = None;
+        wireguard::apply(device, &steps)?;
+        let echo = self.data_path.echo_client()?;
+        for step in steps {
+            if let Step::PutPeer { allowed: peer, .. } = step {
+                echo.probe(underlay, self.config.data_port, self.mark, peer, SMALL_ECHO)?;
+            }
+        }
+        Ok(())
+    }
+
     fn configure_wireguard(
         &mut self,
         input: &ReconcileInput<'_>,
         device: &TunnelDevice,
         index: u32,
     ) -> Result<()> {
-        let Tunnel { peers, state, read_from, .. } = &mut self.tunnel;
-        let is_current = read_from.take() == Some(index) && input.intent.encryption().step.is_none();
+        let Tunnel { peers, shortcuts, state, read_from, .. } = &mut self.tunnel;
+        let is_current = read_from.take() == Some(index)
+            && input.intent.encryption().step.is_none()
+            && !shortcuts.is_trying();
         let mut wireguard = match state.take().filter(|_| is_current) {
             Some(state) => state.wireguard,
             None => Arc::new(wireguard::read(device)?),
@@ -168,6 +224,7 @@ impl Reconciler {
             let port = self.config.tunnel_port;
             let secret = (wireguard.secret != Some(secret)).then_some(Step::SetSecret(secret));
             let port = (wireguard.port != port).then_some(Step::SetPort(port));
+            shortcuts.note_new_peers(input.intent, &wireguard);
             let peers = peers.plan(input.intent, input.me, &wireguard, clock::since_boot());
             port.into_iter().chain(secret).chain(peers).collect()
         } else {

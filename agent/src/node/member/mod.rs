@@ -336,6 +336,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         version: version::current().to_owned(),
         unreached,
         shuts_down: false,
+        private: Vec::new(),
         report: Report::default(),
     }
 }

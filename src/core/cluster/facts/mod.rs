@@ -72,7 +72,7 @@ mod vteps;
 
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
-pub use node::{MAX_UNREACHED, NodeFact};
+pub use node::{MAX_PRIVATE, MAX_UNREACHED, NodeFact};
 pub use node_view::NodeView;
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};

@@ -25,12 +25,17 @@ pub struct NodeFact {
     pub unreached: BTreeMap<NodeId, u64>,
     /// Whether the node's host is about to shut down.
     pub shuts_down: bool,
+    /// Its addresses in private networks, through which the tunnel may lead. Only the first [`MAX_PRIVATE`] count.
+    pub private: Vec<IpAddr>,
     /// What the node has found wrong. It travels in records of its own.
     pub report: Report,
 }
 
 /// The largest number of unreached peers that a node announces. A node that is cut off need not list 1,000 peers.
 pub const MAX_UNREACHED: usize = 16;
+
+/// The largest number of private addresses that a node announces.
+pub const MAX_PRIVATE: usize = 4;
 
 #[derive(Serialize, Deserialize)]
 struct EncodedNode {
@@ -41,10 +46,12 @@ struct EncodedNode {
     unreached: Vec<([u8; 16], u64)>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     shuts_down: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    private: Vec<IpAddr>,
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
-    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, report: _ } = fact;
+    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, report: _ } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     super::encode(&EncodedNode {
         vtep: *vtep,
@@ -52,13 +59,16 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         version: version.clone(),
         unreached: unreached.take(MAX_UNREACHED).collect(),
         shuts_down: *shuts_down,
+        private: private.clone(),
     })
 }
 
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
-    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down } = super::decode(body)?;
+    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down, mut private } =
+        super::decode(body)?;
+    private.truncate(MAX_PRIVATE);
     let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
-    Some(NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, report: Report::default() })
+    Some(NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, report: Report::default() })
 }
 
 #[cfg(test)]
@@ -75,6 +85,7 @@ mod tests {
             version: "0.1.0".into(),
             unreached: BTreeMap::from([(NodeId::from_bytes([7; 16]), 300)]),
             shuts_down: true,
+            private: vec!["10.0.0.7".parse().unwrap()],
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -99,6 +110,7 @@ mod tests {
             version: "9".into(),
             unreached: BTreeMap::new(),
             shuts_down: false,
+            private: Vec::new(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

@@ -31,6 +31,7 @@ fn fact() -> NodeFact {
         version: String::new(),
         unreached: BTreeMap::new(),
         shuts_down: false,
+        private: Vec::new(),
         report: Default::default(),
     }
 }

@@ -6,9 +6,13 @@
 //! | module | decides |
 //! |---|---|
 //! | `peers` | which peers the device has, and where their packets go |
+//! | `endpoints` | at which addresses a peer may be |
+//! | `shortcuts` | whether a peer is reached through a private network |
 //! | [`uapi`] | the text with which a WireGuard in user space is configured |
 
+mod endpoints;
 mod peers;
+mod shortcuts;
 #[cfg(test)]
 mod tests;
 pub mod uapi;
@@ -19,7 +23,9 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+pub use self::endpoints::public_address;
 pub use self::peers::Peers;
+pub use self::shortcuts::{Shortcuts, TRIAL, shortcuts};
 use overlay_api::model::{Node, NodeId, TunnelKey, UnderlayFamily};
 
 use crate::cluster::intent::Intent;
@@ -109,14 +115,20 @@ pub enum Step {
 /// The MTU of a tunnel over an underlay with this MTU. WireGuard pads packets to a multiple of 16 bytes, up to the sender's
 /// MTU. With such a multiple, a larger node's padding does not exceed a smaller node's card.
 pub const fn mtu(underlay: u16, family: UnderlayFamily) -> u16 {
-    /// UDP's header, WireGuard's header, and its authentication tag.
-    const OVERHEAD: u16 = 8 + 16 + 16;
     const IPV6_MIN_MTU: u16 = 1280;
-    match family {
-        UnderlayFamily::V4 => underlay.saturating_sub(20 + OVERHEAD) & !15,
-        UnderlayFamily::V6 if underlay < IPV6_MIN_MTU + 40 + OVERHEAD => IPV6_MIN_MTU,
-        UnderlayFamily::V6 => (underlay - 40 - OVERHEAD) & !15,
+    match (family, underlay.saturating_sub(overhead(family)) & !15) {
+        (UnderlayFamily::V6, ..IPV6_MIN_MTU) => IPV6_MIN_MTU,
+        (_, mtu) => mtu,
     }
+}
+
+/// The bytes that the tunnel adds to a packet: the headers of IP, UDP and WireGuard, and the authentication tag.
+pub const fn overhead(family: UnderlayFamily) -> u16 {
+    let ip = match family {
+        UnderlayFamily::V4 => 20,
+        UnderlayFamily::V6 => 40,
+    };
+    ip + 8 + 16 + 16
 }
 
 /// The address of a node's device. Behind NAT, that is the node's own. Others get one that no node has, because the kernel's check of

@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use overlay_api::model::{Node, NodeId, ReservedAddress, Tunnel, TunnelKey, TunnelStage};
+use overlay_api::model::{Node, NodeId, Tunnel, TunnelKey, TunnelStage};
 
-use super::{Device, Step};
+use super::{Device, Step, endpoints};
 use crate::cluster::intent::Intent;
 
 /// How long a peer may be silent before its next address is tried. WireGuard repeats a handshake every five seconds, and a
@@ -53,7 +53,7 @@ impl Peers {
             if let Some(peer) = observed.filter(|peer| peer.received != search.received) {
                 (search.received, search.since, search.found) = (peer.received, now, peer.endpoint);
             }
-            let candidates = candidates(own, node, tunnel);
+            let candidates = endpoints::candidates(intent, own, node, tunnel);
             let has_news = candidates != search.candidates;
             if has_news || has_moved {
                 (search.candidates, search.attempts) = (candidates, 0);
@@ -102,21 +102,6 @@ fn members(intent: &Intent, me: NodeId) -> BTreeMap<TunnelKey, (&Node, &Tunnel)>
     let has_tunnel = intent.encryption().has_tunnel();
     let others = intent.nodes.values().filter(|node| has_tunnel && node.id != me);
     others.filter_map(|node| node.tunnel.as_ref().map(|tunnel| (tunnel.key, (node, tunnel)))).collect()
-}
-
-/// Two nodes with the same public address are behind one router, which often does not let them use that address. Otherwise the
-/// private one comes last, because it most likely belongs to a stranger.
-fn candidates(own: &Node, peer: &Node, tunnel: &Tunnel) -> Vec<SocketAddr> {
-    let Some(nat) = &tunnel.nat else { return vec![SocketAddr::new(peer.addr, tunnel.port)] };
-    let private = nat.private.filter(|private| ReservedAddress::of(*private).is_none());
-    let private = private.map(|private| SocketAddr::new(private, tunnel.port));
-    let own_public = own.nat().and_then(|own| own.public);
-    let order = match own_public.zip(nat.public) {
-        Some((own, public)) if own.ip() == public.ip() => [private, nat.public],
-        _ if own.nat().is_some() => [nat.public, private],
-        _ => [nat.public, None],
-    };
-    order.into_iter().flatten().collect()
 }
 
 fn keepalive(intent: &Intent, own: &Node, peer: &Node) -> u16 {

@@ -2,7 +2,7 @@ use overlay_api::model::TunnelStage;
 
 use super::*;
 use crate::cluster::intent::Command;
-use crate::fixtures::{apply, encrypted, joins, node_id};
+use crate::fixtures::{apply, create, encrypted, joins, network, node_id};
 
 /// A node's device, and the agent that plans for it.
 struct Agent {
@@ -19,7 +19,12 @@ impl Agent {
     /// Plans at this second, carries the steps out, and returns their number.
     fn pass(&mut self, intent: &Intent, second: u64) -> usize {
         let steps = self.peers.plan(intent, self.me, &self.device, Duration::from_secs(second));
-        for step in &steps {
+        self.apply(&steps);
+        steps.len()
+    }
+
+    fn apply(&mut self, steps: &[Step]) {
+        for step in steps {
             match *step {
                 Step::PutPeer { key, allowed, endpoint, keepalive } => {
                     let peer = self.device.peers.entry(key).or_default();
@@ -30,7 +35,6 @@ impl Agent {
                 Step::SetSecret(_) | Step::SetPort(_) => unreachable!(),
             }
         }
-        steps.len()
     }
 
     fn peer(&mut self, n: u8) -> &mut Peer {
@@ -85,7 +89,8 @@ fn neighbours_try_their_private_addresses_first_and_others_last() {
     assert_eq!(tried(0), ["192.168.1.3:7945", "203.0.113.2:7945"]);
     assert_eq!(tried(5), ["192.168.1.3:7945", "203.0.113.2:7945"]);
     assert_eq!(tried(10), ["203.0.113.1:1024", "192.168.1.4:7945"]);
-    assert_eq!(tried(20), ["192.168.1.3:7945", "203.0.113.2:7945"]);
+    assert_eq!(tried(20), ["203.0.113.1:7945", "203.0.113.2:7945"]);
+    assert_eq!(tried(30), ["192.168.1.3:7945", "192.168.1.4:7945"]);
     assert_eq!([1, 3].map(|n| agent.peer(n).keepalive), [1, 5]);
 }
 
@@ -151,13 +156,60 @@ fn only_one_of_two_nodes_begins_the_first_handshake() {
 }
 
 #[test]
-fn no_packets_go_to_a_reserved_address_that_a_node_calls_its_private_one() {
-    let mut intent = sites();
-    let tunnel = intent.nodes.get_mut(&node_id(3)).unwrap().tunnel.as_mut().unwrap();
-    tunnel.nat.as_mut().unwrap().private = Some([127, 0, 0, 1].into());
-    let mut agent = Agent::of(2);
-    for second in [0, 10, 20] {
-        agent.pass(&intent, second);
-        assert_eq!(agent.endpoint(3), "203.0.113.1:1024");
+fn no_packets_go_to_an_unfit_address_that_a_node_calls_its_private_one() {
+    for private in [[127, 0, 0, 1], [241, 0, 0, 7], [10, 1, 0, 7]] {
+        let mut intent = sites();
+        network(&mut intent, create(1, "blue", &["10.1.0.0/24"])).unwrap();
+        let tunnel = intent.nodes.get_mut(&node_id(3)).unwrap().tunnel.as_mut().unwrap();
+        tunnel.nat.as_mut().unwrap().private = Some(private.into());
+        let mut agent = Agent::of(2);
+        for second in [0, 10, 20] {
+            agent.pass(&intent, second);
+            assert!(agent.endpoint(3).starts_with("203.0.113.1:"), "{private:?}");
+        }
     }
+}
+
+#[test]
+fn the_neighbour_of_a_manager_at_home_is_tried_at_their_routers_address() {
+    let mut intent = encrypted(1);
+    intent.nodes.get_mut(&node_id(1)).unwrap().underlay = vec!["192.168.1.0/24".parse().unwrap()];
+    for n in [2, 4] {
+        apply(&mut intent, &joins(n, Some(n))).unwrap();
+    }
+    locate(&mut intent, 4, "203.0.113.2:7945");
+    let mut agent = Agent::of(4);
+    agent.pass(&intent, 0);
+    assert_eq!(agent.endpoint(2), "192.0.2.1:7945");
+}
+
+#[test]
+fn a_shortcut_stays_only_if_the_peer_answers_through_it() {
+    let (intent, private) = (encrypted(3), |n| SocketAddr::from(([10, 0, 0, n], 7945)));
+    let (mut agent, mut shortcuts) = (Agent::of(1), Shortcuts::default());
+    shortcuts.note_new_peers(&intent, &agent.device);
+    agent.pass(&intent, 0);
+    let mut pass = |agent: &mut Agent, now| {
+        let steps =
+            shortcuts.plan(&intent, &agent.device, now, |node| Some(vec![private(node.id.as_bytes()[0])]));
+        agent.apply(&steps);
+        [2, 3].map(|n| agent.endpoint(n))
+    };
+    assert_eq!(pass(&mut agent, Duration::ZERO), ["10.0.0.2:7945", "10.0.0.3:7945"]);
+    agent.receives(2, "10.0.0.2:7945");
+    assert_eq!(pass(&mut agent, TRIAL), ["10.0.0.2:7945", "192.0.2.3:7945"]);
+    for round in 2..10 {
+        pass(&mut agent, TRIAL * round);
+    }
+    assert_eq!(pass(&mut agent, TRIAL * 10), ["10.0.0.2:7945", "192.0.2.3:7945"]);
+    assert!(!shortcuts.is_trying());
+}
+
+#[test]
+fn a_shortcut_leads_to_another_host_of_a_shared_subnet() {
+    let intent = encrypted(2);
+    let own = ["10.0.0.1/24", "172.17.0.1/16"].map(|net| net.parse().unwrap());
+    let theirs = [[10, 0, 0, 2], [172, 17, 0, 1], [10, 9, 0, 2]].map(IpAddr::from);
+    let [me, peer] = [1, 2].map(|n| &intent.nodes[&node_id(n)]);
+    assert_eq!(shortcuts(&intent, (me, &own), (peer, &theirs)), ["10.0.0.2:7945".parse().unwrap()]);
 }

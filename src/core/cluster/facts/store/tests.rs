@@ -11,6 +11,7 @@ fn first_delta(generation: u64) -> Delta {
         version: String::new(),
         unreached: Default::default(),
         shuts_down: false,
+        private: Vec::new(),
         report: Default::default(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")
