@@ -71,7 +71,7 @@ impl Netns {
 
     /// Lets the programs look up routes, as the agent does for its VXLAN device.
     pub(crate) fn allow_route_lookups(&self, device: &str) {
-        self.enter(|| overlayd_kernel::host_access::allow_route_lookups(device).unwrap());
+        self.enter(|| overlayd_kernel::host_settings::allow_route_lookups(device).unwrap());
     }
 
     /// The path under which other processes can open the namespace.

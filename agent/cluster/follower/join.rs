@@ -1,6 +1,6 @@
 //! Makes this node a member of a cluster: asks one of its managers, and stores the membership.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use hyper::StatusCode;
@@ -79,6 +79,18 @@ pub enum JoinError {
         /// Why it cannot be reached.
         cause: String,
     },
+    /// A manager answers, but not at the address that it tells the nodes.
+    #[error(
+        "the manager at {dialled} tells the nodes to reach it at {advertised}, where it does not answer this host"
+    )]
+    Elsewhere {
+        /// The address at which it answers.
+        dialled: SocketAddr,
+        /// Its advertised address.
+        advertised: SocketAddr,
+        /// The address of its interface.
+        listen: IpAddr,
+    },
     /// The node at the address is not a manager.
     #[error("the node at {addr} is not a manager")]
     NoManager {
@@ -123,7 +135,7 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    fn from_client(addr: SocketAddr, error: ClientError) -> Self {
+    pub(super) fn from_client(addr: SocketAddr, error: ClientError) -> Self {
         use rustls::{CertificateError, Error};
         match error {
             ClientError::Untrusted(Error::InvalidCertificate(
@@ -150,6 +162,16 @@ impl JoinError {
                 "check that overlayd runs there as a manager and that TCP port {} is open to this node",
                 addr.port()
             ),
+            Self::Elsewhere { dialled, advertised, listen } if advertised.ip() == *listen && dialled.ip() != *listen => {
+                let public = dialled.ip();
+                format!(
+                    "if a cloud or a router translates {public} to the manager, run `overlayctl cluster set-address \
+                     --advertise-addr {public} --listen-addr {listen}` there, and join again"
+                )
+            }
+            Self::Elsewhere { advertised, .. } => format!(
+                "let this host reach {advertised}; a router in front of both needs NAT loopback, also called hairpin NAT"
+            ),
             Self::NoManager { .. } => {
                 "name a manager; on a node of the cluster, `overlayctl node ls` lists them".to_owned()
             }
@@ -172,7 +194,9 @@ impl JoinError {
 impl From<JoinError> for ApiError {
     fn from(error: JoinError) -> Self {
         let code = match &error {
-            JoinError::Unreachable { .. } | JoinError::TooManyGuesses { .. } => ErrorCode::Unavailable,
+            JoinError::Unreachable { .. }
+            | JoinError::Elsewhere { .. }
+            | JoinError::TooManyGuesses { .. } => ErrorCode::Unavailable,
             JoinError::NoManager { .. } | JoinError::WrongCluster { .. } | JoinError::WrongSecret { .. } => {
                 ErrorCode::Invalid
             }

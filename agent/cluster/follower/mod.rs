@@ -11,6 +11,7 @@
 //! | `failure` | whether another manager may be asked after one failed, and when this node counts as excluded |
 //! | `retry` | proposes a command until a manager accepts or refuses it |
 //! | `join` | asks a manager to make this node a member |
+//! | [`sight`] | asks it before how it sees this host |
 //! | `leftovers` | what this node keeps of an earlier epoch for its endpoints |
 //! | `home` | this node's own record of its address |
 //! | `own_address` | the address at which a manager reaches itself |
@@ -28,6 +29,7 @@ mod own_address;
 mod renewal;
 pub(crate) mod replica;
 mod retry;
+pub mod sight;
 mod task;
 #[cfg(test)]
 pub(crate) mod testing;

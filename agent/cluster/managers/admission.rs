@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::extract::{DefaultBodyLimit, Extension, Request, State};
@@ -19,6 +19,9 @@ use overlay_api::model::{Availability, Labels, Level, Nat, Node, NodeId, Seconds
 use overlay_core::cluster::intent::{
     AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets,
 };
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::identity::{Authority, Secret, SignedCertificate};
@@ -26,20 +29,27 @@ use crate::limits::rates::{RateLimits, RejectReason};
 use crate::peers::access::Requester;
 use crate::peers::body::{HttpError, decode, encode};
 use crate::peers::wire::{
-    JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_RENEW_REQUEST, RENEW, RenewRequest,
+    JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_QUERY, MAX_RENEW_REQUEST, RENEW,
+    RenewRequest, SIGHT, Sight, SightRequest,
 };
 
 #[derive(Clone)]
 struct JoinContext {
     role: ManagerRole,
     limits: Arc<RateLimits>,
+    /// The address of this node's interface.
+    listen: IpAddr,
 }
 
-/// The route to join, which must be open to everybody.
-pub(super) fn join_route(role: ManagerRole, limits: Arc<RateLimits>) -> Router {
-    let context = JoinContext { role, limits };
+/// How long a manager tries to reach a host that is about to join.
+const CALL_BACK_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The routes to join, which must be open to everybody.
+pub(super) fn join_routes(role: ManagerRole, limits: Arc<RateLimits>, listen: IpAddr) -> Router {
+    let context = JoinContext { role, limits, listen };
     Router::new()
         .route(JOIN, post(join).layer(DefaultBodyLimit::max(MAX_JOIN_REQUEST)))
+        .route(SIGHT, post(sight).layer(DefaultBodyLimit::max(MAX_QUERY)))
         .layer(from_fn_with_state(context.clone(), limit_guesses))
         .with_state(context)
 }
@@ -67,6 +77,43 @@ fn too_many_guesses(limits: &RateLimits, from: IpAddr) -> HttpError {
     (StatusCode::TOO_MANY_REQUESTS, "too many wrong tokens were shown".to_owned())
 }
 
+async fn sight(
+    State(context): State<JoinContext>,
+    Extension(Requester { addr: source, .. }): Extension<Requester>,
+    body: Bytes,
+) -> Result<Response, HttpError> {
+    let SightRequest { secret, call_back } = decode(&body)?;
+    if check_secret(&context, source, &secret).await?.is_none() {
+        context.limits.log_rejection(
+            RejectReason::JoinRefused,
+            source,
+            &format!("{:?}", JoinRefusal::WrongSecret),
+        );
+        return encode(&None::<Sight>);
+    }
+    if let Some((port, bytes)) = call_back {
+        let call = async { TcpStream::connect((source, port)).await?.write_all(&bytes).await };
+        // The host learns the outcome by itself.
+        drop(timeout(CALL_BACK_TIMEOUT, call).await);
+    }
+    let intent = Arc::clone(&context.role.running()?.intent.borrow());
+    let me = intent.nodes.get(&context.role.node()).ok_or(RaftRequestError::NotManager)?;
+    let is_neighbour = context.listen != me.addr && me.is_translated() && me.has_on_link(source);
+    encode(&Some(Sight { source, is_neighbour, advertised: me.api_addr(), listen: context.listen }))
+}
+
+/// Counts a guess, and returns the same as [`role_of_secret`].
+async fn check_secret(context: &JoinContext, from: IpAddr, secret: &str) -> Result<Option<bool>, HttpError> {
+    context.role.started().await;
+    let secrets = Arc::clone(&context.role.running()?.secrets.borrow());
+    signing_ca(&secrets)?;
+    let role = role_of_secret(&secrets, secret);
+    if !context.limits.allow_guess(from, role.is_some(), Instant::now()) {
+        return Err(too_many_guesses(&context.limits, from));
+    }
+    Ok(role)
+}
+
 async fn join(
     State(context): State<JoinContext>,
     Extension(requester): Extension<Requester>,
@@ -92,15 +139,11 @@ async fn admit(
     from: IpAddr,
     request: JoinRequest,
 ) -> Result<Result<JoinResponse, JoinRefusal>, HttpError> {
-    context.role.started().await;
+    let Some(manager) = check_secret(context, from, &request.secret).await? else {
+        return Ok(Err(JoinRefusal::WrongSecret));
+    };
     let running = context.role.running()?;
-    let secrets = Arc::clone(&running.secrets.borrow());
-    let authority = signing_ca(&secrets)?;
-    let role = role_of_secret(&secrets, &request.secret);
-    if !context.limits.allow_guess(from, role.is_some(), Instant::now()) {
-        return Err(too_many_guesses(&context.limits, from));
-    }
-    let Some(manager) = role else { return Ok(Err(JoinRefusal::WrongSecret)) };
+    let authority = signing_ca(&running.secrets.borrow())?;
     let intent = Arc::clone(&running.intent.borrow());
     let id = request.node.id;
     let SignedCertificate { chain, key } = match authority.sign(&request.csr, id, manager, lifetime(&intent))
@@ -138,13 +181,13 @@ async fn admit(
     Ok(Ok(JoinResponse { chain, ca: authority.cert().to_owned(), intent }))
 }
 
-/// The new node's end of the tunnel, if the cluster has one. A node that allows it is behind NAT if its request comes from an
-/// address that it does not have.
+/// The new node's end of the tunnel, if the cluster has one. A node is behind NAT if it names a private address, or if it allows
+/// that and its request comes from an address that it does not have.
 fn tunnel(intent: &Intent, from: IpAddr, node: &Node) -> Option<Tunnel> {
     let tunnel = node.tunnel.clone().filter(|_| intent.encryption().needs_tunnel())?;
-    let is_translated = from != node.addr && !node.underlay.iter().any(|subnet| subnet.contains(&from));
-    let nat =
-        (tunnel.nat.is_some() && is_translated).then_some(Nat { private: Some(node.addr), public: None });
+    let is_translated = from != node.addr && !node.has_on_link(from);
+    let nat = tunnel.nat.as_ref().filter(|asked| asked.private.is_some() || is_translated);
+    let nat = nat.map(|_| Nat { private: Some(node.addr), public: None });
     Some(Tunnel { nat, ..tunnel })
 }
 

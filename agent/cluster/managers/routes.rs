@@ -1,7 +1,7 @@
 //! Starts a node's API server, with the routes that need the managers' role: propose a command, read, and watch the
 //! intent.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::Router;
@@ -51,7 +51,7 @@ pub async fn serve(
     let intent = log.watch();
     let context =
         Context { log, role, limits: Arc::clone(&limits), endpoint_owner, queues: WorkerQueues::default() };
-    Server::start(listen, credentials, intent, routes(&context, answers), limits).await
+    Server::start(listen, credentials, intent, routes(&context, answers, listen.ip()), limits).await
 }
 
 /// What the handlers need.
@@ -70,7 +70,7 @@ impl Context {
     }
 }
 
-fn routes(context: &Context, answers: Router) -> Routes {
+fn routes(context: &Context, answers: Router, listen: IpAddr) -> Routes {
     let Context { log, role, limits, .. } = context.clone();
     let intent = Router::new()
         .route(PROPOSE, post(propose).layer(DefaultBodyLimit::max(MAX_REQUEST)))
@@ -81,7 +81,7 @@ fn routes(context: &Context, answers: Router) -> Routes {
         from_fn_with_state(ManagerCheck { context: context.clone(), accepts_demoted }, managers_only)
     };
     Routes {
-        public: admission::join_route(role.clone(), Arc::clone(&limits)).merge(recovery::routes(
+        public: admission::join_routes(role.clone(), Arc::clone(&limits), listen).merge(recovery::routes(
             log,
             role.clone(),
             limits,

@@ -33,4 +33,4 @@ pub use exclusion::Exclusion;
 pub use questions::{MAX_CONCURRENT, Peers, common_routes, ports_in_use, wait_until_applied};
 pub use route::{blocking_route, route};
 pub use server::{ListenError, Server};
-pub use wire::{NEED, NeedRequest, PortInUse, REPORT, RaftGroupStatus, TRAFFIC, TUNNEL};
+pub use wire::{NEED, NeedRequest, PortInUse, REPORT, RaftGroupStatus, Sight, TRAFFIC, TUNNEL};

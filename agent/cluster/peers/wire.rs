@@ -5,6 +5,7 @@
 //! | `POST /v1/propose` | `Command` | `Result<`[`ProposeResponse`]`, IntentError>` |
 //! | `GET /v1/watch?held=E.V` | | the intent, as a stream of JSON lines: see `intent_follower::watch_stream` |
 //! | `POST /v1/join` | [`JoinRequest`] | `Result<`[`JoinResponse`]`, `[`JoinRefusal`]`>` |
+//! | `POST /v1/join/sight` | [`SightRequest`] | `Option<`[`Sight`]`>`: `None` for a wrong secret |
 //! | `POST /v1/renew` | [`RenewRequest`] | `String`: the certificate and its CA's, PEM |
 //! | `POST /v1/held` | `Vec<(Protocol, PortRange)>` | `Vec<`[`PortInUse`]`>` |
 //! | `POST /v1/applied` | [`AppliedRequest`] | `u64` |
@@ -24,12 +25,12 @@
 //!
 //! Every node answers `held`, `applied`, `traffic`, `dashboard`, `need`, `examine` and `time`, and with a manager's certificate `replica` and
 //! `recall`. Only managers answer the others. Requests under `raft` are open
-//! to managers only, which keep their connections to each other. Only `/v1/join` is open to clients without a
+//! to managers only, which keep their connections to each other. Only the two for joining are open to clients without a
 //! certificate. A response with any status but 200 has the cause as text. The status [`UNKNOWN_NODE`] means that the
 //! client's certificate is valid, but its node is not a member.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::StatusCode;
@@ -52,6 +53,7 @@ pub(crate) const RAFT_ELECT: &str = "/v1/raft/elect";
 pub(crate) const REPLICA: &str = "/v1/replica";
 pub(crate) const RECALL: &str = "/v1/recall";
 pub(crate) const JOIN: &str = "/v1/join";
+pub(crate) const SIGHT: &str = "/v1/join/sight";
 pub(crate) const RENEW: &str = "/v1/renew";
 pub(crate) const PORTS_IN_USE: &str = "/v1/held";
 pub(crate) const APPLIED: &str = "/v1/applied";
@@ -129,6 +131,28 @@ pub(crate) struct JoinRequest {
     pub(crate) csr: String,
     /// The node's description of itself. The cluster decides whether it becomes a manager.
     pub(crate) node: Node,
+}
+
+/// A host that is about to join asks how the manager sees it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SightRequest {
+    /// The token's secret, hexadecimal.
+    pub(crate) secret: String,
+    /// A TCP port at the request's source address, and the bytes that the manager shall send there before it answers.
+    pub(crate) call_back: Option<(u16, [u8; 16])>,
+}
+
+/// How a manager sees a host that is about to join.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sight {
+    /// The address from which the request has come.
+    pub source: IpAddr,
+    /// Whether that is on the manager's own side of a router which translates the manager's address.
+    pub is_neighbour: bool,
+    /// Where the manager tells the nodes to reach it.
+    pub advertised: SocketAddr,
+    /// The address of the manager's interface.
+    pub listen: IpAddr,
 }
 
 /// A member asks for a new certificate. The intent decides whether it is a manager's certificate.

@@ -3,6 +3,7 @@
 pub mod alarm;
 pub mod fd_store;
 pub mod heap;
+pub mod host_names;
 pub(crate) mod host_program;
 pub mod user_names;
 pub mod watchdog;

@@ -19,7 +19,7 @@ mod severity;
 mod text_enum;
 mod tunnel;
 
-pub use address::host_address::{HostAddress, ManagerAddress};
+pub use address::host_address::{HostAddress, ManagerAddress, ManagerHost};
 pub use address::ifname::check_ifname;
 pub use address::mac::MacAddr;
 pub use address::reserved_address::ReservedAddress;

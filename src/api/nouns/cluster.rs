@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
-use crate::model::{ClusterOptions, HostAddress, Node, NodeId, PortRange, Role, Seconds};
+use crate::model::{
+    ClusterOptions, HostAddress, ManagerAddress, ManagerHost, Node, NodeId, PortRange, Role, Seconds,
+};
 use crate::schema::SocketAddrText;
 
 routes! {
@@ -51,6 +53,8 @@ routes! {
     ROTATE_GOSSIP_KEY: POST "/v1/cluster/key", gives Json<Rotation>;
     /// Returns the IP address of this node that an interface's name or an address stands for.
     FIND_ADDRESS: POST "/v1/local/address", takes Json<AddressQuery>, gives Json<IpAddr>, only_reads;
+    /// Returns the address that a manager's name stands for. Of several, it is the first that accepts a connection.
+    FIND_MANAGER: POST "/v1/local/manager-address", takes Json<ManagerQuery>, gives Json<ManagerAddress>, only_reads;
 }
 
 /// Creates a new cluster with this node as its first manager.
@@ -252,6 +256,21 @@ pub struct AddressQuery {
     /// An address of the wanted family. The default is IPv4, if the interface has it.
     #[serde(default)]
     pub peer: Option<IpAddr>,
+}
+
+/// Asks at which address a manager is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ManagerQuery {
+    /// Its name or its address, perhaps with a port.
+    pub manager: ManagerHost,
+}
+
+impl ManagerQuery {
+    /// Makes the query.
+    pub const fn new(manager: ManagerHost) -> Self {
+        Self { manager }
+    }
 }
 
 /// What a recovery has found on the nodes, as texts for users.

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use overlay_api::model::{HostAddress, LabelPrefixes, ManagerAddress, PortRange};
+use overlay_api::model::{HostAddress, LabelPrefixes, ManagerAddress, ManagerHost, PortRange};
 
 use super::mesh_hook::MeshHook;
 use super::setting::{settings, settings_with_flags};
@@ -52,8 +52,8 @@ settings_with_flags! {
                 env = "OVERLAY_ADVERTISE_ADDR"
             );
         /// The managers through which this node [joins a cluster by itself](../how-to/join-at-boot.md), unless it has ever been
-        /// in one.
-        join_managers: Vec<ManagerAddress> = Vec::new(),
+        /// in one. Each is an address or a DNS name.
+        join_managers: Vec<ManagerHost> = Vec::new(),
             flag(
                 "ADDR[:PORT]",
                 "Managers through which the node joins by itself, unless it has ever been in a cluster; separated by commas",

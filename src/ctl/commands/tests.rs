@@ -18,7 +18,8 @@ use overlay_api::{
     UnderlayStatus, UnreachablePair,
 };
 
-use super::cluster::membership::{cluster_initialized, cluster_joined, cluster_left, join_instructions};
+use super::cluster::join::cluster_joined;
+use super::cluster::membership::{cluster_initialized, cluster_left, join_instructions};
 use super::endpoint::endpoints;
 use super::flow::flow_list;
 use super::node::nodes;

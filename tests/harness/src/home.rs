@@ -1,9 +1,10 @@
-//! A home network: nodes with private addresses behind a router that has one public address, and forwards no port.
+//! A home network: nodes with private addresses behind a router that has one public address.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 
 use anyhow::Result;
+use overlay_api::model::Protocol;
 
 use crate::lab::Lab;
 use crate::netns::Netns;
@@ -21,13 +22,14 @@ const RULES: &str = "table ip home {
     }
     chain through {
         type filter hook forward priority 0
-        iifname eth0 ct state new drop
+        iifname eth0 ct state new ct status & dnat == 0 drop
     }
 }";
 
 /// A home router. All homes use 192.168.1.0/24.
 pub struct Home {
     router: Netns,
+    address: IpAddr,
 }
 
 impl Home {
@@ -47,7 +49,7 @@ impl Home {
         router.output(
             Command::new("nft").arg(RULES.replace("MAPPING", if has_random_ports { "random" } else { "" })),
         )?;
-        let home = Self { router };
+        let home = Self { router, address: underlay::address(number, false) };
         home.add_default_route()?;
         Ok(home)
     }
@@ -63,6 +65,30 @@ impl Home {
         host.ip(&format!("address flush dev {} scope global", underlay::DEVICE))?;
         underlay::add_address(host, underlay::DEVICE, private(number))?;
         host.ip(&format!("route replace default via {}", private(1))).map(drop)
+    }
+
+    /// Forwards these ports of the router's address to the host 192.168.1.`number`, also for that host's neighbours.
+    ///
+    /// # Errors
+    /// `nft` fails.
+    pub fn forward(&self, ports: &[(Protocol, u16)], number: u8) -> Result<()> {
+        let rule = |(protocol, port): &(Protocol, u16)| {
+            format!("ip daddr {} {protocol} dport {port} dnat to {}\n", self.address, private(number))
+        };
+        let rules = format!(
+            "table ip forwarded {{
+                chain in {{ type nat hook prerouting priority dstnat; {}}}
+                chain back {{ type nat hook postrouting priority srcnat; ip saddr {}/24 ct status dnat masquerade; }}
+            }}",
+            ports.iter().map(rule).collect::<String>(),
+            private(0)
+        );
+        self.router.output(Command::new("nft").arg(rules)).map(drop)
+    }
+
+    /// The address that the router has at first.
+    pub const fn address(&self) -> IpAddr {
+        self.address
     }
 
     /// Gives the router the address of the node `number`, and returns it. The router forgets all connections.

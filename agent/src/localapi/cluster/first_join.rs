@@ -3,12 +3,11 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Read as _};
-use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use overlay_api::model::ManagerAddress;
+use overlay_api::model::ManagerHost;
 use overlay_api::{ApiError, ClusterJoin, ErrorCode};
 use overlayd_cluster::identity::{Token, TokenError};
 use overlayd_cluster::store::Key;
@@ -70,7 +69,7 @@ async fn join(context: &Context) {
         .config
         .join_managers
         .iter()
-        .map(|ManagerAddress(manager)| Attempt { manager: *manager, refused: None })
+        .map(|manager| Attempt { manager: manager.clone(), refused: None })
         .collect();
     context.first_join.send_replace(Some("this node is joining by itself".to_owned()));
     let (mut pause, mut state) = (RETRY_INTERVAL, context.state.clone());
@@ -107,7 +106,7 @@ async fn ask_managers(context: &Context, attempts: &mut [Attempt]) -> Result<(),
 
 /// The attempts to join through one manager.
 struct Attempt {
-    manager: SocketAddr,
+    manager: ManagerHost,
     /// The token that it has refused last, when, and why.
     refused: Option<(Token, Instant, ApiError)>,
 }
@@ -120,8 +119,9 @@ impl Attempt {
         {
             return Err(error.clone());
         }
-        let (manager, peer) = (self.manager, Some(self.manager.ip()));
         // These fail until the host's network is up, which is no refusal.
+        let manager = addresses::of_manager(&self.manager).await?;
+        let peer = Some(manager.ip());
         let listen_addr =
             addresses::of_setting(context, context.config.join_listen_addr.as_ref(), peer).await?;
         let advertise_addr =

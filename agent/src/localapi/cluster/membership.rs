@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOptions, Nat, Node, NodeId, Role, Tunnel};
+use overlay_api::model::{ClusterOptions, Node, NodeId, Role, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ErrorCode,
@@ -15,6 +15,7 @@ use overlayd_cluster::follower::{self, JoinError, ProposeError};
 use overlayd_cluster::managers::init_cluster;
 use overlayd_cluster::peers::Exclusion;
 
+use super::approach::{self, Approach};
 use super::entering::{choose_addresses, describe_this_node, start_membership, store_listen_addr};
 use super::recovery;
 use crate::datapath::encryption::first_tunnel;
@@ -70,28 +71,23 @@ pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result
         return Err(not_for_members(&member));
     }
     let token = request.token.parse()?;
-    let addresses =
-        choose_addresses(context, (request.advertise_addr, request.listen_addr), Some(request.manager.ip()))
-            .await?;
+    let Approach { manager, addresses, nat } = approach::find(context, &token, &request).await?;
     let addr = store_listen_addr(context, addresses)?;
     let node = describe_this_node(context, NodeId::default(), addr, false).await?;
-    let joined = match follower::join(&token, request.manager, node.clone()).await {
+    let joined = match follower::join(&token, manager, node.clone()).await {
         Err(JoinError::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {
             let tunnel = first_tunnel(&context.config, &context.store).await.map_err(|error| ApiError {
                 error: format!("the cluster encrypts, but {}", error.error),
                 ..error
             })?;
-            // Whoever names the address to listen on knows how the node is reached.
-            let nat = request.listen_addr.is_none().then(Nat::default);
-            follower::join(&token, request.manager, Node { tunnel: Some(Tunnel { nat, ..tunnel }), ..node })
-                .await?
+            follower::join(&token, manager, Node { tunnel: Some(Tunnel { nat, ..tunnel }), ..node }).await?
         }
         joined => joined?,
     };
     let id = joined.identity.node;
     let store = context.store.clone();
     tokio::task::spawn_blocking(move || joined.save(&store)).await.map_err(internal)??;
-    start_membership(context, vec![request.manager]).await?;
+    start_membership(context, vec![manager]).await?;
     // Waits for gossip, so that a script can usually continue at once. Only `status --wait` guarantees it.
     let mut facts = context.member()?.facts;
     drop(tokio::time::timeout(GOSSIP_SYNC_TIMEOUT, facts.wait_for(|snapshot| snapshot.synced)).await);

@@ -1,6 +1,7 @@
 //! Requests about the cluster and its nodes.
 
 pub(crate) mod addresses;
+mod approach;
 pub(crate) mod encryption;
 pub(crate) mod entering;
 pub(crate) mod first_join;

@@ -139,6 +139,51 @@ impl FromStr for ManagerAddress {
 
 serde_as_text!(ManagerAddress);
 
+/// A manager as users name it: by its address, or by a name in the DNS. They may leave the port out.
+#[derive(Debug, Clone, PartialEq, Eq, JsonSchema)]
+#[schemars(with = "String")]
+pub enum ManagerHost {
+    /// An address.
+    Address(SocketAddr),
+    /// A name and a port.
+    Name(String, u16),
+}
+
+impl fmt::Display for ManagerHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Address(address) => address.fmt(f),
+            Self::Name(name, port) => write!(f, "{name}:{port}"),
+        }
+    }
+}
+
+impl FromStr for ManagerHost {
+    type Err = Invalid;
+
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let is_label = |label: &str| {
+            let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
+            (1..=63).contains(&label.len()) && !label.starts_with('-') && label.chars().all(is_allowed)
+        };
+        let as_name = || {
+            let (name, port) = match text.trim().split_once(':') {
+                Some((name, port)) => (name, port.parse().ok()?),
+                None => (text.trim(), ManagerAddress::DEFAULT_PORT),
+            };
+            let labels = || name.strip_suffix('.').unwrap_or(name).split('.');
+            // With only digits in its last part, it is a mistyped address.
+            let is_name = labels().all(is_label) && labels().next_back()?.contains(char::is_alphabetic);
+            is_name.then(|| Self::Name(name.to_owned(), port))
+        };
+        text.parse()
+            .map(|ManagerAddress(address)| Self::Address(address))
+            .or_else(|error| as_name().ok_or(error))
+    }
+}
+
+serde_as_text!(ManagerHost);
+
 fn ip_and_port(text: &str) -> Option<(IpAddr, Option<u16>)> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     let with_port = || text.parse().ok().map(|address: SocketAddr| (address.ip(), Some(address.port())));
@@ -184,6 +229,16 @@ mod tests {
             ("10.0.0.1/24", "expected"),
         ] {
             assert!(resolved(text, Some("10.0.0.9")).unwrap_err().to_string().contains(cause), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_manager_may_have_a_name() {
+        let parsed = |text: &str| text.parse::<ManagerHost>().map(|host| host.to_string()).ok();
+        assert_eq!(parsed("n1.example.com.\n").unwrap(), "n1.example.com.:2377");
+        assert_eq!(parsed("n1:99").unwrap(), "n1:99");
+        for text in ["", "10.0.0", "10.0.0.256", "fd00::1", "n1:http", "-n1", "a..b", "a b", "https://n1"] {
+            assert_eq!(parsed(text), None, "{text}");
         }
     }
 

@@ -114,7 +114,6 @@ fn overlap(one: &IpNet, other: &IpNet) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::fixtures::{cluster, create, network, node_id};
 
     #[test]

@@ -9,12 +9,15 @@ use super::examination::{Examination, Paths};
 use super::kinds::FindingKind;
 use super::text::list;
 use crate::cluster::facts::{Knock, Path};
+use crate::datapath::tunnel::public_address;
 
 /// Why a node does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Absence {
     /// Nothing of its host answers.
     Down,
+    /// It has joined from behind NAT, and the tunnel has never carried a packet of it.
+    NeverArrived,
     /// Its host refuses connections to the agent, or the agent has said that it stops.
     Stopped,
     /// Its host accepts connections, and the agent does not take them.
@@ -33,7 +36,12 @@ pub(super) fn find(examination: &Examination<'_>, paths: &Paths) -> Absent {
     let absent = others.filter_map(|node| {
         let paths = leading_to.remove(node).unwrap_or_default();
         let since = paths.iter().filter_map(|path| path.since).min();
-        Some((*node, (absence(examination, *node, &paths)?, since)))
+        let has_arrived = || public_address(examination.intent, &examination.intent.nodes[node]).is_some();
+        let absence = match absence(examination, *node, &paths)? {
+            Absence::Down if !has_arrived() => Absence::NeverArrived,
+            absence => absence,
+        };
+        Some((*node, (absence, since)))
     });
     absent.collect()
 }
@@ -74,6 +82,7 @@ pub(super) fn findings(examination: &Examination<'_>, absent: &Absent) -> Vec<Fi
                 cut_off(examination)
             }
             Absence::Down => down(examination, &nodes),
+            Absence::NeverArrived => never_arrived(examination, &nodes),
             _ => without_agent(examination, absence, &nodes),
         }
     };
@@ -94,16 +103,40 @@ fn cut_off(examination: &Examination<'_>) -> Finding {
 fn down(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
     let place = examination.place(nodes.iter().copied());
     let is_drained = |node| examination.intent.nodes[node].availability == Availability::Drain;
+    let is_behind_nat = |node| examination.intent.nodes[node].nat().is_some();
+    let behind_nat = nodes.iter().any(is_behind_nat).then(|| format!(", and {}", allow_tunnel(examination)));
+    // Names of hosts need not be unique, or safe in a shell.
+    let id = if let [node] = nodes { node.short() } else { "NODE".to_owned() };
     let verb = if nodes.len() == 1 { "is" } else { "are" };
     Finding {
         severity: FindingKind::NodeDown.severity_unless(nodes.iter().all(is_drained)),
         summary: format!("{} {verb} down or cut off", list(&place.nodes)),
         evidence: vec!["neither the agent nor the data path answers".to_owned()],
         affected: "the containers there, and clients that connect to that host".to_owned(),
-        hint: "start the host or mend its network; if it is gone for good, run `overlayctl node rm` on a manager"
-            .to_owned(),
+        hint: format!(
+            "start the host or mend its network{}; if it is gone for good, run `overlayctl node rm {id}` on a manager",
+            behind_nat.unwrap_or_default()
+        ),
         ..FindingKind::NodeDown.finding(place)
     }
+}
+
+fn never_arrived(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
+    let place = examination.place(nodes.iter().copied());
+    Finding {
+        summary: format!("The tunnel carries no packets from {}, behind NAT", list(&place.nodes)),
+        evidence: vec!["no packet has come through the tunnel since the node has joined".to_owned()],
+        affected: "the containers there reach no other host".to_owned(),
+        hint: allow_tunnel(examination),
+        ..FindingKind::TunnelBlocked.finding(place)
+    }
+}
+
+fn allow_tunnel(Examination { intent, .. }: &Examination<'_>) -> String {
+    let port = intent.managers().next().map_or(0, |manager| intent.traffic_port(manager));
+    format!(
+        "allow UDP {port} from any address at the managers, in their firewalls and the cloud's security rules"
+    )
 }
 
 fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeId]) -> Finding {
@@ -120,7 +153,7 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
             "the host answers, but the agent's ports are closed",
             "run `systemctl start overlayd` there; `journalctl -u overlayd` says why it has ended",
         ),
-        Absence::Unheard | Absence::Down => (
+        Absence::Unheard | Absence::Down | Absence::NeverArrived => (
             FindingKind::AgentAway,
             "does not answer",
             "the data path answers, but gossip hears nothing of the agent",

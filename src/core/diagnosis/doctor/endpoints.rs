@@ -95,7 +95,7 @@ fn missing(netns: &str) -> Symptom {
     let texts = [
         "the network namespace of an endpoint does not exist",
         "that endpoint, which keeps its name and addresses",
-        "create the namespace again, or run `overlayctl endpoint detach` there",
+        "create the namespace again, or run `overlayctl endpoint detach NAME` there",
     ];
     Symptom {
         evidence: vec![format!("{netns} does not exist")],

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::Place;
-use overlay_api::model::NodeId;
+use overlay_api::model::{NodeId, UnderlayFamily};
 
 use super::AnnouncedFaults;
 use crate::cluster::facts::{Path, Report, View};
 use crate::cluster::intent::Intent;
+use crate::datapath::tunnel;
 
 /// For this many seconds, a data port that gives no replies may be that of a host which is not yet known to be down.
 const SILENCE_GRACE: u64 = 10;
@@ -66,6 +67,12 @@ impl Examination<'_> {
         let mut nodes: Vec<String> = nodes.into_iter().map(|node| self.intent.hostname(node)).collect();
         nodes.sort();
         Place { nodes, ..Place::default() }
+    }
+
+    /// The size on the network cards of a packet that nodes measure with this size. They measure inside the tunnel.
+    pub(super) fn on_the_wire(&self, bytes: u16) -> u16 {
+        let own = self.intent.nodes.get(&self.me).filter(|_| self.intent.encryption().has_tunnel());
+        bytes.saturating_add(own.map_or(0, |own| tunnel::overhead(UnderlayFamily::of(own.addr))))
     }
 
     /// The seconds since the earliest of these times.

@@ -47,9 +47,12 @@ impl Fault {
     fn all_of(intent: &Intent, path: &Path, back: Option<&Path>, ends: [&Node; 2]) -> Vec<Self> {
         let either = |holds: fn(&Path) -> bool| holds(path) || back.is_some_and(holds);
         // The agents' own packets to a node behind NAT need the tunnel, too.
+        // Without it, the nodes have not heard of each other, and send no echoes.
+        let is_unheard = |path: &Path| path.gossip_tcp == Knock::Silent && path.gossip_udp != Knock::Open;
+        let lacks_tunnel = either(|path| path.is_silent) || is_unheard(path) && back.is_none_or(is_unheard);
         match ends.map(|node| node.nat().is_some()) {
-            [true, true] if either(|path| path.is_silent) => return vec![Self::Apart],
-            [true, _] | [_, true] if either(|path| path.is_silent) => return vec![Self::DataPort],
+            [true, true] if lacks_tunnel => return vec![Self::Apart],
+            [true, _] | [_, true] if lacks_tunnel => return vec![Self::DataPort],
             _ => {}
         }
         let is_cut = either(|path| path.is_silent && path.knocks().iter().all(|knock| knock.is_closed()));
@@ -71,8 +74,8 @@ impl Fault {
         seen(path).filter(|fault| !causes.iter().any(|cause| cause.hides(fault.kind(intent)))).collect()
     }
 
-    fn evidence(self, intent: &Intent, from: &str, to: &Node, path: &Path) -> String {
-        let name = to.display_name();
+    fn evidence(self, examination: &Examination<'_>, from: &str, to: &Node, path: &Path) -> String {
+        let (intent, name) = (examination.intent, to.display_name());
         let closed = |knock, what: &str, port| match knock {
             Knock::Refused => Some(format!("{what} {port} is refused")),
             Knock::Silent => Some(format!("no answer on {what} {port}")),
@@ -83,7 +86,10 @@ impl Fault {
             Self::DataPort | Self::Apart => format!("no reply to echoes on UDP {}", intent.traffic_port(to)),
             Self::Loss => format!("{} % of the echoes get no reply", path.loss_percent.unwrap_or(0)),
             Self::Narrow => {
-                format!("packets of {} bytes arrive, and those of full size do not", path.narrow.unwrap_or(0))
+                format!(
+                    "packets of {} bytes arrive, and those of full size do not",
+                    examination.on_the_wire(path.narrow.unwrap_or(0))
+                )
             }
             Self::GossipPort => {
                 let both = [(path.gossip_udp, "UDP"), (path.gossip_tcp, "TCP")];
@@ -159,8 +165,8 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             format!("Nodes behind NAT cannot meet {at}"),
             format!("{traffic} behind NAT; their clients get other backends"),
             format!(
-                "a router changes ports for each destination: forward UDP {data_port} on it to its node, or keep containers that \
-                 need each other apart from that node"
+                "a router changes ports for each destination: forward UDP {data_port} on it to its node; if another node there \
+                 has that port, give one of them another tunnel_port first"
             ),
         ),
         Fault::DataPort if kind == FindingKind::TunnelBlocked => {
@@ -180,12 +186,12 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
                 .to_owned(),
         ),
         Fault::Narrow => {
-            let mtu = affected().filter_map(|path| path.narrow).min().unwrap_or(0);
+            let mtu = examination.on_the_wire(affected().filter_map(|path| path.narrow).min().unwrap_or(0));
             (
                 format!("The path carries only about {mtu} bytes {at}, less than the hosts' devices"),
                 format!("{traffic} uses smaller packets, and large datagrams are fragmented"),
                 format!(
-                    "raise the MTU of the switch, router or tunnel on the way, or set the devices to {mtu}"
+                    "raise the MTU of the switch, router or tunnel on the way, or run `ip link set DEVICE mtu {mtu}` on all nodes"
                 ),
             )
         }
@@ -218,7 +224,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         ),
     };
     let evidence = |pair @ (from, to): &(NodeId, NodeId)| {
-        fault.evidence(examination.intent, &nodes[from].hostname, &nodes[to], &paths[pair])
+        fault.evidence(examination, &nodes[from].hostname, &nodes[to], &paths[pair])
     };
     Finding {
         severity: kind.severity_unless(is_mild),

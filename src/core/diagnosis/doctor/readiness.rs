@@ -29,6 +29,8 @@ pub struct Progress<'a> {
     pub has_underlay: bool,
     /// Whether its host is about to shut down.
     pub shuts_down: bool,
+    /// Whether it has a WireGuard session with any other node.
+    pub has_session: bool,
     /// The replies of the other nodes' data ports.
     pub data_port: &'a DataPortStatus,
 }
@@ -69,7 +71,7 @@ impl Progress<'_> {
                 .map(|it| format!("this node's certificate, whose renewal is retried: {it}")),
             self.registration(),
             managers(agent),
-            self.facts.waiting_for(self.intent),
+            self.handshake().or_else(|| self.facts.waiting_for(self.intent)),
             self.shuts_down.then(|| "the host's shutdown; to call it off, restart the agent".to_owned()),
             (!self.has_underlay).then(|| format!("the underlay: {no_underlay}")),
         ];
@@ -91,10 +93,25 @@ impl Progress<'_> {
         }
     }
 
+    /// A node behind NAT hears of the others only through the tunnel. Without that, it would not even miss them.
+    fn handshake(&self) -> Option<String> {
+        self.intent.nodes.get(&self.me)?.nat().filter(|_| !self.has_session)?;
+        let (manager, names) =
+            (self.intent.managers().next()?, self.intent.managers().map(|it| &it.hostname));
+        Some(format!(
+            "the tunnel: there is no handshake with {}; allow UDP {} there from any address, in the host's firewall and the \
+             cloud's security rules",
+            sorted_list(names)?,
+            self.intent.traffic_port(manager)
+        ))
+    }
+
     /// Failures between other nodes do not keep this one from being ready.
     fn data_port(&self) -> impl Iterator<Item = String> {
         let (DataPortStatus { port, unknown, unreached, .. }, me) =
             (self.data_port, self.intent.hostname(self.me));
+        let tunnel = self.intent.nodes.get(&self.me).and_then(|own| own.tunnel.as_ref());
+        let port = tunnel.filter(|_| self.intent.encryption().sends()).map_or(*port, |tunnel| tunnel.port);
         let silent = sorted_list(unreached.iter().filter(|pair| pair.from == me).map(|pair| &pair.to));
         let silent = silent.map(|names| {
             format!(

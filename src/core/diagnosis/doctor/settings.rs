@@ -45,12 +45,13 @@ fn small_devices(examination: &Examination<'_>) -> Option<Finding> {
     examination.view.nodes().for_each(|(_, fact)| *counts.entry(fact.underlay_mtu).or_default() += 1);
     let (usual, _) = counts.into_iter().max_by_key(|(mtu, count)| (*count, *mtu))?;
     let small: Vec<_> = examination.view.nodes().filter(|(_, fact)| fact.underlay_mtu < usual).collect();
+    let usual = examination.on_the_wire(usual);
     let place = examination.place(small.iter().map(|(node, _)| *node));
     let evidence = small.iter().map(|(node, fact)| {
         format!(
             "{} has an MTU of {}, most nodes have {usual}",
             examination.intent.hostname(*node),
-            fact.underlay_mtu
+            examination.on_the_wire(fact.underlay_mtu)
         )
     });
     (!small.is_empty()).then(|| Finding {

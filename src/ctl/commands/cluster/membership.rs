@@ -1,17 +1,14 @@
-//! `overlayctl cluster init`, `join`, `join-token`, `leave` and `set-address`
+//! `overlayctl cluster init`, `join-token`, `leave` and `set-address`
 
 use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
 
 use clap::Args;
-use clap::builder::NonEmptyStringValueParser;
 use overlay_api::http::Extended;
-use overlay_api::model::{HostAddress, ManagerAddress, Role, Seconds};
+use overlay_api::model::{HostAddress, ManagerHost, Role, Seconds};
 use overlay_api::{
-    AddressQuery, ApiError, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined,
-    ClusterLeave, ClusterLeft, ClusterSetAddress, EncryptionState, ErrorCode, JoinToken, JoinTokenQuery,
-    RecoveryReport, Status, routes,
+    AddressQuery, ClusterAddressSet, ClusterInit, ClusterInitialized, ClusterLeave, ClusterLeft,
+    ClusterSetAddress, JoinToken, JoinTokenQuery, ManagerQuery, RecoveryReport, routes,
 };
 
 use super::encryption;
@@ -19,12 +16,8 @@ use super::options::{self, OptionFlags};
 use crate::client::Client;
 use crate::commands::existing::{Outcome, create_or_find};
 use crate::error::Error;
-use crate::files;
 use crate::output::list;
 use crate::parse::words;
-
-/// A token has about 100 bytes.
-const MAX_TOKEN_FILE: usize = 4096;
 
 #[derive(Debug, Args)]
 pub(crate) struct InitArgs {
@@ -123,88 +116,6 @@ fn recovery(RecoveryReport { recovered, removed, unrecovered }: &RecoveryReport)
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct JoinArgs {
-    /// Join token that "overlayctl cluster join-token" printed, or "-" for the standard input
-    #[arg(long, value_parser = NonEmptyStringValueParser::new(), required_unless_present = "token_file")]
-    token: Option<String>,
-    /// File with the token, or "-" for the standard input; other users of this host can see a command line
-    #[arg(long, value_name = "FILE", conflicts_with = "token")]
-    token_file: Option<PathBuf>,
-    /// Succeed if this node is in the token's cluster already, with the addresses that you give
-    #[arg(long)]
-    if_not_exists: bool,
-    /// Address of a manager; the default port is 2377, and an IPv6 address must be in brackets
-    #[arg(value_name = "ADDR[:PORT]")]
-    manager: ManagerAddress,
-    /// Address of this node for the other nodes [default: source address towards the manager]
-    #[arg(long, value_name = "IP|INTERFACE")]
-    advertise_addr: Option<HostAddress>,
-    /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
-    #[arg(long, value_name = "IP|INTERFACE")]
-    listen_addr: Option<HostAddress>,
-}
-
-pub(super) const JOIN_EXAMPLES: &str = "\
-Examples:
-  overlayctl cluster join --token TOKEN 10.0.0.1
-  overlayctl cluster join --token TOKEN '[fd00::1]:2377'
-  overlayctl cluster join --token-file /etc/overlay/join-token --if-not-exists 10.0.0.1";
-
-pub(super) fn join(
-    client: &Client,
-    args: &JoinArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    let (token, manager) = (token(args)?, args.manager.0);
-    let (advertise_addr, listen_addr) =
-        addresses(client, [&args.advertise_addr, &args.listen_addr], Some(manager.ip()))?;
-    let request = ClusterJoin { token, manager, advertise_addr, listen_addr };
-    let find = || is_member(client)?.then(|| client.call(routes::CHECK_JOIN.request(&request))).transpose();
-    match create_or_find(args.if_not_exists, || client.call(routes::JOIN_CLUSTER.request(&request)), find)? {
-        Outcome::Created(cluster) => {
-            // The node has joined, whatever becomes of this request.
-            if let Ok(Status { encryption: EncryptionState::Off, underlay: Some(own), .. }) =
-                client.call(routes::STATUS.request())
-                && request.listen_addr.is_none()
-            {
-                encryption::warn_if_behind_nat(own.vtep, manager.ip(), progress)?;
-            }
-            Ok(out.write_all(cluster_joined(&cluster).as_bytes())?)
-        }
-        Outcome::Found(cluster) => {
-            let found = format!("this node is in the cluster already, as a {}", cluster.role);
-            Outcome::Found(()).report(&found, progress)
-        }
-    }
-}
-
-fn token(args: &JoinArgs) -> Result<String, Error> {
-    let file = match (&args.token, &args.token_file) {
-        (Some(token), _) if token != "-" => return Ok(token.clone()),
-        (_, file) => file.as_deref().unwrap_or(Path::new("-")),
-    };
-    let content = files::read(file, MAX_TOKEN_FILE)?;
-    match String::from_utf8_lossy(&content)
-        .trim_start_matches('\u{feff}')
-        .split_whitespace()
-        .collect::<Vec<_>>()[..]
-    {
-        [token] if content.len() <= MAX_TOKEN_FILE => Ok(token.to_owned()),
-        _ => Err(ApiError::new(
-            ErrorCode::Invalid,
-            format!("{}: expected a join token and nothing else", files::name(file)),
-        )
-        .hint("`overlayctl cluster join-token -q worker` prints one, on a manager")
-        .into()),
-    }
-}
-
-pub(in crate::commands) fn cluster_joined(cluster: &ClusterJoined) -> String {
-    format!("This node ({}) joined the cluster as a {}.\n", cluster.node, cluster.role)
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {
     /// Role of the nodes that join with the token
     #[arg(value_name = "ROLE", ignore_case = true, value_parser = words::<Role>(Role::VALUES))]
@@ -285,9 +196,9 @@ pub(crate) struct SetAddressArgs {
     /// Address of an interface of this node, if a router or a cloud translates the advertised address to it
     #[arg(long, value_name = "IP|INTERFACE")]
     listen_addr: Option<HostAddress>,
-    /// Address of a manager, if the managers have new addresses too
+    /// Address or DNS name of a manager, if the managers have new addresses too
     #[arg(long, value_name = "ADDR[:PORT]")]
-    manager: Option<ManagerAddress>,
+    manager: Option<ManagerHost>,
 }
 
 pub(super) const SET_ADDRESS_EXAMPLES: &str = "\
@@ -297,7 +208,7 @@ Examples:
   overlayctl cluster set-address --manager 10.1.0.1";
 
 pub(super) fn set_address(client: &Client, args: &SetAddressArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let manager = args.manager.as_ref().map(|manager| manager.0);
+    let manager = args.manager.as_ref().map(|manager| manager_address(client, manager)).transpose()?;
     let (advertise_addr, listen_addr) =
         addresses(client, [&args.advertise_addr, &args.listen_addr], manager.map(|it| it.ip()))?;
     let request = ClusterSetAddress { advertise_addr, listen_addr, manager };
@@ -322,6 +233,14 @@ pub(super) fn addresses(
     Ok((advertise, resolve(listen, advertise.or(peer))?.filter(|listen: &IpAddr| !listen.is_unspecified())))
 }
 
-fn is_member(client: &Client) -> Result<bool, Error> {
+/// The agent looks a name up, too.
+pub(super) fn manager_address(client: &Client, manager: &ManagerHost) -> Result<SocketAddr, Error> {
+    match manager {
+        ManagerHost::Address(address) => Ok(*address),
+        name => Ok(client.call(routes::FIND_MANAGER.request(&ManagerQuery::new(name.clone())))?.0),
+    }
+}
+
+pub(super) fn is_member(client: &Client) -> Result<bool, Error> {
     Ok(client.call(routes::STATUS.request())?.node.is_some())
 }

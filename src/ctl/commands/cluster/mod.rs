@@ -2,6 +2,7 @@
 
 mod backup;
 pub(super) mod encryption;
+pub(super) mod join;
 pub(super) mod membership;
 pub(super) mod options;
 
@@ -30,8 +31,8 @@ pub(crate) enum ClusterCommand {
     ///
     /// Requires a token. To get one, run "overlayctl cluster join-token" on a manager. The token determines whether the
     /// node becomes a worker or a manager.
-    #[command(after_help = membership::JOIN_EXAMPLES)]
-    Join(membership::JoinArgs),
+    #[command(after_help = join::JOIN_EXAMPLES)]
+    Join(join::JoinArgs),
     /// Print the command that adds a worker or a manager
     ///
     /// Run this on a manager. The command contains a secret token, which allows anyone to join the cluster.
@@ -85,7 +86,7 @@ pub(crate) fn run(
 ) -> Result<(), Error> {
     match command {
         ClusterCommand::Init(args) => membership::init(client, args, out, progress),
-        ClusterCommand::Join(args) => membership::join(client, args, out, progress),
+        ClusterCommand::Join(args) => join::join(client, args, out, progress),
         ClusterCommand::JoinToken(args) => membership::join_token(client, args, out),
         ClusterCommand::Leave(args) => membership::leave(client, args, out),
         ClusterCommand::SetAddress(args) => membership::set_address(client, args, out),

@@ -1,20 +1,19 @@
 //! Workers behind home routers.
 
-use anyhow::{Context as _, Result, ensure};
+use std::fs::OpenOptions;
+use std::io::Write as _;
+
+use anyhow::{Context as _, ensure};
 use overlay_api::EncryptionState;
 use overlay_harness::client::ask_often;
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Home, Lab, Node, Topology, Tunnel, eventually};
 
+use super::joining::join;
 use super::{Application, PORT, form_encrypted, wait_for_state, wire};
+use crate::hints::ports_in;
 use crate::services::mesh::{PROTOCOLS, attach_backend, create_service, wait_for_backends};
-use crate::steps::{TIMEOUT, create_network, expect_error, wait_for_ping};
-
-/// Joins as users do: without an address.
-fn join(node: &Node, token: &str, manager: &Node) -> Result<()> {
-    node.start()?;
-    node.ctl(&["cluster", "join", "--token", token, &manager.addr().to_string()]).map(drop)
-}
+use crate::steps::{TIMEOUT, attach_each, create_network, expect_error, wait_for_ping};
 
 #[test]
 fn a_worker_at_home_serves_a_rented_servers_port_and_follows_its_public_address() {
@@ -23,7 +22,8 @@ fn a_worker_at_home_serves_a_rented_servers_port_and_follows_its_public_address(
         let (mut tunnels, external) = (Tunnel::on_all(lab)?, ExternalNetwork::of(lab)?);
         let home = Home::new(lab, 100, true)?;
         home.take_in(lab, n2.name(), n2.netns(), 10)?;
-        join(n2, &form_encrypted(&[n1])?, n1)?;
+        let remarks = join(n2, &form_encrypted(&[n1])?, n1.addr())?;
+        ensure!(remarks.contains("this node is behind NAT"), "{remarks}");
         wait_for_state(&nodes, EncryptionState::On)?;
         let application = Application::deploy(lab, external, nodes)?;
         wire::expect_no_payload(lab, || application.converse())?;
@@ -77,7 +77,7 @@ fn workers_behind_routers_meet_where_they_can() {
         let token = form_encrypted(&[n1])?;
         for (node, home, number) in [(n2, 0, 10), (n3, 0, 11), (n4, 1, 10)] {
             homes[home].take_in(lab, node.name(), node.netns(), number)?;
-            join(node, &token, n1)?;
+            join(node, &token, n1.addr())?;
         }
         wait_for_state(&nodes[..4], EncryptionState::On)?;
         create_network(n1, "blue", &[], &nodes[..4])?;
@@ -98,7 +98,7 @@ fn workers_behind_routers_meet_where_they_can() {
         ensure!(sent()? - before < 2_500_000, "neighbours talk through the outside");
 
         homes[2].take_in(lab, n5.name(), n5.netns(), 10)?;
-        join(n5, &token, n1)?;
+        join(n5, &token, n1.addr())?;
         eventually("n5 knows the service", TIMEOUT, || n5.ctl(&["service", "inspect", "web"]))?;
         let _d = attach_backend(lab, n5, "web", "n5", "1")?;
         let tcp = |node: &Node| [(overlay_api::model::Protocol::Tcp, (node.addr(), PORT).into())];
@@ -117,5 +117,39 @@ fn workers_behind_routers_meet_where_they_can() {
             ensure!(counts.keys().eq(["n2", "n3", "n4"]), "{counts:?}");
             Ok(())
         })
+    });
+}
+
+/// n1 and n2 share a router, which forwards Overlay's ports to n1. The router of n3 forwards nothing.
+#[test]
+fn the_neighbour_of_a_manager_at_home_meets_other_homes() {
+    Lab::run(Topology::of(3), |lab| {
+        let nodes @ [n1, n2, n3] = lab.nodes();
+        let (_tunnels, _external) = (Tunnel::on_all(lab)?, ExternalNetwork::of(lab)?);
+        let homes = [Home::new(lab, 100, false)?, Home::new(lab, 101, false)?];
+        for (node, home, number) in [(n1, 0, 10), (n2, 0, 11), (n3, 1, 20)] {
+            homes[home].take_in(lab, node.name(), node.netns(), number)?;
+        }
+        homes[0].forward(&ports_in("TCP 2377, UDP and TCP 7946, UDP 7945"), 10)?;
+        writeln!(OpenOptions::new().append(true).open(n2.config())?, "tunnel_port = 7944")?;
+        let public = homes[0].address().to_string();
+        n1.start()?;
+        let token = n1.ctl(&[
+            "cluster",
+            "init",
+            "--encrypt",
+            "-q",
+            "--advertise-addr",
+            &public,
+            "--listen-addr",
+            "eth0",
+        ])?;
+        for node in [n2, n3] {
+            let remarks = join(node, &token, &public)?;
+            ensure!(remarks.contains("this node is behind NAT"), "{remarks}");
+        }
+        wait_for_state(&nodes, EncryptionState::On)?;
+        create_network(n1, "blue", &[], &nodes)?;
+        attach_each(lab, "blue", nodes).map(drop)
     });
 }

@@ -1,10 +1,15 @@
 //! Encrypted clusters. Each test that finds no payload on the wire has sent it in the way in which the first test finds it.
 
 mod firewalls;
+mod joining;
 #[cfg(any(feature = "long", feature = "kernels"))]
 mod long;
 #[cfg(feature = "long")]
+mod long_cures;
+#[cfg(feature = "long")]
 mod long_nat;
+#[cfg(feature = "long")]
+mod long_shortcuts;
 mod wire;
 
 use std::net::{SocketAddr, UdpSocket};

@@ -14,6 +14,7 @@ use overlay_harness::{Lab, Node, Topology, binaries, command, eventually, firewa
 
 use super::{examine, expect_finding, expect_in_status, expect_quiet};
 use crate::datapath::handover::set_max_flows;
+use crate::hints::{command_in, follow};
 use crate::services::mesh::{
     attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
@@ -59,8 +60,7 @@ fn faults_between_nodes_are_named() {
         seed(&workers, "ip length > 1400", "small_mtu", &[n2, n3], "1400 bytes")?;
 
         n3.netns().ip("link set eth0 mtu 1400")?;
-        expect_finding(n1, "small_mtu", &[n3], &["MTU of 1400"])?;
-        n3.netns().ip("link set eth0 mtu 1500")?;
+        follow(n3, &expect_finding(n1, "small_mtu", &[n3], &["MTU of 1400"])?.hint)?;
         expect_quiet(n1)?;
 
         // The nodes find it by themselves, too.
@@ -73,7 +73,12 @@ fn faults_between_nodes_are_named() {
         expect_finding(n1, "node_down", &[n3], &[])?;
         expect_finding(n3, "node_cut_off", &[n3], &[])?;
         lab.reconnect(n3)?;
-        expect_quiet(n3)
+        expect_quiet(n3)?;
+
+        lab.disconnect(n3)?;
+        let hint = expect_finding(n1, "node_down", &[n3], &[])?.hint;
+        eventually("the node can be removed as doctor says", TIMEOUT * 4, || follow(n1, &hint))?;
+        expect_quiet(n1)
     });
 }
 
@@ -126,7 +131,8 @@ fn faults_of_hosts_are_named() {
         expect_quiet(n1)?;
 
         damage_maglev_tables(n2)?;
-        expect_finding(n1, "kernel_differs", &[n2], &["backends of web"])?;
+        let hint = expect_finding(n1, "kernel_differs", &[n2], &["backends of web"])?.hint;
+        ensure!(command_in(&hint)? == "overlayctl doctor --repair", "{hint}");
         let repaired = n1.ctl(&["doctor", "--repair"])?;
         ensure!(repaired.contains("the table of the backends of web on n2"), "{repaired}");
 
@@ -140,13 +146,37 @@ fn faults_of_hosts_are_named() {
         last.netns.delete()?;
         let finding = expect_finding(n2, "namespace_missing", &[n1], &["gone"])?;
         ensure!(finding.severity == Severity::Warning && n1.status()?.ready, "{finding:#?}");
-        n1.ctl(&["endpoint", "detach", "gone"])?;
+        follow(n1, &finding.hint.replace("NAME", "gone"))?;
         expect_quiet(n2)?;
 
         fill_conntrack_table(lab, n2)?;
         expect_finding(n2, "table_full", &[n2], &["tracked connections"])?;
         n2.netns().output(Command::new("conntrack").arg("--flush"))?;
         expect_quiet(n2)
+    });
+}
+
+#[test]
+fn a_lost_majority_is_cured_as_status_says() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        lab.form_managers()?;
+        n2.kill()?;
+        lab.disconnect(n2)?;
+        let hint = eventually("status names the cure", TIMEOUT * 4, || {
+            n1.status()?
+                .waiting_for
+                .into_iter()
+                .find(|line| line.contains("lost for good"))
+                .context("not yet")
+        })?;
+        follow(n1, &hint)?;
+        let hint = eventually("doctor names the lost node", TIMEOUT * 4, || {
+            examine(n1)?.1.findings.into_iter().find(|it| it.kind == "node_down").context("not yet")
+        })?
+        .hint;
+        eventually("the node can be removed as doctor says", TIMEOUT * 4, || follow(n1, &hint))?;
+        expect_quiet(n1)
     });
 }
 

@@ -122,6 +122,9 @@ fn waiting_for(
         },
         has_underlay: local.underlay.is_some(),
         shuts_down: local.shuts_down,
+        has_session: local.tunnel.as_ref().is_some_and(|tunnel| {
+            tunnel.wireguard.peers.values().any(|peer| peer.has_session(clock::since_epoch()))
+        }),
         data_port,
     };
     progress.waiting_for(agent)
