@@ -4,7 +4,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
-  rehearsal affected sim fuzz check bench clean record-interface reference
+  first-hour release rehearsal affected sim fuzz check bench clean record-interface reference
 
 # Debug builds: the demo and the tests start seconds after a change.
 export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
@@ -24,12 +24,15 @@ endif
 sim test-long: export OVERLAY_SEED := $(SEED)
 # Property tests try the same cases in each run. Another seed tries others.
 export PROPTEST_RNG_SEED ?= 1
+# The path of a dockerd that the machines of the tests run in place of Debian's.
+export OVERLAY_DOCKERD := $(abspath $(DOCKERD))
 # How long each fuzz target runs.
 FUZZ_SECONDS ?= 20
 
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
   scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
-  scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version tests/rehearsal/application/*.sh \
+  scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version packaging/repack packaging/release packaging/install packaging/debian/postinst \
+  tests/harness/src/machine/rented.sh tests/rehearsal/application/*.sh \
   tests/fixtures/make scripts/affected scripts/test-only
 
 help: ## Lists the targets
@@ -46,10 +49,15 @@ build: ## Builds overlayd and overlayctl
 	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 8 minutes on two cores; later ones take seconds."
 	cargo build --bin overlayd --bin overlayctl --examples
 
-package: setup ## Builds a Debian package and a container image in target/package (ARCH=arm64: for that architecture)
+package: setup ## Builds the Debian package, the RPM, the archive and the container image in target/package (ARCH=arm64: for that architecture)
 	@scripts/setup package
 	@[ "$(ARCH)" != arm64 ] || [ "$$(dpkg --print-architecture)" = arm64 ] || scripts/setup arm64
 	@packaging/build
+
+release: ## Builds all packages for both architectures, with checksums, in target/release-page
+	@$(MAKE) --no-print-directory package
+	@$(MAKE) --no-print-directory package ARCH=arm64
+	@packaging/release
 
 demo: build ## Shows three nodes on this machine, one network, and traffic between them
 	@netns-scripts/demo.sh
@@ -92,8 +100,13 @@ test-long: setup build ## Runs the tests that take more than half a minute each 
 setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of its machines (needs root)
 	@scripts/setup runtimes
 
-test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (ONLY as above; needs root)
+test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (ONLY as above; DOCKERD=PATH: with that dockerd; needs root)
 	scripts/test-only '$(ONLY)' runtimes
+
+first-hour: build package ## Follows README on servers as providers hand them out, and tries a real card's driver (DOCKERD as above; needs root)
+	@scripts/setup rented
+	cargo test --test netns --features overlay-netns/runtimes -- first_hour:: --nocapture --test-threads 1
+	@scripts/kernels 6.12:first-hour
 
 rehearsal: build ## Upgrades Overlay and redeploys applications under load, and counts what clients lose (STEP=name: one step; needs root)
 	@scripts/setup test

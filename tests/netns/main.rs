@@ -5,6 +5,9 @@ mod cluster;
 mod containers;
 mod datapath;
 mod diagnosis;
+#[cfg(any(feature = "runtimes", feature = "kernels"))]
+mod first_hour;
+mod hints;
 mod hostile;
 mod lab;
 mod localapi;

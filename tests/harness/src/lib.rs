@@ -68,7 +68,7 @@ pub use capture::Capture;
 pub use external::ExternalNetwork;
 pub use home::Home;
 pub use lab::{Lab, LabEndpoint, Topology};
-pub use machine::{Machine, System};
+pub use machine::{Disk, Machine, System};
 pub use netns::Netns;
 pub use node::Node;
 pub use probe_mesh::ProbeMesh;

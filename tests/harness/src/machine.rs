@@ -1,6 +1,7 @@
 //! Machines with files and processes of their own. Debian's systemd and container runtimes run on them, so a test can
 //! install packages and start containers as a user does.
 
+mod disk;
 mod images;
 
 use std::fs::OpenOptions;
@@ -13,6 +14,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+pub use self::disk::Disk;
 use crate::lab::{Lab, READY_TIMEOUT};
 use crate::netns::Netns;
 use crate::node::Node;
@@ -62,6 +64,8 @@ pub enum System {
     Sid,
     /// Debian 12 with Podman 4.
     Bookworm,
+    /// A server as providers hand it out: cloud-init, netplan, systemd-resolved, a firewall and Docker. Its [`Disk`] says more.
+    Rented,
 }
 
 impl System {
@@ -70,6 +74,7 @@ impl System {
         match self {
             Self::Sid => ("sid", "test"),
             Self::Bookworm => ("bookworm", "runtimes"),
+            Self::Rented => ("rented", "rented"),
         }
     }
 
@@ -78,6 +83,9 @@ impl System {
         match self {
             Self::Sid => "systemctl is-system-running && docker version",
             Self::Bookworm => "systemctl is-system-running",
+            Self::Rented => {
+                "test -e /run/cloud-init/result.json; systemctl is-system-running || { systemctl --failed; systemctl list-jobs; false; }"
+            }
         }
     }
 }
@@ -142,7 +150,18 @@ impl Machine {
     /// # Errors
     /// As [`Machine::boot_all`].
     pub fn boot(node: &Node, system: System) -> Result<Self> {
+        Self::boot_with(node, system, |_| Ok(()))
+    }
+
+    /// The same with files that are on the machine's disk before its first start.
+    ///
+    /// # Errors
+    /// As [`Machine::boot_all`], or `prepare` fails.
+    pub fn boot_with(node: &Node, system: System, prepare: impl FnOnce(&Disk) -> Result<()>) -> Result<Self> {
         let mut machine = Self::new(node, system);
+        let disk = Disk::at(machine.folder.join("changes"));
+        disk.replace_dockerd()?;
+        prepare(&disk)?;
         machine.switch_on()?;
         machine.run(PREPARE_RUNTIMES)?;
         Ok(machine)
@@ -333,9 +352,11 @@ impl Machine {
         let log = OpenOptions::new().create(true).append(true).open(self.folder.join(LOG))?;
         let mut boot = Command::new("bash");
         boot.args(["-c", BOOT, "boot", &self.name]).arg(&self.folder).arg(shared).arg(self.cgroup()?);
+        // Network managers wait for udev unless /sys is read-only.
+        boot.arg(if self.system == System::Rented { "ro" } else { "rw" });
         boot.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut first_process = self.netns.start(&mut boot)?;
-        let started = eventually(&format!("{} has started", self.name), BOOT_TIMEOUT, || {
+        let started = eventually(&format!("{} has started", self.name), 2 * BOOT_TIMEOUT, || {
             // The inner error ends the wait.
             Ok(match first_process.try_wait()? {
                 Some(status) => Err(anyhow!("the first process has ended: {status}")),

@@ -6,6 +6,8 @@ mod bug_reports;
 mod compose;
 mod core;
 #[cfg(feature = "runtimes")]
+pub(crate) mod cures;
+#[cfg(feature = "runtimes")]
 mod docker;
 #[cfg(feature = "runtimes")]
 mod errors;
@@ -17,14 +19,14 @@ mod names;
 mod nomad;
 mod package_version;
 #[cfg(feature = "runtimes")]
-mod packages;
+pub(crate) mod packages;
 #[cfg(feature = "runtimes")]
 mod podman;
 #[cfg(feature = "runtimes")]
 mod pods;
 #[cfg(feature = "runtimes")]
 mod proxy;
-mod quick_start;
+pub(crate) mod quick_start;
 #[cfg(feature = "runtimes")]
 mod quick_starts;
 #[cfg(feature = "runtimes")]

@@ -157,7 +157,7 @@ fn wait_for_agent(machine: &Machine) -> Result<()> {
 }
 
 /// Finds the package with this ending.
-fn package(ending: &str) -> Result<PathBuf> {
+pub(crate) fn package(ending: &str) -> Result<PathBuf> {
     let folder = binaries::target()?.join("package");
     let files = std::fs::read_dir(&folder).into_iter().flatten().flatten().map(|file| file.path());
     let mut packages = files.filter(|file| file.extension().is_some_and(|extension| extension == ending));

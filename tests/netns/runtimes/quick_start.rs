@@ -9,14 +9,14 @@ use overlay_harness::{ExternalNetwork, Machine, binaries, eventually};
 use crate::steps::TIMEOUT;
 
 /// The page of the image "nginx".
-pub(super) const PAGE: &str = "Welcome to nginx!\n";
+pub(crate) const PAGE: &str = "Welcome to nginx!\n";
 
 /// A document, or a part of it.
-pub(super) struct QuickStart(String);
+pub(crate) struct QuickStart(String);
 
 impl QuickStart {
     /// Reads a document, or the part of it below a heading.
-    pub(super) fn read(file: &str, heading: &str) -> Result<Self> {
+    pub(crate) fn read(file: &str, heading: &str) -> Result<Self> {
         let text = std::fs::read_to_string(binaries::workspace().join(file))?;
         let start = text.find(heading).with_context(|| format!("{file} has no {heading}"))?;
         let part = &text[start + heading.len()..];
@@ -25,13 +25,19 @@ impl QuickStart {
     }
 
     /// The part before these words, and the part after them.
-    pub(super) fn split(&self, words: &str) -> Result<(Self, Self)> {
+    pub(crate) fn split(&self, words: &str) -> Result<(Self, Self)> {
         let (before, after) = self.0.split_once(words).with_context(|| format!("no \"{words}\""))?;
         Ok((Self(before.to_owned()), Self(after.to_owned())))
     }
 
+    /// The text as it stands.
+    #[cfg(feature = "runtimes")]
+    pub(crate) fn text(&self) -> &str {
+        &self.0
+    }
+
     /// The code blocks in this language.
-    pub(super) fn blocks(&self, language: &str) -> Vec<&str> {
+    pub(crate) fn blocks(&self, language: &str) -> Vec<&str> {
         let start = format!("```{language}\n");
         self.0
             .split(&start)
@@ -43,7 +49,7 @@ impl QuickStart {
     /// Runs all commands as a user does: those in `sh` blocks on each machine, and those after a prompt like `n1#` on the
     /// machine with this number. The machines' addresses and the token take the places of those in the document. Returns
     /// what the commands have printed.
-    pub(super) fn run(&self, machines: &[Machine]) -> Result<String> {
+    pub(crate) fn run(&self, machines: &[Machine]) -> Result<String> {
         let (mut printed, mut token, mut commands) = (String::new(), String::new(), 0);
         let blocks = self.0.split("```").skip(1).step_by(2);
         for (language, block) in blocks.filter_map(|block| block.split_once('\n')) {
@@ -83,7 +89,7 @@ impl QuickStart {
 }
 
 /// Waits until containers on all machines can join the network.
-pub(super) fn wait_for_network(machines: &[Machine], name: &str) -> Result<()> {
+pub(crate) fn wait_for_network(machines: &[Machine], name: &str) -> Result<()> {
     machines.iter().try_for_each(|machine| {
         let line =
             format!("overlayctl network inspect {name}; ! type docker || docker network inspect {name}");
@@ -92,12 +98,12 @@ pub(super) fn wait_for_network(machines: &[Machine], name: &str) -> Result<()> {
 }
 
 /// Writes a file on a machine.
-pub(super) fn write(machine: &Machine, path: &str, text: &str) -> Result<()> {
+pub(crate) fn write(machine: &Machine, path: &str, text: &str) -> Result<()> {
     machine.run(&format!("cat >{path} <<'END'\n{text}\nEND")).map(drop)
 }
 
 /// A client outside gets the page from port 8080 of the host.
-pub(super) fn expect_page(external: &ExternalNetwork, host: &Machine) -> Result<()> {
+pub(crate) fn expect_page(external: &ExternalNetwork, host: &Machine) -> Result<()> {
     let url = format!("http://{}:8080/", host.address());
     eventually(&format!("{url} shows the page"), TIMEOUT, || {
         let page = external.client().output(Command::new("curl").args(["-sf", "-m", "5", &url]))?;

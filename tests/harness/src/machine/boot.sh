@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Starts systemd as the first process of a machine with files and processes of its own. The caller gives it a network
-# namespace. The arguments are the machine's name, the folder of its files, the files that all machines share, and its
-# control group.
+# namespace. The arguments are the machine's name, the folder of its files, the files that all machines share, its
+# control group, and whether /sys is "rw" or "ro".
 set -euo pipefail
 mkdir -p "$2"/{changes,work,root} "$4"
 echo $$ >"$4/cgroup.procs"
@@ -18,6 +18,7 @@ exec unshare --mount --pid --uts --ipc --cgroup --fork --kill-child --propagatio
     mount -t sysfs sysfs sys
     mount -t cgroup2 cgroup2 sys/fs/cgroup
     mount -t bpf bpf sys/fs/bpf
+    mount -o "remount,bind,$4" sys
     mount -t tmpfs -o mode=755 tmpfs run
     mount -t tmpfs tmpfs tmp
     mount -t tmpfs -o mode=755 tmpfs dev
@@ -44,4 +45,4 @@ exec unshare --mount --pid --uts --ipc --cgroup --fork --kill-child --propagatio
     umount -l /old
     mount --make-rshared /
     exec env -i container=lab PATH=$PATH /sbin/init
-' machine "$1" "$2" "$3"
+' machine "$1" "$2" "$3" "$5"
