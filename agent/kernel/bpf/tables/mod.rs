@@ -84,6 +84,7 @@ pub(super) fn data(map: &Map) -> Result<&MapData> {
         | Map::HashMap(data)
         | Map::LruHashMap(data)
         | Map::LpmTrie(data)
+        | Map::ProgramArray(data)
         | Map::RingBuf(data)
         | Map::PerCpuArray(data)
         | Map::PerCpuHashMap(data) => Ok(data),
