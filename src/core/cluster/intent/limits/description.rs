@@ -83,7 +83,7 @@ impl Intent {
             return Ok(());
         }
         self.check_sole_user(node, except)?;
-        if Nat::is_granted(node.addr) {
+        if Nat::is_granted(node.addr) && self.encryption().needs_tunnel() {
             let cause =
                 format!("no node can choose the address {}: the managers grant it behind NAT", node.addr);
             return Err(refusal(cause, OTHER_ADDRESS));

@@ -61,6 +61,12 @@ fn a_node_cannot_take_another_ones_address_or_a_reserved_one() {
 }
 
 #[test]
+fn a_node_of_an_encrypted_cluster_cannot_move_to_an_address_that_is_granted_behind_nat() {
+    let moved = Node { addr: [241, 0, 0, 7].into(), ..node(2) };
+    assert_refused(encrypted(2).check_description(&moved), "the managers grant it");
+}
+
+#[test]
 fn the_private_address_of_a_node_behind_nat_may_be_that_of_a_member() {
     let (intent, addr) = (encrypted(2), node(2).addr);
     let joining = |tunnel| intent.check_newcomer(&Node { addr, tunnel, ..node(3) }, None);

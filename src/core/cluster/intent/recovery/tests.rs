@@ -294,7 +294,7 @@ fn a_witness_cannot_describe_itself_as_the_managers_would_not_let_it() {
         Node { hostname: "host-3".to_owned(), ..node(2) },
         Node { hostname: "a\nb".to_owned(), ..node(2) },
         Node { addr: [127, 0, 0, 1].into(), ..node(2) },
-        Node { addr: [241, 0, 0, 7].into(), ..node(2) },
+        Node { addr: [10, 1, 0, 7].into(), ..node(2) },
     ];
     for lie in lies {
         let mut replica = old.clone();
