@@ -135,7 +135,7 @@ fn wrong_values_of_the_rest() {
         "cluster join 10.0.0.1",
         "cluster join --token T",
         "cluster join --token T fd00::1",
-        "cluster join --token T manager.example",
+        "cluster join --token T https://manager.example",
         "cluster join --token T 10.0.0.1:70000",
         "status --timeout 5",
         "status --wait --timeout soon",

@@ -177,7 +177,7 @@ fn containers_that_start_together_come_back_under_their_names() {
         n1.run(&format!("{run} --name client {WEB}"))?;
         for (number, name) in (11..).zip(NAMES) {
             n2.run(&format!("{run} --name {name} --hostname {name} {WEB}"))?;
-            n2.run(&format!("{run} --ip 10.0.0.{number} {WEB}"))?;
+            n2.run(&format!("{run} --ip 10.72.0.{number} {WEB}"))?;
         }
         let addresses = |host: &Machine| {
             let answering = |name| {

@@ -81,7 +81,7 @@ fn no_prune_removes_a_network() {
         }
 
         // A prune does not care about stopped containers, and neither does `docker network rm`.
-        let settings = "--network-alias shop --ip 10.0.0.77";
+        let settings = "--network-alias shop --ip 10.72.0.77";
         host.run(&format!("docker run -d --name web --network mynet {settings} nginx"))?;
         host.run("docker create --name new --network mynet nginx")?;
         for (remove, cause) in [("prune --force", "may be a prune"), ("rm mynet", "in use by")] {
@@ -92,7 +92,7 @@ fn no_prune_removes_a_network() {
                 host.run("docker exec new wget -qO- -T 3 http://shop")
             })?;
             let interface = host.run("docker exec web ip address show ovl0")?;
-            ensure!(interface.contains("10.0.0.77/"), "{interface}");
+            ensure!(interface.contains("10.72.0.77/"), "{interface}");
         }
         Ok(())
     });

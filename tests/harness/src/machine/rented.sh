@@ -7,11 +7,11 @@ export DEBIAN_FRONTEND=noninteractive
 # Debian's cloud-init and firewalld conflict. RHEL's kin have both.
 allow_both() { sed -Ei '/^(Conflicts|Breaks):/ s/(cloud-init|firewalld)/\1-elsewhere/' var/lib/dpkg/status; }
 allow_both
-chroot . sh -euc '
-    cd /root
-    apt-get -qq download docker.io
-    apt-get -qq install --download-only firewalld
-    dpkg --force-conflicts --force-breaks --install /var/cache/apt/archives/*.deb' >/dev/null
+export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"
+(cd root && apt-get -qq -o APT::Sandbox::User=root download docker.io)
+apt-get -qq install --download-only firewalld
+unset APT_CONFIG
+chroot . sh -c 'dpkg --force-conflicts --force-breaks --install /var/cache/apt/archives/*.deb' >/dev/null
 allow_both
 
 # Each machine enables what its provider would.

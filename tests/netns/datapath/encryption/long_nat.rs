@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use anyhow::{Context as _, ensure};
 use overlay_api::EncryptionState;
-use overlay_harness::client::ask_often;
+use overlay_harness::client::{ExpectedSource, ask_often, ask_often_expecting};
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Home, Lab, Node, Topology, Tunnel, eventually};
 
@@ -36,9 +36,10 @@ fn a_worker_at_home_serves_a_rented_servers_port_and_follows_its_public_address(
         // A process at home asks 127.0.0.1, and the backend is on the server.
         create_service(n1, "api", PORT + 1)?;
         let _api = attach_backend(lab, n1, "api", "api", "1")?;
+        let seen = ExpectedSource::Address(n2.status()?.underlay.context("no underlay")?.vtep);
         for protocol in PROTOCOLS {
             eventually("the port answers on loopback", TIMEOUT, || {
-                ask_often(n2.netns(), protocol, ([127, 0, 0, 1], PORT + 1).into(), 4)
+                ask_often_expecting(n2.netns(), seen, protocol, ([127, 0, 0, 1], PORT + 1).into(), 4)
             })?;
         }
 
