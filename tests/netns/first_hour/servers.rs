@@ -123,6 +123,10 @@ pub(super) fn rent(
             Image::RedHat => {
                 disk.write("/etc/sysctl.d/50-redhat.conf", "net.ipv4.conf.*.rp_filter = 1\n")?;
                 disk.enable("NetworkManager.service")?;
+                // An empty file masks a unit.
+                for unit in ["systemd-networkd", "systemd-networkd-wait-online"] {
+                    disk.write(&format!("/etc/systemd/system/{unit}.service"), "")?;
+                }
             }
         }
         upload(disk)
@@ -136,9 +140,9 @@ pub(super) fn forget_network(node: &Node) -> Result<()> {
         // The other end of a pair goes with the first.
         drop(netns.ip(&format!("link delete {device}")));
     }
-    netns.ip_batch(
-        "address flush dev eth0\nlink set eth0 down\nrule flush\nrule add priority 32766 table main",
-    )?;
+    netns.ip_batch("address flush dev eth0\nlink set eth0 down")?;
+    // These are the rules of the tunnel.
+    while netns.ip("rule delete priority 2853").is_ok() {}
     netns.sysctl("net.ipv4.ip_forward", "0")?;
     netns.output(Command::new("nft").arg("flush ruleset")).map(drop)
 }

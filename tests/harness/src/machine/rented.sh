@@ -4,19 +4,17 @@ set -eu
 cd "$1"
 export DEBIAN_FRONTEND=noninteractive
 
-# Debian's cloud-init and firewalld conflict. RHEL's kin have both.
-allow_both() { sed -Ei '/^(Conflicts|Breaks):/ s/(cloud-init|firewalld)/\1-elsewhere/' var/lib/dpkg/status; }
-allow_both
 export APT_CONFIG="$MMDEBSTRAP_APT_CONFIG"
 (cd root && apt-get -qq -o APT::Sandbox::User=root download docker.io)
 apt-get -qq install --download-only firewalld
 unset APT_CONFIG
 chroot . sh -c 'dpkg --force-conflicts --force-breaks --install /var/cache/apt/archives/*.deb' >/dev/null
-allow_both
+# Debian's cloud-init conflicts with firewalld. RHEL's kin have both.
+sed -i '/^Package: cloud-init$/,/^$/ { /^Conflicts:/d }' var/lib/dpkg/status
 
 # Each machine enables what its provider would.
 chroot . systemctl --quiet disable firewalld NetworkManager
 chroot . systemctl --quiet enable systemd-networkd
-echo 'datasource_list: [NoCloud]' >etc/cloud/cloud.cfg.d/90-local.cfg
+printf '%s\n' 'datasource_list: [NoCloud]' 'users: []' 'ssh_genkeytypes: []' >etc/cloud/cloud.cfg.d/90-local.cfg
 # udev would act on the devices of the real machine, so it does not run. netplan calls this program.
 ln -sf true usr/bin/udevadm
