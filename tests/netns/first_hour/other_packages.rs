@@ -65,6 +65,9 @@ fn the_archive_and_the_rpm_install_upgrade_and_go() {
         })?;
         eventually("doctor is quiet", 4 * TIMEOUT, || n1.run("overlayctl doctor"))?;
 
+        for server in &servers {
+            server.run("systemctl disable --now overlayd-wireguard-go@overlay-wg")?;
+        }
         n1.run("docker rm --force web; /root/overlayd_*/install --remove")?;
         n2.run("rpm --erase overlayd")?;
         for server in &servers {

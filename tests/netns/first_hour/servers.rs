@@ -122,6 +122,8 @@ pub(super) fn rent(
             }
             Image::RedHat => {
                 disk.write("/etc/sysctl.d/50-redhat.conf", "net.ipv4.conf.*.rp_filter = 1\n")?;
+                // As on servers. Otherwise NetworkManager would try DHCP on each veth, since udev does not hide these here.
+                disk.write("/etc/NetworkManager/conf.d/00-server.conf", "[main]\nno-auto-default=*\n")?;
                 disk.enable("NetworkManager.service")?;
                 // An empty file masks a unit.
                 for unit in ["systemd-networkd", "systemd-networkd-wait-online"] {

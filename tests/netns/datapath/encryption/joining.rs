@@ -1,5 +1,7 @@
 //! Hosts that join with README's command, which names no address of their own.
 
+use std::fmt::Display;
+
 use anyhow::{Result, ensure};
 use overlay_api::EncryptionState;
 use overlay_harness::{Lab, Node, Topology, Tunnel, World};
@@ -9,7 +11,7 @@ use crate::hints;
 use crate::steps::{attach_each, create_network};
 
 /// Starts the agent and joins. Returns what the command has remarked.
-pub(super) fn join(node: &Node, token: &str, manager: impl ToString) -> Result<String> {
+pub(super) fn join(node: &Node, token: &str, manager: impl Display) -> Result<String> {
     node.start()?;
     node.ctl_stderr(&["cluster", "join", "--token", token.trim(), &manager.to_string()])
 }
