@@ -9,9 +9,17 @@ use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, Severity};
 use overlay_core::containers::stack::StackError;
 
+use crate::ssh::{self, Destination};
+
 /// The reason why a command failed. `Display` prints the cause without the hint.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
+    /// SSH has failed, so nothing is known of the agent behind it.
+    #[error("{destination}: {failure}")]
+    Ssh { destination: Destination, failure: ssh::Failure },
+    /// SSH works, and the error has happened on the other host.
+    #[error("{destination}: {error}")]
+    OnHost { destination: Destination, error: Box<Error> },
     /// The socket does not exist, or no process listens on it.
     #[error("overlayd is not running: {}", why_not_running(.socket, .source))]
     NotRunning { socket: PathBuf, source: io::Error },
@@ -100,6 +108,18 @@ impl Error {
     /// What the user can do about the error, if there is anything.
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {
+            Self::Ssh { destination, failure } => return Some(failure.hint(destination)),
+            Self::OnHost { destination: Destination { host, .. }, error } => {
+                return match **error {
+                    Self::PermissionDenied { .. } => Some(format!(
+                        "log in as root, or as a member of the group that `socket_group` sets in overlayd.toml on {host}"
+                    )),
+                    Self::NotRunning { .. } => Some(format!(
+                        "start it on {host} with `systemctl start overlayd`; if it uses another socket, add its path to the URL"
+                    )),
+                    _ => error.hint().map(|hint| format!("on {host}, {hint}")),
+                };
+            }
             Self::NotRunning { .. } => {
                 "start it with `systemctl start overlayd`; if it uses another socket, set --socket or OVERLAY_SOCKET"
             }
@@ -145,9 +165,14 @@ impl Error {
         Some(hint.to_owned())
     }
 
+    /// The error without the host on which it has happened.
+    pub(crate) fn on_any_host(&self) -> &Self {
+        if let Self::OnHost { error, .. } = self { error } else { self }
+    }
+
     /// Whether the same request may succeed soon, for example because the agent is still starting.
     pub(crate) fn is_transient(&self) -> bool {
-        match self {
+        match self.on_any_host() {
             Self::NotRunning { .. }
             | Self::Connection { .. }
             | Self::TimedOut { .. }

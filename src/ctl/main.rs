@@ -1,4 +1,4 @@
-//! `overlayctl`, the command line tool. It sends requests to the local agent and prints the responses. It makes no
+//! `overlayctl`, the command line tool. It sends requests to an agent and prints the responses. It makes no
 //! decisions, stores no state, and never changes the kernel's configuration itself.
 
 mod cli;
@@ -9,6 +9,7 @@ mod files;
 mod output;
 mod parse;
 mod plugin;
+mod ssh;
 mod subprocess;
 #[cfg(test)]
 mod tests;

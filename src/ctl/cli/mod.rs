@@ -1,17 +1,17 @@
 //! The command line: its global options, and the list of its nouns and verbs. The doc comments are the help texts that
 //! users read.
 
+mod target;
 #[cfg(test)]
 mod tests;
 
 use std::io::Write;
-use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
-use overlay_core::config::Config;
 
+use self::target::Target;
 use crate::VERSION;
-use crate::client::Client;
+use crate::client::{Client, dial_stdio};
 use crate::commands::{
     capture, cluster, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor, network, node,
     service, status, support, trace,
@@ -26,17 +26,8 @@ use crate::output::warn;
 #[derive(Debug, Parser)]
 #[command(name = "overlayctl", version = VERSION.as_str(), max_term_width = 100, after_help = FIRST_STEPS)]
 pub(crate) struct Cli {
-    /// Unix socket of the local agent, overlayd
-    #[arg(
-        long,
-        global = true,
-        value_name = "PATH",
-        env = "OVERLAY_SOCKET",
-        hide_env_values = true,
-        default_value_os_t = Config::default().socket,
-        help_heading = "Global options"
-    )]
-    socket: PathBuf,
+    #[command(flatten)]
+    target: Target,
     #[command(subcommand)]
     command: Command,
 }
@@ -122,6 +113,9 @@ enum Command {
     /// Print a shell completion script
     #[command(after_help = COMPLETION_EXAMPLES)]
     Completion(CompletionArgs),
+    /// Pass the standard input and output on to the agent; "overlayctl --host" runs this on the other host
+    #[command(hide = true)]
+    DialStdio,
 }
 
 /// Runs a command. It writes the result to `out`, and warnings and progress messages to `progress`.
@@ -129,7 +123,10 @@ enum Command {
 /// # Errors
 /// The command fails, completely or for some of its arguments.
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
-    let client = Client::new(&cli.socket);
+    let client = match cli.command {
+        Command::ConvertStack(_) | Command::Completion(_) => Client::default(),
+        _ => cli.target.connect(&[])?,
+    };
     let result = dispatch(&client, &cli.command, out, progress);
     let warned = warn(&client.warnings(), progress);
     result.and(warned)
@@ -152,13 +149,14 @@ fn dispatch(
         Command::Trace(args) => trace::run(client, args, out),
         Command::Monitor(args) => monitor::run(client, args, out, progress),
         Command::Capture(args) => capture::run(client, args, out, progress),
-        Command::Support(args) => support::run(client.socket(), args, out, progress),
+        Command::Support(args) => support::run(client, args, out, progress),
         Command::Doctor(args) => doctor::run(client, args, out),
         Command::Dashboard(args) => dashboard::run(client, args, out, progress),
         Command::Apply(args) => manifest::apply(client, args, out, progress),
         Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::run(args, out, progress),
         Command::Completion(args) => completion(args, out),
+        Command::DialStdio => dial_stdio(client.socket(), out),
     }
 }
 

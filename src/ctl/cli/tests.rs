@@ -8,8 +8,13 @@ use crate::parse;
 const HELP_OPTION: &str = "  -h, --help\n          Print help";
 const GLOBAL_OPTIONS: &str = "
 Global options:
+  -H, --host <URL>
+          Host whose agent to use, as ssh://[USER@]HOST[:PORT]
+
+          [env: OVERLAY_HOST]
+
       --socket <PATH>
-          Unix socket of the local agent, overlayd
+          Unix socket of the agent, overlayd
 
           [env: OVERLAY_SOCKET]
           [default: /run/overlay/overlayd.sock]
@@ -27,7 +32,7 @@ fn each_help_shows_the_common_options_and_only_the_first_offers_the_command_help
             let help = child.clone().render_long_help().to_string();
             let help: String = help.lines().flat_map(|line| [line.trim_end(), "\n"]).collect();
             assert!(help.contains(HELP_OPTION) && help.contains(GLOBAL_OPTIONS), "{help}");
-            assert!(!child.is_hide_set() && child.find_subcommand("help").is_none(), "{help}");
+            assert!(child.find_subcommand("help").is_none(), "{help}");
             pending.push(child.clone());
         }
     }
@@ -50,7 +55,8 @@ fn errors_for(lines: &[&str]) -> String {
         let words = std::iter::once("overlayctl").chain(line.split_whitespace());
         let command = Cli::command()
             .term_width(100)
-            // The environment of the tests may contain OVERLAY_SOCKET, and clap's usage lines would show it.
+            // The environment of the tests may contain these variables, and clap's usage lines would show them.
+            .mut_arg("agent_host", |host| host.env(Resettable::Reset))
             .mut_arg("socket", |socket| socket.env(Resettable::Reset));
         let error = command.try_get_matches_from(words).unwrap_err();
         assert_eq!(error.exit_code(), 2, "{line}");

@@ -30,7 +30,7 @@ impl Client {
             match bytes.last() {
                 None => return Ok(()),
                 Some(b'\n') => visit(call.read_line(&bytes)?)?,
-                Some(_) => return Err(Error::Truncated { received: bytes.len() }),
+                Some(_) => return Err(self.locate(Error::Truncated { received: bytes.len() })),
             }
         }
     }

@@ -3,20 +3,26 @@
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
 mod lines;
+mod remote;
 mod upgrade;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use overlay_api::http::{Call, Json};
 use overlay_api::{API_VERSION, RISE_HEADER, STALE_HEADER};
+use overlay_core::config::Config;
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;
+use crate::ssh::Session;
 
 /// The maximum length of a response in bytes. No agent sends more, so the limit protects from other servers on the
 /// socket.
@@ -31,28 +37,62 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(2500);
 /// Texts for users, by the header that has brought them.
 type Warnings = BTreeMap<&'static str, String>;
 
-/// A client of the agent that listens on one socket.
+static DEFAULT_SOCKET: LazyLock<PathBuf> = LazyLock::new(|| Config::default().socket);
+
+/// A client of one agent, on this host or on another one. Each request opens its own connection.
 pub(crate) struct Client {
-    socket: PathBuf,
+    session: Option<Arc<Session>>,
+    /// The agent's socket on its host, unless it is the usual one there.
+    socket: Option<PathBuf>,
     timeout: Duration,
     is_watchful: bool,
-    warnings: RefCell<Warnings>,
+    warnings: Mutex<Warnings>,
+}
+
+impl Default for Client {
+    fn default() -> Self {
+        Self { session: None, socket: None, timeout: TIMEOUT, is_watchful: false, warnings: Mutex::default() }
+    }
 }
 
 impl Client {
-    /// Creates a client for the agent at `socket`. Each request opens its own connection.
+    /// Creates a client for the agent at `socket` of this host.
     pub(crate) fn new(socket: &Path) -> Self {
-        Self { socket: socket.to_owned(), timeout: TIMEOUT, is_watchful: false, warnings: RefCell::default() }
+        Self::default().with_socket(Some(socket.to_owned()))
+    }
+
+    /// Creates a client for the agent of the session's host.
+    pub(crate) fn over(session: Arc<Session>) -> Self {
+        Self { session: Some(session), ..Self::default() }
+    }
+
+    /// Chooses the socket on the agent's host.
+    pub(crate) fn with_socket(self, socket: Option<PathBuf>) -> Self {
+        Self { socket, ..self }
     }
 
     /// Creates a client of the same agent with another timeout, which is at least one millisecond.
     pub(crate) fn with_timeout(&self, timeout: Duration) -> Self {
-        Self { timeout: timeout.max(Duration::from_millis(1)), ..Self::new(&self.socket) }
+        let timeout = timeout.max(Duration::from_millis(1));
+        Self { session: self.session(), socket: self.socket.clone(), timeout, ..Self::default() }
     }
 
-    /// The agent's socket.
+    /// The login on the agent's host, unless that is this host.
+    pub(crate) fn session(&self) -> Option<Arc<Session>> {
+        self.session.clone()
+    }
+
+    /// The agent's socket on its host.
     pub(crate) fn socket(&self) -> &Path {
-        &self.socket
+        self.socket.as_ref().unwrap_or(&DEFAULT_SOCKET)
+    }
+
+    /// A command that runs the `overlayctl` of the session's host, for this client's agent.
+    pub(crate) fn overlayctl_on(&self, session: &Session, words: &[&str]) -> Command {
+        let socket = self.socket.as_ref().map(|socket| format!("--socket={}", socket.display()));
+        // The host's shell may set the variable, too.
+        let start = ["env", "OVERLAY_HOST=", "overlayctl"].into_iter().chain(socket.as_deref());
+        session.command(&Vec::from_iter(start.chain(words.iter().copied())))
     }
 
     /// Creates a client of the same agent that waits only as long as the agent shows signs of life.
@@ -62,7 +102,7 @@ impl Client {
 
     /// What the headers of the responses have warned of.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.warnings.borrow().values().cloned().collect()
+        self.warnings.lock().values().cloned().collect()
     }
 
     /// Sends a request, and reads its response.
@@ -76,7 +116,7 @@ impl Client {
     ) -> Result<T, Error> {
         let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body))?;
         let (status, body) = self.receive(&response)?;
-        Ok(call.read(status, body)?)
+        call.read(status, body).map_err(|error| self.locate(error.into()))
     }
 
     /// Sends a request whose response streams, and returns the connection at the start of the response's body. It has the same
@@ -84,7 +124,7 @@ impl Client {
     pub(crate) fn stream<Response>(&self, call: &Call<Response>) -> Result<BufReader<UnixStream>, Error> {
         let request = encode(call.method.as_str(), &call.target, &call.body);
         let failed = |source| self.connection_error(source);
-        let (mut stream, mut response) = (BufReader::new(self.send(&request).map_err(failed)?), Vec::new());
+        let (mut stream, mut response) = (BufReader::new(self.send(&request)?), Vec::new());
         let mut head = (&mut stream).take(MAX_RESPONSE);
         while !response.ends_with(b"\r\n\r\n") && head.read_until(b'\n', &mut response).map_err(failed)? > 0 {
         }
@@ -92,39 +132,44 @@ impl Client {
             head.read_to_end(&mut response).map_err(failed)?;
         }
         let (status, body) = self.receive(&response)?;
-        call.check(status, body)?;
+        call.check(status, body).map_err(|error| self.locate(error.into()))?;
         Ok(stream)
     }
 
     /// Returns the status and the body of a response, and keeps its warnings.
     fn receive<'a>(&self, response: &'a [u8]) -> Result<(u16, &'a [u8]), Error> {
-        let HttpResponse { status, body, warnings } = decode(response)?;
-        self.warnings.borrow_mut().extend(warnings);
+        let HttpResponse { status, body, warnings } = decode(response).map_err(|error| self.locate(error))?;
+        self.warnings.lock().extend(warnings);
         Ok((status, body))
     }
 
-    fn send(&self, request: &[u8]) -> io::Result<UnixStream> {
-        let mut stream = UnixStream::connect(&self.socket)?;
-        stream.set_read_timeout(Some(self.timeout))?;
-        stream.set_write_timeout(Some(self.timeout))?;
-        stream.write_all(request)?;
+    fn send(&self, request: &[u8]) -> Result<UnixStream, Error> {
+        let failed = |source| self.connection_error(source);
+        let mut stream = match &self.session {
+            Some(session) => self.dial(session)?,
+            None => UnixStream::connect(self.socket()).map_err(failed)?,
+        };
+        stream.set_read_timeout(Some(self.timeout)).map_err(failed)?;
+        stream.set_write_timeout(Some(self.timeout)).map_err(failed)?;
+        stream.write_all(request).map_err(failed)?;
         Ok(stream)
     }
 
     fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
         let interval = if self.is_watchful { WATCH_INTERVAL } else { self.timeout };
-        let sent =
-            self.send(request).and_then(|stream| stream.set_read_timeout(Some(interval)).map(|()| stream));
-        let mut stream = sent.map_err(|source| self.connection_error(source))?.take(MAX_RESPONSE + 1);
-        let (mut response, mut waited) = (Vec::new(), interval);
+        let stream = self.send(request)?;
+        stream.set_read_timeout(Some(interval)).map_err(|source| self.connection_error(source))?;
+        let (mut stream, mut response, mut waited) = (stream.take(MAX_RESPONSE + 1), Vec::new(), interval);
         loop {
-            match stream.read_to_end(&mut response).map_err(|source| self.connection_error(source)) {
+            match stream.read_to_end(&mut response) {
                 Ok(_) if response.len() as u64 > MAX_RESPONSE => {
-                    return Err(Error::TooLong { limit: MAX_RESPONSE });
+                    return Err(self.locate(Error::TooLong { limit: MAX_RESPONSE }));
                 }
                 Ok(_) => return Ok(response),
-                Err(Error::TimedOut { .. }) if waited < self.timeout => self.check_not_frozen()?,
-                Err(error) => return Err(error),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && waited < self.timeout => {
+                    self.check_not_frozen()?;
+                }
+                Err(error) => return Err(self.connection_error(error)),
             }
             waited += interval;
         }
@@ -134,14 +179,20 @@ impl Client {
     fn check_not_frozen(&self) -> Result<(), Error> {
         match self.with_timeout(WATCH_INTERVAL * 2).exchange(&encode("GET", &format!("/{API_VERSION}"), &[]))
         {
-            Err(Error::TimedOut { .. }) => Err(Error::Frozen { socket: self.socket.clone() }),
+            Err(error) if matches!(error.on_any_host(), Error::TimedOut { .. }) => {
+                Err(self.locate(Error::Frozen { socket: self.socket().to_owned() }))
+            }
+            Err(error @ Error::Ssh { .. }) => Err(error),
             _ => Ok(()),
         }
     }
 
     fn connection_error(&self, source: io::Error) -> Error {
-        let socket = self.socket.clone();
-        match source.kind() {
+        self.socket_error(self.socket().to_owned(), source)
+    }
+
+    fn socket_error(&self, socket: PathBuf, source: io::Error) -> Error {
+        self.locate(match source.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
                 Error::NotRunning { socket, source }
             }
@@ -149,7 +200,21 @@ impl Client {
             // After a socket's timeout, the error is EAGAIN (socket(7), SO_RCVTIMEO).
             io::ErrorKind::WouldBlock => Error::TimedOut { timeout: self.timeout },
             _ => Error::Connection { socket, source },
-        }
+        })
+    }
+
+    /// Says where the conversation with the agent of another host has failed: in SSH, or on that host.
+    pub(crate) fn locate(&self, error: Error) -> Error {
+        let Some(session) = &self.session else { return error };
+        let loss = match error {
+            Error::Api(_) | Error::Ssh { .. } | Error::OnHost { .. } => return error,
+            Error::NotRunning { .. } | Error::PermissionDenied { .. } => None,
+            _ => session.loss(),
+        };
+        loss.unwrap_or_else(|| Error::OnHost {
+            destination: session.destination().clone(),
+            error: error.into(),
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Connections to the agent that change to another protocol (RFC 9110, section 7.8).
 
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
@@ -22,22 +22,17 @@ impl Client {
         let request = format!(
             "{method} {target} HTTP/1.1\r\nHost: overlayd\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
-        let mut head = Vec::new();
-        let mut open = || -> io::Result<_> {
-            let mut stream = UnixStream::connect(&self.socket)?;
-            stream.set_read_timeout(Some(self.timeout))?;
-            stream.set_write_timeout(Some(self.timeout))?;
-            stream.write_all(request.as_bytes())?;
+        let (mut stream, mut head) = (self.send(request.as_bytes())?, Vec::new());
+        let mut read_head = || -> io::Result<_> {
             // A larger read could take bytes of the other protocol.
             let mut byte = [0];
             while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_HEAD {
                 stream.read_exact(&mut byte)?;
                 head.extend(byte);
             }
-            stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
-            Ok(stream)
+            stream.set_read_timeout(Some(IDLE_TIMEOUT))
         };
-        let stream = open().map_err(|source| self.connection_error(source))?;
+        read_head().map_err(|source| self.connection_error(source))?;
         match decode(&head)?.status {
             101 => Ok(stream),
             status => Err(call.error(status, &[]).into()),

@@ -4,7 +4,7 @@ mod sources;
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::SystemTime;
 
 use clap::Args;
@@ -12,6 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use self::sources::Part;
+use crate::client::Client;
 use crate::error::Error;
 use crate::{files, parse, subprocess};
 
@@ -42,7 +43,7 @@ Examples:
   docker logs overlayd 2>&1 | overlayctl support --log -";
 
 pub(crate) fn run(
-    socket: &Path,
+    client: &Client,
     args: &SupportArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
@@ -56,7 +57,7 @@ pub(crate) fn run(
     // A wrong path is refused before the wait, and Ctrl-C during the wait leaves no empty file.
     files::check_new(&file)?;
     writeln!(progress, "Collecting, for at most {} s.", subprocess::TIMEOUT.as_secs())?;
-    let parts = sources::collect(socket, &args.config, args.log.as_deref());
+    let parts = sources::collect(client.socket(), &args.config, args.log.as_deref());
     let incomplete: Vec<_> =
         parts.iter().filter(|part| part.problem.is_some()).map(|part| part.name).collect();
     if !incomplete.is_empty() {

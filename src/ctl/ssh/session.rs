@@ -1,0 +1,219 @@
+//! One login for all commands on a host. OpenSSH calls that connection sharing (ssh_config(5), `ControlMaster`).
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use parking_lot::Mutex;
+
+use super::{Destination, Failure, Messages};
+use crate::error::Error;
+use crate::subprocess;
+
+/// Settings for interactive logins would get in the way of a command.
+const OVERRIDES: [&str; 3] = ["RemoteCommand=none", "ClearAllForwardings=yes", "PermitLocalCommand=no"];
+
+/// Without these, a host that has vanished is awaited for minutes or for ever. Each applies only if `ssh -G` prints the
+/// line before it, which says that the user has set nothing.
+const DEFAULTS: [(&str, &str); 2] =
+    [("connecttimeout none", "ConnectTimeout=20"), ("serveraliveinterval 0", "ServerAliveInterval=10")];
+
+/// The command that keeps the login. It ends with its input, so the login also ends if this process is killed.
+const HOLD: &str = "echo overlayctl: logged in && exec cat";
+const LOGGED_IN: &str = "overlayctl: logged in";
+
+/// How many bytes a host's shell may print before it runs a command.
+const MAX_NOISE: u64 = 64 << 10;
+
+/// A login on a host. It ends when it is dropped.
+pub(crate) struct Session {
+    destination: Destination,
+    options: Vec<String>,
+    holder: Child,
+    messages: Messages,
+    /// The socket through which commands share the login, unless the user's settings name one.
+    own_control: Option<PathBuf>,
+    /// Each local socket that leads to the host, and the socket there.
+    forwards: Mutex<Vec<(PathBuf, PathBuf)>>,
+}
+
+impl Session {
+    /// Logs in. `ssh` may ask the user for a password on the terminal. `extra_options` are arguments for `ssh`, such as
+    /// `-oBatchMode=yes`, and come before all others.
+    ///
+    /// # Errors
+    /// `ssh` is missing, or the login fails.
+    pub(crate) fn open(destination: &Destination, extra_options: &[String]) -> Result<Self, Error> {
+        Self::log_in(destination, extra_options.to_vec()).map_err(|failure| failure.at(destination))
+    }
+
+    fn log_in(destination: &Destination, mut options: Vec<String>) -> Result<Self, Failure> {
+        // If the settings are wrong, the login says so.
+        let (settings, _) = subprocess::run(&mut ssh(&["-G"], &options, destination));
+        let defaults = DEFAULTS.iter().filter(|(unset, _)| settings.lines().any(|line| line == *unset));
+        options.extend(defaults.map(|(_, option)| option).chain(&OVERRIDES).map(|it| format!("-o{it}")));
+        let user_shares = settings.lines().any(|line| line.starts_with("controlpath "));
+        let own_control = (!user_shares).then(private_socket).transpose()?;
+        if let Some(control) = &own_control {
+            options.extend(["-oControlPersist=no".to_owned(), format!("-S{}", control.display())]);
+        }
+        let start = || -> io::Result<_> {
+            let ((mut output, stdout), (errors, stderr)) = (io::pipe()?, io::pipe()?);
+            let messages = Messages::collect(errors)?;
+            let holder = ssh(&["-T", "-oControlMaster=auto"], &options, destination)
+                .arg(HOLD)
+                .stdin(Stdio::piped())
+                .stdout(stdout)
+                .stderr(stderr)
+                .spawn()?;
+            Ok((holder, messages, read_marked_line(&mut output, LOGGED_IN)?.is_some()))
+        };
+        let (holder, messages, is_logged_in) = start().map_err(Failure::Program)?;
+        let destination = destination.clone();
+        let session =
+            Self { destination, options, holder, messages, own_control, forwards: Mutex::default() };
+        if is_logged_in { Ok(session) } else { Err(Failure::Login(session.messages.last_words())) }
+    }
+
+    pub(crate) fn destination(&self) -> &Destination {
+        &self.destination
+    }
+
+    /// A command that runs these words on the host. Its exit code is theirs, or 255 if SSH fails. Like any `ssh`, it reads
+    /// its standard input whether or not the words do.
+    pub(crate) fn command(&self, words: &[&str]) -> Command {
+        self.remote("-T", words)
+    }
+
+    /// The same as [`Session::command`], but the words get a terminal if the standard input is one.
+    #[allow(dead_code, reason = "for `compose exec`")]
+    pub(crate) fn command_with_terminal(&self, words: &[&str]) -> Command {
+        self.remote("-t", words)
+    }
+
+    fn remote(&self, terminal: &str, words: &[&str]) -> Command {
+        let flags = [terminal, "-oControlMaster=no", "-oLogLevel=ERROR"];
+        let mut command = ssh(&flags, &self.options, &self.destination);
+        command.arg(Vec::from_iter(words.iter().map(|word| quote(word))).join(" "));
+        command
+    }
+
+    /// The error to report if the login has ended. It takes half a second to find that it has not.
+    pub(crate) fn loss(&self) -> Option<Error> {
+        self.messages.have_ended().then(|| Failure::Lost(self.messages.last_words()).at(&self.destination))
+    }
+
+    /// The local socket that [`Session::forward`] has made for a socket of the host.
+    pub(crate) fn forwarded(&self, remote: &Path) -> Option<PathBuf> {
+        self.forwards.lock().iter().find(|(_, other)| other == remote).map(|(local, _)| local.clone())
+    }
+
+    /// Makes a local socket whose connections sshd passes on to a socket of the host, if its settings allow that.
+    pub(crate) fn forward(&self, remote: &Path) -> Option<PathBuf> {
+        let local = private_socket().ok()?;
+        self.control("forward", &local, remote).then(|| {
+            self.forwards.lock().push((local.clone(), remote.to_owned()));
+            local
+        })
+    }
+
+    fn control(&self, request: &str, local: &Path, remote: &Path) -> bool {
+        let forward = format!("-L{}:{}", local.display(), remote.display());
+        let flags = ["-O", request, "-oClearAllForwardings=no", &forward];
+        subprocess::run(&mut ssh(&flags, &self.options, &self.destination)).1.is_none()
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        for (local, remote) in self.forwards.lock().iter() {
+            self.control("cancel", local, remote);
+            fs::remove_file(local).ok();
+        }
+        // A login that the user's settings share may serve other programs, too. It ends by itself, after the last one.
+        if let Some(control) = &self.own_control {
+            self.holder.kill().and_then(|()| self.holder.wait()).ok();
+            fs::remove_file(control).ok();
+        }
+    }
+}
+
+/// Of two values for an option, `ssh` takes the first.
+fn ssh(flags: &[&str], options: &[String], destination: &Destination) -> Command {
+    let mut command = Command::new("ssh");
+    command.args(flags).args(options).args(destination.arguments());
+    command
+}
+
+/// Quotes a word for the host's shell. Backslashes stand outside of the quotes, where fish reads them as `sh` does.
+fn quote(word: &str) -> String {
+    if !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,+".contains(it)) {
+        return word.to_owned();
+    }
+    let escaped = word.chars().map(|it| if "'\\".contains(it) { format!("'\\{it}'") } else { it.into() });
+    format!("'{}'", escaped.collect::<String>())
+}
+
+/// Skips what the host's shell prints when it starts, and returns what follows `mark` on its line. It reads no byte more.
+pub(crate) fn read_marked_line(output: &mut impl Read, mark: &str) -> io::Result<Option<String>> {
+    let mut line = Vec::new();
+    #[expect(clippy::unbuffered_bytes, reason = "the bytes after the line are the caller's")]
+    for byte in output.take(MAX_NOISE).bytes() {
+        match byte? {
+            b'\n' => match String::from_utf8_lossy(&line).split_once(mark) {
+                Some((_, rest)) => return Ok(Some(rest.to_owned())),
+                None => line.clear(),
+            },
+            byte => line.push(byte),
+        }
+    }
+    Ok(None)
+}
+
+/// A new path for a socket, in a folder that no other user can enter. The folder stays, so that a command that is killed
+/// leaves no new one behind.
+fn private_socket() -> Result<PathBuf, Failure> {
+    let user = rustix::process::geteuid().as_raw();
+    let is_private = |path: &Path| {
+        path.symlink_metadata().is_ok_and(|it| it.is_dir() && it.uid() == user && it.mode() & 0o077 == 0)
+    };
+    // `ssh` expands some characters in the path, and a socket's path has at most 107 bytes.
+    let is_plain = |path: &OsString| path.to_str().is_some_and(|it| it.len() < 50 && quote(it) == it);
+    let runtime = std::env::var_os("XDG_RUNTIME_DIR").filter(is_plain).map(PathBuf::from);
+    let parent = runtime.filter(|path| is_private(path)).unwrap_or_else(|| "/tmp".into());
+    let folder = parent.join(format!("overlayctl-{user}"));
+    let source = match DirBuilder::new().mode(0o700).create(&folder) {
+        _ if is_private(&folder) => {
+            return Ok(folder.join(format!("{:016x}", RandomState::new().hash_one(std::process::id()))));
+        }
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => error,
+        _ => io::Error::other("other users have access to it"),
+    };
+    Err(Failure::Folder { folder: folder.display().to_string(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_reads_each_quoted_word_as_it_was() {
+        let words =
+            ["plain", "", "a b", "it's", "$HOME `id` \"x\"", "back\\slash\\", "two\nlines", "*", "~", "a=b"];
+        let line = format!("printf '%s|' {}", words.map(quote).join(" "));
+        let output = Command::new("sh").args(["-c", &line]).output().unwrap();
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), words.join("|") + "|");
+    }
+
+    #[test]
+    fn the_greetings_of_a_shell_are_skipped() {
+        let mut output = &b"Welcome!\nno newline>mark: rest\nHTTP"[..];
+        assert_eq!(read_marked_line(&mut output, "mark: ").unwrap().unwrap(), "rest");
+        assert_eq!(output, b"HTTP");
+        assert_eq!(read_marked_line(&mut io::repeat(b'y'), "mark: ").unwrap(), None);
+    }
+}
