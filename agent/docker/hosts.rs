@@ -18,28 +18,32 @@ const MAX_LENGTH: u64 = 1 << 20;
 pub(crate) struct HostsFile {
     path: PathBuf,
     address: Ipv4Addr,
+    /// Docker 29 writes the line as it should be.
+    is_corrected: bool,
 }
 
 impl HostsFile {
     /// Finds the file of the container with this id and this process.
     pub(crate) fn find(id: &str, process: &Path, address: Ipv4Addr) -> Option<Self> {
-        Some(Self { path: find(id, process)?, address })
+        Some(Self { path: find(id, process)?, address, is_corrected: false })
     }
 
     /// Corrects the line that Docker has written.
-    pub(crate) fn correct(&self) {
-        replace(&self.path, self.address.to_ipv6_mapped().into(), self.address.into());
+    pub(crate) fn correct(&mut self) {
+        self.is_corrected |= replace(&self.path, self.address.to_ipv6_mapped().into(), self.address.into());
     }
 
     /// Gives the line its form again. Docker is about to remove it, and knows it only in this form.
     pub(crate) fn restore(&self) {
-        replace(&self.path, self.address.into(), self.address.to_ipv6_mapped().into());
+        if self.is_corrected {
+            replace(&self.path, self.address.into(), self.address.to_ipv6_mapped().into());
+        }
     }
 }
 
-/// Replaces the address at the start of lines.
-fn replace(file: &Path, old: IpAddr, new: IpAddr) {
-    let edit = || -> Result<()> {
+/// Replaces the address at the start of lines, and returns whether there were any.
+fn replace(file: &Path, old: IpAddr, new: IpAddr) -> bool {
+    let edit = || -> Result<bool> {
         // The container has mounted this file, so no other can take its place.
         let mut file = OpenOptions::new().read(true).write(true).open(file)?;
         let mut text = String::new();
@@ -50,11 +54,12 @@ fn replace(file: &Path, old: IpAddr, new: IpAddr) {
             file.write_all(changed.as_bytes())?;
             file.set_len(changed.len() as u64)?;
         }
-        Ok(())
+        Ok(changed != text)
     };
-    if let Err(error) = edit() {
+    edit().unwrap_or_else(|error| {
         warn!(file = %file.display(), %error, "cannot correct the container's address in its /etc/hosts");
-    }
+        false
+    })
 }
 
 /// The file that Docker has made for the container. Inside the container, it may be read-only. Docker's API would tell its
@@ -83,7 +88,28 @@ fn source(end: &str, container: &str, host: &str) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsRawFd as _;
+    use std::os::unix::fs::OpenOptionsExt as _;
+
     use super::*;
+
+    #[test]
+    fn docker_finds_its_line_as_it_has_written_it() {
+        let unnamed =
+            OpenOptions::new().write(true).custom_flags(libc::O_TMPFILE).open(std::env::temp_dir()).unwrap();
+        let file = PathBuf::from(format!("/proc/self/fd/{}", unnamed.as_raw_fd()));
+        for address in ["::ffff:10.0.0.5", "10.0.0.5"] {
+            let written = format!("127.0.0.1\tlocalhost\n{address}\tbox\n");
+            fs::write(&file, &written).unwrap();
+            let mut hosts =
+                HostsFile { path: file.clone(), address: [10, 0, 0, 5].into(), is_corrected: false };
+            hosts.correct();
+            hosts.correct();
+            assert!(fs::read_to_string(&file).unwrap().ends_with("\n10.0.0.5\tbox\n"));
+            hosts.restore();
+            assert_eq!(fs::read_to_string(&file).unwrap(), written);
+        }
+    }
 
     #[test]
     fn the_file_is_found_wherever_docker_keeps_its_data() {
