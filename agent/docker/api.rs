@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use overlay_api::http::{Call, CallError, Json};
-use overlay_api::model::{Name, Network, NetworkId};
+use overlay_api::model::{Labels, Name, Network, NetworkId};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ContainerStep, DockerStatus, EndpointRow, routes};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -309,6 +309,8 @@ pub(crate) struct DockerNetwork {
     pub(crate) id: String,
     #[serde(default)]
     pub(crate) options: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(crate) labels: Option<Labels>,
 }
 
 /// Percent-encodes all but letters and digits.

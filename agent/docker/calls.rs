@@ -114,6 +114,20 @@ impl CreateEndpoint {
         self.interface.as_ref()?.mac.parse().ok()
     }
 
+    pub(crate) fn ifname(&self) -> Option<String> {
+        self.options.as_ref()?.ifname.clone().filter(|name| !name.is_empty())
+    }
+
+    /// Docker asks for no IPv6 address if the whole container has IPv6 turned off. If only this interface has, Docker takes
+    /// the address away later.
+    pub(crate) fn is_without_ipv6(&self) -> bool {
+        let sysctls = self.options.iter().flat_map(|options| options.sysctls.split(','));
+        let mut settings = sysctls.filter_map(|sysctl| sysctl.split_once('='));
+        let disabled = settings.rfind(|(key, _)| key.ends_with(".disable_ipv6"));
+        disabled.is_some_and(|(_, value)| value.trim() != "0")
+            || !self.addresses().iter().any(IpAddr::is_ipv6)
+    }
+
     /// The ports of the host that Docker will open. Those that it chooses itself have no number yet.
     pub(crate) fn host_ports(&self) -> Vec<Publish> {
         let publish = |binding: &PortBinding| {
@@ -155,6 +169,11 @@ pub(crate) struct OfConnection {
 struct Options {
     #[serde(rename = "com.docker.network.portmap", default)]
     ports: Option<Vec<PortBinding>>,
+    #[serde(rename = "com.docker.network.endpoint.ifname", default)]
+    ifname: Option<String>,
+    /// Like `net.ipv6.conf.IFNAME.disable_ipv6=1`, separated by commas.
+    #[serde(rename = "com.docker.network.endpoint.sysctls", default)]
+    sysctls: String,
 }
 
 impl Options {

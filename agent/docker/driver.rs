@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use overlay_api::model::{NetworkId, by_family};
+use overlay_api::model::{IFNAME_PREFIX_LABEL, NetworkId, by_family};
 use overlay_api::text::Hinted;
 use overlay_api::{
     ContainerAdmit, ContainerJoin, ContainerOffer, ContainerStep, DockerStatus, EndpointLocal, EndpointRow,
@@ -30,9 +30,6 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The same for `CreateEndpoint`. All other containers of the network wait meanwhile.
 const LOCKED_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// Docker numbers the interfaces with this prefix as the agent does.
-const IFNAME_PREFIX: &str = "ovl";
 
 pub(crate) struct Driver {
     pub(crate) agent: Agent,
@@ -118,6 +115,7 @@ impl Driver {
     async fn admit(&self, request: &CreateEndpoint, network: Option<NetworkId>) -> Result<()> {
         let mut admit = ContainerAdmit::new(request.connection.clone(), request.addresses());
         (admit.network, admit.mac, admit.host_ports) = (network, request.mac(), request.host_ports());
+        (admit.ifname, admit.without_ipv6) = (request.ifname(), request.is_without_ipv6());
         let name = network.and_then(|network| self.memory.lock().askers.get(&network).cloned());
         if let Some(name) = name {
             let container = self.ask_docker(containers::named(&self.dockerd, &name), LOCKED_TIMEOUT).await;
@@ -179,8 +177,10 @@ impl Driver {
         };
         // Docker publishes ports only for a container without a gateway.
         let (gateway, gateway6) = if has_ports { (None, None) } else { by_family(&gateways) };
+        let prefix =
+            endpoint.labels.get(IFNAME_PREFIX_LABEL).map_or(life::DEFAULT_IFNAME_PREFIX, String::as_str);
         Ok(json!({
-            "InterfaceName": {"SrcName": ifname, "DstPrefix": IFNAME_PREFIX},
+            "InterfaceName": {"SrcName": ifname, "DstPrefix": prefix},
             "Gateway": gateway,
             "GatewayIPv6": gateway6,
         }))
@@ -192,7 +192,7 @@ impl Driver {
         let was_handed_over = {
             let mut memory = self.memory.lock();
             let joined = memory.joined.entry(connection.clone()).or_default();
-            joined.hosts.iter().for_each(HostsFile::correct);
+            joined.hosts.iter_mut().for_each(HostsFile::correct);
             std::mem::replace(&mut joined.is_handed_over, true)
         };
         if !was_handed_over {

@@ -53,7 +53,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use overlay_api::model::{FIRST_LABEL, LEASE_LABEL, STATIC_LABEL};
+use overlay_api::model::{FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, LEASE_LABEL, STATIC_LABEL};
 use overlay_core::config::Config;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -76,8 +76,16 @@ pub const DRIVER: &str = "overlayd";
 const NETWORK_OPTION: &str = "overlay.network";
 
 /// The labels and options that the driver reads or writes. `tests/interface` records them.
-pub const LABELS: &[&str] =
-    &[NETWORK_OPTION, labels::SERVICE, labels::PUBLISH, STATIC_LABEL, FIRST_LABEL, LEASE_LABEL];
+pub const LABELS: &[&str] = &[
+    NETWORK_OPTION,
+    labels::SERVICE,
+    labels::PUBLISH,
+    STATIC_LABEL,
+    FIRST_LABEL,
+    LEASE_LABEL,
+    IFNAME_PREFIX_OPTION,
+    IFNAME_PREFIX_LABEL,
+];
 
 /// Where Docker looks for the sockets of plugins.
 const SOCKET: &str = "/run/docker/plugins/overlayd.sock";

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use overlay_api::DockerStatus;
-use overlay_api::model::{Name, Network, NetworkId};
+use overlay_api::model::{IFNAME_PREFIX_OPTION, Name, Network, NetworkId};
 use overlay_api::text::Hinted;
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use super::api::{Agent, DockerNetwork, Dockerd};
 use super::driver::Driver;
-use super::{DRIVER, NETWORK_OPTION, containers, restarts};
+use super::{DRIVER, NETWORK_OPTION, containers, removal, restarts};
 
 /// How soon Docker has a new network. Asking the agent whether there is one costs little.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -56,9 +56,14 @@ async fn pass_removals_on(agent: &Agent, driver: &Driver) {
 /// One network that fails does not keep the others away. Returns the first error.
 async fn update(agent: &Agent, dockerd: &Dockerd, driver: &Driver) -> Result<()> {
     let wanted = agent.networks().await?;
-    let present = list(dockerd).await?;
+    let (mut present, outdated) = list(dockerd, &wanted).await?;
     driver.memory.lock().networks.clone_from(&present);
     let mut result = Ok(());
+    for (docker, network) in outdated {
+        if remove_if_unused(driver, &docker, network).await? {
+            present.remove(&docker);
+        }
+    }
     for (docker, network) in &present {
         if wanted.iter().any(|wanted| wanted.id == *network) {
             driver.removals.watch(docker, *network).await;
@@ -88,14 +93,31 @@ async fn resume(driver: &Driver) -> Result<()> {
     if has_resumed { Ok(()) } else { restarts::resume(&driver.dockerd).await }
 }
 
-async fn list(dockerd: &Dockerd) -> Result<Present> {
-    let networks: Vec<DockerNetwork> = dockerd.networks().await?;
-    let of_cluster = |network: DockerNetwork| {
+/// Returns Docker's networks, and those among them whose labels are not the `wanted` ones.
+async fn list<'a>(dockerd: &Dockerd, wanted: &'a [Network]) -> Result<(Present, Vec<(String, &'a Network)>)> {
+    let (mut present, mut outdated) = (Present::new(), Vec::new());
+    for DockerNetwork { id: docker, options, labels } in dockerd.networks::<Vec<_>>().await? {
+        let Some(id) = options.get(NETWORK_OPTION) else { continue };
         // One with an invalid id is of no network of the cluster, and is removed.
-        let id = network.options.get(NETWORK_OPTION)?.parse().unwrap_or_default();
-        Some((network.id, id))
-    };
-    Ok(networks.into_iter().filter_map(of_cluster).collect())
+        let (id, labels) = (id.parse().unwrap_or_default(), labels.unwrap_or_default());
+        let changed = wanted.iter().find(|network| network.id == id && network.labels != labels);
+        outdated.extend(changed.map(|network| (docker.clone(), network)));
+        present.insert(docker, id);
+    }
+    Ok((present, outdated))
+}
+
+/// Docker cannot change the labels of a network. So it gets the network anew, as soon as no container of this host is in it.
+async fn remove_if_unused(driver: &Driver, docker: &str, network: &Network) -> Result<bool> {
+    let endpoints = driver.agent.endpoints().await?;
+    let is_in_use = endpoints.iter().any(|row| row.endpoint.network == network.id)
+        || !removal::list(&driver.dockerd, network.id, &network.name).await?.is_empty();
+    if is_in_use {
+        return Ok(false);
+    }
+    driver.removals.ignore(docker).await;
+    // Docker refuses if a container has started meanwhile.
+    Ok(driver.dockerd.remove_network(docker).await.is_ok())
 }
 
 async fn create(dockerd: &Dockerd, driver: &Driver, network: &Network) -> Result<()> {
@@ -126,12 +148,17 @@ async fn reconnect(dockerd: &Dockerd, container: &str, network: &Name, docker_id
 fn creation(network: &Network) -> Value {
     let subnets = network.subnets.iter();
     let config = subnets.map(|subnet| json!({"Subnet": subnet.net.trunc(), "Gateway": subnet.gateway}));
+    let mut options = json!({NETWORK_OPTION: network.id});
+    if let Some(prefix) = network.ifname_prefix() {
+        options[IFNAME_PREFIX_OPTION] = prefix.into();
+    }
     json!({
         "Name": network.name,
         "Driver": DRIVER,
         "Internal": network.options.internal,
         "EnableIPv6": network.subnets.iter().any(|subnet| subnet.gateway.is_ipv6()),
-        "Options": {NETWORK_OPTION: network.id},
+        "Options": options,
+        "Labels": network.labels,
         "IPAM": {
             "Driver": DRIVER,
             "Options": {NETWORK_OPTION: network.id},

@@ -82,7 +82,8 @@ pub async fn containers_in(id: NetworkId, name: &Name) -> DockerAnswer {
     }
 }
 
-async fn list(dockerd: &Dockerd, id: NetworkId, name: &Name) -> Result<Vec<String>> {
+/// The names of the containers in a network.
+pub(crate) async fn list(dockerd: &Dockerd, id: NetworkId, name: &Name) -> Result<Vec<String>> {
     let docker_id = match dockerd.network::<DockerNetwork>(name).await {
         Ok(found) if found.options.get(NETWORK_OPTION) == Some(&id.to_string()) => found.id,
         // Docker has another network of this name.

@@ -5,18 +5,20 @@ use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, PossibleValuesParser, TypedValueParser};
 use ipnet::IpNet;
-use overlay_api::model::{Invalid, Name, parse_duration};
+use overlay_api::model::{IFNAME_PREFIX_OPTION, Invalid, Name, check_ifname_prefix, parse_duration};
 use overlay_api::text::Hinted;
 
 use crate::files;
 
 /// One `--opt` of `network create`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NetworkOption {
     /// The endpoints' MTU in bytes.
     Mtu(u16),
     /// Whether the cluster must encrypt.
     Encrypted(bool),
+    /// The start of the interfaces' names in Docker's containers.
+    IfnamePrefix(String),
 }
 
 /// The error of a parser, with a hint on a line of its own.
@@ -50,9 +52,13 @@ pub(crate) fn network_option(text: &str) -> Result<NetworkOption, String> {
             .parse()
             .map(NetworkOption::Mtu)
             .map_err(|_| format!("expected an MTU in bytes, at most {}, such as mtu=1400", u16::MAX)),
+        IFNAME_PREFIX_OPTION => match check_ifname_prefix(value) {
+            Ok(()) => Ok(NetworkOption::IfnamePrefix(value.to_owned())),
+            Err(error) => Err(with_hint(error.to_string(), &format!("write it as in {key}=eth"))),
+        },
         _ => Err(with_hint(
             format!("unknown network option {key:?}"),
-            "the options are encrypted and mtu, for example mtu=1400",
+            &format!("the options are encrypted, {IFNAME_PREFIX_OPTION} and mtu, for example mtu=1400"),
         )),
     }
 }

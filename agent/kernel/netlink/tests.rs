@@ -19,6 +19,7 @@ fn vxlan_spec() -> Vxlan {
 
 fn veth_spec(netns: &Netns, number: u8) -> VethSpec {
     VethSpec {
+        has_runtime_sysctls: false,
         gso_max_size: USUAL_GSO_MAX_SIZE,
         host_ifname: format!("ovl{number:011}"),
         netns: netns.reference(),

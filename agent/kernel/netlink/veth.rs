@@ -61,13 +61,24 @@ impl Netlink {
     /// Configures a far end that a container runtime has moved into the namespace, and has given its addresses.
     pub(super) async fn complete_veth(&self, spec: &VethSpec) -> Result<()> {
         let (inside, _, far) = self.both_ends(spec).await?;
-        // Docker leaves the IPv6 address out if the container has IPv6 disabled, but the other nodes know it.
+        if far.name != spec.ifname {
+            inside.rename(&far, &spec.ifname).await.with_context(|| format!("naming {}", spec.ifname))?;
+            return self.restore_veth(spec).await;
+        }
         inside.add_addresses(spec, &far).await?;
         if spec.default_route != DefaultRoute::ByRuntime {
             inside.add_default_routes(spec, far.index).await?;
         }
         inside.route_replies(spec, far.index).await?;
         inside.wait_operational(spec, &far.name).await
+    }
+
+    /// Renames a device, which Linux 6.1 allows only while it is down. The runtime still finds it by its former name.
+    async fn rename(&self, device: &Device, name: &str) -> io::Result<()> {
+        self.set(LinkUnspec::new_with_index(device.index).down().build()).await?;
+        self.set(LinkUnspec::new_with_index(device.index).name(name.to_owned()).build()).await?;
+        let alternative = self.handle.link().property_add(device.index).alt_ifname(&[&device.name]);
+        alternative.execute().await.map_err(to_io_error)
     }
 
     /// Gives a far end its addresses and routes again, unless it is down. No runtime puts its default route back, so it gets ours.
@@ -237,12 +248,17 @@ fn with_gso_max_size(mut link: LinkMessage, spec: &VethSpec) -> LinkMessage {
 }
 
 /// Enables IPv6 on the far end if it has an IPv6 address, and disables it otherwise, because the defaults of container
-/// runtimes differ. Router advertisements are ignored, because Overlay sets the routes.
+/// runtimes differ. Router advertisements are ignored, because Overlay sets the routes. The sysctls that a runtime
+/// has set stay, as far as the addresses allow it.
 async fn configure_ipv6(spec: &VethSpec, ifname: &str) -> Result<()> {
     let disable = if spec.addresses.iter().any(|address| address.addr().is_ipv6()) { "0" } else { "1" };
+    if spec.has_runtime_sysctls && disable == "1" {
+        return Ok(());
+    }
+    let accept_ra = (!spec.has_runtime_sysctls).then_some(("accept_ra", "0"));
     let ifname = ifname.to_owned();
     netns::run_in(&spec.netns, move || {
-        for (setting, value) in [("accept_ra", "0"), ("disable_ipv6", disable)] {
+        for (setting, value) in accept_ra.into_iter().chain([("disable_ipv6", disable)]) {
             let path = format!("/proc/sys/net/ipv6/conf/{ifname}/{setting}");
             match fs::write(&path, value) {
                 // A kernel without IPv6 has no such settings.

@@ -114,6 +114,9 @@ pub const STATIC_LABEL: &str = "docker.static-addresses";
 /// The label of endpoints whose interface Docker has moved. It says whether the endpoint's network is the first of the container.
 pub const FIRST_LABEL: &str = "docker.first-network";
 
+/// The label of endpoints whose interface Docker shall name with this prefix and a number, and not with `ovl`.
+pub const IFNAME_PREFIX_LABEL: &str = "docker.interface-prefix";
+
 /// The label of endpoints with whose addresses Docker is starting a container. Only the agent reads its value.
 pub const LEASE_LABEL: &str = "docker.lease";
 

@@ -20,14 +20,14 @@ mod text_enum;
 mod tunnel;
 
 pub use address::host_address::{HostAddress, ManagerAddress, ManagerHost};
-pub use address::ifname::check_ifname;
+pub use address::ifname::{check_ifname, check_ifname_prefix};
 pub use address::mac::MacAddr;
 pub use address::reserved_address::ReservedAddress;
 pub use address::subnet::Subnet;
 pub use address::vni::Vni;
 pub use attachment::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, LEASE_LABEL, NetnsId, NetnsRef,
-    STATIC_LABEL,
+    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IFNAME_PREFIX_LABEL,
+    LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
 };
 pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions};
 pub use constraint::Constraint;
@@ -36,7 +36,7 @@ pub use endpoint::{Endpoint, by_family};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
 pub use level::{Level, UnsupportedLevel};
 pub use name::Name;
-pub use network::{Labels, Network, NetworkOptions};
+pub use network::{IFNAME_PREFIX_OPTION, Labels, Network, NetworkOptions};
 pub use node::{Availability, Node, UnderlayFamily};
 pub use role::Role;
 pub use seconds::{Seconds, parse_duration};

@@ -13,6 +13,9 @@ use super::{Constraint, Endpoint, MacAddr, Name, NetworkId, Subnet, UnderlayFami
 /// Key-value pairs that users attach to an object. Overlay stores them and does not interpret them.
 pub type Labels = BTreeMap<String, String>;
 
+/// Docker's option for the start of the interfaces' names in containers, such as `eth`. A network has it as a label.
+pub const IFNAME_PREFIX_OPTION: &str = "com.docker.network.container_iface_prefix";
+
 /// A network has one VNI and one or two subnets, and is available on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Network {
@@ -48,6 +51,11 @@ pub struct NetworkOptions {
 }
 
 impl Network {
+    /// The value of [`IFNAME_PREFIX_OPTION`], if the network has one.
+    pub fn ifname_prefix(&self) -> Option<&str> {
+        self.labels.get(IFNAME_PREFIX_OPTION).map(String::as_str).filter(|prefix| !prefix.is_empty())
+    }
+
     /// Returns the subnet that contains `address`.
     pub fn subnet_of(&self, address: IpAddr) -> Option<&Subnet> {
         self.subnets.iter().find(|subnet| subnet.net.contains(&address))

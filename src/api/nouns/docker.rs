@@ -99,6 +99,12 @@ pub struct ContainerAdmit {
     /// The MAC address, if the user has chosen it.
     #[serde(default)]
     pub mac: Option<MacAddr>,
+    /// The name of the interface, if the user has chosen it.
+    #[serde(default)]
+    pub ifname: Option<String>,
+    /// Whether the container's sysctls turn IPv6 off on the interface.
+    #[serde(default)]
+    pub without_ipv6: bool,
     /// The ports of the host that Docker publishes itself.
     #[serde(default)]
     pub host_ports: Vec<Publish>,
@@ -110,7 +116,16 @@ pub struct ContainerAdmit {
 impl ContainerAdmit {
     /// A request without any of the optional fields.
     pub const fn new(connection: String, addresses: Vec<IpAddr>) -> Self {
-        Self { connection, addresses, network: None, mac: None, host_ports: Vec::new(), spec: None }
+        Self {
+            connection,
+            addresses,
+            network: None,
+            mac: None,
+            ifname: None,
+            without_ipv6: false,
+            host_ports: Vec::new(),
+            spec: None,
+        }
     }
 }
 

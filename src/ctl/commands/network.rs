@@ -8,7 +8,7 @@ use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, T
 use clap::{Arg, Args, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use overlay_api::former::NetworkBody;
-use overlay_api::model::{Constraint, Name, Network, NetworkOptions};
+use overlay_api::model::{Constraint, IFNAME_PREFIX_OPTION, Labels, Name, Network, NetworkOptions};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, routes};
 use overlay_core::containers::stack::RESERVED_NETWORKS;
@@ -69,10 +69,11 @@ pub(crate) struct CreateArgs {
     #[arg(long = "gateway", value_name = "IP")]
     gateways: Vec<IpAddr>,
     /// Network option: mtu=BYTES sets the MTU of the endpoints [default: depends on the underlay]; "encrypted" checks
-    /// that the cluster encrypts
+    /// that the cluster encrypts; com.docker.network.container_iface_prefix=eth names the interfaces in Docker's containers
+    /// eth0, eth1, … [default: ovl]
     #[arg(long = "opt", value_name = "KEY=VALUE", value_parser = parse::network_option)]
     options: Vec<NetworkOption>,
-    /// Label for your own use; may be repeated
+    /// Label for your own use, which Docker's network gets too; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     labels: Vec<(String, String)>,
     /// Isolate the network: its endpoints reach nothing outside of it
@@ -116,7 +117,7 @@ impl CreateArgs {
             FormatOrOption::Option(option) => Some(option),
             FormatOrOption::Format(_) => None,
         });
-        self.options.iter().chain(short).copied()
+        self.options.iter().chain(short).cloned()
     }
 
     fn format(&self) -> NewFormat {
@@ -129,7 +130,7 @@ impl CreateArgs {
 }
 
 /// A value of `-o`, which stands for `--format` in all commands, and for `--opt` in Docker.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum FormatOrOption {
     Format(NewFormat),
     Option(NetworkOption),
@@ -184,11 +185,15 @@ fn create(
         constraints: args.constraints.iter().cloned().collect(),
         ..NetworkOptions::default()
     };
+    let mut labels: Labels = args.labels.iter().cloned().collect();
     for option in args.options() {
         match option {
             NetworkOption::Mtu(bytes) => options.mtu = Some(bytes),
             NetworkOption::Encrypted(true) => encryption::check_is_on(client)?,
             NetworkOption::Encrypted(false) => {}
+            NetworkOption::IfnamePrefix(prefix) => {
+                labels.insert(IFNAME_PREFIX_OPTION.to_owned(), prefix);
+            }
         }
     }
     let request = NetworkCreate {
@@ -196,7 +201,7 @@ fn create(
         subnets: args.subnets.clone(),
         gateways: args.gateways.clone(),
         options,
-        labels: args.labels.iter().cloned().collect(),
+        labels,
     };
     let find = || {
         let found = client.call(routes::LIST_NETWORKS.request())?.into_iter().find(|it| it.name == args.name);

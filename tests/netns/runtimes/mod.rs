@@ -1,6 +1,8 @@
 //! Tests with real container runtimes on whole machines. `make test` runs the core of them, `make test-runtimes` all.
 
 #[cfg(feature = "runtimes")]
+mod bridges;
+#[cfg(feature = "runtimes")]
 mod bug_reports;
 #[cfg(feature = "runtimes")]
 mod compose;

@@ -20,6 +20,14 @@ pub fn check_ifname(name: &str) -> Result<(), Invalid> {
     Err(Invalid::new(format!("{name:?} is not a valid interface name: {why}")))
 }
 
+/// Checks that `prefix` and a digit make a valid name.
+///
+/// # Errors
+/// As [`check_ifname`].
+pub fn check_ifname_prefix(prefix: &str) -> Result<(), Invalid> {
+    check_ifname(&format!("{prefix}0"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

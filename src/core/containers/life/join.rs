@@ -10,10 +10,12 @@ use std::cmp::Reverse;
 
 use overlay_api::model::{
     Attachment, CONNECTION_LABEL, CONTAINER_LABEL, ContainerInfo, ContainerState, DefaultRoute, Endpoint,
-    EndpointId, FIRST_LABEL, HealthState, Labels, Name, NetnsId, NetnsRef, Network, STATIC_LABEL,
+    EndpointId, FIRST_LABEL, HealthState, IFNAME_PREFIX_LABEL, Labels, Name, NetnsId, NetnsRef, Network,
+    STATIC_LABEL,
 };
 use overlay_api::{ContainerAdmit, ContainerJoin, ContainerSpec, EndpointAttach};
 
+use super::interface::{DEFAULT_IFNAME_PREFIX, Naming};
 use super::stage::{self, Lease, Stage};
 use super::start::plan;
 use super::{Halt, Machine, StepError};
@@ -80,11 +82,14 @@ impl Machine<'_> {
             }
             _ => DefaultRoute::Fallback,
         };
+        let chosen = lease.ifname.as_deref();
+        let naming = handover.then(|| self.name_interface(chosen, network, &netns, &join.connection));
         let mut request = EndpointAttach {
             ip: reserved.ip4,
             ip6: reserved.ip6,
             mac: Some(reserved.mac),
-            labels: labels(join, &lease, handover.then_some(is_first_network)),
+            labels: labels(join, &lease, naming.as_ref(), is_first_network),
+            ifname: naming.map(|naming| naming.ifname).or_else(|| lease.ifname.clone()),
             container_info: Some(info.clone()),
             handover,
             default_route,
@@ -110,6 +115,9 @@ impl Machine<'_> {
                 Err(halt) if without_service == WithoutService::Refuse => return Err(halt),
                 Err(_) => {}
             }
+        }
+        if lease.without_ipv6 && attachment.endpoint.ip4.is_some() {
+            attachment.endpoint.ip6 = None;
         }
         // An agent that crashes before it has made the interface finds a reservation, and the step is repeated.
         lease.grant(&mut attachment.endpoint, now);
@@ -174,13 +182,15 @@ fn is_of(endpoint: &Endpoint, container: &str, network: &Network) -> bool {
     endpoint.network == network.id && stage::owner(endpoint) == Some(container)
 }
 
-fn labels(join: &ContainerJoin, lease: &Lease, is_first_network: Option<bool>) -> Labels {
+/// Only an interface that is handed over has a `naming`.
+fn labels(join: &ContainerJoin, lease: &Lease, naming: Option<&Naming>, is_first_network: bool) -> Labels {
     let chosen: Vec<_> = lease.chosen.iter().map(ToString::to_string).collect();
     let labels = [
         (CONTAINER_LABEL, Some(join.container.clone())),
         (CONNECTION_LABEL, Some(join.connection.clone())),
         (STATIC_LABEL, (!chosen.is_empty()).then(|| chosen.join(","))),
-        (FIRST_LABEL, is_first_network.map(|is_first| is_first.to_string())),
+        (FIRST_LABEL, naming.map(|_| is_first_network.to_string())),
+        (IFNAME_PREFIX_LABEL, naming.map(|it| it.prefix.clone()).filter(|it| it != DEFAULT_IFNAME_PREFIX)),
     ];
     labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
 }

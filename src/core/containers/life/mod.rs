@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | `RequestAddress` | `Offer`, or `Cancel` after a refusal | `start` |
 //! | `CreateEndpoint` | `Admit`, or `Cancel` after a refusal | `start` |
-//! | `Join` | `Join` | `join` |
+//! | `Join` | `Join` | `join`, `interface` |
 //! | `EndpointOperInfo` | `HandOver` | `run` |
 //! | none: an event of the container | `Describe` | `run` |
 //! | `DeleteEndpoint` | `Disconnect` | `run` |
@@ -24,6 +24,7 @@
 //! name with `RequestAddress`.
 
 mod error;
+mod interface;
 mod join;
 mod run;
 mod stage;
@@ -41,6 +42,7 @@ use super::attach::{AttachContext, Random};
 use crate::cluster::intent::Command;
 
 pub use error::StepError;
+pub use interface::DEFAULT_IFNAME_PREFIX;
 pub use run::is_abandoned;
 
 /// What the agent has found out for a step.

@@ -30,6 +30,12 @@ pub(super) struct Lease {
     /// The connection, since `Admit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) connection: Option<String>,
+    /// The name of the interface, if the user has chosen it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ifname: Option<String>,
+    /// Whether the container has IPv6 turned off on the interface.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) without_ipv6: bool,
 }
 
 impl Lease {

@@ -117,6 +117,7 @@ impl Machine<'_> {
         let network = self.network(network)?;
         let mut lease = leased.and_then(|it| Lease::of(&it.endpoint)).unwrap_or_default();
         lease.connection = Some(admit.connection.clone());
+        (lease.ifname, lease.without_ipv6) = (admit.ifname.clone(), admit.without_ipv6);
 
         let former = leased.or_else(|| holder(Stage::Stopped)).cloned();
         // Docker does not answer while it starts itself. Then the container is as it was when it last ran.

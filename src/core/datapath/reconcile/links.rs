@@ -89,6 +89,8 @@ pub struct VethSpec {
     pub netns: NetnsRef,
     /// The name of the endpoint's interface.
     pub ifname: String,
+    /// Whether a container runtime sets the sysctls of that interface, as the container's user wants them.
+    pub has_runtime_sysctls: bool,
     /// The MAC address of the endpoint's interface.
     pub mac: MacAddr,
     /// The IP addresses of the endpoint's interface, each with the prefix length of its subnet.

@@ -3,7 +3,9 @@
 use std::fmt::Display;
 use std::str::FromStr;
 
-use overlay_api::model::{Labels, Name, NetworkOptions, Publish, ServiceOptions};
+use overlay_api::model::{
+    IFNAME_PREFIX_OPTION, Labels, Name, NetworkOptions, Publish, ServiceOptions, check_ifname_prefix,
+};
 use overlay_api::text::split_hint;
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -60,13 +62,14 @@ fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
     let (subnets, gateways, options, labels) = Default::default();
     let mut network = NetworkCreate { name: entry.name()?, subnets, gateways, options, labels };
     let options = fields(&NetworkOptions::default());
-    let own = ["subnets", "gateways", "labels", "constraints", "driver", "attachable"];
+    let own = ["subnets", "gateways", "labels", "constraints", "driver", "driver_opts", "attachable"];
     let known: Vec<&str> = own.into_iter().chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
         match key {
             "subnets" => network.subnets = entry.each(|it| it.parse_as("a subnet, such as 10.1.0.0/16"))?,
             "gateways" => network.gateways = entry.each(|it| it.parse_as("an IP address"))?,
-            "labels" => network.labels = labels_of(&entry)?,
+            "labels" => network.labels.extend(labels_of(&entry)?),
+            "driver_opts" => driver_options(&mut network, &entry)?,
             "constraints" => network.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "driver" if ["overlay", "overlayd"].contains(&entry.text()?) => {}
             "driver" => return Err(entry.error("Overlay has only overlay networks", "remove this key")),
@@ -75,7 +78,22 @@ fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
             _ => set_option(&mut network.options, key, &entry)?,
         }
     }
+    if let Some(prefix) = network.labels.get(IFNAME_PREFIX_OPTION) {
+        let hint = format!("write it as in `{IFNAME_PREFIX_OPTION}: eth`");
+        check_ifname_prefix(prefix).map_err(|error| entry.error(error, hint))?;
+    }
     Ok(network)
+}
+
+/// Reads the options that a network has in a Compose file.
+fn driver_options(network: &mut NetworkCreate, entry: &Entry<'_>) -> Result<(), ApiError> {
+    for (key, entry) in entry.settings(&[IFNAME_PREFIX_OPTION, "com.docker.network.driver.mtu"])? {
+        match key {
+            IFNAME_PREFIX_OPTION => drop(network.labels.insert(key.to_owned(), entry.text()?.to_owned())),
+            _ => set_option(&mut network.options, "mtu", &entry)?,
+        }
+    }
+    Ok(())
 }
 
 fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {

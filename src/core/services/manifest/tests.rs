@@ -1,3 +1,4 @@
+use overlay_api::model::IFNAME_PREFIX_OPTION;
 use overlay_api::model::{Level, NetworkOptions, Node, Service, ServiceMembership, ServiceOptions, Weight};
 use overlay_api::{ApplyResult, NetworkCreate, ServiceCreate};
 use proptest::prelude::*;
@@ -146,6 +147,18 @@ fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_cho
         cluster.apply("services: {web: {networks: front, labels: [overlay.follows=labels]}}").unwrap(),
         ""
     );
+}
+
+#[test]
+fn a_network_takes_the_driver_options_of_compose() {
+    let file = |prefix| {
+        let options = format!("{IFNAME_PREFIX_OPTION}: {prefix}, com.docker.network.driver.mtu: 1400");
+        format!("networks: {{front: {{driver_opts: {{{options}}}, labels: [team=web]}}}}")
+    };
+    let cluster = Cluster::with(&file("eth"));
+    let front = cluster.intent.network("front").unwrap();
+    assert_eq!((front.ifname_prefix(), front.options.mtu, front.labels.len()), (Some("eth"), Some(1400), 2));
+    assert!(read("app.yaml", &file("a/b")).unwrap_err().error.contains("not a valid interface name"));
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use overlay_api::ErrorCode;
-use overlay_api::model::{Availability, DefaultRoute, LEASE_LABEL, MacAddr, Preference};
+use overlay_api::model::{
+    Availability, DefaultRoute, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, LEASE_LABEL, MacAddr, Preference,
+};
 
 use super::*;
 use crate::containers::attach;
@@ -221,4 +223,45 @@ fn the_former_request_replaces_a_reservation() {
         ..overlay_api::EndpointAttach::new("1", "both", Name::fit("web"))
     };
     assert!(reserved.is_joined_by_docker() && attach::replaces(&request, reserved, &agent.world.intent));
+}
+
+#[test]
+fn an_interface_is_named_by_its_user_or_by_its_network() {
+    let mut agent = Agent::new();
+    for number in 3..8 {
+        let mut request = create(number, &format!("net{number}"), &[&format!("10.{number}.0.0/20")]);
+        request.labels.insert(IFNAME_PREFIX_OPTION.to_owned(), "eth".to_owned());
+        network(&mut agent.world.intent, request).unwrap();
+    }
+    let start = |network, chosen: Option<&str>| {
+        let mut start = Start::named("web", network);
+        (start.offer.network, start.join.netns) = (NetworkId::from_bytes([network; 16]), "1".to_owned());
+        start.admit.ifname = chosen.map(str::to_owned);
+        start
+    };
+    for (network, chosen, ifname, prefix) in [
+        (2, None, "ovl0", None),
+        (3, Some("eth1"), "eth1", Some("ovl3_")),
+        (4, None, "eth0", Some("eth")),
+        // Docker would take eth1.
+        (5, None, "eth2", Some("ovl5_")),
+        (6, Some("wan0"), "wan0", Some("wan")),
+    ] {
+        let attached = start(network, chosen).run(&mut agent);
+        let told = attached.endpoint.labels.get(IFNAME_PREFIX_LABEL).map(String::as_str);
+        assert_eq!((attached.ifname.as_str(), told), (ifname, prefix));
+    }
+    start(7, Some("wan0")).is_refused(&mut agent, "wan0");
+    start(7, Some("a/b")).is_refused(&mut agent, "a/b");
+}
+
+#[test]
+fn a_container_without_ipv6_has_no_ipv6_address() {
+    let (mut agent, mut start) = (Agent::new(), Start::named("web", 1));
+    start.admit.without_ipv6 = true;
+    let first = start.run(&mut agent).endpoint;
+    assert_eq!(first.ip6, None);
+    agent.step(&disconnect("1")).unwrap();
+    let second = Start::named("web", 2).run(&mut agent).endpoint;
+    assert!(second.ip4 == first.ip4 && second.ip6.is_some(), "{second:?}");
 }

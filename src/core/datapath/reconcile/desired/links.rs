@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Attachment, EndpointId, Network, PortRange, Protocol, Publish};
+use overlay_api::model::{Attachment, EndpointId, FIRST_LABEL, Network, PortRange, Protocol, Publish};
 
 use super::{Host, effective_mtu};
 use crate::cluster::facts::View;
@@ -55,6 +55,7 @@ fn veth(host: &Host<'_>, intent: &Intent, network: &Network, mtu: u16, attachmen
         host_ifname: attachment.host_ifname(&host.config.veth_prefix),
         netns: attachment.netns.clone(),
         ifname: attachment.ifname.clone(),
+        has_runtime_sysctls: endpoint.labels.contains_key(FIRST_LABEL),
         mac: endpoint.mac,
         addresses: network.interface_addresses(endpoint),
         gateways: network.default_gateways(endpoint),

@@ -91,6 +91,7 @@ fn observed_links() -> impl Strategy<Value = Links> {
 
 fn desired_links() -> impl Strategy<Value = DesiredLinks> {
     let spec = (0u8..6, 1400u16..1402, gso_max_size()).prop_map(|(n, mtu, gso_max_size)| VethSpec {
+        has_runtime_sysctls: false,
         gso_max_size,
         host_ifname: format!("ovl{n}"),
         netns: netns(n.into()),
