@@ -6,8 +6,13 @@ use std::io::{BufRead, BufReader};
 use std::net::IpAddr;
 use std::path::Path;
 
+use overlay_api::EndpointSockets;
 use overlay_api::model::{Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
+
+/// The states `TCP_ESTABLISHED` and `TCP_LISTEN`.
+const ESTABLISHED: u8 = 1;
+const LISTEN: u8 = 10;
 
 /// The process that uses a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +62,20 @@ pub fn listeners() -> Vec<Listener> {
     [Protocol::Tcp, Protocol::Udp].into_iter().flat_map(of).collect()
 }
 
+/// The ports that other hosts can reach, and the number of their clients.
+pub fn open_ports() -> EndpointSockets {
+    let mut open = EndpointSockets::default();
+    for Listener { protocol, address, port } in listeners() {
+        let ports = if protocol == Protocol::Tcp { &mut open.tcp } else { &mut open.udp };
+        ports.extend((!address.is_loopback()).then_some(port));
+    }
+    let connections = tables(Protocol::Tcp).flat_map(entries).filter(|(state, _)| *state == ESTABLISHED);
+    let is_client =
+        |(_, socket): &(u8, Socket)| open.tcp.contains(&socket.port) && !socket.address.is_loopback();
+    open.connections = connections.filter(is_client).count();
+    open
+}
+
 /// Describes a process for people.
 pub fn describe_process(process: i32) -> String {
     match fs::read_to_string(format!("/proc/{process}/comm")) {
@@ -88,41 +107,44 @@ impl Socket {
 }
 
 fn sockets(protocol: Protocol) -> Vec<Socket> {
+    tables(protocol).flat_map(|table| parse(table, protocol)).collect()
+}
+
+fn tables(protocol: Protocol) -> impl Iterator<Item = impl BufRead> {
     let tables = match protocol {
         Protocol::Udp => ["udp", "udp6"],
         Protocol::Tcp => ["tcp", "tcp6"],
     };
-    let sockets = tables.into_iter().flat_map(|table| {
-        // A kernel without IPv6 does not have the second table.
-        let file = fs::File::open(format!("/proc/thread-self/net/{table}"));
-        file.map(|file| parse(BufReader::new(file), protocol)).unwrap_or_default()
-    });
-    sockets.collect()
+    // A kernel without IPv6 does not have the second table.
+    tables
+        .into_iter()
+        .flat_map(|table| fs::File::open(format!("/proc/thread-self/net/{table}")))
+        .map(BufReader::new)
 }
 
-/// Reads the sockets that keep others from binding their port from a table in the format of proc_net_tcp(5).
+/// Reads the sockets that keep others from binding their port. A TCP connection does not.
 fn parse(table: impl BufRead, protocol: Protocol) -> Vec<Socket> {
-    /// TCP_LISTEN. A connection does not keep others from listening on its local port.
-    const LISTEN: &str = "0A";
-    const ESTABLISHED: &str = "01";
-    let socket = |line: String| {
+    // The kernel lists the listeners first. It takes long to list the connections of a busy host.
+    let blocking = entries(table).take_while(|(state, _)| protocol == Protocol::Udp || *state == LISTEN);
+    blocking.map(|(_, socket)| socket).collect()
+}
+
+/// Reads the sockets and their states from a table in the format of proc_net_tcp(5).
+fn entries(table: impl BufRead) -> impl Iterator<Item = (u8, Socket)> {
+    table.lines().map_while(Result::ok).skip(1).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
             return None;
         };
-        let blocks = protocol == Protocol::Udp || state == LISTEN;
-        let (address, port) = local.rsplit_once(':').filter(|_| blocks)?;
-        let port = u16::from_str_radix(port, 16).ok()?;
-        Some(Socket {
+        let ((address, port), state) = (local.rsplit_once(':')?, u8::from_str_radix(state, 16).ok()?);
+        let socket = Socket {
             address: parse_address(address)?,
-            port,
+            port: u16::from_str_radix(port, 16).ok()?,
             inode: inode.parse().ok()?,
             is_connected: state == ESTABLISHED,
-        })
-    };
-    let sockets = table.lines().map_while(Result::ok).skip(1).map(socket);
-    // The kernel lists the listeners first. It takes long to list the connections of a busy host.
-    sockets.take_while(|socket| protocol == Protocol::Udp || socket.is_some()).flatten().collect()
+        };
+        Some((state, socket))
+    })
 }
 
 /// Parses an address as the kernel prints it: in words of 32 bits in the host's byte order. An IPv4-mapped IPv6 address

@@ -3,6 +3,7 @@
 mod capture;
 mod cluster;
 mod dashboard;
+mod deployment;
 mod docker;
 mod doctor;
 mod encryption;
@@ -34,6 +35,6 @@ macro_rules! export {
 }
 
 export!(
-    capture, cluster, dashboard, docker, doctor, encryption, endpoint, event, flow, manifest, network, node,
-    service, stats, status, trace
+    capture, cluster, dashboard, deployment, docker, doctor, encryption, endpoint, event, flow, manifest,
+    network, node, service, stats, status, trace
 );

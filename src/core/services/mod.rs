@@ -5,6 +5,7 @@
 //! | [`declared`] | services that the labels of containers declare |
 //! | [`backends`] | a container as one backend: its primary endpoint, and the ports that it is fit for |
 //! | [`health`] | whether a backend is able to serve clients |
+//! | [`stand_in`] | a service that hides the replacement of containers from those who know them by an alias |
 //! | [`preference`] | which backends a node prefers: its own, or the nearest |
 //! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
 //! | [`manifest`] | files that describe networks and services: reading, planning the changes, export |
@@ -16,4 +17,5 @@ pub mod health;
 pub mod lb;
 pub mod manifest;
 pub mod preference;
+pub mod stand_in;
 pub mod yaml;

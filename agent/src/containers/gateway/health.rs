@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use overlay_api::model::{Attachment, ContainerInfo, EndpointId, HealthState, MacAddr, NetnsRef, Service};
 use overlay_core::services::health::{self, Checks, Failure, Probe, Tracker};
+use overlay_core::services::stand_in::Awaited;
 use overlayd_kernel::{clock, netns, ports};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{mpsc, watch};
@@ -26,7 +27,9 @@ const MAX_RESPONSE: u64 = 1 << 20;
 /// may never open the port, or use a network stack of its own.
 const UDP_WAIT_AFTER_CHECK: Duration = Duration::from_secs(1);
 const UDP_WAIT: Duration = Duration::from_secs(10);
-const UDP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often the sockets of a container that starts are read.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The checks of all backends on this node.
 pub(super) struct HealthChecks {
@@ -52,6 +55,7 @@ struct Backend {
     /// `None` if its service wants no checks.
     checks: Option<Checks>,
     udp_ports: BTreeSet<u16>,
+    awaited: Option<Awaited>,
 }
 
 impl PartialEq for Backend {
@@ -59,7 +63,7 @@ impl PartialEq for Backend {
         let identity = |backend: &Self| (backend.netns.id, backend.address, backend.mac);
         identity(self) == identity(other)
             && Arc::ptr_eq(&self.stack, &other.stack)
-            && self.checks == other.checks
+            && (&self.checks, &self.awaited) == (&other.checks, &other.awaited)
     }
 }
 
@@ -93,8 +97,19 @@ impl HealthChecks {
             let Some(stack) = stack_of(network.vni.get()) else { continue };
             let (id, mac, checks) = (endpoint.id, endpoint.mac, Checks::of(service, container));
             let udp_ports = health::awaited_udp_ports(service, container);
-            let backend =
-                Backend { endpoint: id, netns: netns.clone(), address, mac, stack, checks, udp_ports };
+            // A check knows more than that any port is open.
+            let awaited = Awaited::of_backend(service, container)
+                .filter(|it| checks.is_none() || *it != Awaited::AnyPort);
+            let backend = Backend {
+                endpoint: id,
+                netns: netns.clone(),
+                address,
+                mac,
+                stack,
+                checks,
+                udp_ports,
+                awaited,
+            };
             let running = before.remove(&id).filter(|running| running.backend == backend);
             let running = running.unwrap_or_else(|| {
                 let mut task = JoinSet::new();
@@ -118,6 +133,9 @@ impl Backend {
             requests.send(report).await
         };
         let is_starting = || published().is_some_and(|health| health.state == HealthState::Starting);
+        if let Some(awaited) = self.awaited.as_ref().filter(|_| is_starting()) {
+            self.await_listeners(awaited).await;
+        }
         let Some(checks) = &self.checks else {
             if is_starting() {
                 self.await_udp_ports(UDP_WAIT).await;
@@ -140,11 +158,21 @@ impl Backend {
         }
     }
 
+    async fn await_listeners(&self, awaited: &Awaited) {
+        let start = Instant::now();
+        while let Ok(sockets) = netns::run_in(&self.netns, || Ok(ports::open_ports())).await
+            && awaited.lack(&sockets, start.elapsed()).is_some()
+        {
+            // Reading costs little, but a container may never listen.
+            sleep((start.elapsed() / 20).clamp(POLL_INTERVAL, Duration::from_secs(1))).await;
+        }
+    }
+
     async fn await_udp_ports(&self, limit: Duration) {
         let end = Instant::now() + limit;
         while !self.udp_ports.is_empty() && Instant::now() < end {
             match netns::run_in(&self.netns, || Ok(ports::bound_udp_ports())).await {
-                Ok(bound) if !bound.is_superset(&self.udp_ports) => sleep(UDP_POLL_INTERVAL).await,
+                Ok(bound) if !bound.is_superset(&self.udp_ports) => sleep(POLL_INTERVAL).await,
                 _ => break,
             }
         }

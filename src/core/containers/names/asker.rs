@@ -43,7 +43,9 @@ pub struct Asker {
     /// Its networks, in the order in which it searches them.
     pub(super) scopes: Vec<Scope>,
     endpoints: BTreeSet<EndpointId>,
-    /// The services of which it is a backend that is not healthy.
+    /// The services of which it is a backend.
+    services: BTreeSet<Name>,
+    /// Those of them in which it is not healthy.
     joining: BTreeSet<Name>,
 }
 
@@ -71,14 +73,13 @@ impl Asker {
             let name = intent.networks.get(&endpoint.network)?.name.as_str().to_ascii_lowercase();
             Some(Scope { name, source: NameSource::Cluster(endpoint.network), links: BTreeMap::new() })
         };
-        let unhealthy = endpoints.iter().filter(|endpoint| !endpoint.is_healthy());
+        let service = |endpoint: &&Endpoint| Some(endpoint.service.as_ref()?.service.clone());
         Self {
             node,
             scopes: endpoints.iter().filter_map(scope).collect(),
             endpoints: endpoints.iter().map(|endpoint| endpoint.id).collect(),
-            joining: unhealthy
-                .filter_map(|endpoint| Some(endpoint.service.as_ref()?.service.clone()))
-                .collect(),
+            services: endpoints.iter().filter_map(service).collect(),
+            joining: endpoints.iter().filter(|endpoint| !endpoint.is_healthy()).filter_map(service).collect(),
         }
     }
 
@@ -121,6 +122,10 @@ impl Asker {
 
     pub(super) fn has(&self, endpoint: &Endpoint) -> bool {
         self.endpoints.contains(&endpoint.id)
+    }
+
+    pub(super) fn is_backend_of(&self, service: &Service) -> bool {
+        self.services.contains(&service.name)
     }
 
     /// Whether it is a backend of the service that is not healthy.

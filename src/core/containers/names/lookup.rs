@@ -12,6 +12,7 @@ use super::asker::{Asker, NameSource, Scope};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
 use crate::services::preference::keep_preferred;
+use crate::services::stand_in;
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
 const TASKS: &str = "tasks.";
@@ -115,9 +116,24 @@ impl Directory {
                 return Some(service.vips_in(network).collect());
             }
             Some(service) => self.offered(self.backends(network, service), asker, service.options.prefer),
-            None => self.tasks(network, name, asker).or_else(|| self.containers(network, name, asker))?,
+            None => match self.stand_in(network, name).filter(|service| !asker.is_backend_of(service)) {
+                Some(service) => return Some(service.vips_in(network).collect()),
+                None => self.tasks(network, name, asker).or_else(|| self.containers(network, name, asker))?,
+            },
         };
         Some(endpoints.into_iter().flat_map(Endpoint::addresses).collect())
+    }
+
+    /// The service that an alias leads to, if only its backends have the alias. The name of a container is an alias too, with
+    /// Compose, and still leads to the container.
+    fn stand_in(&self, network: NetworkId, alias: &str) -> Option<&Service> {
+        let named = self.named(network, alias);
+        let service = self.service_of(named.first()?.1).filter(|service| stand_in::has_aliases(service))?;
+        let is_alias_of_backend = |(_, endpoint): &(NodeId, &Endpoint)| {
+            let mut own_names = endpoint.dns_names().chain([endpoint.name.as_str()]);
+            service.is_backend(endpoint) && !own_names.any(|name| name.eq_ignore_ascii_case(alias))
+        };
+        named.iter().all(is_alias_of_backend).then_some(service)
     }
 
     /// The endpoints that `tasks.SERVICE` or `tasks.ALIAS` leads to.

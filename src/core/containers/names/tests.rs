@@ -348,3 +348,28 @@ fn the_name_of_a_service_leads_to_its_preferred_backends_and_tasks_to_all() {
     assert_eq!(lookups.addresses(&["mynet"], "s1"), some(&["10.1.0.1", "10.1.0.3"]));
     assert_eq!(lookups.addresses(&["mynet"], "tasks.s1"), some(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]));
 }
+
+#[test]
+fn an_alias_leads_others_to_the_service_that_stands_in_for_its_containers() {
+    let mut world = World::new();
+    let created = service(&mut world.intent, create_service(1, "s1", &[1], &[])).unwrap();
+    let replica = |n: u8, name: &str| {
+        let mut replica = of_docker(&[name], attachment(n, &World::new().network("mynet"), [10, 1, 0, n]));
+        replica.endpoint.aliases = ["api", name].map(|alias| alias.parse().unwrap()).into();
+        replica.endpoint.service = membership(1, 1);
+        replica
+    };
+    world.add_local(replica(20, "api-1"));
+    world.add_remote(2, replica(21, "api-2"));
+    let (mut lookups, containers) = (Lookups::new(world), some(&["10.1.0.20", "10.1.0.21"]));
+    assert_eq!(lookups.addresses(&["mynet"], "api"), containers);
+
+    let (key, value) = crate::services::stand_in::ALIASES_LABEL;
+    lookups.world.intent.services.get_mut(&created.id).unwrap().labels.insert(key.into(), value.into());
+    lookups.update();
+    assert_eq!(lookups.addresses(&["mynet"], "api"), some(&[&created.vips[0].address.to_string()]));
+    assert_eq!(lookups.addresses(&["mynet"], "api-2"), some(&["10.1.0.21"]));
+    assert_eq!(lookups.addresses(&["mynet"], "tasks.api"), containers);
+    let member = Asker::new(lookups.world.me, &[&replica(20, "api-1").endpoint], &lookups.world.intent);
+    assert_eq!(lookups.found_by(&member, "api"), containers);
+}

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
 
+use crate::services::stand_in::Awaited;
+
 /// The longest time between two checks of a backend that has just started. So it gets traffic soon after it is ready.
 const START_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -67,6 +69,7 @@ pub fn before_checks(
         Some((state, reason)) => Some(Health { state, error: Some(reason.to_owned()), ..starting }),
         None => {
             let is_checked = Checks::of(service?, container).is_some()
+                || Awaited::of_backend(service?, container).is_some()
                 || !awaited_udp_ports(service?, container).is_empty();
             is_checked.then_some(starting)
         }

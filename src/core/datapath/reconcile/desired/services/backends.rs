@@ -40,14 +40,14 @@ impl Candidate<'_> {
         match self.endpoint {
             _ if !self.is_published => Fitness::Unfit,
             Some(endpoint) if self.is_active => backends::fitness_for(service, endpoint, port),
-            _ => self.fitness(),
+            _ => self.fitness(service),
         }
     }
 
-    /// How fit it is for new flows to any port.
-    pub(super) fn fitness(&self) -> Fitness {
+    /// How fit it is for new flows to the virtual address.
+    pub(super) fn fitness(&self, service: &Service) -> Fitness {
         match self.endpoint {
-            Some(endpoint) if self.is_active => backends::fitness(endpoint),
+            Some(endpoint) if self.is_active => backends::fitness_for_vip(service, endpoint),
             _ if self.entry.accepts => Fitness::Healthy,
             _ => Fitness::Unfit,
         }

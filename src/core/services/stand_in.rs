@@ -1,0 +1,130 @@
+//! A service that stands in for containers which others know by an alias, such as the name of a service of Compose.
+//!
+//! On a bridge, an alias leads to the containers themselves, so replacing one breaks its clients. Two labels of the service
+//! hide that: the alias leads to the virtual address, and a new container gets clients only once it listens. Agents of 0.1.0
+//! ignore both.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use overlay_api::EndpointSockets;
+use overlay_api::model::{ContainerInfo, EndpointMode, Service};
+
+/// With this label, the aliases of a service's backends lead to its virtual address.
+pub const ALIASES_LABEL: (&str, &str) = ("overlay.aliases", "vip");
+
+/// The label that has an [`Awaited`].
+pub const AWAIT_LABEL: &str = "overlay.await";
+
+/// Whether the aliases of its backends lead to the service.
+pub fn has_aliases(service: &Service) -> bool {
+    let (key, value) = ALIASES_LABEL;
+    service.options.endpoint_mode == EndpointMode::Vip
+        && service.labels.get(key).is_some_and(|it| it == value)
+}
+
+/// What a container without a health check of its own must do before it counts as serving.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Awaited {
+    /// It listens on any port, or has run for [`Awaited::TIMEOUT`].
+    AnyPort,
+    /// It listens on all of these TCP ports, however long that takes.
+    Ports(BTreeSet<u16>),
+}
+
+impl Awaited {
+    /// A container that listens on no port for so long is taken for one that never will.
+    pub const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// The kernel chooses ports from here on for sockets that name none (`ip_local_port_range`).
+    const FIRST_EPHEMERAL: u16 = 32768;
+
+    /// What the service's label says. A wrong value awaits any port.
+    pub fn of_service(service: &Service) -> Option<Self> {
+        let ports = service.labels.get(AWAIT_LABEL)?.split(',').map(|port| port.trim().parse().ok());
+        Some(ports.collect::<Option<_>>().map_or(Self::AnyPort, Self::Ports))
+    }
+
+    /// What a backend of the service waits for. Its own health check knows better.
+    pub fn of_backend(service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {
+        Self::of_service(service).filter(|_| container.is_none_or(|it| it.health.is_none()))
+    }
+
+    /// What to expect of a new container. Files and images name ports that never open, so a port is certain only if the
+    /// containers before have `listened` on it.
+    pub fn after(listened: &BTreeSet<u16>, in_file: &BTreeSet<u16>, in_image: &BTreeSet<u16>) -> Self {
+        let named = if in_file.is_empty() { in_image } else { in_file };
+        let ports = match listened & named {
+            kept if !kept.is_empty() => kept,
+            _ if in_file.len() == 1 && !listened.is_empty() => in_file.clone(),
+            _ if !in_file.is_empty() => BTreeSet::new(),
+            _ => listened.range(..Self::FIRST_EPHEMERAL).copied().collect(),
+        };
+        if ports.is_empty() { Self::AnyPort } else { Self::Ports(ports) }
+    }
+
+    /// What a container with these sockets lacks, after it has run for `age`.
+    pub fn lack(&self, sockets: &EndpointSockets, age: Duration) -> Option<String> {
+        match self {
+            Self::AnyPort => {
+                // A query to DNS has a UDP port, too.
+                let listens = !sockets.tcp.is_empty()
+                    || sockets.udp.first().is_some_and(|it| *it < Self::FIRST_EPHEMERAL);
+                (!listens && age < Self::TIMEOUT).then(|| "it listens on no port".to_owned())
+            }
+            Self::Ports(ports) => ports
+                .difference(&sockets.tcp)
+                .next()
+                .map(|port| format!("it does not listen on TCP port {port}")),
+        }
+    }
+}
+
+impl fmt::Display for Awaited {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AnyPort => f.write_str("any"),
+            Self::Ports(ports) => f.write_str(&Vec::from_iter(ports.iter().map(u16::to_string)).join(",")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::bare_service;
+
+    #[test]
+    fn only_ports_that_are_known_to_open_are_awaited() {
+        for (listened, in_file, in_image, expected) in [
+            (&[][..], &[80][..], &[80][..], "any"),
+            (&[80, 9100], &[80, 443], &[9100], "80"),
+            (&[8080, 9100], &[], &[80, 8080], "8080"),
+            (&[3000, 41234], &[], &[80], "3000"),
+            (&[3000], &[4000], &[3000], "4000"),
+            (&[3000], &[4000, 4001], &[], "any"),
+        ] {
+            let [listened, in_file, in_image] =
+                [listened, in_file, in_image].map(|it| it.iter().copied().collect());
+            let awaited = Awaited::after(&listened, &in_file, &in_image);
+            assert_eq!(awaited.to_string(), expected, "{listened:?} {in_file:?} {in_image:?}");
+            let mut service = bare_service(1, &[]);
+            service.labels.insert(AWAIT_LABEL.to_owned(), expected.to_owned());
+            assert_eq!(Awaited::of_service(&service), Some(awaited));
+        }
+    }
+
+    #[test]
+    fn only_the_wait_for_any_port_ends_by_itself() {
+        let (mut sockets, port) = (EndpointSockets::default(), Awaited::Ports([80].into()));
+        sockets.udp.insert(40_000);
+        assert!(Awaited::AnyPort.lack(&sockets, Duration::ZERO).is_some());
+        assert_eq!(Awaited::AnyPort.lack(&sockets, Awaited::TIMEOUT), None);
+        sockets.tcp.insert(81);
+        assert_eq!(Awaited::AnyPort.lack(&sockets, Duration::ZERO), None);
+        assert_eq!(port.lack(&sockets, Duration::MAX).unwrap(), "it does not listen on TCP port 80");
+        sockets.tcp.insert(80);
+        assert_eq!(port.lack(&sockets, Duration::ZERO), None);
+    }
+}
