@@ -23,6 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
+use crate::containers::deployments;
 use crate::containers::gateway::Gateway;
 use crate::containers::{attached, catalog, health_check, neighbours, network_users};
 use crate::datapath::encryption::{self, Readiness};
@@ -82,6 +83,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let readiness = Readiness::new(&config);
     let peer_routes = trace::routes(&packet_events)
         .merge(events::routes(&packet_events))
+        .merge(deployments::routes(&packet_events))
         .merge(readiness.routes())
         .merge(network_users::routes(store.clone()))
         .merge(examination_route(Arc::clone(&examine)))

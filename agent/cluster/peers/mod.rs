@@ -30,7 +30,7 @@ pub use body::HttpError;
 pub use client::{ClientError, Connection};
 pub use examination::{Examine, ExamineRequest, Examined, examination_route};
 pub use exclusion::Exclusion;
-pub use questions::{MAX_CONCURRENT, Peers, common_routes, ports_in_use, wait_until_applied};
+pub use questions::{MAX_CONCURRENT, OLDER_AGENT, Peers, common_routes, ports_in_use, wait_until_applied};
 pub use route::{blocking_route, route};
 pub use server::{ListenError, Server};
 pub use wire::{NEED, NeedRequest, PortInUse, REPORT, RaftGroupStatus, Sight, TRAFFIC, TUNNEL};

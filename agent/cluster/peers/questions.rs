@@ -30,6 +30,8 @@ use crate::identity::{Credentials, server_name};
 
 /// How many nodes are asked at a time.
 pub const MAX_CONCURRENT: usize = 128;
+/// Why a node has no answer, if it does not know the question.
+pub const OLDER_AGENT: &str = "its agent is older";
 /// How long a node may take to answer, in addition to the time that the request asks it to wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that a node waits before it answers, whatever the request asks for.
@@ -99,7 +101,7 @@ impl Peers {
             let addr = node.api_addr();
             let answer = match timeout(limit, self.ask_one(node.id, addr, path, query)).await {
                 Ok(Err(ClientError::Status { status: StatusCode::NOT_FOUND, .. })) => {
-                    Err("its agent is older".to_owned())
+                    Err(OLDER_AGENT.to_owned())
                 }
                 Ok(answer) => answer.map_err(|error| error.to_string()),
                 Err(_) => Err(format!("no answer within {} s", limit.as_secs())),

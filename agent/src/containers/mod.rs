@@ -5,12 +5,14 @@
 //! | [`gateway`] | what comes from the gateway address of each network: DNS, and the checks of backends |
 //! | [`catalog`] | serves the read-only part of Docker's API for the whole cluster, to proxies |
 //! | `attached` | attaches containers that are not on the cluster's networks in Docker |
+//! | `deployments` | answers for clients that replace containers: which endpoints this node knows, and who has a lock |
 //! | `neighbours` | tells the gateway what only this host's Docker knows about names |
 //! | `network_users` | finds out whether this node needs a network that is to be removed |
 //! | `health_check` | answers the health checks of load balancers |
 
 pub(crate) mod attached;
 pub mod catalog;
+pub(crate) mod deployments;
 pub mod gateway;
 pub(crate) mod health_check;
 pub(crate) mod neighbours;

@@ -12,7 +12,7 @@ use super::cluster::{
     addresses, encryption, managers, membership, membership_check, nodes, recovery, rotation, set_address,
     settings,
 };
-use super::containers::{endpoints, networks, steps};
+use super::containers::{deployments, endpoints, networks, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
@@ -52,6 +52,7 @@ fn routes(
         .route(ENCRYPTION_PROGRESS, encryption::progress)
         .route(CHANGE_ENCRYPTION, encryption::change)
         .route(LIST_NODES, nodes::list)
+        .route(LIST_NODE_DETAILS, nodes::list_details)
         .route(INSPECT_NODE, nodes::inspect)
         .route(UPDATE_NODE, nodes::update)
         .route(REMOVE_NODE, nodes::remove)
@@ -94,6 +95,10 @@ fn routes(
         .route(LIST_LOCAL_NETWORKS, networks::list_local)
         .route(UPDATE_BACKEND, manage::drain)
         .route(CONFIRM, manage::confirm)
+        .route(CONFIRM_ENDPOINTS, deployments::confirm)
+        .route(ENDPOINT_SOCKETS, deployments::sockets)
+        .route(CHECK_PORTS, deployments::check_ports)
+        .route(CHANGE_LOCK, deployments::change_lock)
         .route(STATS, stats::all)
         .route(SERVICE_STATS, stats::one)
         .route(DASHBOARD, dashboard::address)

@@ -7,10 +7,12 @@
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`removal`] | whether a network may be removed |
 //! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
+//! | [`compose`] | deploying a Compose file on several hosts |
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
 
 pub mod attach;
 pub mod catalog;
+pub mod compose;
 pub mod life;
 pub mod names;
 pub mod removal;

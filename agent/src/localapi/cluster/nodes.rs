@@ -44,8 +44,19 @@ pub(crate) async fn inspect(
 ) -> Result<NodeDetail, ApiError> {
     let member = context.member()?;
     let rows = Rows::of(&context, &member, raft_status);
-    let node = find(&rows.intent, &member, &reference)?;
-    Ok(NodeDetail {
+    Ok(detail(&rows, find(&rows.intent, &member, &reference)?))
+}
+
+pub(crate) async fn list_details(
+    Extension(Synced { context, raft_status }): Extension<Synced>,
+) -> Result<Vec<NodeDetail>, ApiError> {
+    let member = context.member()?;
+    let rows = Rows::of(&context, &member, raft_status);
+    Ok(rows.intent.nodes.values().map(|node| detail(&rows, node)).collect())
+}
+
+fn detail(rows: &Rows<'_>, node: &Node) -> NodeDetail {
+    NodeDetail {
         row: rows.row(node),
         labels: node.labels.clone(),
         gossip_port: node.gossip_port,
@@ -53,7 +64,7 @@ pub(crate) async fn inspect(
         data_port: node.data_port,
         underlay: node.underlay.clone(),
         tunnel: node.tunnel.clone(),
-    })
+    }
 }
 
 pub(crate) async fn update(

@@ -2,6 +2,7 @@
 
 mod attempts;
 pub(crate) mod declared;
+pub(crate) mod deployments;
 pub(crate) mod endpoints;
 pub(crate) mod networks;
 pub(crate) mod ports;

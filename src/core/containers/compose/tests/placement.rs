@@ -1,0 +1,156 @@
+use overlay_api::model::Availability;
+use proptest::prelude::*;
+
+use super::*;
+
+#[test]
+fn replicas_spread_and_nothing_moves_without_a_reason() {
+    let mut stage = Stage::new(
+        json!({"web": {"deploy": {"replicas": 2}}, "cache": {}, "agent": {"deploy": {"mode": "global"}}}),
+    );
+    assert_eq!(stage.up(), "agent+1@1 agent+1@2 agent+1@3 cache+1@1 web+1@1 web+1@2");
+    assert_eq!(stage.up(), "");
+    stage.set("web", "deploy", json!({"replicas": 10}));
+    assert_eq!(stage.up(), "web+3@1 web+2@2 web+3@3");
+    stage.set("web", "deploy", json!({"replicas": 2}));
+    stage.up();
+    stage.set("web", "command", json!(["new"]));
+    assert_eq!(stage.up(), "web~@1 web~@2");
+    stage.cluster.hosts.reverse();
+    assert_eq!(stage.up(), "", "another host is named with -H");
+}
+
+#[test]
+fn constraints_are_those_of_swarm() {
+    let constraints = |list: Value| json!({"mode": "global", "placement": {"constraints": list}});
+    let mut stage = Stage::new(
+        json!({"web": {"deploy": constraints(json!(["node.role!=manager", "node.platform.os==linux"]))}}),
+    );
+    assert_eq!(stage.up(), "web+1@2 web+1@3");
+    stage.host(1).engine =
+        serde_json::from_value(json!({"Architecture": "aarch64", "Labels": ["disk=ssd"]})).unwrap();
+    stage.set(
+        "web",
+        "deploy",
+        constraints(json!(["node.platform.arch==arm64", "engine.labels.disk == ssd"])),
+    );
+    assert_eq!(stage.up(), "web+1@1 web-@2 web-@3");
+    stage.set("web", "deploy", constraints(json!(["node.labels.zone==a"])));
+    assert_eq!(
+        stage.refusal(),
+        "services.web.deploy.placement.constraints: no host meets node.labels.zone==a"
+    );
+    stage.set("web", "deploy", json!({"replicas": 4, "placement": {"max_replicas_per_node": 1}}));
+    assert!(
+        stage.refusal().ends_with("max_replicas_per_node: 4 containers do not fit on 3 hosts with 1 each")
+    );
+}
+
+#[test]
+fn a_host_that_is_drained_or_dead_is_replaced_and_one_that_still_serves_is_not() {
+    let mut stage = Stage::new(json!({"web": {"deploy": {"replicas": 2}}}));
+    stage.up();
+    stage.cluster.hosts[0].node.availability = Availability::Drain;
+    assert_eq!(stage.up(), "web-@1 web+1@3");
+    stage.lose(2, true);
+    assert_eq!(stage.refusal(), "services.web: it needs host-2, which does not answer: it is off");
+    stage.lose(2, false);
+    assert_eq!(stage.up(), "web+1@3");
+}
+
+#[test]
+fn only_what_forbids_two_containers_stops_the_old_one_first() {
+    let local = json!([{"host_ip": "127.0.0.1", "published": "81", "target": 80}]);
+    for (key, value, why) in [
+        ("ports", json!([port(8080, 80), {"target": 90}]), None),
+        ("volumes", json!([bind("/home/ann/shop/conf", true), bind("/var/run/docker.sock", false)]), None),
+        ("volumes", json!([volume("data")]), Some("it writes to shop_data")),
+        ("volumes", json!([bind("/home/ann/shop/data", false)]), Some("it writes to ./data")),
+        ("volumes", json!([{"type": "volume", "target": "/cache"}]), Some("it has a volume at /cache")),
+        ("container_name", json!("web"), Some("it has a container_name")),
+        ("networks", json!({"default": {"ipv4_address": "10.5.0.3"}}), Some("it has the address 10.5.0.3")),
+        ("ports", local, Some("it has port 81 of its host")),
+        ("network_mode", json!("host"), Some("it has its host's network")),
+        ("deploy", json!({"update_config": {"order": "stop-first"}}), Some("the file says stop-first")),
+    ] {
+        let mut stage = Stage::new(json!({"web": {key: value}}));
+        stage.up();
+        stage.set("web", "command", json!(["new"]));
+        assert_eq!(stage.with_plan(|_, plan| plan.services[0].stops_first.clone()).unwrap().as_deref(), why);
+        assert_eq!(stage.up(), if why.is_some() { "web!@1" } else { "web~@1" });
+    }
+}
+
+#[test]
+fn a_container_goes_and_stays_with_the_one_that_it_has_joined() {
+    let mut stage = Stage::new(json!({"app": {"network_mode": "service:vpn"}, "vpn": {"deploy": on(3)}}));
+    assert_eq!(stage.up(), "vpn+1@3 app+1@3");
+    assert_eq!(stage.rendered("app")["services"]["app"]["network_mode"], "container:1234");
+    stage.set("vpn", "command", json!(["new"]));
+    assert_eq!(stage.up(), "vpn!@3 app!@3");
+    stage.set("app", "deploy", on(2));
+    assert!(stage.refusal().contains("no host that suits the rest meets node.hostname==host-3"));
+}
+
+#[test]
+fn the_users_own_image_counts_and_otherwise_the_newest() {
+    let mut stage = Stage::new(json!({"web": {"deploy": {"replicas": 2}}}));
+    let sources = |stage: &Stage| {
+        stage
+            .with_plan(|_, plan| Vec::from_iter(plan.services[0].hosts.values().map(|it| it.image.clone())))
+            .unwrap()
+    };
+    assert_eq!(sources(&stage), [ImageSource::Registry, ImageSource::Registry]);
+    let pulled = |layer: &str, year| {
+        image(
+            layer,
+            json!({"RepoDigests": [format!("app@{layer}")], "Created": format!("{year}-01-01T00:00:00Z")}),
+        )
+    };
+    stage.cluster.images.insert("app".into(), pulled("old", 2024));
+    stage.host(2).images.insert("app".into(), pulled("new", 2025));
+    let of_host = ImageSource::Copy { from: Holder::Host(1), digest: Some("app@new".into()) };
+    assert_eq!(sources(&stage), [of_host, ImageSource::Present]);
+
+    // Another version of Docker prints the same image in another way.
+    stage
+        .host(1)
+        .images
+        .insert("app".into(), image("new", json!({"Id": "other", "Config": {"Cmd": null, "User": ""}})));
+    stage.up();
+    assert_eq!(stage.up(), "");
+    stage.cluster.images.insert("app".into(), image("own", json!({})));
+    assert_eq!(sources(&stage), vec![ImageSource::Copy { from: Holder::User, digest: None }; 2]);
+    assert_eq!(stage.up(), "web~@1 web~@2");
+}
+
+#[test]
+fn a_large_cluster_is_asked_only_where_it_matters() {
+    let mut stage = Stage::new(json!({"web": {"deploy": {"replicas": 2}}}));
+    stage.cluster.hosts[1..].iter_mut().for_each(|host| host.access = Access::Unasked);
+    assert_eq!(stage.with_plan(|_, plan| plan.unasked.clone()).unwrap(), [1].into());
+    stage.set("db", "volumes", json!([volume("data")]));
+    assert_eq!(stage.with_plan(|_, plan| plan.unasked.clone()).unwrap(), [1, 2].into());
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn after_any_interruptions_one_run_completes_and_the_next_changes_nothing(
+        runs in prop::collection::vec((0..7_usize, 0..3_u8, 0..12_usize), 1..6),
+    ) {
+        let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}, "web": {}}));
+        for (replicas, version, steps) in &runs {
+            stage.set("web", "deploy", json!({"replicas": replicas}));
+            ["db", "web"].into_iter().for_each(|service| stage.set(service, "command", json!([version.to_string()])));
+            stage.up_until(*steps);
+            stage.cluster.hosts.rotate_left(1);
+        }
+        stage.up();
+        prop_assert_eq!(stage.up(), "");
+        let count = |service| stage.cluster.hosts.iter().flat_map(|host| host.containers_of(service)).count();
+        prop_assert_eq!((count("db"), count("web")), (1, runs[runs.len() - 1].0));
+        prop_assert_eq!(stage.cluster.hosts.iter().filter(|it| !it.survey().unwrap().volumes.is_empty()).count(), 1);
+    }
+}
