@@ -3,6 +3,7 @@
 
 mod disk;
 mod images;
+mod ssh;
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
