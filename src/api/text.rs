@@ -69,9 +69,30 @@ pub fn list(names: &[impl ToString], limit: usize) -> String {
     }
 }
 
+/// Replaces the middle of a text by "…" if the text has more than `limit` characters.
+pub fn shorten(text: &str, limit: usize) -> String {
+    let length = text.chars().count();
+    if length <= limit {
+        return text.to_owned();
+    }
+    let (start, end) = (limit / 2, limit.saturating_sub(1) / 2);
+    text.chars().take(start).chain(['…']).chain(text.chars().skip(length - end)).collect()
+}
+
+/// Shortens each line of a message that may quote input of any length.
+pub fn shorten_lines(text: &str, limit: usize) -> String {
+    Vec::from_iter(text.split('\n').map(|line| shorten(line, limit))).join("\n")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_text_keeps_both_of_its_ends() {
+        assert_eq!([1, 4, 5, 6].map(|limit| shorten("äbcdeö", limit)), ["…", "äb…ö", "äb…eö", "äbcdeö"]);
+        assert_eq!(shorten_lines("abcd\nab\n", 3), "a…d\nab\n");
+    }
 
     #[test]
     fn a_hint_is_found_again_in_both_forms() {

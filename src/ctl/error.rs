@@ -105,6 +105,14 @@ impl Error {
         }
     }
 
+    /// The cause of each error that this one stands for.
+    pub(crate) fn causes(&self) -> Vec<String> {
+        match self {
+            Self::Several(errors) => errors.iter().flat_map(Self::causes).collect(),
+            error => vec![error.to_string()],
+        }
+    }
+
     /// What the user can do about the error, if there is anything.
     pub(crate) fn hint(&self) -> Option<String> {
         let hint = match self {
@@ -179,6 +187,7 @@ impl Error {
             | Self::Frozen { .. }
             | Self::Truncated { .. } => true,
             Self::Api(error) => error.code == ErrorCode::Unavailable,
+            Self::Several(errors) => !errors.is_empty() && errors.iter().all(Self::is_transient),
             _ => false,
         }
     }

@@ -6,6 +6,7 @@ mod client;
 mod commands;
 mod error;
 mod files;
+mod list;
 mod output;
 mod parse;
 mod plugin;
@@ -35,6 +36,7 @@ fn main() -> ExitCode {
         return code;
     }
     let cli = Cli::parse();
+    output::terminal::detect();
     let mut stdout = io::stdout().lock();
     let result = cli::run(&cli, &mut stdout, &mut io::stderr()).and_then(|()| Ok(stdout.flush()?));
     match result {

@@ -18,7 +18,7 @@ pub use settings::check_settings;
 pub const HIDDEN_FLAGS: &[&str] = &["cert-expiry", "output"];
 
 /// The same for commands.
-pub const HIDDEN_COMMANDS: &[&str] = &["swarm"];
+pub const HIDDEN_COMMANDS: &[&str] = &["complete", "dial-stdio", "swarm"];
 
 /// Checks a program's page in `docs/reference`.
 ///

@@ -1,20 +1,21 @@
 //! The command line: its global options, and the list of its nouns and verbs. The doc comments are the help texts that
 //! users read.
 
+mod completion;
 mod target;
 #[cfg(test)]
 mod tests;
 
 use std::io::Write;
 
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use self::target::Target;
 use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
     capture, cluster, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor, network, node,
-    service, status, support, trace,
+    service, status, support, trace, version,
 };
 use crate::error::Error;
 use crate::output::warn;
@@ -110,9 +111,15 @@ enum Command {
     /// networks, and name each setting that works differently without Swarm. Set the environment variables that you
     /// have set for "docker stack deploy".
     ConvertStack(convert_stack::ConvertStackArgs),
+    /// Show the versions of overlayctl and of the agent
+    Version(version::VersionArgs),
     /// Print a shell completion script
-    #[command(after_help = COMPLETION_EXAMPLES)]
-    Completion(CompletionArgs),
+    ///
+    /// In Bash, fish and Zsh, it also completes the names of nodes, networks, services and endpoints.
+    Completion(completion::CompletionArgs),
+    /// Print what the last word of a command line can become; the completion scripts run this
+    #[command(hide = true)]
+    Complete(completion::CompleteArgs),
     /// Pass the standard input and output on to the agent; "overlayctl --host" runs this on the other host
     #[command(hide = true)]
     DialStdio,
@@ -123,22 +130,20 @@ enum Command {
 /// # Errors
 /// The command fails, completely or for some of its arguments.
 pub(crate) fn run(cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
-    let client = match cli.command {
-        Command::ConvertStack(_) | Command::Completion(_) => Client::default(),
+    let client = match &cli.command {
+        // These need no agent, or have something to say without one.
+        Command::ConvertStack(_) | Command::Version(_) | Command::Completion(_) | Command::Complete(_) => {
+            Client::default()
+        }
         _ => cli.target.connect(&[])?,
     };
-    let result = dispatch(&client, &cli.command, out, progress);
+    let result = dispatch(&client, cli, out, progress);
     let warned = warn(&client.warnings(), progress);
     result.and(warned)
 }
 
-fn dispatch(
-    client: &Client,
-    command: &Command,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    match command {
+fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn Write) -> Result<(), Error> {
+    match &cli.command {
         Command::Cluster(args) => cluster::run(client, args, out, progress),
         Command::Node(args) => node::run(client, args, out, progress),
         Command::Network(args) => network::run(client, args, out, progress),
@@ -155,29 +160,9 @@ fn dispatch(
         Command::Apply(args) => manifest::apply(client, args, out, progress),
         Command::Export(args) => manifest::export(client, args, out),
         Command::ConvertStack(args) => convert_stack::run(args, out, progress),
-        Command::Completion(args) => completion(args, out),
+        Command::Version(args) => version::run(cli.target.connect(&[]), args, out),
+        Command::Completion(args) => completion::script(Cli::command(), args, out),
+        Command::Complete(args) => completion::complete(Cli::command(), args, out),
         Command::DialStdio => dial_stdio(client.socket(), out),
     }
-}
-
-#[derive(Debug, Args)]
-struct CompletionArgs {
-    /// Shell that the script is for
-    #[arg(value_name = "SHELL")]
-    shell: clap_complete::Shell,
-}
-
-const COMPLETION_EXAMPLES: &str = "\
-Examples:
-  overlayctl completion bash > /etc/bash_completion.d/overlayctl
-  overlayctl completion zsh > /usr/local/share/zsh/site-functions/_overlayctl
-  overlayctl completion fish > ~/.config/fish/completions/overlayctl.fish";
-
-fn completion(args: &CompletionArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let mut command = Cli::command();
-    let name = command.get_name().to_owned();
-    // The generator panics on write errors, so it writes to memory first.
-    let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut command, name, &mut script);
-    Ok(out.write_all(&script)?)
 }

@@ -82,6 +82,12 @@ fn wrong_values_of_networks() {
         "network rm",
         "network ls -q --format json",
         "network ls --format yaml",
+        "network ls --filter web",
+        "network ls --filter colour=red",
+        "network ls --filter internal=maybe",
+        "network ls --filter subnet=10.1",
+        "network inspect",
+        "network inspect -f {{.Id}} mynet",
     ]));
 }
 
@@ -123,7 +129,6 @@ fn wrong_values_of_services() {
         "service update web --publish-rm 8080:80",
         "service drain web.web1 --timeout 5",
         "service stats --interval 5",
-        "service stats --watch --format json",
         "flow flush",
         "flow flush --all --service web",
         "flow ls --protocol sctp",
@@ -147,6 +152,9 @@ fn wrong_values_of_the_rest() {
         "status --wait --timeout soon",
         "completion cmd",
         "netwrok ls",
+        "-H n1 status",
+        "-H tcp://n1:2375 status",
+        "-H ssh://-oProxyCommand=x status",
     ]));
 }
 

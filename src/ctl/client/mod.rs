@@ -100,9 +100,9 @@ impl Client {
         Self { is_watchful: true, ..self.with_timeout(self.timeout) }
     }
 
-    /// What the headers of the responses have warned of.
+    /// What the headers of the responses have warned of, since the last call of this.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.warnings.lock().values().cloned().collect()
+        std::mem::take(&mut *self.warnings.lock()).into_values().collect()
     }
 
     /// Sends a request, and reads its response.

@@ -14,7 +14,9 @@ use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, Endpo
 use super::for_each;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{ListArgs, ListFormat, NewArgs, NewFormat, json, listing};
+use crate::list::Comparison::{Address, Label, Part, Start, Whole, Word};
+use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
+use crate::output::{Columns, ListArgs, ListFormat, NewArgs, NewFormat, json, listing};
 use crate::parse;
 
 /// The time between two requests while waiting for a backend.
@@ -54,8 +56,8 @@ pub(crate) fn run(
     match command {
         EndpointCommand::Attach(args) => attach(client, args, out, progress),
         EndpointCommand::Detach(args) => detach(client, args, out, progress),
-        EndpointCommand::Ls(args) => ls(client, args, out),
-        EndpointCommand::Inspect(args) => inspect(client, args, out),
+        EndpointCommand::Ls(args) => args.shown.show(client, out, progress, || ls(client, args)),
+        EndpointCommand::Inspect(args) => args.shown.show(client, &args.endpoints, out, progress),
     }
 }
 
@@ -275,16 +277,39 @@ pub(crate) struct EndpointLsArgs {
     #[arg(long)]
     local: bool,
     #[command(flatten)]
-    list: ListArgs,
+    shown: LsArgs<EndpointRow>,
 }
 
 const LS_EXAMPLES: &str = "\
 Examples:
   overlayctl endpoint ls
   overlayctl endpoint ls --network mynet --local
+  overlayctl endpoint ls --filter node=web-2 --filter status!=attached
   overlayctl endpoint detach $(overlayctl endpoint ls --local -q)";
 
-fn ls(client: &Client, args: &EndpointLsArgs, out: &mut dyn Write) -> Result<(), Error> {
+impl Filtered for EndpointRow {
+    const KEYS: &[Key<Self>] = &[
+        Key("id", Start, |row| texts([row.endpoint.id])),
+        Key("name", Part, |row| texts([&row.endpoint.name])),
+        Key("network", Whole, |row| {
+            texts([
+                row.network_name.to_string(),
+                row.endpoint.network.to_string(),
+                row.endpoint.network.short(),
+            ])
+        }),
+        Key("node", Whole, |row| texts([row.hostname.clone(), row.node.to_string(), row.node.short()])),
+        Key("service", Whole, |row| texts(row.endpoint.service.iter().map(|membership| &membership.service))),
+        Key("status", Word(&["attached", "reserved", "missing", "ignored"]), |row| texts([status(row)])),
+        Key("address", Address, |row| texts(row.endpoint.addresses())),
+        Key("label", Label, |row| {
+            let of_container = row.endpoint.container_info.iter().map(|container| &container.labels);
+            of_container.chain([&row.endpoint.labels]).flat_map(labels).collect()
+        }),
+    ];
+}
+
+fn ls(client: &Client, args: &EndpointLsArgs) -> Result<String, Error> {
     let mut rows: Vec<EndpointRow> = match &args.network {
         // A request for the network fails if it does not exist. A filter on all endpoints would just return nothing.
         Some(network) => client.call(routes::INSPECT_NETWORK.request(network))?.endpoints,
@@ -293,7 +318,7 @@ fn ls(client: &Client, args: &EndpointLsArgs, out: &mut dyn Write) -> Result<(),
     if args.local {
         rows.retain(|row| row.local.is_some());
     }
-    Ok(out.write_all(endpoints(&rows, args.list)?.as_bytes())?)
+    Ok(endpoints(&args.shown.filters.select(rows), args.shown.list)?)
 }
 
 /// `endpoint ls`.
@@ -303,7 +328,7 @@ pub(super) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<Stri
     let mut text = listing(
         rows,
         list,
-        titles,
+        Columns { titles, optional: &["MAC ADDRESS", "FROM HOST", "ENDPOINT ID"] },
         |row| row.endpoint.id.to_string(),
         |row, id| {
             let addresses: Vec<_> = row.endpoint.addresses().map(|address| address.to_string()).collect();
@@ -313,13 +338,7 @@ pub(super) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<Stri
                 row.endpoint.name.to_string(),
                 row.network_name.to_string(),
                 row.hostname.clone(),
-                match row {
-                    row if row.is_reserved() => "Reserved",
-                    row if row.is_missing() => "Missing",
-                    row if row.ignored.is_some() => "Ignored",
-                    _ => "Attached",
-                }
-                .to_owned(),
+                status(row).to_owned(),
                 row.endpoint.mac.to_string(),
                 addresses.join(", "),
                 from_host.map(ToString::to_string).unwrap_or_default(),
@@ -335,11 +354,22 @@ pub(super) fn endpoints(rows: &[EndpointRow], list: ListArgs) -> io::Result<Stri
     Ok(text)
 }
 
+fn status(row: &EndpointRow) -> &'static str {
+    match row {
+        row if row.is_reserved() => "Reserved",
+        row if row.is_missing() => "Missing",
+        row if row.ignored.is_some() => "Ignored",
+        _ => "Attached",
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct EndpointInspectArgs {
     /// Endpoint: a name, NETWORK/NAME, an id, or an id prefix
-    #[arg(required = true, value_name = "ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(required_unless_present = "filter", value_name = "ENDPOINT", value_parser = NonEmptyStringValueParser::new())]
     endpoints: Vec<String>,
+    #[command(flatten)]
+    shown: InspectArgs<EndpointRow>,
 }
 
 const INSPECT_EXAMPLES: &str = "\
@@ -347,9 +377,18 @@ Examples:
   overlayctl endpoint inspect web
   overlayctl endpoint inspect mynet/web | jq -r '.[].ip4'";
 
-fn inspect(client: &Client, args: &EndpointInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (rows, result) =
-        for_each(&args.endpoints, |endpoint| client.call(routes::INSPECT_ENDPOINT.request(endpoint)));
-    out.write_all(json(&rows)?.as_bytes())?;
-    result
+impl Inspected for EndpointRow {
+    type Detail = Self;
+
+    fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
+        Ok(texts(
+            filters.select(client.call(routes::LIST_ENDPOINTS.request())?).iter().map(|row| row.endpoint.id),
+        ))
+    }
+
+    fn inspect(client: &Client, reference: &str) -> Result<(String, Self), Error> {
+        client
+            .call(routes::INSPECT_ENDPOINT.request(reference))
+            .map(|detail| (detail.endpoint.id.to_string(), detail))
+    }
 }

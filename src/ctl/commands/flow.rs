@@ -12,7 +12,9 @@ use overlay_api::{
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{ListFormat, json, table};
+use crate::list::Comparison::{Address, Whole, Word};
+use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
+use crate::output::{Columns, ListFormat, TableArgs, json};
 use crate::parse::words;
 
 /// The text of an empty cell.
@@ -44,7 +46,11 @@ pub(crate) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     match command {
-        FlowCommand::Ls(args) => ls(client, args, out, progress),
+        FlowCommand::Ls(args) => {
+            args.watch.show(client, args.shown.format, Repeat::OnChange, out, progress, |out, progress| {
+                ls(client, args, out, progress)
+            })
+        }
         FlowCommand::Flush(args) => flush(client, args, out),
     }
 }
@@ -63,15 +69,36 @@ pub(crate) struct FlowLsArgs {
     /// Maximum number of flows to list, up to 100000
     #[arg(long, value_name = "NUMBER", default_value_t = FlowQuery::default().limit)]
     limit: usize,
-    /// Output format
-    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
-    format: ListFormat,
+    #[command(flatten)]
+    filters: Filters<FlowRow>,
+    #[command(flatten)]
+    shown: TableArgs,
+    #[command(flatten)]
+    watch: WatchArgs,
+}
+
+impl Filtered for FlowRow {
+    const KEYS: &[Key<Self>] = &[
+        Key("scope", Word(&["ingress", "reply", "vip", "vip-reply", "snat-reply", "same-port"]), |flow| {
+            texts([scope(flow.scope)])
+        }),
+        Key("protocol", Word(&["tcp", "udp"]), |flow| texts([protocol(flow.protocol)])),
+        Key("address", Address, |flow| texts([flow.from.ip(), flow.to.ip()])),
+        Key("port", Whole, |flow| texts([flow.from.port(), flow.to.port()])),
+        Key("network", Whole, |flow| texts(&flow.network_name)),
+        Key("service", Whole, |flow| texts(&flow.service)),
+        Key("backend", Whole, |flow| texts(&flow.backend)),
+        Key("state", Word(&["syn", "established", "fin", "rst", "new", "stream"]), |flow| {
+            texts([state(flow.state)])
+        }),
+    ];
 }
 
 const LS_EXAMPLES: &str = "\
 Examples:
   overlayctl flow ls --service web
   overlayctl flow ls --backend web.web1 --protocol tcp
+  overlayctl flow ls --filter address=203.0.113.0/24 --watch
   overlayctl flow ls -o json | jq 'map(select(.backend_gone))'";
 
 fn ls(
@@ -84,15 +111,20 @@ fn ls(
         service: args.service.clone(),
         backend: args.backend.clone(),
         protocol: args.protocol.and_then(ProtocolFilter::in_flow_table),
-        limit: args.limit,
+        limit: if args.filters.is_empty() { args.limit } else { FlowQuery::MAX_LIMIT },
     };
     let FlowList { flows, total } = client.call(routes::LIST_FLOWS.request(&request))?;
     // The request has still checked the other filters. An agent of 98b5dfd would refuse this one.
     if args.protocol == Some(ProtocolFilter::Icmp) {
         writeln!(progress, "warning: the flow table holds no ICMP flows; see `conntrack -L -p icmp`")?;
-        return Ok(out.write_all(flow_list(&[], args.format)?.as_bytes())?);
+        return Ok(out.write_all(flow_list(&[], args.shown)?.as_bytes())?);
     }
-    out.write_all(flow_list(&flows, args.format)?.as_bytes())?;
+    let unseen = total.saturating_sub(flows.len());
+    let mut flows = args.filters.select(flows);
+    // The flows that the agent has not listed may pass, too.
+    let total = flows.len() + unseen;
+    flows.truncate(args.limit);
+    out.write_all(flow_list(&flows, args.shown)?.as_bytes())?;
     if flows.len() < total {
         let shown = flows.len();
         writeln!(
@@ -104,12 +136,12 @@ fn ls(
 }
 
 /// `flow ls`.
-pub(super) fn flow_list(flows: &[FlowRow], format: ListFormat) -> io::Result<String> {
-    match format {
+pub(super) fn flow_list(flows: &[FlowRow], shown: TableArgs) -> io::Result<String> {
+    match shown.format {
         ListFormat::Json => json(&flows),
         ListFormat::Table => {
             let titles = ["SCOPE", "PROTO", "FROM", "TO", "SERVICE", "BACKEND", "STATE", "IDLE"];
-            Ok(table(titles, flows.iter().map(cells)))
+            Ok(shown.table(Columns { titles, optional: &["IDLE", "SERVICE"] }, flows.iter().map(cells)))
         }
     }
 }

@@ -21,6 +21,7 @@ pub(crate) mod support;
 #[cfg(test)]
 mod tests;
 pub(crate) mod trace;
+pub(crate) mod version;
 mod wait;
 
 use std::io::Write;
@@ -35,7 +36,7 @@ use crate::output::warn;
 /// Calls `request` for each of `references`, and collects the results. If the agent returns an error for one reference,
 /// this continues with the next. Any other error, for example a lost connection, would affect all of them, so it ends
 /// the loop.
-fn for_each<T>(
+pub(crate) fn for_each<T>(
     references: &[String],
     mut request: impl FnMut(&str) -> Result<T, Error>,
 ) -> (Vec<T>, Result<(), Error>) {

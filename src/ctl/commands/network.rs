@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use overlay_api::former::NetworkBody;
 use overlay_api::model::{Constraint, IFNAME_PREFIX_OPTION, Labels, Name, Network, NetworkOptions};
 use overlay_api::text::Hinted;
-use overlay_api::{ApiError, ErrorCode, NetworkCreate, routes};
+use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail, routes};
 use overlay_core::containers::stack::RESERVED_NETWORKS;
 use overlay_core::services::manifest;
 
@@ -19,7 +19,9 @@ use super::existing::create_or_find;
 use super::for_each;
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{ListArgs, NewFormat, json, listing};
+use crate::list::Comparison::{Address, Label, Part, Start, Word};
+use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
+use crate::output::{Columns, ListArgs, NewFormat, json, listing};
 use crate::parse::{self, NetworkOption};
 
 #[derive(Debug, Subcommand)]
@@ -32,7 +34,7 @@ pub(crate) enum NetworkCommand {
     Create(CreateArgs),
     /// List networks
     #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
-    Ls(ListArgs),
+    Ls(LsArgs<Network>),
     /// Show the details of networks, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(NetworkInspectArgs),
@@ -52,8 +54,10 @@ pub(crate) fn run(
 ) -> Result<(), Error> {
     match command {
         NetworkCommand::Create(args) => create(client, args, out, progress),
-        NetworkCommand::Ls(args) => ls(client, *args, out),
-        NetworkCommand::Inspect(args) => inspect(client, args, out),
+        NetworkCommand::Ls(args) => {
+            args.show(client, out, progress, || Ok(networks(&select(client, &args.filters)?, args.list)?))
+        }
+        NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, out, progress),
         NetworkCommand::Rm(args) => rm(client, args, out),
     }
 }
@@ -231,11 +235,27 @@ pub(super) fn warn_if_reserved(name: &Name, progress: &mut dyn Write) -> Result<
 const LS_EXAMPLES: &str = "\
 Examples:
   overlayctl network ls
+  overlayctl network ls --filter label=team=web --quiet
   overlayctl network ls --format json";
 
-fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let rows = client.call(routes::LIST_NETWORKS.request())?;
-    Ok(out.write_all(networks(&rows, list)?.as_bytes())?)
+impl Filtered for Network {
+    const KEYS: &[Key<Self>] = &[
+        Key("id", Start, |network| texts([network.id])),
+        Key("name", Part, |network| texts([&network.name])),
+        Key("subnet", Address, |network| texts(network.subnets.iter().map(|subnet| subnet.net))),
+        Key("internal", Word(&["true", "false"]), |network| texts([network.options.internal])),
+        Key("label", Label, |network| labels(&network.labels)),
+        // Scripts for Swarm select its networks by these.
+        Key("driver", Word(DRIVERS), |_| texts(DRIVERS)),
+        Key("scope", Word(SCOPES), |_| texts(SCOPES)),
+    ];
+}
+
+const DRIVERS: &[&str] = &["overlay", "overlayd"];
+const SCOPES: &[&str] = &["cluster", "swarm", "global"];
+
+fn select(client: &Client, filters: &Filters<Network>) -> Result<Vec<Network>, Error> {
+    Ok(filters.select(client.call(routes::LIST_NETWORKS.request())?))
 }
 
 /// `network ls`.
@@ -245,7 +265,7 @@ pub(super) fn networks(networks: &[Network], list: ListArgs) -> io::Result<Strin
     listing(
         &networks,
         list,
-        titles,
+        Columns { titles, optional: &["SCOPE", "DRIVER"] },
         |body| body.network.id.to_string(),
         |NetworkBody { network, .. }, id| {
             let subnets: Vec<_> = network.subnets.iter().map(|subnet| subnet.net.to_string()).collect();
@@ -258,8 +278,10 @@ pub(super) fn networks(networks: &[Network], list: ListArgs) -> io::Result<Strin
 #[derive(Debug, Args)]
 pub(crate) struct NetworkInspectArgs {
     /// Network: a name, an id, or an id prefix
-    #[arg(required = true, value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
+    #[arg(required_unless_present = "filter", value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
     networks: Vec<String>,
+    #[command(flatten)]
+    shown: InspectArgs<Network>,
 }
 
 const INSPECT_EXAMPLES: &str = "\
@@ -267,11 +289,18 @@ Examples:
   overlayctl network inspect mynet
   overlayctl network inspect mynet | jq '.[].subnets'";
 
-fn inspect(client: &Client, args: &NetworkInspectArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (networks, result) =
-        for_each(&args.networks, |network| client.call(routes::INSPECT_NETWORK.request(network)));
-    out.write_all(json(&networks)?.as_bytes())?;
-    result
+impl Inspected for Network {
+    type Detail = NetworkDetail;
+
+    fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
+        Ok(texts(select(client, filters)?.iter().map(|network| network.id)))
+    }
+
+    fn inspect(client: &Client, reference: &str) -> Result<(String, NetworkDetail), Error> {
+        client
+            .call(routes::INSPECT_NETWORK.request(reference))
+            .map(|detail| (detail.network.id.to_string(), detail))
+    }
 }
 
 #[derive(Debug, Args)]

@@ -5,16 +5,19 @@ use std::thread;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use overlay_api::model::{Availability, Role};
+use overlay_api::model::{Availability, Labels, Role};
 use overlay_api::{
-    ManagerState, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity, ShutdownPrepared, routes,
+    ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow, NodeStatus, NodeUpdate, Severity,
+    ShutdownPrepared, routes,
 };
 
 use super::wait::{WaitArgs, wait_for_nodes};
 use super::{for_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{ListArgs, json, listing};
+use crate::list::Comparison::{Address, Label, Part, Start, Word};
+use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts, unless_gone};
+use crate::output::{Columns, ListArgs, listing};
 use crate::parse::{self, words};
 
 #[derive(Debug, Subcommand)]
@@ -24,10 +27,10 @@ pub(crate) enum NodeCommand {
     /// The local node is marked with "*". A node is "Down" if its agent does not respond to the other nodes. It keeps its
     /// endpoints while it still forwards packets.
     #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
-    Ls(ListArgs),
+    Ls(LsArgs<LabelledNode>),
     /// Show the details of nodes, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(NodesArgs),
+    Inspect(NodeInspectArgs),
     /// Change the availability and the labels of a node
     ///
     /// An active node accepts new endpoints. A paused node does not. A drained node does not either, and its backends
@@ -70,8 +73,10 @@ pub(crate) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     match command {
-        NodeCommand::Ls(args) => ls(client, *args, out),
-        NodeCommand::Inspect(args) => inspect(client, args, out),
+        NodeCommand::Ls(args) => {
+            args.show(client, out, progress, || Ok(nodes(&select(client, &args.filters)?, args.list)?))
+        }
+        NodeCommand::Inspect(args) => args.shown.show(client, &args.nodes, out, progress),
         NodeCommand::Update(args) => update(client, args, out, progress),
         NodeCommand::PrepareShutdown => prepare_shutdown(client, out, progress),
         NodeCommand::RotateKey => rotate_key(client, out),
@@ -84,11 +89,50 @@ pub(crate) fn run(
 const LS_EXAMPLES: &str = "\
 Examples:
   overlayctl node ls
+  overlayctl node ls --filter role=manager --watch
   overlayctl node ls --format json";
 
-fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let rows = client.call(routes::LIST_NODES.request())?;
-    Ok(out.write_all(nodes(&rows, list)?.as_bytes())?)
+/// A node as filters see it.
+#[derive(Debug)]
+pub(crate) struct LabelledNode {
+    row: NodeRow,
+    labels: Labels,
+}
+
+impl Filtered for LabelledNode {
+    const KEYS: &[Key<Self>] = &[
+        Key("id", Start, |node| texts([node.row.id])),
+        Key("name", Part, |node| texts([&node.row.hostname])),
+        Key("address", Address, |node| texts([node.row.addr])),
+        Key("role", Word(&["manager", "worker"]), |node| {
+            texts([if node.row.manager.is_some() { Role::Manager } else { Role::Worker }])
+        }),
+        Key("status", Word(&["ready", "restarting", "down"]), |node| match node.row.status {
+            NodeStatus::Ready => texts(["ready"]),
+            NodeStatus::Restarting => texts(["restarting"]),
+            NodeStatus::Down => texts(["down"]),
+        }),
+        Key("availability", Word(Availability::VALUES), |node| {
+            texts([if node.row.shuts_down { Availability::Drain } else { node.row.availability }])
+        }),
+        Key("label", Label, |node| labels(&node.labels)),
+        // That is Docker's key for the labels that `node update` sets.
+        Key("node.label", Label, |node| labels(&node.labels)),
+    ];
+}
+
+fn select(client: &Client, filters: &Filters<LabelledNode>) -> Result<Vec<NodeRow>, Error> {
+    let mut nodes = Vec::new();
+    for row in client.call(routes::LIST_NODES.request())? {
+        // The list has no labels.
+        if filters.have("label") || filters.have("node.label") {
+            let detail = unless_gone(client.call(routes::INSPECT_NODE.request(&row.id.to_string())))?;
+            nodes.extend(detail.map(|detail| LabelledNode { row, labels: detail.labels }));
+        } else {
+            nodes.push(LabelledNode { row, labels: Labels::default() });
+        }
+    }
+    Ok(filters.select(nodes).into_iter().map(|node| node.row).collect())
 }
 
 /// `node ls`.
@@ -97,7 +141,7 @@ pub(super) fn nodes(nodes: &[NodeRow], list: ListArgs) -> io::Result<String> {
     listing(
         nodes,
         list,
-        titles,
+        Columns { titles, optional: &["VERSION", "MTU"] },
         |node| node.id.to_string(),
         |node, id| {
             let mark = if node.this { " *" } else { "" };
@@ -151,14 +195,29 @@ pub(crate) struct NodesArgs {
     nodes: Vec<String>,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct NodeInspectArgs {
+    /// Node: a host name, an id, an id prefix, or "self"
+    #[arg(required_unless_present = "filter", value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    nodes: Vec<String>,
+    #[command(flatten)]
+    shown: InspectArgs<LabelledNode>,
+}
+
 const INSPECT_EXAMPLES: &str = "\
 Examples:
   overlayctl node inspect web-2 | jq -r '.[].labels'";
 
-fn inspect(client: &Client, args: &NodesArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (nodes, result) = for_each(&args.nodes, |node| client.call(routes::INSPECT_NODE.request(node)));
-    out.write_all(json(&nodes)?.as_bytes())?;
-    result
+impl Inspected for LabelledNode {
+    type Detail = NodeDetail;
+
+    fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
+        Ok(texts(select(client, filters)?.iter().map(|row| row.id)))
+    }
+
+    fn inspect(client: &Client, reference: &str) -> Result<(String, NodeDetail), Error> {
+        client.call(routes::INSPECT_NODE.request(reference)).map(|detail| (detail.row.id.to_string(), detail))
+    }
 }
 
 #[derive(Debug, Args)]

@@ -23,8 +23,8 @@ use super::cluster::membership::{cluster_initialized, cluster_left, join_instruc
 use super::endpoint::endpoints;
 use super::flow::flow_list;
 use super::node::nodes;
+use super::service::lists::{backends, services};
 use super::service::stats::{counters, rates};
-use super::service::{backends, services};
 use crate::error::Error;
 use crate::output::{ListArgs, ListFormat, json};
 
@@ -406,20 +406,23 @@ fn tables_of_services() {
 #[test]
 fn counters_and_rates_of_services() {
     let (before, now) = (stats_of(100, 3), stats_of(400, 9));
-    insta::assert_snapshot!("service_stats", counters(&now));
+    insta::assert_snapshot!("service_stats", counters(&now, TABLE.table_args()));
     insta::assert_snapshot!("service_stats_json", json(&now.services).unwrap());
-    insta::assert_snapshot!("service_stats_watch", rates(&before, &now, Duration::from_millis(1500)));
-    let without_drops = rates(&now, &now, Duration::from_secs(2));
+    insta::assert_snapshot!(
+        "service_stats_watch",
+        rates(&before, &now, Duration::from_millis(1500), TABLE.table_args())
+    );
+    let without_drops = rates(&now, &now, Duration::from_secs(2), TABLE.table_args());
     assert!(!without_drops.contains("DROPPED"), "{without_drops}");
     // These counters have restarted from 0.
-    let restarted = rates(&now, &stats_of(40, 9), Duration::from_secs(2));
+    let restarted = rates(&now, &stats_of(40, 9), Duration::from_secs(2), TABLE.table_args());
     assert!(restarted.contains("n1     20        200         20000\n"), "{restarted}");
 }
 
 #[test]
 fn lists_of_flows() {
-    insta::assert_snapshot!("flow_ls", flow_list(&flow_rows(), ListFormat::Table).unwrap());
-    insta::assert_snapshot!("flow_ls_json", flow_list(&flow_rows()[1..2], ListFormat::Json).unwrap());
+    insta::assert_snapshot!("flow_ls", flow_list(&flow_rows(), TABLE.table_args()).unwrap());
+    insta::assert_snapshot!("flow_ls_json", flow_list(&flow_rows()[1..2], JSON.table_args()).unwrap());
 }
 
 #[test]

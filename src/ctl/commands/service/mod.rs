@@ -1,19 +1,16 @@
 //! `overlayctl service …`
 
+pub(super) mod lists;
 mod options;
 pub(super) mod stats;
 
-use std::io::{self, Write};
-use std::net::IpAddr;
+use std::io::Write;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::former::ServiceBody;
-use overlay_api::model::{Constraint, Name, Publish, PublishMode, Seconds, ServiceOptions};
-use overlay_api::{
-    BackendRow, BackendState, BackendUpdate, ServiceChanged, ServiceCreate, ServiceRow, ServiceUpdate,
-    Unpublish, routes,
-};
+use overlay_api::model::{Constraint, Name, Publish, ServiceOptions};
+use overlay_api::{BackendUpdate, ServiceChanged, ServiceCreate, ServiceUpdate, Unpublish, routes};
 use overlay_core::services::manifest;
 
 use self::options::OptionArgs;
@@ -22,7 +19,8 @@ use super::wait::{WaitArgs, wait_for_nodes};
 use super::{for_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{ListArgs, NewArgs, NewFormat, json, listing, warn};
+use crate::list::LsArgs;
+use crate::output::{NewArgs, NewFormat, json, warn};
 use crate::parse;
 
 #[derive(Debug, Subcommand)]
@@ -36,11 +34,11 @@ pub(crate) enum ServiceCommand {
     /// List services
     ///
     /// BACKENDS shows how many backends accept new flows, and how many there are in total.
-    #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
-    Ls(ListArgs),
+    #[command(visible_alias = "list", after_help = lists::LS_EXAMPLES)]
+    Ls(LsArgs<lists::ServiceInNetworks>),
     /// List the backends of a service
-    #[command(after_help = PS_EXAMPLES)]
-    Ps(PsArgs),
+    #[command(after_help = lists::PS_EXAMPLES)]
+    Ps(lists::PsArgs),
     /// Show the traffic and the dropped packets of services, from all nodes
     ///
     /// The numbers cover what clients sent. The node that selects the backend counts: the node that an outside client
@@ -48,8 +46,8 @@ pub(crate) enum ServiceCommand {
     #[command(after_help = stats::STATS_EXAMPLES)]
     Stats(stats::StatsArgs),
     /// Show the details of services, as a JSON array
-    #[command(after_help = INSPECT_EXAMPLES)]
-    Inspect(ServicesArgs),
+    #[command(after_help = lists::INSPECT_EXAMPLES)]
+    Inspect(lists::ServiceInspectArgs),
     /// Change a service, which keeps its id and its virtual addresses
     ///
     /// Settings that you do not give stay unchanged. Existing flows continue.
@@ -77,10 +75,10 @@ pub(crate) fn run(
 ) -> Result<(), Error> {
     match command {
         ServiceCommand::Create(args) => create(client, args, out, progress),
-        ServiceCommand::Ls(args) => ls(client, *args, out),
-        ServiceCommand::Ps(args) => ps(client, args, out),
+        ServiceCommand::Ls(args) => lists::ls(client, args, out, progress),
+        ServiceCommand::Ps(args) => lists::ps(client, args, out, progress),
         ServiceCommand::Stats(args) => stats::run(client, args, out, progress),
-        ServiceCommand::Inspect(args) => inspect(client, args, out),
+        ServiceCommand::Inspect(args) => lists::inspect(client, args, out, progress),
         ServiceCommand::Update(args) => update(client, args, out, progress),
         ServiceCommand::Rm(args) => rm(client, args, out),
         ServiceCommand::Drain(args) => drain(client, args, out, progress),
@@ -168,138 +166,11 @@ fn create(
     Ok(out.write_all(text.as_bytes())?)
 }
 
-const LS_EXAMPLES: &str = "\
-Examples:
-  overlayctl service ls
-  overlayctl service ls --format json";
-
-fn ls(client: &Client, list: ListArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let rows = client.call(routes::LIST_SERVICES.request())?;
-    Ok(out.write_all(services(&rows, list)?.as_bytes())?)
-}
-
-/// `service ls`.
-pub(super) fn services(services: &[ServiceRow], list: ListArgs) -> io::Result<String> {
-    let titles = ["ID", "NAME", "MODE", "BACKENDS", "PORTS"];
-    listing(
-        services,
-        list,
-        titles,
-        |row| row.service.id.to_string(),
-        |row, id| {
-            let ports: Vec<String> = row.service.publish.iter().map(ports).collect();
-            [
-                id,
-                row.service.name.to_string(),
-                row.service.options.endpoint_mode.to_string(),
-                format!("{}/{}", row.backends_active, row.backends),
-                ports.join(", "),
-            ]
-        },
-    )
-}
-
-/// A published port in Docker's format. In host mode, `host` takes the place of `*`, as the port is not open on every
-/// node.
-fn ports(publish: &Publish) -> String {
-    let scope = match (publish.address(), publish.mode()) {
-        (Some(IpAddr::V4(address)), _) => address.to_string(),
-        (Some(IpAddr::V6(address)), _) => format!("[{address}]"),
-        (None, PublishMode::Ingress) => "*".to_owned(),
-        (None, PublishMode::Host) => "host".to_owned(),
-    };
-    format!("{scope}:{}->{}/{}", publish.published(), publish.targets(), publish.protocol())
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct PsArgs {
-    /// Service: a name, an id, or an id prefix
-    #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
-    service: String,
-    #[command(flatten)]
-    list: ListArgs,
-}
-
-const PS_EXAMPLES: &str = "\
-Examples:
-  overlayctl service ps web
-  overlayctl service ps web --format json";
-
-fn ps(client: &Client, args: &PsArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let service = client.call(routes::INSPECT_SERVICE.request(&args.service))?;
-    Ok(out.write_all(backends(&service.backends, args.list)?.as_bytes())?)
-}
-
-/// `service ps`.
-pub(super) fn backends(backends: &[BackendRow], list: ListArgs) -> io::Result<String> {
-    let titles = ["ENDPOINT ID", "NAME", "NODE", "NETWORK", "ADDRESSES", "WEIGHT", "STATE", "ERROR"];
-    listing(
-        backends,
-        list,
-        titles,
-        |row| row.id.to_string(),
-        |row, id| {
-            let others = row.other_endpoints.iter();
-            let addresses = row.addresses.iter().chain(others.clone().flat_map(|other| &other.addresses));
-            let addresses: Vec<String> = addresses.map(ToString::to_string).collect();
-            let networks = std::iter::once(&row.network_name).chain(others.map(|other| &other.network_name));
-            let networks: Vec<String> = networks.map(ToString::to_string).collect();
-            let state = match row.state {
-                _ if row.ignored.is_some() => "Ignored",
-                BackendState::Active => "Active",
-                BackendState::Starting => "Starting",
-                BackendState::Unhealthy => "Unhealthy",
-                BackendState::Draining => "Draining",
-                BackendState::Drained => "Drained",
-                BackendState::NodeDraining => "Node draining",
-                BackendState::NodeDrained => "Node drained",
-            };
-            [
-                id,
-                row.name.to_string(),
-                row.hostname.clone(),
-                networks.join(", "),
-                addresses.join(", "),
-                row.weight.to_string(),
-                if row.standby.is_some() { "Standby".to_owned() } else { for_how_long(state, row) },
-                row.ignored
-                    .clone()
-                    .or_else(|| row.standby.clone())
-                    .or_else(|| row.health.as_ref()?.error.clone())
-                    .unwrap_or_default(),
-            ]
-        },
-    )
-}
-
-/// Adds how long the backend has been in this state, if that is known.
-fn for_how_long(state: &str, row: &BackendRow) -> String {
-    match (&row.health, row.state) {
-        (Some(health), BackendState::Active | BackendState::Starting | BackendState::Unhealthy) => {
-            let seconds = Seconds(u32::try_from(health.seconds).unwrap_or(u32::MAX));
-            format!("{state} for {seconds}")
-        }
-        _ => state.to_owned(),
-    }
-}
-
 #[derive(Debug, Args)]
 pub(crate) struct ServicesArgs {
     /// Service: a name, an id, or an id prefix
     #[arg(required = true, value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
     services: Vec<String>,
-}
-
-const INSPECT_EXAMPLES: &str = "\
-Examples:
-  overlayctl service inspect web
-  overlayctl service inspect web | jq '.[].vips'";
-
-fn inspect(client: &Client, args: &ServicesArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let (services, result) =
-        for_each(&args.services, |service| client.call(routes::INSPECT_SERVICE.request(service)));
-    out.write_all(json(&services)?.as_bytes())?;
-    result
 }
 
 #[derive(Debug, Args)]

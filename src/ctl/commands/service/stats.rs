@@ -1,32 +1,52 @@
 //! `overlayctl service stats`
 
-use std::io::Write;
-use std::thread;
+use std::io::{self, Write};
+use std::mem;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use overlay_api::model::{Name, ServiceId};
 use overlay_api::{BackendStats, Counts, ServiceStats, Stats, routes};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{ListFormat, json, table};
-use crate::parse;
+use crate::list::Comparison::{Part, Start, Whole};
+use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
+use crate::output::{ListFormat, TableArgs, json};
 
 #[derive(Debug, Args)]
+#[command(mut_arg("watch", |watch| watch.help(WATCH_HELP)))]
 pub(crate) struct StatsArgs {
     /// Service: a name, an id, or an id prefix [default: all services]
     #[arg(value_name = "SERVICE", value_parser = NonEmptyStringValueParser::new())]
     service: Option<String>,
-    /// Show rates per second, and update them continuously
-    #[arg(long)]
-    watch: bool,
-    /// Time between two updates
-    #[arg(long, value_name = "TIME", default_value = "2", value_parser = parse::seconds, requires = "watch")]
-    interval: Duration,
-    /// Output format
-    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t, conflicts_with = "watch")]
-    format: ListFormat,
+    #[command(flatten)]
+    filters: Filters<StatsRow>,
+    #[command(flatten)]
+    shown: TableArgs,
+    #[command(flatten)]
+    watch: WatchArgs,
+}
+
+const WATCH_HELP: &str =
+    "Show rates per second, and keep them up to date, until Ctrl-C; JSON always has the counters";
+
+/// A backend as filters see it, or a service that has none.
+#[derive(Debug)]
+struct StatsRow {
+    id: ServiceId,
+    name: Name,
+    backend: Option<BackendStats>,
+}
+
+impl Filtered for StatsRow {
+    const KEYS: &[Key<Self>] = &[
+        Key("id", Start, |row| texts([row.id])),
+        Key("name", Part, |row| texts([&row.name])),
+        Key("backend", Whole, |row| texts(row.backend.iter().map(|backend| &backend.name))),
+        Key("node", Whole, |row| texts(row.backend.iter().map(|backend| &backend.hostname))),
+    ];
 }
 
 pub(super) const STATS_EXAMPLES: &str = "\
@@ -41,40 +61,38 @@ pub(crate) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    if args.watch {
-        return watch(client, args, out, progress);
+    let mut before = None;
+    if args.watch.watch && args.shown.format == ListFormat::Table {
+        before = Some((request(client, args, &mut io::sink())?, Instant::now()));
+        args.watch.pause();
     }
-    let stats = request(client, args, progress)?;
-    let text = match args.format {
-        ListFormat::Table => counters(&stats),
-        ListFormat::Json => json(&stats.services)?,
-    };
-    Ok(out.write_all(text.as_bytes())?)
-}
-
-/// Prints the rates since the previous request, again and again, until the user stops the command.
-fn watch(
-    client: &Client,
-    args: &StatsArgs,
-    out: &mut dyn Write,
-    progress: &mut dyn Write,
-) -> Result<(), Error> {
-    let mut before = (request(client, args, progress)?, Instant::now());
-    loop {
-        thread::sleep(args.interval);
-        let now = (request(client, args, progress)?, Instant::now());
-        let text = rates(&before.0, &now.0, now.1 - before.1);
-        writeln!(out, "{text}")?;
-        out.flush()?;
-        before = now;
-    }
+    args.watch.show(client, args.shown.format, Repeat::Always, out, progress, |out, progress| {
+        let (stats, now) = (request(client, args, progress)?, Instant::now());
+        let text = match (&mut before, args.shown.format) {
+            (_, ListFormat::Json) => json(&stats.services)?,
+            (None, _) => counters(&stats, args.shown),
+            (Some(before), _) => {
+                let (earlier, then) = mem::replace(before, (stats, now));
+                rates(&earlier, &before.0, now - then, args.shown)
+            }
+        };
+        Ok(out.write_all(text.as_bytes())?)
+    })
 }
 
 fn request(client: &Client, args: &StatsArgs, progress: &mut dyn Write) -> Result<Stats, Error> {
-    let stats: Stats = match &args.service {
+    let mut stats: Stats = match &args.service {
         Some(service) => client.call(routes::SERVICE_STATS.request(service))?,
         None => client.call(routes::STATS.request())?,
     };
+    stats.services.retain_mut(|ServiceStats { id, name, backends, .. }| {
+        let passes = |backend| args.filters.pass(&StatsRow { id: *id, name: name.clone(), backend });
+        if backends.is_empty() {
+            return passes(None);
+        }
+        backends.retain(|backend| passes(Some(backend.clone())));
+        !backends.is_empty()
+    });
     for node in &stats.missing {
         let (hostname, cause) = (&node.hostname, &node.cause);
         writeln!(progress, "warning: the counters of the node {hostname} are missing: {cause}")?;
@@ -86,16 +104,17 @@ fn request(client: &Client, args: &StatsArgs, progress: &mut dyn Write) -> Resul
 }
 
 /// `service stats`.
-pub(in crate::commands) fn counters(stats: &Stats) -> String {
+pub(in crate::commands) fn counters(stats: &Stats, shown: TableArgs) -> String {
     tables(
         ["SERVICE", "BACKEND", "NODE", "FLOWS", "PACKETS", "BYTES"],
         ["SERVICE", "DROPPED", "REASON", "MEANING"],
         stats,
+        shown,
     )
 }
 
 /// `service stats --watch`: the rates per second between two responses, which are `time` apart.
-pub(in crate::commands) fn rates(before: &Stats, now: &Stats, time: Duration) -> String {
+pub(in crate::commands) fn rates(before: &Stats, now: &Stats, time: Duration, shown: TableArgs) -> String {
     let mut stats = now.clone();
     for service in &mut stats.services {
         let before = before.services.iter().find(|before| before.id == service.id);
@@ -105,6 +124,7 @@ pub(in crate::commands) fn rates(before: &Stats, now: &Stats, time: Duration) ->
         ["SERVICE", "BACKEND", "NODE", "FLOWS/S", "PACKETS/S", "BYTES/S"],
         ["SERVICE", "DROPPED/S", "REASON", "MEANING"],
         &stats,
+        shown,
     )
 }
 
@@ -129,7 +149,7 @@ fn per_second(before: Option<&ServiceStats>, service: &mut ServiceStats, time: D
 }
 
 /// A table of the backends, and a table of the drops if there are any.
-fn tables(backends: [&str; 6], drops: [&str; 4], stats: &Stats) -> String {
+fn tables(backends: [&str; 6], drops: [&str; 4], stats: &Stats, shown: TableArgs) -> String {
     let rows = stats.services.iter().flat_map(|service| {
         service.backends.iter().map(|BackendStats { name, hostname, counts, .. }| {
             let Counts { flows, packets, bytes } = counts;
@@ -138,7 +158,7 @@ fn tables(backends: [&str; 6], drops: [&str; 4], stats: &Stats) -> String {
             [service.name.to_string(), name.to_string(), hostname.clone(), flows, packets, bytes]
         })
     });
-    let mut text = table(backends, rows);
+    let mut text = shown.table(backends, rows);
     let mut dropped = stats
         .services
         .iter()
@@ -151,7 +171,7 @@ fn tables(backends: [&str; 6], drops: [&str; 4], stats: &Stats) -> String {
         .peekable();
     if dropped.peek().is_some() {
         text.push('\n');
-        text.push_str(&table(drops, dropped));
+        text.push_str(&shown.table(drops, dropped));
     }
     text
 }

@@ -1,10 +1,14 @@
 //! The forms of output that all commands share: the flags that choose one, JSON, tables, and warnings.
 
+mod table;
+pub(crate) mod terminal;
+
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
+pub(crate) use self::table::Columns;
 use crate::error::Error;
 
 /// The output options of commands that list objects.
@@ -16,9 +20,38 @@ pub(crate) struct ListArgs {
     /// Print only ids
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Do not shorten ids
+    /// Do not shorten ids, and do not fit the table to the terminal
     #[arg(long)]
     pub(crate) no_trunc: bool,
+}
+
+impl ListArgs {
+    pub(crate) fn table_args(self) -> TableArgs {
+        TableArgs { format: self.format, no_trunc: self.no_trunc }
+    }
+}
+
+/// The output options of lists whose rows have no ids.
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub(crate) struct TableArgs {
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    pub(crate) format: ListFormat,
+    /// Do not fit the table to the terminal
+    #[arg(long)]
+    pub(crate) no_trunc: bool,
+}
+
+impl TableArgs {
+    /// Formats a table, which fits the terminal unless the user has asked for all of it.
+    pub(crate) fn table<'a, const N: usize>(
+        self,
+        columns: impl Into<Columns<'a, N>>,
+        rows: impl IntoIterator<Item = [String; N]>,
+    ) -> String {
+        let width = terminal::size().filter(|_| !self.no_trunc).map(|size| size.columns);
+        table::format(&columns.into(), rows, width)
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
@@ -59,9 +92,6 @@ pub(crate) enum StatusFormat {
 /// The length of a shortened id, the same as in [`overlay_api::model::NetworkId::short`].
 const SHORT_ID: usize = 12;
 
-/// The spaces between two columns.
-const GAP: usize = 3;
-
 /// Indented JSON with a final newline.
 pub(crate) fn json(value: &impl Serialize) -> io::Result<String> {
     let mut text = serde_json::to_string_pretty(value)?;
@@ -70,10 +100,10 @@ pub(crate) fn json(value: &impl Serialize) -> io::Result<String> {
 }
 
 /// Formats rows as a table, as JSON, or as a list of ids.
-pub(crate) fn listing<T: Serialize, const N: usize>(
+pub(crate) fn listing<'a, T: Serialize, const N: usize>(
     rows: &[T],
     list: ListArgs,
-    titles: [&str; N],
+    columns: impl Into<Columns<'a, N>>,
     id: impl Fn(&T) -> String,
     cells: impl Fn(&T, String) -> [String; N],
 ) -> io::Result<String> {
@@ -89,34 +119,18 @@ pub(crate) fn listing<T: Serialize, const N: usize>(
     }
     match list.format {
         ListFormat::Json => json(&rows),
-        ListFormat::Table => Ok(table(titles, rows.iter().map(|row| cells(row, shown_id(row))))),
+        ListFormat::Table => {
+            Ok(list.table_args().table(columns, rows.iter().map(|row| cells(row, shown_id(row)))))
+        }
     }
 }
 
-/// Formats a table in the style of Docker: left-aligned columns with titles in capitals. The lines have no trailing spaces.
+/// Formats a table that fits the terminal.
 pub(crate) fn table<const N: usize>(
     titles: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let mut lines = vec![titles.map(str::to_owned)];
-    lines.extend(rows);
-    let mut widths = [0; N];
-    for line in &lines {
-        for (width, cell) in widths.iter_mut().zip(line) {
-            *width = cell.chars().count().max(*width);
-        }
-    }
-    lines.iter().map(|line| row(line, &widths)).collect()
-}
-
-fn row(cells: &[String], widths: &[usize]) -> String {
-    let mut line = String::new();
-    for (cell, width) in cells.iter().zip(widths) {
-        line.push_str(&format!("{cell:<padded$}", padded = width + GAP));
-    }
-    line.truncate(line.trim_end().len());
-    line.push('\n');
-    line
+    TableArgs::default().table(titles, rows)
 }
 
 /// A title, and indented lines below it.

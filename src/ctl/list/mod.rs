@@ -1,0 +1,104 @@
+//! What all lists and all `inspect` commands share: `--filter`, `--watch` and `--format`.
+
+mod filter;
+mod watch;
+
+use std::io::Write;
+
+use clap::{Args, ValueEnum};
+use overlay_api::ErrorCode;
+use serde::Serialize;
+
+pub(crate) use self::filter::{Comparison, Filtered, Filters, Key, labels, texts};
+pub(crate) use self::watch::{Repeat, WatchArgs};
+use crate::client::Client;
+use crate::commands::for_each;
+use crate::error::Error;
+use crate::output::{ListArgs, ListFormat, json};
+
+/// The options of a list of objects.
+#[derive(Debug, Args)]
+pub(crate) struct LsArgs<T: Filtered> {
+    #[command(flatten)]
+    pub(crate) filters: Filters<T>,
+    #[command(flatten)]
+    pub(crate) list: ListArgs,
+    #[command(flatten)]
+    watch: WatchArgs,
+}
+
+impl<T: Filtered> LsArgs<T> {
+    /// Prints the text that `list` makes, once or with `--watch` again and again.
+    pub(crate) fn show(
+        &self,
+        client: &Client,
+        out: &mut dyn Write,
+        progress: &mut dyn Write,
+        list: impl Fn() -> Result<String, Error>,
+    ) -> Result<(), Error> {
+        self.watch.show(client, self.list.format, Repeat::OnChange, out, progress, |out, _| {
+            Ok(out.write_all(list()?.as_bytes())?)
+        })
+    }
+}
+
+/// The options of `inspect`.
+#[derive(Debug, Args)]
+pub(crate) struct InspectArgs<T: Filtered> {
+    #[command(flatten)]
+    filters: Filters<T>,
+    /// Output format
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: InspectFormat,
+    #[command(flatten)]
+    watch: WatchArgs,
+}
+
+#[derive(Debug, Clone, Copy, Default, ValueEnum)]
+enum InspectFormat {
+    /// JSON array for programs
+    #[default]
+    Json,
+}
+
+/// How `inspect` gets the objects of one kind.
+pub(crate) trait Inspected: Filtered {
+    type Detail: Serialize;
+
+    /// The ids of the objects that pass the filters.
+    fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error>;
+
+    /// The id and the details of the object that a user has named.
+    fn inspect(client: &Client, reference: &str) -> Result<(String, Self::Detail), Error>;
+}
+
+impl<T: Inspected> InspectArgs<T> {
+    /// Prints those of the named objects that pass the filters. Without names, it prints all that pass.
+    pub(crate) fn show(
+        &self,
+        client: &Client,
+        references: &[String],
+        out: &mut dyn Write,
+        progress: &mut dyn Write,
+    ) -> Result<(), Error> {
+        self.watch.show(client, ListFormat::Json, Repeat::OnChange, out, progress, |out, _| {
+            let passing = (!self.filters.is_empty()).then(|| T::ids(client, &self.filters)).transpose()?;
+            let (found, result) = match &passing {
+                Some(ids) if references.is_empty() => for_each(ids, |id| unless_gone(T::inspect(client, id))),
+                _ => for_each(references, |reference| T::inspect(client, reference).map(Some)),
+            };
+            let shown =
+                found.iter().flatten().filter(|(id, _)| passing.as_ref().is_none_or(|it| it.contains(id)));
+            out.write_all(json(&Vec::from_iter(shown.map(|(_, detail)| detail)))?.as_bytes())?;
+            result
+        })
+    }
+}
+
+/// An object may be removed between its list and the request for its details.
+pub(crate) fn unless_gone<T>(details: Result<T, Error>) -> Result<Option<T>, Error> {
+    match details {
+        Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(None),
+        details => details.map(Some),
+    }
+}
