@@ -1,6 +1,7 @@
 //! Requests to the agent and to dockerd: HTTP with JSON bodies over Unix sockets.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use overlay_api::http::{Call, CallError, Json};
 use overlay_api::model::{Labels, Name, Network, NetworkId};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ContainerStep, DockerStatus, EndpointRow, routes};
+use overlay_core::diagnosis::stall;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,6 +30,8 @@ use super::{DRIVER, SOCKET, STATUS_CALL};
 /// Docker waits without limit for a driver, and holds locks meanwhile. After a boot, though, it starts containers before the agent is
 /// ready, and does not try again.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// This long before the end of that time, the driver asks for the status of the agent, to tell who is late.
+const STATUS_TIME: Duration = Duration::from_secs(3);
 /// The pause between tries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -131,9 +135,16 @@ struct Refused {
 
 /// Whether nobody listens on the socket, or the server has ended, or cannot answer yet.
 pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
-    error.is::<std::io::Error>()
-        || error.is::<hyper::Error>()
-        || has_status(error, StatusCode::SERVICE_UNAVAILABLE)
+    error.is::<std::io::Error>() || error.is::<hyper::Error>() || is_unavailable(error)
+}
+
+/// Whether the server runs, and has said that something else keeps it from the request for now.
+pub(crate) fn is_unavailable(error: &anyhow::Error) -> bool {
+    has_status(error, StatusCode::SERVICE_UNAVAILABLE)
+}
+
+fn is_timeout(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::TimedOut)
 }
 
 /// Whether the server has no such thing.
@@ -198,7 +209,24 @@ impl Agent {
 
     /// Sends a request. While the agent is not there or not ready, it tries again.
     async fn call<T: DeserializeOwned, InAgent>(&self, call: Call<Json<T, InAgent>>) -> Result<T> {
-        self.0.retry(|| self.exchange(&call)).await
+        let mut status = None;
+        let ask_for_status = async {
+            sleep(TIMEOUT - STATUS_TIME).await;
+            status = self.exchange(&routes::STATUS.request()).await.ok();
+            pending().await
+        };
+        let result = tokio::select! {
+            result = self.0.retry(|| self.exchange(&call)) => result,
+            never = ask_for_status => never,
+        };
+        match (result, status) {
+            // An agent that has given its status is not the part that hangs.
+            (Err(error), Some(status)) if is_timeout(&error) => {
+                let text = stall::explain(TIMEOUT, status.manager.as_ref()).to_string();
+                bail!(Refused { status: StatusCode::SERVICE_UNAVAILABLE, text })
+            }
+            (result, _) => result,
+        }
     }
 
     async fn exchange<T: DeserializeOwned, InAgent>(&self, call: &Call<Json<T, InAgent>>) -> Result<T> {
@@ -330,5 +358,26 @@ mod tests {
         let older = not_found("the local API has no path POST /v1/local/container-steps");
         assert!(is_transient(&older) && older.to_string().contains("systemctl restart overlayd"), "{older}");
         assert!(!is_transient(&not_found("the cluster does not have this network")));
+    }
+
+    #[tokio::test]
+    async fn a_request_that_waits_for_a_manager_is_not_blamed_on_the_agent() {
+        let status = axum::Json(json!({
+            "version": "0.2.0", "hostname": "n2", "ready": false, "waiting_for": [], "intent_version": 0,
+            "manager": {"addr": "10.0.0.1:2377", "reachable": false}, "nodes_alive": 1, "nodes_total": 2, "networks": 0,
+            "endpoints_local": 0, "endpoints_total": 0, "failures": [], "drops": {},
+        }));
+        let router = axum::Router::new()
+            .route(routes::STATUS.info.path, axum::routing::get(|| async { status }))
+            .fallback(pending::<()>);
+        let folder = tempfile::tempdir().unwrap();
+        let socket = folder.path().join("agent.sock");
+        tokio::spawn(axum::serve(tokio::net::UnixListener::bind(&socket).unwrap(), router).into_future());
+        let error = Agent::new(&socket).networks().await.unwrap_err();
+        let told = crate::restarts::describe(&error);
+        assert!(
+            is_transient(&error) && told.starts_with("Overlay is not ready: the manager at 10.0.0.1:2377"),
+            "{told}"
+        );
     }
 }

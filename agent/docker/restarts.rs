@@ -8,11 +8,13 @@ use overlay_api::text::{Hinted, split_chain};
 use serde_json::{Value, json};
 use tracing::{info, warn};
 
-use super::api::{Dockerd, is_transient};
+use super::api::{Dockerd, is_transient, is_unavailable};
 use super::containers::Container;
 
 /// Begins the error that Docker gets, and keeps with the container.
 const AGENT_AWAY: &str = "Overlay's agent is not ready";
+/// The same if the agent runs, and waits for another part, such as the managers.
+const CLUSTER_AWAY: &str = "Overlay is not ready";
 
 /// Docker's own error if it has waited for this driver in vain.
 const DRIVER_AWAY: &str = r#"plugin "overlayd" not found"#;
@@ -26,7 +28,8 @@ const SHORT_ID: usize = 12;
 /// The text for Docker when a call has failed.
 pub(crate) fn describe(error: &Error) -> String {
     let (cause, hint) = split_chain(error.as_ref(), |_| None);
-    let cause = if is_transient(error) { format!("{AGENT_AWAY}: {cause}") } else { cause };
+    let away = if is_unavailable(error) { CLUSTER_AWAY } else { AGENT_AWAY };
+    let cause = if is_transient(error) { format!("{away}: {cause}") } else { cause };
     hint.map_or_else(|| cause.clone(), |hint| Hinted::new(&cause, hint).to_string())
 }
 
@@ -80,7 +83,7 @@ enum Verdict {
 fn verdict(details: &Value) -> Verdict {
     let error = details["State"]["Error"].as_str().unwrap_or_default();
     if details["HostConfig"]["RestartPolicy"]["Name"] == "no"
-        || ![AGENT_AWAY, DRIVER_AWAY].iter().any(|cause| error.contains(cause))
+        || ![AGENT_AWAY, CLUSTER_AWAY, DRIVER_AWAY].iter().any(|cause| error.contains(cause))
     {
         return Verdict::Leave;
     }

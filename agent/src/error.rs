@@ -2,7 +2,7 @@
 //! local API share.
 
 use overlay_api::model::{EndpointId, Seconds};
-use overlay_api::text::split_chain;
+use overlay_api::text::{for_terminal, split_chain};
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::ConfigError;
@@ -12,7 +12,7 @@ use overlayd_kernel::clock;
 /// Prints `error:` with the whole chain of causes, and `hint:` if an error in the chain has one.
 pub fn print(error: &anyhow::Error) {
     let (cause, hint) = cause_and_hint(error);
-    eprintln!("error: {cause}");
+    eprintln!("error: {}", for_terminal(&cause));
     if let Some(hint) = hint {
         eprintln!("hint: {hint}");
     }

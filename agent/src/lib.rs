@@ -6,6 +6,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`error`] | how the agent prints errors, and the errors that several requests share |
+//! | `files` | reads the files of other programs, up to a limit |
 //! | [`node`] | what this node is and has: its membership, its endpoints, and the state that all modules read |
 //! | [`datapath`] | keeps the kernel as the core plans it, and listens to the BPF programs |
 //! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
@@ -22,5 +23,6 @@ pub mod datapath;
 pub mod diagnosis;
 pub mod error;
 pub mod eventloop;
+mod files;
 pub mod localapi;
 pub mod node;

@@ -1,5 +1,7 @@
 //! `overlayd`: reads the flags and the configuration file, sets up logging, and runs the agent until SIGTERM.
 
+use std::fs::File;
+use std::io::ErrorKind;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -7,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use overlay_api::text::Hinted;
-use overlay_core::config::{Config, ConfigError, LogFilter, Overrides};
+use overlay_core::config::{Config, ConfigError, LogFilter, Overrides, SizeLimit};
 use tracing_subscriber::EnvFilter;
 
 /// The configuration file that is read if `--config` names none and this one exists.
@@ -99,7 +101,13 @@ impl Settings {
 }
 
 fn read(file: &Path) -> anyhow::Result<Config> {
-    let bytes = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let bytes = File::open(file).and_then(|file| SizeLimit::SETTINGS.read(file)).map_err(|error| {
+        let hint = match error.kind() {
+            ErrorKind::PermissionDenied => "run overlayd as root",
+            _ => "give --config the path of the agent's settings, such as /etc/overlay/overlayd.toml",
+        };
+        Hinted::new(format!("cannot read {}: {error}", file.display()), hint)
+    })?;
     let text = String::from_utf8(bytes).map_err(|error| {
         let cause = format!("cannot read {}: {error}", file.display());
         Hinted::new(cause, "save the file as UTF-8, not as UTF-16 or Latin-1")

@@ -6,6 +6,9 @@ use std::fmt;
 /// What stands between a cause and its hint in one line, and in two.
 const SEPARATORS: [&str; 2] = ["; hint: ", "\nhint: "];
 
+/// The most characters of the cause of an error.
+pub const MAX_CAUSE: usize = 2000;
+
 /// An error that says what to do about it.
 ///
 /// Its text is one line, for logs and for programs that pass only a text on. With `{:#}`, the hint has a line of its own.
@@ -82,6 +85,12 @@ pub fn shorten(text: &str, limit: usize) -> String {
 /// Shortens each line of a message that may quote input of any length.
 pub fn shorten_lines(text: &str, limit: usize) -> String {
     Vec::from_iter(text.split('\n').map(|line| shorten(line, limit))).join("\n")
+}
+
+/// Makes the cause of an error fit for a terminal, whatever input it quotes: short, and without control characters but line
+/// breaks.
+pub fn for_terminal(cause: &str) -> String {
+    shorten(cause, MAX_CAUSE).replace(|it: char| it.is_control() && !"\n\t".contains(it), "\u{fffd}")
 }
 
 #[cfg(test)]

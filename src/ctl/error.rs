@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use overlay_api::http::CallError;
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, for_terminal};
 use overlay_api::{ApiError, ErrorCode, Severity};
 use overlay_core::containers::stack::StackError;
 
@@ -26,6 +26,12 @@ pub(crate) enum Error {
     /// This user may not use the socket.
     #[error("permission denied for overlayd's socket {}", .socket.display())]
     PermissionDenied { socket: PathBuf },
+    /// No socket can have this path.
+    #[error("{} cannot be the path of a socket: {source}", .socket.display())]
+    InvalidSocket { socket: PathBuf, source: io::Error },
+    /// The agent runs, but what it needs for the request does not answer.
+    #[error("{}", .0.cause)]
+    Stalled(Hinted),
     /// The connection to the agent failed.
     #[error("cannot communicate with overlayd at {}: {source}", .socket.display())]
     Connection { socket: PathBuf, source: io::Error },
@@ -78,6 +84,9 @@ pub(crate) enum Error {
     /// The agent has closed the connection of a capture, or has sent nothing for too long.
     #[error("the capture has ended, because overlayd has stopped or hangs")]
     CaptureEnded,
+    /// The agent has closed the connection of `monitor`.
+    #[error("overlayd has stopped")]
+    EventsEnded,
     /// The output would go to a terminal, for which it is not fit.
     #[error("{0}")]
     Terminal(&'static str),
@@ -100,8 +109,8 @@ impl Error {
     pub(crate) fn report(&self) -> String {
         match (self, self.hint()) {
             (Self::Several(errors), _) => errors.iter().map(Self::report).collect(),
-            (_, Some(hint)) => format!("error: {:#}\n", Hinted::new(self.to_string(), hint)),
-            (_, None) => format!("error: {self}\n"),
+            (_, Some(hint)) => format!("error: {:#}\n", Hinted::new(for_terminal(&self.to_string()), hint)),
+            (_, None) => format!("error: {}\n", for_terminal(&self.to_string())),
         }
     }
 
@@ -143,6 +152,10 @@ impl Error {
             Self::TooLong { .. } | Self::InvalidResponse { .. } => {
                 "check that overlayd listens on this socket, and that `overlayd --version` and `overlayctl --version` are the same"
             }
+            Self::InvalidSocket { .. } => {
+                "name the socket that overlayd.toml sets; the default is /run/overlay/overlayd.sock"
+            }
+            Self::Stalled(error) => &error.hint,
             Self::Api(error) => return error.hint.clone(),
             Self::NotReady { .. } => {
                 "`overlayctl doctor` looks for the cause, and `journalctl -u overlayd` shows the agent's log"
@@ -157,12 +170,18 @@ impl Error {
                 "this command never overwrites a file: choose another name, or move the existing file away"
             }
             Self::File { source, .. } if source.kind() == io::ErrorKind::NotFound => "check the path",
+            Self::File { source, .. }
+                if matches!(source.kind(), io::ErrorKind::FileTooLarge | io::ErrorKind::IsADirectory) =>
+            {
+                "check that this is the right file"
+            }
             Self::File { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
                 "make room, or choose a file on another disk"
             }
             Self::File { source, .. } if source.kind() == io::ErrorKind::BrokenPipe => {
                 "the next program in the pipe has ended before it had read everything; look at its error"
             }
+            Self::EventsEnded => "run the command again when it is back",
             Self::Terminal(_) => "name a file, or send the output through a pipe",
             Self::InvalidBackup { .. } => {
                 "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
@@ -185,6 +204,7 @@ impl Error {
             | Self::Connection { .. }
             | Self::TimedOut { .. }
             | Self::Frozen { .. }
+            | Self::Stalled(_)
             | Self::Truncated { .. } => true,
             Self::Api(error) => error.code == ErrorCode::Unavailable,
             Self::Several(errors) => !errors.is_empty() && errors.iter().all(Self::is_transient),

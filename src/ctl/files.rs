@@ -1,10 +1,12 @@
 //! Reads and writes the files that users name. Every argument that names a file goes through here, so that `-` and
 //! `/dev/stdout` mean the same in all commands, and never become a file.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, IsTerminal as _, Read, Write};
+use std::fs::{self, File, Metadata, OpenOptions};
+use std::io::{self, BufRead, BufReader, IsTerminal as _, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
+
+use overlay_core::config::SizeLimit;
 
 use crate::error::Error;
 
@@ -31,17 +33,31 @@ pub(crate) fn name(file: &Path) -> String {
 
 /// Reads a file or the standard input. It reads no more than it takes to see that the file exceeds `limit`.
 pub(crate) fn read(file: &Path, limit: usize) -> Result<Vec<u8>, Error> {
-    let read = || {
-        if is_stdin(file) && io::stdin().is_terminal() {
-            writeln!(io::stderr(), "Reading from the terminal. Ctrl-D ends the input.")?;
-        }
-        let source: Box<dyn Read> =
-            if is_stdin(file) { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
-        let mut content = Vec::new();
-        source.take(limit as u64 + 1).read_to_end(&mut content)?;
-        Ok(content)
-    };
-    read().map_err(|source| Error::File { file: name(file), source })
+    let mut content = Vec::new();
+    let read = source(file).and_then(|source| source.take(limit as u64 + 1).read_to_end(&mut content));
+    read.map(|_| content).map_err(|source| read_error(file, source))
+}
+
+/// Opens a file or the standard input for a parser that reads bit by bit. A file that is known to exceed `limit` is refused
+/// at once, and any other when it does.
+pub(crate) fn open(file: &Path, limit: SizeLimit) -> io::Result<impl BufRead> {
+    let metadata = fs::metadata(if is_stdin(file) { Path::new("/proc/self/fd/0") } else { file });
+    limit.check(metadata.ok().filter(Metadata::is_file).map_or(0, |metadata| metadata.len()))?;
+    Ok(BufReader::new(limit.guard(source(file)?)))
+}
+
+fn source(file: &Path) -> io::Result<Box<dyn Read>> {
+    if !is_stdin(file) {
+        return Ok(Box::new(File::open(file)?));
+    }
+    if io::stdin().is_terminal() {
+        writeln!(io::stderr(), "Reading from the terminal. Ctrl-D ends the input.")?;
+    }
+    Ok(Box::new(io::stdin()))
+}
+
+pub(crate) fn read_error(file: &Path, source: io::Error) -> Error {
+    Error::File { file: name(file), source }
 }
 
 /// Fails with `why` if the file is the standard output, and that is a terminal.

@@ -59,13 +59,14 @@ fn endpoint_json(name: &str, local: &str) -> String {
 }
 
 fn status(ready: bool, waiting_for: &str) -> String {
-    http(
-        200,
-        &format!(
-            r#"{{"version":"0.1.0","node":null,"hostname":"web-1","ready":{ready},"waiting_for":[{waiting_for}],
+    http(200, &status_json(ready, waiting_for))
+}
+
+pub(crate) fn status_json(ready: bool, waiting_for: &str) -> String {
+    format!(
+        r#"{{"version":"0.1.0","node":null,"hostname":"web-1","ready":{ready},"waiting_for":[{waiting_for}],
             "manager":null,"intent_version":0,"nodes_alive":0,"nodes_total":0,"networks":0,"endpoints_local":0,
             "endpoints_total":0,"underlay":null,"failures":[],"drops":{{}}}}"#
-        ),
     )
 }
 
@@ -119,6 +120,25 @@ fn endpoint_ls_can_show_only_local_endpoints() {
     let rows = format!("[{},{}]", endpoint_json("here", local), endpoint_json("there", ""));
     let outcome = run("endpoint ls --local", vec![http(200, &rows)]);
     assert!(outcome.stdout.contains("here") && !outcome.stdout.contains("there"), "{}", outcome.stdout);
+}
+
+#[test]
+fn the_limit_of_flow_ls_counts_the_flows_that_pass_the_filters() {
+    let flows = [(1, "10.0.0.1"), (2, "[fd00::2]"), (3, "10.0.0.3"), (4, "10.0.0.4")].map(|(port, address)| {
+        format!(
+            r#"{{"scope":"vip","protocol":"udp","from":"{address}:{port}","to":"10.9.0.1:53","backend_gone":false,
+            "state":"new","idle_seconds":0}}"#
+        )
+    });
+    let list = http(200, &format!(r#"{{"flows":[{}],"total":4}}"#, flows.join(",")));
+    let outcome = run("flow ls -f address=10.0.0.0/24 -f port!=1 -f state=NEW --limit 1", vec![list]);
+    assert!(outcome.body.contains(r#""limit":100000"#), "{}", outcome.body);
+    assert!(
+        outcome.stdout.lines().count() == 2 && outcome.stdout.contains("10.0.0.3:3"),
+        "{}",
+        outcome.stdout
+    );
+    assert!(outcome.progress.starts_with("1 of 2 flows shown"), "{}", outcome.progress);
 }
 
 #[test]
@@ -302,10 +322,11 @@ fn each_option_of_the_cluster_has_its_flags_and_its_line_in_the_status() {
 }
 
 #[test]
-fn completion_scripts_contain_commands_and_flags() {
-    for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let outcome = run(&format!("completion {shell}"), vec![]);
-        assert!(outcome.stdout.contains("attach") && outcome.stdout.contains("no-trunc"), "{shell}");
+fn a_completion_script_asks_overlayctl_or_has_the_commands_and_flags() {
+    for (shell, text) in
+        [("bash", " complete -- "), ("fish", " complete -- "), ("zsh", " complete -- "), ("elvish", "--advertise-addr"), ("powershell", "--advertise-addr")]
+    {
+        assert!(run(&format!("completion {shell}"), vec![]).stdout.contains(text), "{shell}");
     }
 }
 

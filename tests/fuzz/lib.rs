@@ -21,7 +21,7 @@ use overlay_core::cluster::intent::{
     AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
     ReleaseBlock, ServiceChange, SetTunnel, State, apply,
 };
-use overlay_core::config::Config;
+use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::containers::stack::Deployment;
@@ -137,8 +137,14 @@ pub fn manifest(bytes: &[u8]) {
     }
 }
 
-/// Parses a configuration file.
+/// Parses a configuration file, and the URL of an agent.
 pub fn config(bytes: &[u8]) {
+    for start in ["", "ssh://"] {
+        let url = format!("{start}{}", String::from_utf8_lossy(bytes)).parse::<AgentUrl>();
+        if let Some(host) = url.ok().and_then(|url| url.host) {
+            assert_eq!(host.to_string().parse(), Ok(host));
+        }
+    }
     if let Ok(text) = std::str::from_utf8(bytes)
         && let Err(error) = Config::from_toml(text)
     {
@@ -310,6 +316,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             br#"/v1.44/containers/json?limit=1&filters={"name":["^/a%2B"]}"#.to_vec(),
         ),
         ("config", "two-keys".to_owned(), b"data_port = 4790\nlog = \"debug\"\n".to_vec()),
+        ("config", "agent-url".to_owned(), b"ssh://root@[fe80::1%eth0]:22/run/a.sock".to_vec()),
         ("config", "unknown-key".to_owned(), b"data_prot = 4790\n".to_vec()),
         ("api", "network".to_owned(), br#"{"name":"mynet","subnets":["10.1.0.0/24"],"mtu":1400}"#.to_vec()),
         (

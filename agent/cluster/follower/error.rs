@@ -79,7 +79,7 @@ impl From<ProposeError> for ApiError {
                 .hint(format!("run it on a manager: {managers}; or promote this node there")),
             ProposeError::Excluded(excluded) => Self::new(ErrorCode::Conflict, text).hint(excluded.hint()),
             ProposeError::Suspended(Suspension { hint, .. }) => Self::new(ErrorCode::Unavailable, text).hint(hint),
-            ProposeError::Internal { .. } => Self::new(ErrorCode::Internal, text),
+            ProposeError::Internal { .. } => Self::new(ErrorCode::Internal, text).hint("see the log of the manager's agent"),
         }
     }
 }

@@ -186,7 +186,8 @@ impl JoinError {
             Self::TooManyGuesses { .. } => "wait for a minute, and copy the whole token".to_owned(),
             Self::AlreadyMember(_) => "try again with a new id".to_owned(),
             Self::Refused(error) => return error.hint(),
-            Self::Failed { .. } | Self::Identity(_) => return None,
+            Self::Failed { .. } => "see the log of the manager's agent".to_owned(),
+            Self::Identity(_) => return None,
         })
     }
 }

@@ -5,10 +5,13 @@ use std::path::{Path, PathBuf};
 
 use axum::Router;
 use overlay_api::model::{Attachment, Name};
+use overlay_core::config::SizeLimit;
 use overlay_core::containers::removal::{self, Need};
 use overlayd_cluster::peers::{NEED, NeedRequest, route};
 use overlayd_cluster::store::{Key, Store};
 use serde_json::Value;
+
+use crate::files;
 
 /// Where Podman, runtimes with CNI, and Nomad have their networks.
 const FOLDERS: [&str; 3] = ["etc/containers/networks", "etc/cni/net.d", "opt/cni/config"];
@@ -40,7 +43,8 @@ fn configuration(network: &Name) -> Option<String> {
     // nerdctl has a folder for each of its namespaces.
     let paths = folders.flat_map(|folder| entries(&folder)).flat_map(|path| entries(&path).chain([path]));
     let mut files = paths.filter(|path| path.is_file());
-    let found = files.find(|file| fs::read(file).is_ok_and(|text| names(&text, network)));
+    let found =
+        files.find(|file| files::read(file, SizeLimit::HOST_FILE).is_ok_and(|text| names(&text, network)));
     found.map(|file| file.display().to_string())
 }
 

@@ -3,26 +3,24 @@
 
 use std::sync::Arc;
 
-use axum::body::{Body, to_bytes};
+use axum::body::{Body, Bytes, HttpBody as _};
 use axum::extract::connect_info::Connected;
 use axum::extract::{ConnectInfo, MatchedPath, Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use axum::serve::IncomingStream;
+use futures_util::StreamExt as _;
 use nix::unistd::{Uid, User};
 use overlay_api::http::RouteInfo;
 use overlay_api::{ApiError, ErrorCode};
+use overlay_core::config::SizeLimit;
 use serde_json::Value;
 use tokio::net::UnixListener;
 use tracing::{debug, info};
 
 use super::handler::ErrorResponse;
 
-/// The maximum size of a request's body, in bytes.
-const BODY_LIMIT: usize = 1 << 20;
-/// The maximum size for a request that carries a backup or a manifest, in bytes.
-const FILE_LIMIT: usize = 64 << 20;
 /// The maximum size of the part of a body that is logged, in bytes.
 const LOGGED_LIMIT: usize = 512;
 /// The replacement for secrets and for cut text in the log.
@@ -80,6 +78,10 @@ impl Policy {
     /// Returns the part of a request's body that is logged: shortened, and without its secrets. Those of all routes are
     /// replaced, because a client may have mistyped the path.
     fn loggable(&self, body: &[u8]) -> String {
+        // As a `Value`, JSON takes many times its size.
+        if body.len() > SizeLimit::REQUEST.bytes {
+            return format!("a file of {} bytes", body.len());
+        }
         let mut text = match serde_json::from_slice::<Value>(body) {
             Ok(mut value) => {
                 for secret in self.routes.iter().flat_map(|route| route.secrets) {
@@ -110,7 +112,7 @@ pub(super) async fn log(
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let declared = request.extensions().get().map_or("", MatchedPath::as_str);
     let takes_file = policy.route(&method, declared).is_some_and(|route| route.takes_file);
-    let limit = if takes_file { FILE_LIMIT } else { BODY_LIMIT };
+    let limit = if takes_file { SizeLimit::FILE_REQUEST } else { SizeLimit::REQUEST };
     let is_read_only = policy.is_read_only(&method, declared);
     let record = |body: &str, status: StatusCode| {
         let (Caller { user, pid, command }, path, status) = (&caller, path.as_str(), status.as_u16());
@@ -121,12 +123,9 @@ pub(super) async fn log(
         }
     };
     let (parts, body) = request.into_parts();
-    let body = match to_bytes(body, limit).await {
+    let body = match read(body, limit).await {
         Ok(body) => body,
         Err(error) => {
-            let text = format!("the request's body cannot be read: {error}");
-            let error = ApiError::new(ErrorCode::Invalid, text)
-                .hint(format!("the limit is {limit} bytes, which no request of overlayctl reaches"));
             record("unreadable", StatusCode::BAD_REQUEST);
             return ErrorResponse(error).into_response();
         }
@@ -135,6 +134,26 @@ pub(super) async fn log(
     let response = next.run(Request::from_parts(parts, Body::from(body))).await;
     record(&loggable, response.status());
     response
+}
+
+/// A body that announces too many bytes is refused before the first of them is read.
+async fn read(body: Body, limit: SizeLimit) -> Result<Bytes, ApiError> {
+    let invalid = |cause: String| {
+        ApiError::new(ErrorCode::Invalid, format!("the request's body cannot be read: {cause}"))
+    };
+    let check = |bytes| {
+        let hint = "send less at once, such as fewer or shorter labels";
+        limit.check(bytes).map_err(|error| invalid(error.to_string()).hint(hint))
+    };
+    check(body.size_hint().lower())?;
+    let (mut chunks, mut content) = (body.into_data_stream(), Vec::new());
+    while let Some(chunk) = chunks.next().await {
+        content.extend_from_slice(
+            &chunk.map_err(|error| invalid(error.to_string()).hint("send the request again"))?,
+        );
+        check(content.len() as u64)?;
+    }
+    Ok(content.into())
 }
 
 #[cfg(test)]

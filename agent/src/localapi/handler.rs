@@ -18,6 +18,7 @@ use overlay_api::ApiError;
 use overlay_api::http::{
     Content, Empty, Json, JsonLines, Pcapng, RequestBody, Route, RouteInfo, Upgrade, parse_body,
 };
+use overlay_api::text::{MAX_CAUSE, shorten};
 use serde::Serialize;
 
 use super::Context;
@@ -215,6 +216,7 @@ impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
         let status =
             StatusCode::from_u16(self.0.code.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        json(status, &self.0)
+        // The cause may quote the request.
+        json(status, &ApiError { error: shorten(&self.0.error, MAX_CAUSE), ..self.0 })
     }
 }

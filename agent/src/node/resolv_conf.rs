@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use overlay_core::config::Config;
+use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;
 use overlayd_kernel::netns;
 use tracing::warn;
+
+use crate::files;
 
 /// The first line of the files that the agent writes. It never changes a file without this line.
 const MARK: &str = "# overlayd wrote this file, and removes it with the last endpoint.";
@@ -21,7 +24,10 @@ const MAX_SERVERS: usize = 3;
 /// Reads the host's file. As for glibc, one that cannot be read is empty.
 pub fn of_host(path: &Path) -> ResolvConf {
     let hostname = nix::unistd::gethostname().unwrap_or_default();
-    ResolvConf::parse(&fs::read(path).unwrap_or_default(), &hostname.to_string_lossy())
+    ResolvConf::parse(
+        &files::read(path, SizeLimit::HOST_FILE).unwrap_or_default(),
+        &hostname.to_string_lossy(),
+    )
 }
 
 /// The files of this node's endpoints.
@@ -73,9 +79,9 @@ pub fn remove(netns: &Path) -> io::Result<()> {
 fn write(netns: &Path, resolvers: &BTreeSet<IpAddr>, settings: &str) -> io::Result<()> {
     let Some(folder) = folder(netns) else { return Ok(()) };
     let file = folder.join("resolv.conf");
-    let existing = match fs::read_to_string(&file) {
-        Ok(text) if !text.starts_with(MARK) => return Ok(()),
-        Ok(text) => Some(text),
+    let existing = match files::read(&file, SizeLimit::HOST_FILE) {
+        Ok(text) if !text.starts_with(MARK.as_bytes()) => return Ok(()),
+        Ok(text) => Some(String::from_utf8_lossy(&text).into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error),
     };

@@ -29,6 +29,9 @@ pub struct Extended<Base, More> {
 /// The keys and indexes that lead to a field.
 type FieldPath = Vec<String>;
 
+/// The list of unknown fields takes many times their size in the body, so it has a limit.
+const MAX_UNKNOWN: usize = 1000;
+
 /// What the body of a request can be read as.
 pub trait RequestBody: Sized {
     /// Reads the value, and lists the fields that it does not have.
@@ -41,7 +44,12 @@ pub trait RequestBody: Sized {
 impl<T: DeserializeOwned> RequestBody for T {
     fn read(json: &[u8]) -> serde_json::Result<(Self, Vec<FieldPath>)> {
         let (mut json, mut unknown) = (serde_json::Deserializer::from_slice(json), Vec::new());
-        let value = serde_ignored::deserialize(&mut json, |path| unknown.push(keys(&path)))?;
+        let value = serde_ignored::deserialize(&mut json, |path| {
+            unknown.extend((unknown.len() <= MAX_UNKNOWN).then(|| keys(&path)));
+        })?;
+        if unknown.len() > MAX_UNKNOWN {
+            return Err(serde::de::Error::custom(format!("more than {MAX_UNKNOWN} unknown fields")));
+        }
         json.end().map(|()| (value, unknown))
     }
 }
@@ -122,6 +130,13 @@ mod tests {
             assert_eq!(parse_body(json.to_string().as_bytes()), Ok(request));
         }
         assert_eq!(parse_body(b""), Ok(Extended::<ClusterLeave, More>::default()));
+    }
+
+    #[test]
+    fn countless_unknown_fields_are_not_listed() {
+        let body = format!("{{{}\"force\":true}}", "\"a\":0,".repeat(5000));
+        let error = parse_body::<Extended<ClusterLeave, More>>(body.as_bytes()).unwrap_err();
+        assert!(error.error.ends_with("more than 1000 unknown fields"), "{error}");
     }
 
     #[test]

@@ -1,11 +1,14 @@
 //! The agent's configuration, parsed and validated. It comes from a TOML file, and command-line flags override the
-//! file. `table.rs` lists the settings.
+//! file. `table.rs` lists the settings. How a client names an agent, and how large input may be, is here, too.
 
+mod agent_url;
+mod destination;
 mod error;
 mod log;
 mod log_targets;
 mod mesh_hook;
 mod setting;
+mod sizes;
 mod table;
 mod time;
 mod validate;
@@ -13,17 +16,23 @@ mod validate;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, shorten, shorten_lines};
 
+pub use agent_url::AgentUrl;
+pub use destination::Destination;
 pub use error::ConfigError;
 pub use log::LogFilter;
 pub use log_targets::LOG_TARGETS;
 pub use mesh_hook::MeshHook;
 pub use setting::{Setting, flag_help};
+pub use sizes::SizeLimit;
 pub use table::{Config, FlowTimeouts, Overrides};
 
 /// The key that is accepted for the files of 3b8f79e, and never suggested.
 const WITHOUT_EFFECT: &str = "egress_ports";
+
+/// The most characters of a line that an error quotes. Another kind of file may be one long line.
+const MAX_QUOTE: usize = 200;
 
 impl Config {
     /// The values that `max_flows` may have.
@@ -48,11 +57,14 @@ impl Config {
     /// # Errors
     /// Fails at the first error in the text. The message for a syntax or type error shows the line.
     pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
-        let malformed = |error: toml::de::Error| ConfigError::Malformed { what: error.to_string() };
+        let malformed = |error: toml::de::Error| ConfigError::Malformed {
+            what: shorten_lines(&error.to_string(), MAX_QUOTE),
+        };
         // Unknown keys are checked first, because serde's error for them does not suggest the key that was probably
         // meant.
         let table: toml::Table = toml::from_str(text).map_err(malformed)?;
         if let Some(key) = keys(&table).into_iter().find(|key| !is_known(key)) {
+            let key = shorten(&key, MAX_QUOTE);
             return Err(ConfigError::UnknownKey { nearest: nearest(&key), key });
         }
         let config: Self = toml::from_str(text).map_err(malformed)?;

@@ -6,10 +6,12 @@
 //! | [`trace`] | the way of one packet, and why it ends where it does |
 //! | [`events`] | drops, flows, DNS queries and changes of the cluster, with names |
 //! | [`dashboard`] | the history of traffic, and the sums over all nodes that the dashboard shows |
+//! | [`stall`] | what a request waits for, if the agent itself answers |
 //! | [`redact`] | what an archive for a bug report must not have |
 
 pub mod dashboard;
 pub mod doctor;
 pub mod events;
 pub mod redact;
+pub mod stall;
 pub mod trace;

@@ -15,8 +15,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use overlay_api::http::{Call, Json};
-use overlay_api::{API_VERSION, RISE_HEADER, STALE_HEADER};
+use overlay_api::{API_VERSION, RISE_HEADER, STALE_HEADER, routes};
 use overlay_core::config::Config;
+use overlay_core::diagnosis::stall;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
@@ -82,6 +83,16 @@ impl Client {
         self.session.clone()
     }
 
+    /// What the user calls the agent's host. This needs no agent.
+    pub(crate) fn hostname(&self) -> String {
+        match &self.session {
+            Some(session) => session.destination().host.clone(),
+            None => {
+                std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
+            }
+        }
+    }
+
     /// The agent's socket on its host.
     pub(crate) fn socket(&self) -> &Path {
         self.socket.as_ref().unwrap_or(&DEFAULT_SOCKET)
@@ -114,7 +125,8 @@ impl Client {
         &self,
         call: Call<Json<T, InAgent>>,
     ) -> Result<T, Error> {
-        let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body))?;
+        let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body));
+        let response = response.map_err(|error| self.explain_timeout(error, &call.target))?;
         let (status, body) = self.receive(&response)?;
         call.read(status, body).map_err(|error| self.locate(error.into()))
     }
@@ -151,8 +163,11 @@ impl Client {
         };
         stream.set_read_timeout(Some(self.timeout)).map_err(failed)?;
         stream.set_write_timeout(Some(self.timeout)).map_err(failed)?;
-        stream.write_all(request).map_err(failed)?;
-        Ok(stream)
+        match stream.write_all(request) {
+            // The agent refuses a request that is too large without reading it, and its response says so.
+            Err(error) if !is_closed(&error) => Err(failed(error)),
+            _ => Ok(stream),
+        }
     }
 
     fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
@@ -166,12 +181,25 @@ impl Client {
                     return Err(self.locate(Error::TooLong { limit: MAX_RESPONSE }));
                 }
                 Ok(_) => return Ok(response),
+                Err(error) if is_closed(&error) && !response.is_empty() => return Ok(response),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && waited < self.timeout => {
                     self.check_not_frozen()?;
                 }
                 Err(error) => return Err(self.connection_error(error)),
             }
             waited += interval;
+        }
+    }
+
+    /// If the agent gives its status after a request has timed out, another part is late.
+    fn explain_timeout(&self, error: Error, target: &str) -> Error {
+        let call = routes::STATUS.request();
+        if !matches!(error.on_any_host(), Error::TimedOut { .. }) || target == call.target {
+            return error;
+        }
+        match self.with_timeout(self.timeout.min(WATCH_INTERVAL * 2)).call(call) {
+            Ok(status) => Error::Stalled(stall::explain(self.timeout, status.manager.as_ref())),
+            Err(_) => error,
         }
     }
 
@@ -197,6 +225,9 @@ impl Client {
                 Error::NotRunning { socket, source }
             }
             io::ErrorKind::PermissionDenied => Error::PermissionDenied { socket },
+            io::ErrorKind::InvalidInput | io::ErrorKind::NotADirectory => {
+                Error::InvalidSocket { socket, source }
+            }
             // After a socket's timeout, the error is EAGAIN (socket(7), SO_RCVTIMEO).
             io::ErrorKind::WouldBlock => Error::TimedOut { timeout: self.timeout },
             _ => Error::Connection { socket, source },
@@ -208,7 +239,7 @@ impl Client {
         let Some(session) = &self.session else { return error };
         let loss = match error {
             Error::Api(_) | Error::Ssh { .. } | Error::OnHost { .. } => return error,
-            Error::NotRunning { .. } | Error::PermissionDenied { .. } => None,
+            Error::NotRunning { .. } | Error::PermissionDenied { .. } | Error::InvalidSocket { .. } => None,
             _ => session.loss(),
         };
         loss.unwrap_or_else(|| Error::OnHost {
@@ -216,6 +247,10 @@ impl Client {
             error: error.into(),
         })
     }
+}
+
+fn is_closed(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
 fn encode(method: &str, target: &str, body: &[u8]) -> Vec<u8> {

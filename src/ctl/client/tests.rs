@@ -159,3 +159,20 @@ fn an_agent_that_does_not_respond() {
     let client = Client::new(&socket).with_timeout(Duration::ZERO);
     assert!(matches!(client.call(routes::DASHBOARD.request()), Err(Error::TimedOut { .. })));
 }
+
+#[test]
+fn an_agent_that_gives_its_status_is_not_blamed_for_a_request_that_hangs() {
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("agent.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    let manager = r#""manager":{"addr":"10.0.0.1:2377","reachable":false}"#;
+    let status = crate::tests::status_json(false, "").replace(r#""manager":null"#, manager);
+    thread::spawn(move || {
+        let (_unanswered, (mut second, _)) = (listener.accept().unwrap(), listener.accept().unwrap());
+        read_request(&second);
+        second.write_all(http(200, &status).as_bytes()).unwrap();
+    });
+    let error =
+        Client::new(&socket).with_timeout(WATCH_INTERVAL).call(routes::LIST_NODES.request()).unwrap_err();
+    assert!(error.report().starts_with("error: the manager at 10.0.0.1:2377 does not answer"), "{error}");
+}

@@ -19,8 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a connection could not be accepted, mostly for lack of file descriptors.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-const NO_AGENT: &[u8] = b"HTTP/1.0 503 Service Unavailable\r\nContent-Type: text/plain\r\n\r\n\
-    overlayd does not answer\nhint: run overlayctl doctor\n";
+const UNAVAILABLE: &str =
+    "HTTP/1.0 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n\r\n";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -34,7 +34,7 @@ pub(crate) struct DashboardArgs {
 const EXAMPLES: &str = "\
 Examples:
   overlayctl dashboard
-  ssh -t -L 7948:127.0.0.1:7948 HOST sudo overlayctl dashboard    # for a browser on your own machine";
+  overlayctl -H ssh://root@node1 dashboard    # for a browser on your own machine";
 
 pub(crate) fn run(
     client: &Client,
@@ -43,7 +43,8 @@ pub(crate) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let Dashboard { url } = client.with_timeout(TIMEOUT).call(routes::DASHBOARD.request())?;
-    if let (Some(url), None) = (url, args.listen) {
+    // The address on another host may be of no use to a browser here.
+    if let (Some(url), None, None) = (url, args.listen, client.session()) {
         return Ok(writeln!(out, "{url}")?);
     }
     let listener = bind(args.listen)?;
@@ -77,11 +78,14 @@ fn bind(wanted: Option<SocketAddr>) -> Result<TcpListener, Error> {
 /// Copies both directions until the agent closes the connection, which it does after one response or a timeout.
 fn relay(client: &Client, mut browser: &TcpStream) -> io::Result<()> {
     browser.set_write_timeout(Some(TIMEOUT))?;
-    let Ok(agent) = client.upgrade(&routes::CONNECT_TO_DASHBOARD.request(), DASHBOARD_PROTOCOL) else {
-        // To close with the request unread would reset the connection, and the browser would not show the response.
-        browser.set_read_timeout(Some(TIMEOUT))?;
-        let _request = browser.read(&mut [0; 16 << 10])?;
-        return browser.write_all(NO_AGENT);
+    let agent = match client.upgrade(&routes::CONNECT_TO_DASHBOARD.request(), DASHBOARD_PROTOCOL) {
+        Ok(agent) => agent,
+        Err(error) => {
+            // To close with the request unread would reset the connection, and the browser would not show the response.
+            browser.set_read_timeout(Some(TIMEOUT))?;
+            let _request = browser.read(&mut [0; 16 << 10])?;
+            return browser.write_all(format!("{UNAVAILABLE}{}", error.report()).as_bytes());
+        }
     };
     thread::scope(|scope| {
         thread::Builder::new().spawn_scoped(scope, || {

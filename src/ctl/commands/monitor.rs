@@ -103,8 +103,7 @@ pub(crate) fn run(
         Ok(out.flush()?)
     })?;
     if query.follow {
-        let error = ApiError::new(ErrorCode::Unavailable, "overlayd has stopped");
-        return Err(error.hint("run the command again when it is back").into());
+        return Err(client.locate(Error::EventsEnded));
     }
     Ok(())
 }

@@ -137,7 +137,7 @@ impl ConditionParser {
             .ok_or_else(|| with_hint(format!("unknown key {name:?}"), &keys))?;
         match comparison {
             Comparison::Word(words) if !words.iter().any(|word| word.eq_ignore_ascii_case(value)) => Err(
-                with_hint(format!("unknown {key} {value:?}"), &format!("use one of {}", words.join(", "))),
+                with_hint(format!("{key} cannot be {value:?}"), &format!("use one of {}", words.join(", "))),
             ),
             Comparison::Address if subnet(value).is_none() => {
                 Err("expected an address such as 10.1.0.2, or a subnet such as 10.1.0.0/24".to_owned())

@@ -34,7 +34,7 @@ pub(crate) struct WatchArgs {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
     OnChange,
-    /// Each output is a measurement, also if it is like the one before.
+    /// Each output is a measurement, also if it is like the one before. Any error ends the series.
     Always,
 }
 
@@ -70,7 +70,7 @@ impl WatchArgs {
             let (mut output, mut messages) = (Vec::new(), Vec::new());
             let output = match run(&mut output, &mut messages) {
                 Ok(()) => Some(String::from_utf8_lossy(&output).into_owned()),
-                Err(error) if shown.is_some() && error.is_transient() => {
+                Err(error) if shown.is_some() && repeat == Repeat::OnChange && error.is_transient() => {
                     warn(&error.causes(), &mut messages).map(|()| None)?
                 }
                 Err(error) => return Err(error),
@@ -127,7 +127,7 @@ impl Frame {
             (Some(table), ListFormat::Table) => writeln!(out, "{table}")?,
             // No string of JSON has a line break in it.
             (Some(json), ListFormat::Json) => {
-                writeln!(out, "{}", String::from_iter(json.lines().map(str::trim)))?
+                writeln!(out, "{}", String::from_iter(json.lines().map(str::trim)))?;
             }
         }
         out.flush()

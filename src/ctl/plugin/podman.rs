@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use overlay_api::model::{MacAddr, Network};
 use overlay_api::text::Hinted;
+use overlay_api::text::for_terminal;
 use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, routes};
-use overlay_core::config::Config;
+use overlay_core::config::{Config, SizeLimit};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -110,11 +111,12 @@ fn execute(arguments: &[&str]) -> Result<Option<Value>, Error> {
 
 /// Reads netavark's request from stdin.
 fn read<T: DeserializeOwned>() -> Result<T, Error> {
-    serde_json::from_reader(io::stdin()).map_err(|error| invalid_request(&error))
+    serde_json::from_reader(SizeLimit::PLUGIN_INPUT.guard(io::stdin()))
+        .map_err(|error| invalid_request(&error))
 }
 
 fn invalid_request(error: &serde_json::Error) -> Error {
-    invalid(format!("netavark's request is invalid: {error}"), "update overlayctl")
+    invalid(for_terminal(&format!("netavark's request is invalid: {error}")), "update overlayctl")
 }
 
 fn invalid(cause: String, hint: &str) -> Error {

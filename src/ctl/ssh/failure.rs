@@ -1,6 +1,7 @@
 //! What can go wrong between this machine and a program on another host.
 
 use std::io::{self, BufRead as _, BufReader, Read};
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
@@ -33,6 +34,8 @@ pub(crate) enum Failure {
     /// The login works, but nothing there leads to the agent.
     #[error("overlayctl on that host cannot pass on requests: {0}")]
     NoRelay(String),
+    #[error("`{line}` has failed on that host, with {status}")]
+    Command { line: &'static str, status: ExitStatus },
 }
 
 impl Failure {
@@ -50,6 +53,7 @@ impl Failure {
             Self::Login(_) | Self::Lost(_) => {
                 format!("check that `{login} true` works; overlayctl uses the same keys and settings")
             }
+            Self::Command { line, .. } => format!("log in with `{login}`, and run `{line}` there"),
             Self::NoRelay(_) => {
                 format!(
                     "install Overlay 0.2.0 or newer there, and check that `{login} overlayctl version` works"

@@ -1,10 +1,10 @@
 //! Reaches other hosts with the system's `ssh`, and so with the user's own keys and settings. Users' text never becomes an
 //! option of `ssh`, nor code for the host's shell.
 
-mod destination;
 mod failure;
 mod session;
 
-pub(crate) use self::destination::Destination;
+pub(crate) use overlay_core::config::Destination;
+
 pub(crate) use self::failure::{Failure, Messages};
 pub(crate) use self::session::{Session, read_marked_line};

@@ -4,3 +4,7 @@ pub(crate) mod access;
 pub(crate) mod errors;
 pub(crate) mod former_api;
 pub(crate) mod invalid_input;
+mod lists;
+mod running;
+mod sizes;
+mod ssh;

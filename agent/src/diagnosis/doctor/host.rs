@@ -12,6 +12,7 @@ use overlay_api::text::Hinted;
 use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
+use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::diagnosis::doctor::{Depth, Disk, FindingKind, HeldPort, HostObservation, Usage};
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
@@ -21,6 +22,7 @@ use overlayd_kernel::netlink::Netlink;
 use tokio::time::Instant;
 
 use crate::containers::gateway;
+use crate::files;
 use crate::node::state::AgentState;
 
 /// How often a routine asks the host's resolvers, while they answer.
@@ -78,7 +80,7 @@ impl Host {
             return Vec::new();
         }
         self.resolvers_asked = Instant::now();
-        let text = fs::read(&self.config.resolv_conf).unwrap_or_default();
+        let text = files::read(&self.config.resolv_conf, SizeLimit::HOST_FILE).unwrap_or_default();
         if !String::from_utf8_lossy(&text)
             .lines()
             .any(|line| line.contains("nameserver") && !line.starts_with(['#', ';']))

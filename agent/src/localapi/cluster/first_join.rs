@@ -1,14 +1,12 @@
 //! Lets a node join a cluster by itself, with the settings `join_managers` and `join_token_file`. It does so only once in the
 //! life of its state directory: a node that has left stays out.
 
-use std::fs::OpenOptions;
-use std::io::{self, Read as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use overlay_api::model::ManagerHost;
 use overlay_api::{ApiError, ClusterJoin, ErrorCode};
+use overlay_core::config::SizeLimit;
 use overlayd_cluster::identity::{Token, TokenError};
 use overlayd_cluster::store::Key;
 use overlayd_kernel::netlink::Netlink;
@@ -17,6 +15,7 @@ use tracing::{info, warn};
 
 use super::{addresses, membership};
 use crate::error::internal;
+use crate::files;
 use crate::localapi::Context;
 
 /// The pause after the first failure. It doubles up to the maximum.
@@ -25,8 +24,6 @@ const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(8);
 /// The pause before a token is shown again to a manager that has refused it. Managers count wrong tokens, and would lock other
 /// nodes out too.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
-/// A token has about 100 bytes.
-const MAX_TOKEN_FILE: u64 = 4096;
 
 /// Runs until this node is a member of a cluster, in whichever way, and records that.
 pub(crate) async fn run(context: Context) {
@@ -148,10 +145,7 @@ fn read_token(file: &Path) -> Result<Token, ApiError> {
         ApiError::new(ErrorCode::Invalid, format!("{}: {cause}", file.display()))
             .hint("save the output of `overlayctl cluster join-token -q worker` there")
     };
-    // A pipe without a writer must not block the agent.
-    let opened = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(file);
-    let text = opened
-        .and_then(|file| io::read_to_string(file.take(MAX_TOKEN_FILE)))
-        .map_err(|error| invalid(&error))?;
+    let content = files::read(file, SizeLimit::TOKEN).map_err(|error| invalid(&error))?;
+    let text = String::from_utf8_lossy(&content);
     text.trim_start_matches('\u{feff}').parse().map_err(|error: TokenError| invalid(&error))
 }

@@ -54,7 +54,7 @@ const EXAMPLES: &str = "\
 Examples:
   overlayctl capture web1 -w web1.pcap
   overlayctl capture web1 -w - | tcpdump -nr - port 5432
-  ssh node2 overlayctl capture mynet/web1 -w - | wireshark -k -i -";
+  overlayctl -H ssh://root@node2 capture mynet/web1 -w - | wireshark -k -i -";
 
 pub(crate) fn run(
     client: &Client,
@@ -87,7 +87,7 @@ pub(crate) fn run(
     })?;
     match receiver.join().unwrap_or(Ok(End::Disconnected))? {
         End::EndpointGone => Ok(writeln!(progress, "The interface of {} is gone.", args.endpoint)?),
-        End::Disconnected if !interrupted.load(Ordering::SeqCst) => Err(Error::CaptureEnded),
+        End::Disconnected if !interrupted.load(Ordering::SeqCst) => Err(client.locate(Error::CaptureEnded)),
         End::Disconnected | End::Count => Ok(()),
     }
 }
@@ -95,10 +95,12 @@ pub(crate) fn run(
 /// Ends the stream at SIGINT or SIGTERM, so that the file ends with a whole packet. Returns whether that has happened.
 fn end_at_signal(stream: UnixStream, queue: Arc<Queue>) -> io::Result<Arc<AtomicBool>> {
     let (mut signals, interrupted) = (Signals::new([SIGINT, SIGTERM])?, Arc::new(AtomicBool::new(false)));
-    let flag = Arc::clone(&interrupted);
+    // Ctrl-C also ends ssh, and so the stream, which may be before the thread below wakes up.
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register(signal, Arc::clone(&interrupted))?;
+    }
     thread::Builder::new().spawn(move || {
         signals.forever().next();
-        flag.store(true, Ordering::SeqCst);
         thread::sleep(DRAIN_TIME);
         stream.shutdown(Shutdown::Read).ok();
         thread::sleep(EXIT_TIMEOUT);

@@ -1,14 +1,15 @@
 //! `overlayctl cluster backup` and `restore`
 
 use std::fs;
-use std::io::Write;
+use std::io::{Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use overlay_api::model::HostAddress;
-use overlay_api::text::Hinted;
+use overlay_api::text::{Hinted, shorten};
 use overlay_api::{Backup, ClusterRestore, routes};
+use overlay_core::config::SizeLimit;
 
 use super::membership::{addresses, cluster_initialized};
 use crate::client::Client;
@@ -16,8 +17,8 @@ use crate::error::Error;
 use crate::files;
 use crate::output::json;
 
-/// Twice the longest response that the client accepts, and so more than any backup that it has written.
-const MAX_BACKUP_BYTES: usize = 128 << 20;
+/// Editors on Windows add this.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
@@ -75,16 +76,21 @@ Examples:
   gpg --decrypt overlay.json.gpg | overlayctl cluster restore -";
 
 pub(super) fn restore(client: &Client, args: &RestoreArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let text = files::read(&args.file, MAX_BACKUP_BYTES)?;
-    let invalid = |cause| Error::InvalidBackup { file: files::name(&args.file), cause };
-    if text.len() > MAX_BACKUP_BYTES {
-        return Err(invalid(format!("it has more than {MAX_BACKUP_BYTES} bytes")));
-    }
-    // Editors on Windows add a byte order mark.
-    let backup: Backup = serde_json::from_slice(text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text))
-        .map_err(|error| invalid(error.to_string()))?;
+    let backup = read(&args.file)?;
     let (advertise_addr, listen_addr) = addresses(client, [&args.advertise_addr, &args.listen_addr], None)?;
     let request = ClusterRestore { backup, advertise_addr, listen_addr };
     let cluster = client.call(routes::RESTORE_CLUSTER.request(&request))?;
     Ok(out.write_all(cluster_initialized(&cluster).as_bytes())?)
+}
+
+/// Another kind of file is refused at its first wrong byte.
+fn read(file: &Path) -> Result<Backup, Error> {
+    let unreadable = |source| files::read_error(file, source);
+    let (mut source, mut start) = (files::open(file, SizeLimit::BACKUP).map_err(unreadable)?, Vec::new());
+    (&mut source).take(BYTE_ORDER_MARK.len() as u64).read_to_end(&mut start).map_err(unreadable)?;
+    let start = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start);
+    serde_json::from_reader(start.chain(source)).map_err(|error| match error.is_io() {
+        true => unreadable(error.into()),
+        false => Error::InvalidBackup { file: files::name(file), cause: shorten(&error.to_string(), 200) },
+    })
 }

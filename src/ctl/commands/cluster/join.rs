@@ -1,6 +1,6 @@
 //! `overlayctl cluster join`
 
-use std::io::Write;
+use std::io::{Read as _, Write};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,6 +10,7 @@ use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{HostAddress, ManagerHost, Nat};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ClusterJoin, ClusterJoined, EncryptionState, ErrorCode, Status, routes};
+use overlay_core::config::SizeLimit;
 
 use super::encryption;
 use super::membership::{addresses, is_member, manager_address};
@@ -17,9 +18,6 @@ use crate::client::Client;
 use crate::commands::existing::{Outcome, create_or_find};
 use crate::error::Error;
 use crate::files;
-
-/// A token has about 100 bytes.
-const MAX_TOKEN_FILE: usize = 4096;
 
 /// How long the command waits for the node to be ready. By then, the node knows which other nodes do not reply.
 const READY_TIMEOUT: Duration = Duration::from_secs(7);
@@ -123,13 +121,16 @@ fn token(args: &JoinArgs) -> Result<String, Error> {
         (Some(token), _) if token != "-" => return Ok(token.clone()),
         (_, file) => file.as_deref().unwrap_or(Path::new("-")),
     };
-    let content = files::read(file, MAX_TOKEN_FILE)?;
+    let mut content = Vec::new();
+    files::open(file, SizeLimit::TOKEN)
+        .and_then(|mut source| source.read_to_end(&mut content))
+        .map_err(|source| files::read_error(file, source))?;
     match String::from_utf8_lossy(&content)
         .trim_start_matches('\u{feff}')
         .split_whitespace()
         .collect::<Vec<_>>()[..]
     {
-        [token] if content.len() <= MAX_TOKEN_FILE => Ok(token.to_owned()),
+        [token] => Ok(token.to_owned()),
         _ => Err(ApiError::new(
             ErrorCode::Invalid,
             format!("{}: expected a join token and nothing else", files::name(file)),

@@ -64,39 +64,57 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
 
 /// An agent that does not answer is a finding.
 fn without_agent(client: &Client, args: &DoctorArgs, error: Error) -> Result<Diagnosis, Error> {
-    let (kind, state) = match error {
-        Error::NotRunning { .. } => (FindingKind::AgentAway, "does not run"),
-        Error::Frozen { .. } => (FindingKind::AgentFrozen, "is frozen"),
-        error => return Err(error),
+    let (kind, state, socket) = match error.on_any_host() {
+        Error::NotRunning { socket, .. } => (FindingKind::AgentAway, "does not run", socket),
+        Error::Frozen { socket } => (FindingKind::AgentFrozen, "is frozen", socket),
+        _ => return Err(error),
     };
-    let cause = match ask_other_nodes(client.socket(), args, matches!(error, Error::Frozen { .. })) {
+    let cause = match ask_other_nodes(client, socket, args, kind == FindingKind::AgentFrozen) {
         Ok(diagnosis) => return Ok(diagnosis),
         Err(cause) => format!("{cause}; run `overlayctl doctor` on one of them"),
     };
-    let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let hostname = client.hostname();
     let finding = Finding {
-        summary: format!("On this host, the agent {state}"),
+        summary: format!(
+            "On {}, the agent {state}",
+            if client.session().is_some() { &hostname } else { "this host" }
+        ),
         evidence: vec![error.to_string()],
         affected: "the containers here find no names and get no checks, and no container can start"
             .to_owned(),
         hint: error.hint().unwrap_or_default(),
-        ..kind.finding(Place { nodes: vec![hostname.trim().to_owned()], ..Place::default() })
+        ..kind.finding(Place { nodes: vec![hostname], ..Place::default() })
     };
     let unexamined = vec![UnconfirmedNode { hostname: "all other nodes".to_owned(), cause }];
     Ok(Diagnosis { findings: vec![finding], unexamined, ..Diagnosis::default() })
 }
 
 /// Runs the agent's program for that, which can read the node's state and speaks TLS.
-fn ask_other_nodes(socket: &Path, args: &DoctorArgs, is_frozen: bool) -> Result<Diagnosis, String> {
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("overlayd"));
-    let mut command = Command::new(beside.filter(|it| it.exists()).unwrap_or_else(|| "overlayd".into()));
-    command.arg("examine").arg("--for-socket").arg(socket).args(is_frozen.then_some("--frozen"));
-    if let Some(config) = &args.config {
-        command.arg("--config").arg(config);
-    }
+fn ask_other_nodes(
+    client: &Client,
+    socket: &Path,
+    args: &DoctorArgs,
+    is_frozen: bool,
+) -> Result<Diagnosis, String> {
+    let (socket, config) = (socket.to_string_lossy(), args.config.as_deref().map(Path::to_string_lossy));
+    let mut words = vec!["overlayd", "examine", "--for-socket", &socket];
+    words
+        .extend(config.iter().flat_map(|config| ["--config", config]).chain(is_frozen.then_some("--frozen")));
+    let mut command = match client.session() {
+        Some(session) => session.command(&words),
+        None => {
+            let beside = std::env::current_exe().ok().map(|own| own.with_file_name(words[0]));
+            let mut command =
+                Command::new(beside.filter(|it| it.exists()).unwrap_or_else(|| words[0].into()));
+            command.args(&words[1..]);
+            command
+        }
+    };
     match subprocess::run(&mut command) {
         (output, None) => {
-            serde_json::from_str(&output).map_err(|error| format!("overlayd's answer is invalid: {error}"))
+            // Another host's shell may have printed lines of its own.
+            serde_json::from_str(&output[output.find('{').unwrap_or_default()..])
+                .map_err(|error| format!("overlayd's answer is invalid: {error}"))
         }
         (_, Some(problem)) => {
             let error = problem.lines().find_map(|line| line.strip_prefix("error: "));

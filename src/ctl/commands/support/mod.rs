@@ -2,9 +2,9 @@
 
 mod sources;
 
-use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::process::{Output, Stdio};
 use std::time::SystemTime;
 
 use clap::Args;
@@ -14,6 +14,7 @@ use flate2::write::GzEncoder;
 use self::sources::Part;
 use crate::client::Client;
 use crate::error::Error;
+use crate::ssh::{Failure, Session};
 use crate::{files, parse, subprocess};
 
 const INTRODUCTION: &str = "\
@@ -21,6 +22,9 @@ const INTRODUCTION: &str = "\
 They have no keys and no join tokens. REDACTED stands for the values of labels, the bodies of requests,
 the queries of URLs, and settings that the agent refuses.
 ";
+
+/// The first bytes of an archive (RFC 1952, section 2.3.1).
+const GZIP_START: [u8; 2] = [0x1f, 0x8b];
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -39,7 +43,7 @@ pub(crate) struct SupportArgs {
 const EXAMPLES: &str = "\
 Examples:
   overlayctl support
-  ssh node2 overlayctl support - > node2.tar.gz
+  overlayctl -H ssh://root@node2 support node2.tar.gz
   docker logs overlayd 2>&1 | overlayctl support --log -";
 
 pub(crate) fn run(
@@ -49,13 +53,16 @@ pub(crate) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let host = host.trim().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
+    let host = client.hostname().replace(|it: char| !it.is_ascii_alphanumeric(), "-");
     let name = format!("overlay-support-{host}-{now}");
     let file = args.file.clone().unwrap_or_else(|| PathBuf::from(format!("{name}.tar.gz")));
     files::refuse_terminal(&file, files::BINARY)?;
     // A wrong path is refused before the wait, and Ctrl-C during the wait leaves no empty file.
     files::check_new(&file)?;
+    if let Some(session) = client.session() {
+        let archive = collect_on(&session, client, args)?;
+        return files::write_new(&file, out, |target| target.write_all(&archive));
+    }
     writeln!(progress, "Collecting, for at most {} s.", subprocess::TIMEOUT.as_secs())?;
     let parts = sources::collect(client.socket(), &args.config, args.log.as_deref());
     let incomplete: Vec<_> =
@@ -68,6 +75,26 @@ pub(crate) fn run(
         )?;
     }
     files::write_new(&file, out, |target| write_archive(target, &name, now, &parts))
+}
+
+/// Lets the `overlayctl` of another host make the archive. Its messages go to the standard error.
+fn collect_on(session: &Session, client: &Client, args: &SupportArgs) -> Result<Vec<u8>, Error> {
+    let paths = [("config", Some(&args.config)), ("log", args.log.as_ref())];
+    let flags = paths.map(|(flag, path)| path.map(|path| format!("--{flag}={}", path.display())));
+    let words =
+        Vec::from_iter(["support", "-"].into_iter().chain(flags.iter().flatten().map(String::as_str)));
+    let stdin =
+        if args.log.as_deref().is_some_and(files::is_stdin) { Stdio::inherit() } else { Stdio::null() };
+    let failed = |failure: Failure| failure.at(session.destination());
+    let output = client.overlayctl_on(session, &words).stdin(stdin).stderr(Stdio::inherit()).output();
+    let Output { status, mut stdout, .. } = output.map_err(|error| failed(Failure::Program(error)))?;
+    // The host's shell may have printed lines of its own.
+    match stdout.windows(GZIP_START.len()).position(|bytes| bytes == GZIP_START) {
+        Some(start) if status.success() => Ok(stdout.split_off(start)),
+        _ => Err(session
+            .loss()
+            .unwrap_or_else(|| failed(Failure::Command { line: "overlayctl support", status }))),
+    }
 }
 
 fn write_archive(out: impl Write, folder: &str, now: u64, parts: &[Part]) -> io::Result<()> {

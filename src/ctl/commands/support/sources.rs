@@ -10,6 +10,7 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
 
+use overlay_core::config::SizeLimit;
 use overlay_core::diagnosis::redact;
 
 use crate::subprocess::{TIMEOUT, run};
@@ -102,7 +103,7 @@ pub(super) fn collect(socket: &Path, config: &Path, log: Option<&Path>) -> Vec<P
             let (output, problem) = run(&mut overlayctl(socket, CHANGES));
             Part::new("changes.txt", &format!("overlayctl {CHANGES}"), (redact::text(&output), problem))
         }));
-        threads.push(scope.spawn(|| file("overlayd.toml", config, redact::settings)));
+        threads.push(scope.spawn(|| settings(config)));
         threads.push(scope.spawn(|| match log {
             Some(path) if files::is_stdin(path) => piped_log(),
             Some(path) => file("overlayd.log", path, |log| Ok(redact::log(log))),
@@ -155,6 +156,15 @@ fn file(name: &'static str, path: &Path, redact: fn(&str) -> Result<String, Stri
         Err(problem) => (String::new(), Some(problem)),
     };
     Part::new(name, &path.display().to_string(), outcome)
+}
+
+/// The end of a larger file would be no settings.
+fn settings(path: &Path) -> Part {
+    let name = "overlayd.toml";
+    match SizeLimit::SETTINGS.check(path.metadata().map_or(0, |metadata| metadata.len())) {
+        Ok(()) => file(name, path, redact::settings),
+        Err(error) => Part::new(name, &path.display().to_string(), (String::new(), Some(error.to_string()))),
+    }
 }
 
 /// The agent's log from the standard input, which might never end.

@@ -1,6 +1,7 @@
 //! The errors that the plugin returns to a runtime.
 
 use overlay_api::ErrorCode;
+use overlay_api::text::for_terminal;
 use serde_json::{Value, json};
 
 use crate::error::Error;
@@ -54,7 +55,7 @@ impl Failure {
 
     pub(super) fn to_json(&self) -> Value {
         let details = self.hint.as_ref().map(|hint| format!("hint: {hint}")).unwrap_or_default();
-        json!({ "code": self.code as u32, "msg": self.cause, "details": details })
+        json!({ "code": self.code as u32, "msg": for_terminal(&self.cause), "details": details })
     }
 }
 

@@ -16,6 +16,7 @@ use std::io::{self, Read as _};
 use std::process::ExitCode;
 
 use overlay_api::{EndpointRow, ErrorCode, routes};
+use overlay_core::config::SizeLimit;
 use serde_json::{Value, json};
 
 use super::{ContainerInterface, attach, detach, endpoints_of};
@@ -37,9 +38,13 @@ type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// Executes one command of a runtime.
 pub(super) fn run() -> ExitCode {
     let mut input = String::new();
-    let outcome = io::stdin()
+    let outcome = SizeLimit::PLUGIN_INPUT
+        .guard(io::stdin())
         .read_to_string(&mut input)
-        .map_err(|error| Failure::new(Code::Io, format!("cannot read the configuration from stdin: {error}")))
+        .map_err(|error| {
+            Failure::new(Code::Io, format!("cannot read the configuration from stdin: {error}"))
+                .hint("check the network's file in /etc/cni/net.d; it must be JSON in UTF-8")
+        })
         .and_then(|_| execute(&|name| env::var(name).ok(), &input));
     let (answer, code) = match outcome {
         Ok(answer) => (answer, ExitCode::SUCCESS),

@@ -8,23 +8,25 @@ use overlay_api::text::Hinted;
 
 /// `ssh://[USER@]HOST[:PORT]`. What it leaves out comes from the user's settings of SSH.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Destination {
-    pub(crate) user: Option<String>,
+pub struct Destination {
+    /// The user on the host.
+    pub user: Option<String>,
     /// A name, an alias of `~/.ssh/config`, or an address without brackets.
-    pub(crate) host: String,
-    pub(crate) port: Option<u16>,
+    pub host: String,
+    /// The port of the host's sshd.
+    pub port: Option<u16>,
 }
 
 impl Destination {
     /// The arguments of `ssh` that name the destination. No option can follow them.
-    pub(super) fn arguments(&self) -> Vec<String> {
+    pub fn arguments(&self) -> Vec<String> {
         let user = self.user.iter().flat_map(|user| ["-l".to_owned(), user.clone()]);
         let port = self.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]);
         user.chain(port).chain(["--".to_owned(), self.host.clone()]).collect()
     }
 
     /// The command with which a user logs in there.
-    pub(crate) fn login_command(&self) -> String {
+    pub fn login_command(&self) -> String {
         let port = self.port.map(|port| format!("-p {port} ")).unwrap_or_default();
         let user = self.user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
         format!("ssh {port}{user}{}", self.host)
