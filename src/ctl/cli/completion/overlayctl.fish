@@ -3,7 +3,10 @@ function __overlayctl_complete
     set -l current (commandline -ct)
     set -l lines ($words[1] complete -- $words[2..] "$current" 2>/dev/null)
     if test "$lines[1]" = :files
-        __fish_complete_path "$current"
+        set -l flag (string match -r -- '^--[^=]+=' "$current")
+        for path in (__fish_complete_path (string replace -- "$flag" '' "$current"))
+            echo "$flag$path"
+        end
     else
         string join \n -- $lines
     end
