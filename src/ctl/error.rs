@@ -81,6 +81,12 @@ pub(crate) enum Error {
     /// A stack file cannot be converted.
     #[error("cannot convert {file}: {cause}")]
     InvalidStack { file: String, cause: StackError },
+    /// A step of `compose` has failed.
+    #[error("{}", .0.cause)]
+    Compose(Hinted),
+    /// The command of `compose exec` has ended with this code.
+    #[error("the command has ended with the code {0}")]
+    Exit(u8),
     /// The agent has closed the connection of a capture, or has sent nothing for too long.
     #[error("the capture has ended, because overlayd has stopped or hangs")]
     CaptureEnded,
@@ -155,7 +161,7 @@ impl Error {
             Self::InvalidSocket { .. } => {
                 "name the socket that overlayd.toml sets; the default is /run/overlay/overlayd.sock"
             }
-            Self::Stalled(error) => &error.hint,
+            Self::Stalled(error) | Self::Compose(error) => &error.hint,
             Self::Api(error) => return error.hint.clone(),
             Self::NotReady { .. } => {
                 "`overlayctl doctor` looks for the cause, and `journalctl -u overlayd` shows the agent's log"
@@ -187,7 +193,9 @@ impl Error {
                 "use a file that `overlayctl cluster backup` wrote; it must be in UTF-8"
             }
             Self::InvalidStack { cause, .. } => cause.hint(),
-            Self::Several(_) | Self::Unhealthy(_) | Self::Output(_) | Self::File { .. } => return None,
+            Self::Several(_) | Self::Unhealthy(_) | Self::Exit(_) | Self::Output(_) | Self::File { .. } => {
+                return None;
+            }
         };
         Some(hint.to_owned())
     }

@@ -1,5 +1,5 @@
-//! `overlayctl`, the command line tool. It sends requests to an agent and prints the responses. It makes no
-//! decisions, stores no state, and never changes the kernel's configuration itself.
+//! `overlayctl`, the command line tool. It sends requests to an agent and prints the responses. It stores
+//! no state, and never changes the kernel's configuration itself.
 
 mod cli;
 mod client;
@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         Err(Error::Unhealthy(Severity::Warning)) => ExitCode::from(3),
         Err(Error::Unhealthy(Severity::Error)) => ExitCode::from(4),
+        Err(Error::Exit(code)) => ExitCode::from(code),
         Err(error) => {
             // The exit code must also be right if nobody reads the message.
             io::stderr().write_all(error.report().as_bytes()).ok();

@@ -323,9 +323,13 @@ fn each_option_of_the_cluster_has_its_flags_and_its_line_in_the_status() {
 
 #[test]
 fn a_completion_script_asks_overlayctl_or_has_the_commands_and_flags() {
-    for (shell, text) in
-        [("bash", " complete -- "), ("fish", " complete -- "), ("zsh", " complete -- "), ("elvish", "--advertise-addr"), ("powershell", "--advertise-addr")]
-    {
+    for (shell, text) in [
+        ("bash", " complete -- "),
+        ("fish", " complete -- "),
+        ("zsh", " complete -- "),
+        ("elvish", "--advertise-addr"),
+        ("powershell", "--advertise-addr"),
+    ] {
         assert!(run(&format!("completion {shell}"), vec![]).stdout.contains(text), "{shell}");
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use overlay_api::model::{
     Availability, ClusterOptions, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions,
@@ -23,6 +23,7 @@ use overlay_core::cluster::intent::{
 };
 use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
+use overlay_core::containers::compose;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::containers::stack::Deployment;
 use overlay_core::datapath::firewall::{Route, iptables, nftables};
@@ -40,9 +41,10 @@ use serde::de::DeserializeOwned;
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 14] = [
+pub const TARGETS: [(&str, Target); 15] = [
     ("api", api),
     ("command", command),
+    ("compose", compose),
     ("config", config),
     ("dns", dns),
     ("docker_api", docker_api),
@@ -76,6 +78,14 @@ services:
     labels: [a.$B=1e3, -]#d
 networks: {default: {internal: yes}}
 "#;
+
+/// What Compose prints of a project that uses each small grammar of the format.
+const COMPOSE: &[u8] =
+    br#"{"name":"a","networks":{"n":{"name":"n","enable_ipv6":true}},"volumes":{"v":{"name":"v"}},
+"services":{"b":{"networks":{"n":null},"links":["c:d"],"volumes_from":["c:ro"],"stop_grace_period":"1m",
+"ports":[{"published":"80","target":80}],"volumes":[{"type":"bind","source":"/p/d","target":"/d"}]},
+"c":{"pid":"service:e","volumes":[{"type":"volume","source":"v"}]},
+"e":{"deploy":{"replicas":2,"placement":{"constraints":["engine.labels.a!=$$"]}}}}}"#;
 
 /// A manifest that uses each small grammar of the format.
 const MANIFEST: &[u8] = br#"name: shop
@@ -157,6 +167,27 @@ pub fn stack(bytes: &[u8]) {
     let deployment = Deployment { folder: "shop".to_owned(), ..Deployment::default() };
     if let Ok(converted) = overlay_core::containers::stack::convert(bytes, &deployment) {
         let _ = converted.to_string();
+    }
+}
+
+/// Reads Compose's output, plans its deployment on one host, and writes the files for Compose.
+pub fn compose(bytes: &[u8]) {
+    let Ok(project) = compose::Project::read(&String::from_utf8_lossy(bytes), "", Path::new("/p")) else {
+        return;
+    };
+    let access = compose::Access::Answered(Box::default());
+    let hosts = vec![compose::SurveyedHost { node: node(), footprint: Default::default(), access }];
+    let cluster = compose::ClusterSurvey { hosts, ..Default::default() };
+    let options =
+        compose::UpOptions { services: project.select(&[], true).unwrap_or_default(), ..Default::default() };
+    let placing = compose::Placing {
+        folder: Path::new("/h"),
+        image: "",
+        copies: &cluster.copies,
+        joined: &BTreeMap::new(),
+    };
+    for service in compose::plan(&project, &cluster, &options).map(|plan| plan.services).unwrap_or_default() {
+        compose::render(&project, &service, &placing);
     }
 }
 
@@ -304,6 +335,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
         ("api", "constraint".to_owned(), b"node.labels.zone != eu-west (1)".to_vec()),
         ("manifest", "shop".to_owned(), MANIFEST.to_vec()),
+        ("compose", "shop".to_owned(), COMPOSE.to_vec()),
         ("stack", "web".to_owned(), STACK.to_vec()),
         (
             "docker_api",
@@ -350,10 +382,9 @@ fn address(last: u8) -> Address {
     Address::v4([10, 1, 0, last])
 }
 
-fn commands() -> Vec<Command> {
-    let id = NodeId::from_bytes([1; 16]);
-    let node = Node {
-        id,
+fn node() -> Node {
+    Node {
+        id: NodeId::from_bytes([1; 16]),
         hostname: "host-1".to_owned(),
         addr: Ipv4Addr::new(192, 0, 2, 1).into(),
         gossip_port: 7946,
@@ -369,7 +400,12 @@ fn commands() -> Vec<Command> {
         ca_generation: 1,
         key: String::new(),
         tunnel: None,
-    };
+    }
+}
+
+fn commands() -> Vec<Command> {
+    let id = NodeId::from_bytes([1; 16]);
+    let node = node();
     let text = |text: &str| text.to_owned();
     let cluster = overlay_core::cluster::intent::Cluster {
         id: text("00"),

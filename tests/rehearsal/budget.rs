@@ -44,6 +44,9 @@ impl Budget {
         ..Self::NOTHING
     };
 
+    /// Servers that are drained before they stop close only their long connections.
+    pub(crate) const DRAINED: Self = Self { ended_connections: usize::MAX, ..Self::NOTHING };
+
     /// What a host costs that shuts down: its long connections, and the rows that need its database or its writer.
     pub(crate) const REBOOT: Self =
         Self { broken_connections: usize::MAX, lost_rows: usize::MAX, ..Self::NOTHING };

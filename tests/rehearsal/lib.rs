@@ -46,7 +46,7 @@ pub fn run(step: Option<&str>) -> ExitCode {
     for Act { name, steps } in acts {
         // A failed lab saves its evidence under the name of its thread.
         let thread = thread::Builder::new().name(format!("rehearsal-{name}"));
-        // The fourth node is for a clone, or for a worker behind NAT.
+        // The fourth node is for a clone, a worker behind NAT, or a laptop.
         let lab = || Lab::run(Topology::of(4), |lab| rehearse(lab, steps, &mut rows));
         if thread::scope(|scope| thread.spawn_scoped(scope, lab).expect("a thread can be started").join())
             .is_err()

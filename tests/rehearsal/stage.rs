@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, eventually};
 
-use crate::application::{self, Application, BLOG, CHAT, SHOP};
+use crate::application::{self, Application, BLOG, CHAT, SHOP, STORE};
 use crate::load::requests::ask_for_page;
 use crate::load::{HEALTH_PORT, Load};
 use crate::package::Build;
@@ -31,6 +31,7 @@ pub(crate) static FORMER: Scene = Scene { build: Build::Former, managers: 3, app
 pub(crate) static UPGRADED: Scene = Scene { build: Build::Current, ..FORMER };
 pub(crate) static SIDE_BY_SIDE: Scene =
     Scene { build: Build::Current, managers: 1, applications: &[&BLOG, &CHAT] };
+pub(crate) static FROM_LAPTOP: Scene = Scene { applications: &[&STORE], ..SIDE_BY_SIDE };
 
 pub(crate) struct Stage<'a> {
     pub(crate) lab: &'a Lab,
@@ -38,6 +39,8 @@ pub(crate) struct Stage<'a> {
     pub(crate) hosts: [Machine; 3],
     /// A further host behind a router, which no client outside reaches.
     pub(crate) home_worker: Option<Machine>,
+    /// The operator's own machine, if an application is deployed from there.
+    pub(crate) laptop: Option<Machine>,
     pub(crate) outside: ExternalNetwork,
     /// How often steps have changed the cluster.
     pub(crate) changes: u16,
@@ -64,13 +67,19 @@ impl<'a> Stage<'a> {
             hosts[0].run(&format!("overlayctl node promote {}", host.name()))?;
         }
 
+        let needs_laptop = scene.applications.iter().any(|application| application.needs_laptop());
+        let laptop = needs_laptop.then(|| Machine::boot(&lab.all_nodes()[3], System::Sid)).transpose()?;
+        laptop.iter().try_for_each(|laptop| laptop.become_laptop_for(&hosts))?;
         for application in scene.applications {
             progress(&format!("deploying {}", application.name));
-            application.deploy(&hosts)?;
+            match laptop.as_ref().filter(|_| application.needs_laptop()) {
+                Some(laptop) => application.deploy_from(laptop)?,
+                None => application.deploy(&hosts)?,
+            }
             wait_for_port(&outside, &hosts, application.port, |address| ask_for_page(application, address))?;
         }
         let load = Load::start(outside.client(), &hosts, scene.applications)?;
-        Ok(Self { lab, load, hosts, home_worker: None, outside, changes: 0 })
+        Ok(Self { lab, load, hosts, home_worker: None, laptop, outside, changes: 0 })
     }
 
     /// Waits until all agents are ready, and each host knows all containers of `shop` as backends.

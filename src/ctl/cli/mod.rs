@@ -14,8 +14,8 @@ use self::target::Target;
 use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
-    capture, cluster, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor, network, node,
-    service, status, support, trace, version,
+    capture, cluster, compose, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor, network,
+    node, service, status, support, trace, version,
 };
 use crate::error::Error;
 use crate::output::warn;
@@ -37,7 +37,7 @@ const FIRST_STEPS: &str = "\
 First steps:
   overlayctl cluster init               on the first node; prints the command for the others
   overlayctl network create mynet       once, on a manager
-  overlayctl endpoint attach --netns NETNS --network mynet --name web
+  overlayctl compose up                 runs a Compose file on all hosts
   overlayctl doctor                     if something does not work
 
 \"overlayctl COMMAND --help\" shows examples for each command.";
@@ -59,6 +59,11 @@ enum Command {
     /// Create, show, change and remove services, and drain their backends
     #[command(subcommand, disable_help_subcommand = true)]
     Service(service::ServiceCommand),
+    /// Run a Compose file on all hosts
+    ///
+    /// The file stays as it is. This machine needs Docker's command line with Compose, and a login by SSH on each host.
+    #[command(disable_help_subcommand = true)]
+    Compose(compose::ComposeArgs),
     /// Show and delete the flows of this node
     #[command(subcommand, disable_help_subcommand = true)]
     Flow(flow::FlowCommand),
@@ -149,6 +154,7 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
         Command::Network(args) => network::run(client, args, out, progress),
         Command::Endpoint(args) => endpoint::run(client, args, out, progress),
         Command::Service(args) => service::run(client, args, out, progress),
+        Command::Compose(args) => compose::run(client, args, out, progress),
         Command::Flow(args) => flow::run(client, args, out, progress),
         Command::Status(args) => status::run(client, args, out, progress),
         Command::Trace(args) => trace::run(client, args, out),

@@ -78,6 +78,11 @@ impl Client {
         Self { session: self.session(), socket: self.socket.clone(), timeout, ..Self::default() }
     }
 
+    /// Creates another client of the same agent.
+    pub(crate) fn same_agent(&self) -> Self {
+        self.with_timeout(self.timeout)
+    }
+
     /// The login on the agent's host, unless that is this host.
     pub(crate) fn session(&self) -> Option<Arc<Session>> {
         self.session.clone()
@@ -108,7 +113,7 @@ impl Client {
 
     /// Creates a client of the same agent that waits only as long as the agent shows signs of life.
     pub(crate) fn watchful(&self) -> Self {
-        Self { is_watchful: true, ..self.with_timeout(self.timeout) }
+        Self { is_watchful: true, ..self.same_agent() }
     }
 
     /// What the headers of the responses have warned of, since the last call of this.

@@ -5,6 +5,7 @@
 
 pub(crate) mod capture;
 pub(crate) mod cluster;
+pub(crate) mod compose;
 pub(crate) mod convert_stack;
 pub(crate) mod dashboard;
 pub(crate) mod doctor;

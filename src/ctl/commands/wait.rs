@@ -29,18 +29,24 @@ pub(crate) struct WaitArgs {
     timeout: Duration,
 }
 
-/// With `--wait`, waits until every node that is alive has applied the change. If a node goes down during the wait
-/// without having confirmed the change, it still counts as missing, because its data path continues to run without the
-/// change.
+/// With `--wait`, calls [`confirm`].
 pub(super) fn wait_for_nodes(
     client: &Client,
     change: IntentVersion,
     args: WaitArgs,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    if !args.wait {
-        return Ok(());
-    }
+    if args.wait { confirm(client, change, args.timeout, progress) } else { Ok(()) }
+}
+
+/// Waits until every node that is alive has applied the change. If a node goes down during the wait without having
+/// confirmed the change, it still counts as missing, because its data path continues to run without the change.
+pub(super) fn confirm(
+    client: &Client,
+    change: IntentVersion,
+    limit: Duration,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     let start = Instant::now();
     let mut reported = Vec::new();
     let mut unconfirmed: Vec<String> = Vec::new();
@@ -61,14 +67,14 @@ pub(super) fn wait_for_nodes(
             }
             return Ok(());
         }
-        if start.elapsed() >= args.timeout {
-            return Err(Error::Unconfirmed { waited: args.timeout, missing });
+        if start.elapsed() >= limit {
+            return Err(Error::Unconfirmed { waited: limit, missing });
         }
         unconfirmed.extend(response.missing.into_iter().map(|node| node.hostname));
         if missing != reported {
             writeln!(progress, "waiting for {}", missing.join("; "))?;
             reported = missing;
         }
-        thread::sleep(POLL_INTERVAL.min(args.timeout.saturating_sub(start.elapsed())));
+        thread::sleep(POLL_INTERVAL.min(limit.saturating_sub(start.elapsed())));
     }
 }

@@ -86,17 +86,7 @@ impl Session {
     /// A command that runs these words on the host. Its exit code is theirs, or 255 if SSH fails. Like any `ssh`, it reads
     /// its standard input whether or not the words do.
     pub(crate) fn command(&self, words: &[&str]) -> Command {
-        self.remote("-T", words)
-    }
-
-    /// The same as [`Session::command`], but the words get a terminal if the standard input is one.
-    #[allow(dead_code, reason = "for `compose exec`")]
-    pub(crate) fn command_with_terminal(&self, words: &[&str]) -> Command {
-        self.remote("-t", words)
-    }
-
-    fn remote(&self, terminal: &str, words: &[&str]) -> Command {
-        let flags = [terminal, "-oControlMaster=no", "-oLogLevel=ERROR"];
+        let flags = ["-T", "-oControlMaster=no", "-oLogLevel=ERROR"];
         let mut command = ssh(&flags, &self.options, &self.destination);
         command.arg(Vec::from_iter(words.iter().map(|word| quote(word))).join(" "));
         command
@@ -176,7 +166,7 @@ pub(crate) fn read_marked_line(output: &mut impl Read, mark: &str) -> io::Result
 
 /// A new path for a socket, in a folder that no other user can enter. The folder stays, so that a command that is killed
 /// leaves no new one behind.
-fn private_socket() -> Result<PathBuf, Failure> {
+pub(crate) fn private_socket() -> Result<PathBuf, Failure> {
     let user = rustix::process::geteuid().as_raw();
     let is_private = |path: &Path| {
         path.symlink_metadata().is_ok_and(|it| it.is_dir() && it.uid() == user && it.mode() & 0o077 == 0)

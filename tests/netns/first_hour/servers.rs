@@ -36,13 +36,14 @@ pub(super) enum Image {
 }
 
 impl Image {
-    /// The commands that open these ports and close all others.
+    /// The commands that open these ports and that of SSH, and close all others.
     fn firewall(self, ports: &[(Protocol, u16)]) -> String {
         let (open, start) = match self {
             Self::RedHat => ("firewall-offline-cmd --add-port", "systemctl enable --now firewalld"),
             _ => ("ufw allow", "ufw --force enable"),
         };
-        ports.iter().map(|(protocol, port)| format!("{open} {port}/{protocol}; ")).collect::<String>() + start
+        let ports = ports.iter().chain(&[(Protocol::Tcp, 22)]);
+        ports.map(|(protocol, port)| format!("{open} {port}/{protocol}; ")).collect::<String>() + start
     }
 
     pub(super) const fn reload_firewall(self) -> &'static str {

@@ -1,5 +1,7 @@
 //! What people do first: the quick start in README, and containers of all runtimes in one network.
 
+use std::process::Command;
+
 use anyhow::ensure;
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology, binaries, eventually};
 
@@ -23,6 +25,13 @@ fn the_quick_start_works_as_written() {
         machines.iter().try_for_each(Machine::provide_wireguard)?;
         let printed = rest.run(&machines)?;
         ensure!(printed.contains(PAGE), "{printed}");
+        ensure!(printed.contains("shop is deployed: 3 containers on 3 hosts"), "{printed}");
+        ensure!(
+            external
+                .client()
+                .output(Command::new("curl").args(["-sSf", &format!("{}:8081", machines[2].address())]))?
+                == PAGE
+        );
         machines.iter().try_for_each(|machine| expect_page(&external, machine))
     });
 }

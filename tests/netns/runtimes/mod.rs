@@ -10,6 +10,8 @@ mod core;
 #[cfg(feature = "runtimes")]
 pub(crate) mod cures;
 #[cfg(feature = "runtimes")]
+mod deploy;
+#[cfg(feature = "runtimes")]
 mod docker;
 #[cfg(feature = "runtimes")]
 mod errors;

@@ -11,6 +11,9 @@ use crate::steps::TIMEOUT;
 /// The page of the image "nginx".
 pub(crate) const PAGE: &str = "Welcome to nginx!\n";
 
+/// The prompt of the user's own machine. The first machine stands in for that.
+const LAPTOP: &str = "laptop$ ";
+
 /// A document, or a part of it.
 pub(crate) struct QuickStart(String);
 
@@ -47,12 +50,17 @@ impl QuickStart {
     }
 
     /// Runs all commands as a user does: those in `sh` blocks on each machine, and those after a prompt like `n1#` on the
-    /// machine with this number. The machines' addresses and the token take the places of those in the document. Returns
-    /// what the commands have printed.
+    /// machine with this number. The machines' addresses and the token take the places of those in the document. A file
+    /// whose first line is its name is saved on the first machine. Returns what the commands have printed.
     pub(crate) fn run(&self, machines: &[Machine]) -> Result<String> {
         let (mut printed, mut token, mut commands) = (String::new(), String::new(), 0);
         let blocks = self.0.split("```").skip(1).step_by(2);
         for (language, block) in blocks.filter_map(|block| block.split_once('\n')) {
+            if let Some(name) =
+                block.lines().next().and_then(|line| line.strip_prefix("# ")).filter(|_| language == "yaml")
+            {
+                write(&machines[0], &format!("/root/{name}"), block)?;
+            }
             let lines = block.replace("\\\n", "");
             for line in lines.lines() {
                 let (chosen, command) = match (language, line.split_once("# ")) {
@@ -60,6 +68,10 @@ impl QuickStart {
                     ("console", Some((host, command))) if host.len() == 2 && host.starts_with('n') => {
                         let number: usize = host[1..].parse()?;
                         (&machines[number - 1..number], command)
+                    }
+                    ("console", _) if line.starts_with(LAPTOP) => {
+                        machines[0].let_log_in_on(machines)?;
+                        (&machines[..1], &line[LAPTOP.len()..])
                     }
                     _ => continue,
                 };

@@ -42,7 +42,9 @@ impl Application {
     pub(crate) fn write_compose_file(&self, host: &Machine, port: u16) -> Result<()> {
         let with_port = |text: &str| text.replace(&format!("{}:80", self.port), &format!("{port}:80"));
         match self.source {
-            Source::Compose(text, _) => self.write(host, "compose.yaml", &with_port(text)),
+            Source::Compose(text, _) | Source::Unchanged(text) => {
+                self.write(host, "compose.yaml", &with_port(text))
+            }
             Source::Stack(text) => {
                 self.write(host, "stack.yaml", &with_port(text))?;
                 let command =
@@ -58,6 +60,7 @@ impl Application {
             Source::Compose(_, networks) => {
                 Ok(networks.iter().map(|network| format!("overlayctl network create {network}\n")).collect())
             }
+            Source::Unchanged(_) => Ok(String::new()),
             Source::Stack(_) => self.run(host, r"sed -n 's/^# *\(overlayctl \)/\1/p' compose.yaml"),
         }
     }
@@ -75,7 +78,8 @@ impl Application {
 
     /// What the writer on this host has logged; see `writer.sh`.
     pub(crate) fn writer_log(&self, host: &Machine) -> Result<String> {
-        self.run(host, "cat writer.log")
+        let folder = if self.needs_laptop() { "/srv" } else { "/root" };
+        host.run(&format!("cat {folder}/{}/writer.log", self.name))
     }
 
     /// Runs a command in the application's folder.

@@ -5,11 +5,14 @@
 //! | this one | what tells the applications apart |
 //! | `files` | puts an application's images and files on a host |
 //! | `compose` | starts its containers, and looks at them |
+//! | `laptop` | deploys it with `overlayctl compose` |
 
 mod compose;
 mod files;
+mod laptop;
 
 pub(crate) use files::import_image;
+pub(crate) use laptop::NGINX;
 
 /// Hosts are given by their index.
 #[derive(Debug)]
@@ -35,6 +38,8 @@ enum Source {
     /// A Compose file, and the arguments of `overlayctl network create` for each of its networks.
     Compose(&'static str, &'static [&'static str]),
     Stack(&'static str),
+    /// A Compose file that `overlayctl compose` deploys from a laptop.
+    Unchanged(&'static str),
 }
 
 pub(crate) static SHOP: Application = Application {
@@ -76,7 +81,24 @@ pub(crate) static CHAT: Application = Application {
     writers: &[2],
 };
 
+pub(crate) static STORE: Application = Application {
+    name: "store",
+    source: Source::Unchanged(include_str!("store.yaml")),
+    port: 8083,
+    udp_port: None,
+    web_service: "store_web",
+    db_service: "",
+    proxies: &[],
+    webs: &[0, 1],
+    db: 0,
+    writers: &[0],
+};
+
 impl Application {
+    pub(crate) fn needs_laptop(&self) -> bool {
+        matches!(self.source, Source::Unchanged(_))
+    }
+
     pub(crate) fn has_proxy(&self) -> bool {
         !self.proxies.is_empty()
     }

@@ -2,6 +2,7 @@
 
 mod backup;
 mod changes;
+mod compose_up;
 mod encryption;
 mod maintenance;
 mod outage;
@@ -12,7 +13,7 @@ use anyhow::{Context as _, Result};
 
 use crate::application::{BLOG, CHAT};
 use crate::budget::Budget;
-use crate::stage::{FORMER, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
+use crate::stage::{FORMER, FROM_LAPTOP, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
 
 pub(crate) struct Step {
     pub(crate) name: &'static str,
@@ -30,9 +31,10 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 4] = [
+static ACTS: [Act; 5] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
+    Act { name: "compose", steps: COMPOSE },
     Act { name: "hosts", steps: HOSTS },
     Act { name: "encryption", steps: ENCRYPTION },
 ];
@@ -56,6 +58,14 @@ static APPLICATIONS: &[Step] = &[
     step("port-chat", &SIDE_BY_SIDE, Budget::STOPS, |stage| redeploy::new_port(stage, &CHAT)),
     step("down-up-blog", &SIDE_BY_SIDE, Budget::NOTHING, |stage| redeploy::down_and_up(stage, &BLOG)),
     step("down-up-chat", &SIDE_BY_SIDE, Budget::NOTHING, |stage| redeploy::down_and_up(stage, &CHAT)),
+];
+
+static COMPOSE: &[Step] = &[
+    step("up-again", &FROM_LAPTOP, Budget::NOTHING, compose_up::again),
+    step("up-scale", &FROM_LAPTOP, Budget::DRAINED, compose_up::scale),
+    step("up-slow-image", &FROM_LAPTOP, Budget::DRAINED, compose_up::slow_image),
+    step("up-bad-image", &FROM_LAPTOP, Budget::NOTHING, compose_up::bad_image),
+    step("up-killed", &FROM_LAPTOP, Budget::DRAINED, compose_up::killed),
 ];
 
 static HOSTS: &[Step] = &[

@@ -78,7 +78,7 @@ fn open_for_clients(stage: &Stage, application: &'static Application, port: u16)
 }
 
 /// Waits until this many web servers run, and each has had a client.
-fn wait_for_webs(stage: &Stage, application: &Application, count: usize) -> Result<()> {
+pub(super) fn wait_for_webs(stage: &Stage, application: &Application, count: usize) -> Result<()> {
     application.wait_for_servers(&stage.hosts, count)?;
     let containers = stage.hosts.iter().map(|host| application.web_containers(host));
     let containers = containers.collect::<Result<Vec<_>>>()?.concat();

@@ -22,6 +22,7 @@ mod survey;
 mod tests;
 
 use std::hash::Hasher as _;
+use std::time::Duration;
 
 use serde_json::Value;
 use siphasher::sip128::{Hasher128 as _, SipHasher};
@@ -42,6 +43,9 @@ pub use self::survey::{Access, ComposeContainer, Engine, HostSurvey, Image, Surv
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// See [`PROJECT_LABEL`].
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+
+/// How long the connections of a drained container may take to end by themselves, before the container is stopped.
+pub const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// The labels of a container that tell whether it is up to date: the digests of its settings, and of its image.
 const REVISION_LABEL: &str = "overlay.compose.revision";

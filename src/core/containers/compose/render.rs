@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::Publish;
+use overlay_api::model::{Publish, parse_duration};
 use serde_json::{Map, Value, json};
 
 use super::project::{NAMESPACE_KEYS, Source, data_path, items, section, text};
 use super::{
-    ComposeContainer, ComposeService, Fingerprint, IMAGE_LABEL, Project, REVISION_LABEL, ServicePlan,
+    ComposeContainer, ComposeService, DRAIN_TIME, Fingerprint, IMAGE_LABEL, Project, REVISION_LABEL,
+    ServicePlan,
 };
 
 /// What the settings of a service depend on, on one host.
@@ -45,6 +46,10 @@ pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) 
     label(IMAGE_LABEL, placing.image);
     if let Some(front) = &plan.front {
         label("overlay.service", front.name.as_str());
+        // The nodes must not reset connections while the program may still end them.
+        if let Some(grace) = parse_duration(text(plan.service.setting("stop_grace_period"))) {
+            label("overlay.stop-grace-period", &(DRAIN_TIME + grace.max(DRAIN_TIME)).as_secs().to_string());
+        }
     }
     if plan.has_data_per_host {
         label("overlay.volumes", "per-host");

@@ -1,0 +1,205 @@
+//! Waits until all nodes send clients to a container, or until it has none left.
+
+use std::collections::BTreeSet;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use overlay_api::model::{Endpoint, Service};
+use overlay_api::text::list;
+use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
+use overlay_core::containers::compose::{ComposeContainer, DRAIN_TIME, Observation, Patience, Progress};
+
+use super::hosts::Host;
+use super::steps::Reporter;
+use super::{count, failure};
+use crate::commands::wait::confirm;
+use crate::error::Error;
+use crate::list::unless_gone;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+
+/// How long all nodes may take to know a change.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long clients may still come after all nodes know a change: DNS answers last a second, and Traefik reads its list of
+/// containers at most every two. An agent that cannot be asked knows a change by then, too.
+const STRAGGLERS: Duration = Duration::from_millis(2500);
+
+/// How many of a container's last lines an error shows.
+const LAST_LINES: &str = "20";
+
+/// Follows the clients of containers.
+#[derive(Clone, Copy)]
+pub(super) struct Clients<'a> {
+    pub(super) manager: &'a Host,
+    pub(super) reporter: &'a Reporter,
+}
+
+impl Clients<'_> {
+    /// Waits until a container serves, has ended with success, or has failed.
+    pub(super) fn await_start(self, host: &Host, id: &str, patience: &Patience) -> Result<Progress, Error> {
+        let (start, mut first_count, mut told) = (Instant::now(), None, String::new());
+        loop {
+            let (container, age) = host.inspect(id)?;
+            let endpoints = host.endpoints(id)?;
+            let sockets = host.sockets(if container.health().is_some() { &[] } else { &endpoints })?;
+            let restarts =
+                container.restart_count.saturating_sub(*first_count.get_or_insert(container.restart_count));
+            let seen = Observation { container: &container, age, endpoints: &endpoints, sockets: &sockets };
+            match patience.judge(&seen, start.elapsed(), restarts) {
+                Progress::Waiting(why) if why == told || start.elapsed() < Duration::from_secs(1) => {}
+                Progress::Waiting(why) => {
+                    self.reporter.say(&host.name, format!("waiting for {}: {why}", container.name()));
+                    told = why;
+                }
+                progress => return Ok(progress),
+            }
+            thread::sleep((start.elapsed() / 20).clamp(POLL_INTERVAL, POLL_INTERVAL * 5));
+        }
+    }
+
+    /// The error for a container that does not serve, with its last lines.
+    pub(super) fn failed(host: &Host, container: &ComposeContainer, why: &str, hint: &str) -> Error {
+        let logs =
+            host.script("read a log", r#"docker logs --tail "$1" "$2" 2>&1"#, &[LAST_LINES, &container.id]);
+        let lines: String = logs.unwrap_or_default().lines().map(|line| format!("\n  {line}")).collect();
+        let output = if lines.is_empty() {
+            "It has printed nothing.".to_owned()
+        } else {
+            format!("Its last lines:{lines}")
+        };
+        failure(format!("{} on {} does not serve: {why}\n{output}", container.name(), host.name), hint)
+    }
+
+    /// Waits until all nodes know the names of a container, and with `serving` that it takes clients. A drain that an interrupted
+    /// command has left ends then.
+    pub(super) fn await_known(
+        self,
+        host: &Host,
+        container: &ComposeContainer,
+        serving: bool,
+    ) -> Result<(), Error> {
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        if serving {
+            self.set_drained(&host.endpoints(&container.id)?, false)?;
+        }
+        loop {
+            // A container that starts again has new endpoints.
+            let ids =
+                host.endpoints(&container.id)?.iter().map(|it| it.id).take(EndpointsConfirm::MAX).collect();
+            let answer =
+                self.manager.call(routes::CONFIRM_ENDPOINTS.request(&EndpointsConfirm::new(ids, serving)))?;
+            if answer.missing.is_empty() {
+                if !answer.older.is_empty() {
+                    let nodes = list(&answer.older, 5);
+                    self.reporter.warn(format!(
+                        "the agent of {nodes} is older than 0.2.0, and may send clients to {} too early",
+                        container.name()
+                    ));
+                    thread::sleep(STRAGGLERS);
+                }
+                return Ok(());
+            }
+            if Instant::now() > deadline {
+                let missing =
+                    Vec::from_iter(answer.missing.iter().map(|it| format!("{} ({})", it.hostname, it.cause)));
+                let cause = format!(
+                    "not all nodes know {} on {}: {}",
+                    container.name(),
+                    host.name,
+                    list(&missing, 5)
+                );
+                return Err(failure(
+                    cause,
+                    "`overlayctl doctor` looks for the cause; then run this command again",
+                ));
+            }
+            thread::sleep(POLL_INTERVAL / 2);
+        }
+    }
+
+    /// Takes the clients off containers, and lets their connections end. The nodes reset those after the service's grace period,
+    /// so at least half of that is left for the program to end them in its own way.
+    pub(super) fn drain(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
+        let (mut drained, mut grace) = (Vec::new(), Duration::ZERO);
+        for container in containers.iter().filter(|container| container.runs()) {
+            let endpoints = host.endpoints(&container.id)?;
+            if let Some(service) = self.set_drained(&endpoints, true)? {
+                self.reporter.say(&host.name, format!("{} gets no new clients", container.name()));
+                grace = service.options.stop_grace_period.duration();
+                drained.push((container.name(), endpoints));
+            }
+        }
+        let (start, mut told) = (Instant::now(), false);
+        for (name, endpoints) in drained {
+            while start.elapsed() < DRAIN_TIME.min(grace / 2) {
+                let sockets = host.sockets(&endpoints)?;
+                let listens = !sockets.tcp.is_empty() || !sockets.udp.is_empty();
+                if sockets.connections == 0 && (!listens || start.elapsed() >= STRAGGLERS) {
+                    break;
+                }
+                if start.elapsed() >= STRAGGLERS && !std::mem::replace(&mut told, true) {
+                    self.reporter.say(
+                        &host.name,
+                        format!("waiting for {} of {name}", count(sockets.connections, "connection")),
+                    );
+                }
+                thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+
+    /// Drains the backend with these endpoints, or ends that, on all nodes. Returns its service, if it has one.
+    fn set_drained(self, endpoints: &[Endpoint], drained: bool) -> Result<Option<Service>, Error> {
+        let Some((endpoint, membership)) = endpoints.iter().find_map(|it| Some((it, it.service.as_ref()?)))
+        else {
+            return Ok(None);
+        };
+        let inspect = routes::INSPECT_SERVICE.of(membership.service.as_str()).request();
+        let Some(service) = unless_gone(self.manager.call(inspect))?.map(|detail| detail.service) else {
+            return Ok(None);
+        };
+        if drained || endpoints.iter().any(|it| service.drained_since(it.id).is_some()) {
+            let update = routes::UPDATE_BACKEND.of(&format!("{}.{}", service.name, endpoint.id));
+            let change: Option<IntentVersion> =
+                unless_gone(self.manager.call(update.request(&BackendUpdate { drained })))?;
+            change.map_or(Ok(()), |change| {
+                confirm(self.manager.agent(), change, CONFIRM_TIMEOUT, &mut std::io::sink())
+            })?;
+        }
+        Ok(Some(service))
+    }
+
+    /// The TCP ports on which the first of these containers listens that listens at all.
+    pub(super) fn listened<'a>(
+        containers: impl Iterator<Item = (&'a Host, &'a ComposeContainer)>,
+    ) -> Result<BTreeSet<u16>, Error> {
+        for (host, container) in containers.filter(|(_, container)| container.runs()).take(3) {
+            let ports = host.sockets(&host.endpoints(&container.id)?)?.tcp;
+            if !ports.is_empty() {
+                return Ok(ports);
+            }
+        }
+        Ok(BTreeSet::new())
+    }
+
+    /// Stops containers and removes them. `options` are those of `docker rm`.
+    pub(super) fn remove(
+        self,
+        host: &Host,
+        containers: &[&ComposeContainer],
+        options: &[&str],
+    ) -> Result<(), Error> {
+        if containers.is_empty() {
+            return Ok(());
+        }
+        let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
+        let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
+        self.reporter.say(&host.name, format!("removing {names}"));
+        // Whether the containers are gone is for the second command to say.
+        host.script("stop containers", r#"docker stop "$@" || true"#, &ids)?;
+        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"], options, &ids].concat())
+            .map(drop)
+    }
+}

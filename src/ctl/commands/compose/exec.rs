@@ -1,0 +1,74 @@
+//! `compose exec`.
+
+use std::io::{self, IsTerminal as _, Write};
+use std::num::NonZeroUsize;
+use std::process::Command;
+
+use clap::Args;
+
+use super::hosts::{Logins, containers};
+use super::{count, failure};
+use crate::client::Client;
+use crate::error::Error;
+
+#[derive(Debug, Args)]
+pub(super) struct ExecArgs {
+    /// Use a container on this node
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    /// Which of the running containers to use, in the order of "compose ps"
+    #[arg(long, value_name = "NUMBER", default_value = "1")]
+    index: NonZeroUsize,
+    /// Give the command no terminal
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+    /// Has no effect, since the command always gets the standard input
+    #[arg(short, long, hide = true)]
+    interactive: bool,
+    /// Has no effect, since the command gets a terminal if this one has one
+    #[arg(short, long, hide = true)]
+    tty: bool,
+    /// Set a variable; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    env: Vec<String>,
+    /// Run the command as this user
+    #[arg(short, long)]
+    user: Option<String>,
+    /// Run the command in this folder
+    #[arg(short, long, value_name = "FOLDER")]
+    workdir: Option<String>,
+    /// Service of the Compose file, and the command with its arguments
+    #[arg(value_names = ["NAME", "COMMAND"], num_args = 2.., required = true, trailing_var_arg = true)]
+    words: Vec<String>,
+}
+
+pub(super) fn run(
+    client: &Client,
+    project: &str,
+    args: &ExecArgs,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let ((service, words), logins) = (args.words.split_at(1), Logins::new(client)?);
+    let mut placed = containers(&logins, &logins.survey(project, None)?, service, progress)?;
+    placed.retain(|(host, container)| {
+        container.runs() && args.node.as_ref().is_none_or(|node| *node == host.name)
+    });
+    let (host, container) = placed.get(args.index.get() - 1).ok_or_else(|| {
+        let place = args.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
+        let cause = format!("{} has {}{place}", service[0], count(placed.len(), "running container"));
+        failure(cause, "`overlayctl compose ps` lists them")
+    })?;
+    let mut command = Command::new("docker");
+    host.lend_docker(&mut command)?.args(["exec", "--interactive"]);
+    command
+        .args((!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal()).then_some("--tty"));
+    command.args(args.env.iter().map(|variable| format!("--env={variable}")));
+    command.args(args.user.iter().map(|user| format!("--user={user}")));
+    command.args(args.workdir.iter().map(|folder| format!("--workdir={folder}")));
+    let status =
+        command.arg(&container.id).args(words.strip_prefix(&["--".to_owned()]).unwrap_or(words)).status();
+    match status.map_err(|error| host.error("run docker on this machine", &error.to_string()))?.code() {
+        Some(0) => Ok(()),
+        code => Err(Error::Exit(code.and_then(|code| code.try_into().ok()).unwrap_or(1))),
+    }
+}

@@ -1,0 +1,54 @@
+//! Runs a program of this machine for as long as it takes.
+
+use std::io::{self, Read, Write};
+use std::process::{Command, Stdio};
+use std::thread;
+
+/// The most output of a program that is read.
+const MAX_OUTPUT: u64 = 64 << 20;
+
+/// How many of its last lines say why a program has failed.
+const LAST_LINES: usize = 5;
+
+/// Writes the standard input of a program.
+pub(in crate::commands::compose) type Feed<'a> = &'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>;
+
+/// Returns what a program prints, or its last words if it fails.
+pub(in crate::commands::compose) fn capture(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
+    run(command.stdout(Stdio::piped()).stderr(Stdio::piped()), feed)
+}
+
+/// Lets the user see all that a program prints, as progress.
+pub(in crate::commands::compose) fn pass_through(
+    command: &mut Command,
+    feed: Feed<'_>,
+) -> Result<(), String> {
+    run(command.stdout(io::stderr()), feed).map(drop)
+}
+
+fn run(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
+    let program = command.get_program().to_string_lossy().into_owned();
+    let mut child =
+        command.stdin(Stdio::piped()).spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
+    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let (fed, [output, errors]) = thread::scope(|scope| {
+        let readers = [scope.spawn(|| read(stdout)), scope.spawn(|| read(stderr))];
+        (stdin.map_or(Ok(()), |mut stdin| feed(&mut stdin)), readers.map(|it| it.join().unwrap_or_default()))
+    });
+    match (child.wait().map_err(|error| error.to_string())?, fed) {
+        // A program need not read its input.
+        (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.to_string()),
+        (status, _) if status.success() => Ok(output),
+        (status, _) => {
+            let lines = Vec::from_iter(errors.lines().map(str::trim).filter(|line| !line.is_empty()));
+            let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
+            Err(if last.is_empty() { format!("{program} has ended with {status}") } else { last })
+        }
+    }
+}
+
+fn read(pipe: Option<impl Read>) -> String {
+    let mut bytes = Vec::new();
+    pipe.and_then(|pipe| pipe.take(MAX_OUTPUT).read_to_end(&mut bytes).ok());
+    String::from_utf8_lossy(&bytes).into_owned()
+}

@@ -1,0 +1,170 @@
+//! Asks the hosts what they have of a project, and keeps the cluster's record of that.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use overlay_api::text::list;
+use overlay_api::{NodeStatus, NodeUpdate, routes};
+use overlay_core::containers::compose::{
+    Access, ComposeContainer, Footprint, HostSurvey, PROJECT_LABEL, Project, SERVICE_LABEL, SurveyedHost,
+};
+
+use super::{Host, Logins};
+use crate::commands::compose::{failure, steps};
+use crate::error::Error;
+use crate::output::warn;
+
+/// So many hosts are always asked. In a larger cluster, the others are asked only if the project has something there, or may get it.
+const ALWAYS_ASKED: usize = 32;
+
+/// The name of Overlay's driver in Docker.
+const DRIVER: &str = "overlayd";
+
+/// A container and its host.
+pub(in crate::commands::compose) type Placed = (Arc<Host>, ComposeContainer);
+
+impl Logins<'_> {
+    /// Asks the hosts that matter. With `project`, it also asks for all that a plan needs.
+    pub(crate) fn survey(&self, name: &str, project: Option<&Project>) -> Result<Vec<SurveyedHost>, Error> {
+        let mut hosts: Vec<_> = self.nodes.iter().map(|node| SurveyedHost::new(name, node.clone())).collect();
+        let endpoints = self.host(0)?.call(routes::LIST_ENDPOINTS.request())?;
+        let with_containers: BTreeSet<_> = (endpoints.iter())
+            .filter_map(|row| Some((row.node, &row.endpoint.container_info.as_ref()?.labels)))
+            .filter(|(_, labels)| labels.get(PROJECT_LABEL).is_some_and(|it| it == name))
+            .filter_map(|(node, labels)| Some((node, labels.get(SERVICE_LABEL)?)))
+            .collect();
+        let matters = |index: &usize| {
+            let host = &hosts[*index];
+            *index < ALWAYS_ASKED
+                || !host.footprint.is_empty()
+                || with_containers.iter().any(|(node, _)| *node == host.node.id)
+        };
+        let chosen = Vec::from_iter((0..hosts.len()).filter(matters));
+        self.ask(name, project, &mut hosts, &chosen);
+        // Containers that were started by hand are in no record.
+        for host in hosts.iter_mut().filter(|host| host.survey().is_none()) {
+            let own = with_containers.iter().filter(|(node, _)| *node == host.node.id);
+            host.footprint.services.extend(own.map(|(_, service)| (*service).clone()));
+        }
+        Ok(hosts)
+    }
+
+    /// Asks the `chosen` ones of the hosts.
+    pub(crate) fn ask(
+        &self,
+        name: &str,
+        project: Option<&Project>,
+        hosts: &mut [SurveyedHost],
+        chosen: &[usize],
+    ) {
+        let answers = steps::map(chosen, |index| {
+            let survey =
+                self.host(*index).and_then(|host| survey(&host, name, project, &hosts[*index].footprint));
+            if *index >= ALWAYS_ASKED && survey.as_ref().is_ok_and(|survey| survey.containers.is_empty()) {
+                self.log_out(*index);
+            }
+            survey
+        });
+        for (index, answer) in chosen.iter().zip(answers) {
+            let row = &self.nodes[*index].row;
+            hosts[*index].access =
+                answer.map(|survey| Access::Answered(survey.into())).unwrap_or_else(|error| Access::Absent {
+                    cause: error.to_string(),
+                    hint: error.hint().unwrap_or_default(),
+                    serves: row.status != NodeStatus::Down || row.answers == Some(true),
+                });
+        }
+    }
+}
+
+fn survey(
+    host: &Host,
+    name: &str,
+    project: Option<&Project>,
+    footprint: &Footprint,
+) -> Result<HostSurvey, Error> {
+    let mut survey = HostSurvey { containers: host.containers(name, None)?, ..HostSurvey::default() };
+    let Some(project) = project else { return Ok(survey) };
+    let script = r#"
+        docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}}'
+        if [ "$(id -u)" = 0 ]; then echo /var/lib; else echo "$HOME/.local/state"; fi
+        docker volume ls --format 'volume {{.Name}}'
+        docker network ls --format '{{.Driver}} {{.Name}}'"#;
+    let output = host.script("ask its Docker", script, &[])?;
+    let mut lines = output.lines();
+    survey.engine = host.parse(lines.next().unwrap_or_default())?;
+    let default_folder = format!("{}/overlay-compose/{name}", lines.next().unwrap_or_default());
+    survey.folder = footprint.folder.clone().unwrap_or(default_folder).into();
+    for (kind, name) in lines.filter_map(|line| line.split_once(' ')).filter(|(kind, _)| *kind != DRIVER) {
+        let names = if kind == "volume" { &mut survey.volumes } else { &mut survey.networks };
+        names.insert(name.to_owned());
+    }
+    for name in BTreeSet::from_iter(project.services.values().map(|service| &service.image)) {
+        survey.images.extend(host.image(name)?.map(|image| (name.clone(), image)));
+    }
+    // Data that this user cannot see must not pass for none.
+    let script = r#"[ ! -e "$1" ] || cd "$1"; shift; for path; do if [ -e "$path" ]; then echo yes; else echo no; fi; done"#;
+    let paths =
+        Vec::from_iter([survey.folder.clone()].into_iter().chain(project.paths_on_host(&survey.folder)));
+    let words = Vec::from_iter(paths.iter().filter_map(|path| path.to_str()));
+    let found = host.script("look for the project's files", script, &words)?;
+    let existing = words[1..].iter().zip(found.lines()).filter(|(_, answer)| *answer == "yes");
+    survey.paths = existing.map(|(path, _)| PathBuf::from(path)).collect();
+    Ok(survey)
+}
+
+/// The containers of these services, or of all. It warns of the hosts that may have more.
+pub(in crate::commands::compose) fn containers(
+    logins: &Logins<'_>,
+    hosts: &[SurveyedHost],
+    services: &[String],
+    progress: &mut dyn Write,
+) -> Result<Vec<Placed>, Error> {
+    let (mut placed, mut known) = (Vec::new(), BTreeSet::new());
+    for (index, host) in hosts.iter().enumerate() {
+        if let Access::Absent { cause, .. } = &host.access
+            && !host.footprint.services.is_empty()
+        {
+            let services = list(&Vec::from_iter(&host.footprint.services), 5);
+            warn(
+                &[format!("{} has containers of {services}, and does not answer: {cause}", host.name())],
+                progress,
+            )?;
+            known.extend(host.footprint.services.iter().map(String::as_str));
+        }
+        for container in host.containers() {
+            known.insert(container.service());
+            if services.is_empty() || services.iter().any(|service| service == container.service()) {
+                placed.push((logins.host(index)?, container.clone()));
+            }
+        }
+    }
+    if let Some(unknown) = services.iter().find(|service| !known.contains(service.as_str())) {
+        let hint = match known.is_empty() {
+            true => "`overlayctl compose up` deploys the project".to_owned(),
+            false => format!("the project has containers of {}", list(&Vec::from_iter(known), 20)),
+        };
+        return Err(failure(format!("no host has a container of the service {unknown}"), hint));
+    }
+    placed.sort_by_key(|(host, container)| {
+        (container.service().to_owned(), host.name.len(), host.name.clone())
+    });
+    Ok(placed)
+}
+
+/// Stores what a project has on a host, in the label of its node.
+pub(in crate::commands::compose) fn record(
+    manager: &Host,
+    project: &str,
+    host: &SurveyedHost,
+    footprint: &Footprint,
+) -> Result<(), Error> {
+    let (key, mut change) = (Footprint::key(project), NodeUpdate::default());
+    match footprint.label() {
+        Some(label) => drop(change.labels_add.insert(key, label)),
+        None => change.labels_rm.push(key),
+    }
+    manager.call(routes::UPDATE_NODE.of(&host.node.id.to_string()).request(&change)).map(drop)
+}

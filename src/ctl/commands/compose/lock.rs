@@ -1,0 +1,100 @@
+//! Keeps two commands from changing one project at once.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant, SystemTime};
+
+use overlay_api::model::Name;
+use overlay_api::{LockAction, LockRequest, routes};
+
+use super::failure;
+use super::hosts::Host;
+use crate::error::Error;
+
+const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The lock of a project. The managers end it by themselves soon after this process is killed.
+pub(super) struct ProjectLock {
+    claim: Arc<Claim>,
+    /// The thread that renews it, and what keeps that thread going.
+    renewal: Option<(Sender<()>, JoinHandle<()>)>,
+}
+
+struct Claim {
+    manager: Arc<Host>,
+    project: String,
+    holder: String,
+}
+
+impl ProjectLock {
+    /// Waits as long as the lock of a command that was killed can last.
+    pub(super) fn take(manager: &Arc<Host>, project: &str, progress: &mut dyn Write) -> Result<Self, Error> {
+        let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time = chrono::DateTime::from_timestamp_millis(since.as_millis().try_into().unwrap_or_default())
+            .unwrap_or_default();
+        let holder = format!(
+            "process {} on {}, since {}",
+            std::process::id(),
+            machine.trim(),
+            time.format("%T%.3f UTC")
+        );
+        let claim = Arc::new(Claim { manager: Arc::clone(manager), project: project.to_owned(), holder });
+        let (deadline, mut has_told) =
+            (Instant::now() + LockRequest::LIFETIME.duration() + RENEW_INTERVAL, false);
+        while let Some(other) = claim.change(LockAction::Take)? {
+            if Instant::now() > deadline {
+                return Err(failure(
+                    format!("another command changes {project}: {other}"),
+                    "run this again when it has ended",
+                ));
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                writeln!(
+                    progress,
+                    "waiting for another command that changes {project}: {}",
+                    crate::output::printable(&other)
+                )?;
+            }
+            // Two commands that have begun at the same moment may both have been refused.
+            thread::sleep(Duration::from_millis(500 + u64::from(since.subsec_micros() % 500)));
+        }
+        let ((running, stop), renewed) = (mpsc::channel(), Arc::clone(&claim));
+        let renewal = thread::spawn(move || {
+            while stop.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                // The next step finds out if the lock is lost.
+                renewed.change(LockAction::Renew).ok();
+            }
+        });
+        Ok(Self { claim, renewal: Some((running, renewal)) })
+    }
+
+    /// Checks that no other command has had the lock meanwhile, as it can while this machine sleeps.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        self.claim.change(LockAction::Renew)?.map_or(Ok(()), |other| {
+            let cause = format!("another command has begun to change {}: {other}", self.claim.project);
+            Err(failure(cause, "run this again when it has ended"))
+        })
+    }
+}
+
+impl Claim {
+    /// Returns the holder that is in the way. The request never waits behind the host's other commands.
+    fn change(&self, action: LockAction) -> Result<Option<String>, Error> {
+        let request =
+            LockRequest::new(Name::fit(&format!("compose.{}", self.project)), self.holder.clone(), action);
+        Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request))?.held_by)
+    }
+}
+
+impl Drop for ProjectLock {
+    fn drop(&mut self) {
+        if let Some((running, renewal)) = self.renewal.take() {
+            drop(running);
+            renewal.join().ok();
+        }
+        self.claim.change(LockAction::Release).ok();
+    }
+}

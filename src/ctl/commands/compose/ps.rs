@@ -1,0 +1,139 @@
+//! `compose ps`.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use overlay_api::model::Publish;
+use overlay_api::{BackendState, ServiceDetail, routes};
+use overlay_core::containers::compose::ComposeContainer;
+use serde::Serialize;
+
+use super::hosts::{Host, Logins, containers};
+use crate::client::Client;
+use crate::error::Error;
+use crate::list::Comparison::{Part, Start, Whole};
+use crate::list::{Filtered, Key, LsArgs, texts, unless_gone};
+use crate::output::{Columns, listing};
+
+#[derive(Debug, Args)]
+pub(super) struct PsArgs {
+    /// Services of the Compose file [default: all]
+    #[arg(value_name = "NAME")]
+    services: Vec<String>,
+    /// Has no effect, since stopped containers are always listed
+    #[arg(short, long, hide = true)]
+    all: bool,
+    #[command(flatten)]
+    ls: LsArgs<ContainerRow>,
+}
+
+#[derive(Debug, Serialize)]
+struct ContainerRow {
+    id: String,
+    name: String,
+    service: String,
+    node: String,
+    image: String,
+    /// Docker's word.
+    state: String,
+    exit_code: Option<i32>,
+    /// The result of the container's own check.
+    health: Option<String>,
+    /// Whether it gets the clients of a service of the cluster.
+    backend: Option<BackendState>,
+    ports: Vec<String>,
+}
+
+impl Filtered for ContainerRow {
+    const KEYS: &[Key<Self>] = &[
+        Key("id", Start, |row| texts([&row.id])),
+        Key("name", Part, |row| texts([&row.name])),
+        Key("service", Whole, |row| texts([&row.service])),
+        Key("node", Whole, |row| texts([&row.node])),
+        Key("status", Whole, |row| texts([&row.state])),
+        Key("health", Whole, |row| texts(&row.health)),
+    ];
+}
+
+pub(super) fn run(
+    client: &Client,
+    project: &str,
+    args: &PsArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let logins = std::cell::RefCell::new(Logins::new(client)?);
+    args.ls.show(client, out, progress, || {
+        let mut logins = logins.borrow_mut();
+        logins.refresh()?;
+        let placed = containers(&logins, &logins.survey(project, None)?, &args.services, &mut io::stderr())?;
+        let mut rows = Vec::new();
+        for same in placed
+            .chunk_by(|(_, one), (_, other)| one.label("overlay.service") == other.label("overlay.service"))
+        {
+            let name = Some(same[0].1.label("overlay.service")).filter(|name| !name.is_empty());
+            let service = name
+                .map(|name| unless_gone(client.call(routes::INSPECT_SERVICE.of(name).request())))
+                .transpose()?;
+            for (host, container) in same {
+                rows.push(row(host, container, service.as_ref().and_then(Option::as_ref))?);
+            }
+        }
+        let titles = ["ID", "NAME", "SERVICE", "NODE", "IMAGE", "STATE", "PORTS"];
+        let columns = Columns { titles, optional: &["ID", "SERVICE", "IMAGE"] };
+        Ok(listing(&args.ls.filters.select(rows), args.ls.list, columns, |row| row.id.clone(), cells)?)
+    })
+}
+
+fn row(
+    host: &Host,
+    container: &ComposeContainer,
+    service: Option<&ServiceDetail>,
+) -> Result<ContainerRow, Error> {
+    let endpoints = if service.is_some() { host.endpoints(&container.id)? } else { Vec::new() };
+    let backend =
+        service.and_then(|it| it.backends.iter().find(|row| endpoints.iter().any(|it| it.id == row.id)));
+    let published =
+        container.label("overlay.publish").split(',').filter_map(|word| word.parse::<Publish>().ok());
+    let everywhere =
+        published.map(|port| format!("*:{}->{}/{}", port.published(), port.targets(), port.protocol()));
+    let own = container.host_ports().map(|(address, port, target)| {
+        format!(
+            "{}:{}->{target}",
+            if address.is_empty() { &host.name } else { address },
+            if port.is_empty() { "any" } else { port }
+        )
+    });
+    Ok(ContainerRow {
+        id: container.id.clone(),
+        name: container.name().to_owned(),
+        service: container.service().to_owned(),
+        node: host.name.clone(),
+        image: container.image_name().to_owned(),
+        state: container.status().to_owned(),
+        exit_code: (container.status() == "exited").then(|| container.exit_code()),
+        health: container.health().filter(|_| container.runs()).map(str::to_owned),
+        backend: backend.map(|row| row.state),
+        ports: everywhere.chain(own).collect(),
+    })
+}
+
+fn cells(row: &ContainerRow, id: String) -> [String; 7] {
+    let clients = row.backend.filter(|state| *state != BackendState::Active).map(|state| match state {
+        BackendState::Starting => "starting",
+        BackendState::Unhealthy => "unhealthy",
+        _ => "drained",
+    });
+    let detail =
+        row.exit_code.map(|code| code.to_string()).or(clients.map(str::to_owned)).or(row.health.clone());
+    let state = detail.map_or(row.state.clone(), |detail| format!("{} ({detail})", row.state));
+    [
+        id,
+        row.name.clone(),
+        row.service.clone(),
+        row.node.clone(),
+        row.image.clone(),
+        state,
+        row.ports.join(", "),
+    ]
+}

@@ -1,0 +1,226 @@
+//! Finds the user's Compose files, and has Compose read them.
+
+use std::env;
+use std::ffi::OsString;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+use std::sync::LazyLock;
+
+use clap::Args;
+use overlay_core::containers::compose::{ComposeError, Project};
+use overlay_core::services::yaml::MAX_FILE_BYTES;
+
+use super::failure;
+use super::hosts::capture;
+use crate::error::Error;
+use crate::files;
+
+/// The files that Compose looks for, in its order.
+const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+
+/// The options that Compose has for the same purpose.
+#[derive(Debug, Args)]
+pub(super) struct SourceArgs {
+    /// Compose file, or "-" for standard input; may be repeated [default: as Compose finds it]
+    #[arg(short = 'f', long = "file", value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Name of the project; with it, only "up" needs a file
+    #[arg(short, long, value_name = "NAME", value_parser = project_name)]
+    project_name: Option<String>,
+    /// Folder from which relative paths start [default: that of the first file]
+    #[arg(long, value_name = "FOLDER")]
+    project_directory: Option<PathBuf>,
+    /// File with variables, in place of .env; may be repeated
+    #[arg(long, value_name = "FILE")]
+    env_file: Vec<PathBuf>,
+    /// Profile whose services also run; may be repeated
+    #[arg(long, value_name = "NAME")]
+    profile: Vec<String>,
+}
+
+fn project_name(text: &str) -> Result<String, String> {
+    let is_allowed = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    match text.starts_with(is_allowed) && text.chars().all(|it| is_allowed(it) || "-_".contains(it)) {
+        true => Ok(text.to_owned()),
+        false => Err(crate::parse::with_hint(
+            "Compose takes no such name",
+            r#"use small letters, digits, "-" and "_""#,
+        )),
+    }
+}
+
+impl SourceArgs {
+    pub(super) fn project_name(&self) -> Result<String, Error> {
+        if let Some(name) = &self.project_name {
+            return Ok(name.clone());
+        }
+        let config = Source::find(self)?.config(&["--format=json"])?;
+        let config: serde_json::Value = serde_json::from_str(&config).unwrap_or_default();
+        let name = config["name"].as_str().map(str::to_owned);
+        name.ok_or_else(|| failure("Compose has not told the project's name", "give it with --project-name"))
+    }
+}
+
+/// The user's files.
+pub(super) struct Source<'a> {
+    args: &'a SourceArgs,
+    /// What messages call each file, and its content.
+    files: Vec<(String, Vec<u8>)>,
+    /// The content of the file `-`.
+    input: Vec<u8>,
+    folder: PathBuf,
+}
+
+impl<'a> Source<'a> {
+    /// Compose finds the files by itself. This only follows it, to know their folder, their size and their names.
+    pub(super) fn find(args: &'a SourceArgs) -> Result<Self, Error> {
+        let paths = match env::var_os("COMPOSE_FILE").filter(|list| !list.is_empty()) {
+            _ if !args.files.is_empty() => args.files.clone(),
+            Some(list) => env::split_paths(&list).collect(),
+            None => default_files(args.project_directory.as_deref().unwrap_or(Path::new("."))),
+        };
+        let parent = paths.first().filter(|path| !files::is_stdin(path)).and_then(|path| path.parent());
+        let folder = args.project_directory.as_deref().or(parent).unwrap_or(Path::new("."));
+        let mut source = Self { args, files: Vec::new(), input: Vec::new(), folder: absolute(folder) };
+        for path in &paths {
+            let (name, content) = (files::name(path), files::read(path, MAX_FILE_BYTES)?);
+            if content.len() > MAX_FILE_BYTES {
+                let cause = format!("{name} has more than {} MiB", MAX_FILE_BYTES >> 20);
+                return Err(failure(cause, "check that it is a Compose file"));
+            }
+            if files::is_stdin(path) {
+                source.input.clone_from(&content);
+            }
+            source.files.push((name, content));
+        }
+        Ok(source)
+    }
+
+    pub(super) fn read(&self) -> Result<Project, Error> {
+        let config = self.config(&["--format=json"])?;
+        // Without it, only the paths in the project's folder count as the project's.
+        let unresolved = self.config(&["--format=json", "--no-path-resolution"]).unwrap_or_default();
+        Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))
+    }
+
+    /// The names of the services of all profiles.
+    pub(super) fn all_services(&self) -> Result<String, Error> {
+        self.run(self.compose()?.args(["--profile=*", "config", "--services"]))
+    }
+
+    /// Builds images with the Docker that `at` gives to a command. Compose shows its own progress.
+    pub(super) fn build(
+        &self,
+        services: &[&str],
+        at: impl FnOnce(&mut Command) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut command = self.compose()?;
+        at(command.args(["build", "--"]).args(services))?;
+        let mut feed = |input: &mut dyn std::io::Write| input.write_all(&self.input);
+        super::hosts::pass_through(&mut command, &mut feed).map_err(|cause| {
+            failure(
+                format!("the build has failed: {cause}"),
+                "nothing has changed in the cluster; see Compose's output above",
+            )
+        })
+    }
+
+    /// Names the file that has the setting of an error.
+    pub(super) fn blame(&self, error: &ComposeError) -> Error {
+        let file = self.files.iter().max_by_key(|(_, content)| error.depth_in(content));
+        failure(format!("{}: {error}", file.map_or("the Compose file", |(name, _)| name)), error.hint())
+    }
+
+    /// Compose for a file of ours on its standard input. It still finds the variables of the user's secrets.
+    pub(super) fn for_rendered(&self, project: &str) -> Result<Command, Error> {
+        let mut command = program()?;
+        command.args(["--ansi=never", "--file=-"]).arg(option("project-name", project));
+        command.arg(option("project-directory", &self.folder));
+        command.args(self.args.env_file.iter().map(|file| option("env-file", file)));
+        // The file has one service, so Compose takes all others for orphans.
+        command.env("COMPOSE_IGNORE_ORPHANS", "true").env("COMPOSE_REMOVE_ORPHANS", "false");
+        command.env("DOCKER_DEFAULT_PLATFORM", "");
+        Ok(command)
+    }
+
+    fn config(&self, options: &[&str]) -> Result<String, Error> {
+        self.run(self.compose()?.arg("config").args(options))
+    }
+
+    fn run(&self, command: &mut Command) -> Result<String, Error> {
+        capture(command, &mut |input| input.write_all(&self.input)).map_err(|cause| {
+            let hint = match self.files.is_empty() {
+                true => "run this in the project's folder, or name the file with --file",
+                false => "`docker compose config` shows the same error",
+            };
+            failure(format!("Compose cannot read the project: {cause}"), hint)
+        })
+    }
+
+    fn compose(&self) -> Result<Command, Error> {
+        let (mut command, args) = (program()?, self.args);
+        let stdin = Path::new("-");
+        command.args(
+            args.files.iter().map(|file| option("file", if files::is_stdin(file) { stdin } else { file })),
+        );
+        command.args(args.project_name.iter().map(|name| option("project-name", name)));
+        command.args(args.project_directory.iter().map(|folder| option("project-directory", folder)));
+        command.args(args.env_file.iter().map(|file| option("env-file", file)));
+        command.args(args.profile.iter().map(|profile| option("profile", profile)));
+        Ok(command)
+    }
+}
+
+fn option(name: &str, value: impl AsRef<std::ffi::OsStr>) -> OsString {
+    let mut word = OsString::from(format!("--{name}="));
+    word.push(value);
+    word
+}
+
+/// Compose as a plugin of Docker, or as a program of its own.
+fn program() -> Result<Command, Error> {
+    const FORMS: [(&str, &[&str]); 2] = [("docker", &["compose"]), ("docker-compose", &[])];
+    static FOUND: LazyLock<Option<(&str, &[&str])>> = LazyLock::new(|| {
+        FORMS.into_iter().find(|(program, words)| {
+            let version =
+                capture(Command::new(program).args(*words).args(["version", "--short"]), &mut |_| Ok(()));
+            version.is_ok_and(|version| !version.starts_with("1."))
+        })
+    });
+    let (program, words) = FOUND.ok_or_else(|| {
+        failure(
+            "this machine has no Docker Compose 2 or newer",
+            "install Docker's command line and its plugin for Compose",
+        )
+    })?;
+    let mut command = Command::new(program);
+    command.args(words);
+    Ok(command)
+}
+
+/// The first default file in a folder or above it, and the file that overrides it.
+fn default_files(start: &Path) -> Vec<PathBuf> {
+    let absolute = absolute(start);
+    let above = absolute.ancestors().skip(1);
+    let start = start.strip_prefix(".").unwrap_or(start);
+    let mut candidates =
+        std::iter::once(start).chain(above).flat_map(|it| DEFAULT_FILES.map(|file| it.join(file)));
+    let Some(file) = candidates.find(|path| path.exists()) else { return Vec::new() };
+    let overrides = DEFAULT_FILES.map(|name| file.with_file_name(name.replace(".y", ".override.y")));
+    std::iter::once(file).chain(overrides.into_iter().find(|path| path.exists())).collect()
+}
+
+/// Makes a path absolute as Compose does: it starts from the shell's name of the current folder, and follows no links.
+fn absolute(path: &Path) -> PathBuf {
+    let current = env::current_dir().unwrap_or_default();
+    let of_shell =
+        env::var_os("PWD").map(PathBuf::from).filter(|it| it.canonicalize().is_ok_and(|it| it == current));
+    let mut clean = PathBuf::new();
+    for part in of_shell.unwrap_or(current).join(path).components() {
+        match part {
+            path::Component::ParentDir => _ = clean.pop(),
+            part => clean.push(part),
+        }
+    }
+    clean
+}

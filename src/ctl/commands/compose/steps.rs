@@ -1,0 +1,79 @@
+//! Runs work on many hosts at once, and shows its progress.
+
+use std::io::Write;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::error::Error;
+use crate::output::printable;
+
+/// How many hosts are worked on at once.
+const MAX_THREADS: usize = 32;
+
+/// After this time without news, the latest line is repeated.
+const SILENCE: Duration = Duration::from_secs(15);
+
+/// Lets any thread tell the user what happens.
+pub(super) struct Reporter(Sender<String>);
+
+impl Reporter {
+    /// Does the work, and writes its reports meanwhile. A reader that has gone must not end a deployment halfway.
+    pub(super) fn show<T: Send>(progress: &mut dyn Write, work: impl FnOnce(&Self) -> T + Send) -> T {
+        let (sender, lines) = mpsc::channel();
+        thread::scope(|scope| {
+            let worker = scope.spawn(move || work(&Self(sender)));
+            let mut latest: Option<(String, Instant)> = None;
+            loop {
+                let line = match (lines.recv_timeout(SILENCE), &latest) {
+                    (Ok(line), _) => latest.insert((printable(&line), Instant::now())).0.clone(),
+                    (Err(RecvTimeoutError::Disconnected), _) => break,
+                    (Err(_), Some((line, since))) => format!("{line} ({} s ago)", since.elapsed().as_secs()),
+                    (Err(_), None) => "waiting for the hosts".to_owned(),
+                };
+                writeln!(progress, "{line}").ok();
+            }
+            worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    /// Reports a step on a host.
+    pub(super) fn say(&self, host: &str, text: impl AsRef<str>) {
+        self.0.send(format!("{host}: {}", text.as_ref())).ok();
+    }
+
+    pub(super) fn warn(&self, text: impl AsRef<str>) {
+        self.say("warning", text);
+    }
+}
+
+/// Calls `work` for all items, for many at once. The results have the order of the items.
+pub(super) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    thread::scope(|scope| {
+        for _ in 0..items.len().min(MAX_THREADS) {
+            scope.spawn(|| {
+                loop {
+                    let place = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(item) = items.get(place) else { break };
+                    let result = work(item);
+                    results.lock().push((place, result));
+                }
+            });
+        }
+    });
+    let mut results = results.into_inner();
+    results.sort_by_key(|(place, _)| *place);
+    results.into_iter().map(|(_, result)| result).collect()
+}
+
+/// As [`map`]. All items get their turn, and the first error is returned.
+pub(super) fn try_map<T: Sync, R: Send>(
+    items: &[T],
+    work: impl Fn(&T) -> Result<R, Error> + Sync,
+) -> Result<Vec<R>, Error> {
+    map(items, work).into_iter().collect()
+}

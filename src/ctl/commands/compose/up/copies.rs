@@ -1,0 +1,188 @@
+//! Brings the project's files to the hosts, with their modes and owners. Nothing that a host has is overwritten.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read as _, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use overlay_core::containers::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
+
+use super::REVISIONS;
+use crate::commands::compose::hosts::Host;
+use crate::error::Error;
+
+/// The limits of one mount, config or secret.
+const MAX_BYTES: u64 = 1 << 30;
+const MAX_FILES: usize = 100_000;
+
+/// Makes the project's folder `$1`, which other users of the host cannot enter, and the folder of `$2` in it.
+const MAKE_FOLDERS: &str = r#"umask 022; mkdir -p "$1"; chmod 700 "$1"; mkdir -p "${2%/*}"
+    if [ -e "$2" ] || [ -L "$2" ]; then exit 0; fi"#;
+
+/// Unpacks an archive to `$2`. An archive that was cut short lacks its last entry.
+const UNPACK: &str = r#"rm -rf "$2.part"; mkdir "$2.part"; tar -x -p --numeric-owner -C "$2.part" -f -
+    rm "$2.part/end"; mv "$2.part/content" "$2"; rmdir "$2.part""#;
+
+/// Sums up each path that the hosts get a copy of. Owners and times differ between users, and do not count.
+pub(super) fn fingerprints(
+    project: &Project,
+    services: &BTreeSet<String>,
+) -> Result<BTreeMap<PathBuf, String>, ComposeError> {
+    let mut sums = BTreeMap::new();
+    for service in project.services.values().filter(|service| services.contains(&service.name)) {
+        for (path, key) in service.copies() {
+            // Docker makes a folder for a mount that has none, but not for a secret.
+            let is_needed = key != "volumes";
+            let sum =
+                if is_needed { path.metadata().and_then(|_| fingerprint(path)) } else { fingerprint(path) };
+            sums.insert(
+                path.to_owned(),
+                sum.map_err(|error| {
+                    let hint = match error.kind() {
+                        io::ErrorKind::FileTooLarge => {
+                            "put it into the image, or onto the hosts and mount it by an absolute path"
+                        }
+                        _ => "check the path, and that you can read it",
+                    };
+                    ComposeError::of_service(
+                        &service.name,
+                        key,
+                        format!("cannot copy {}: {error}", path.display()),
+                        hint,
+                    )
+                })?,
+            );
+        }
+    }
+    Ok(sums)
+}
+
+fn fingerprint(root: &Path) -> io::Result<String> {
+    let (mut sum, mut buffer) = (Fingerprint::default(), vec![0; 64 << 10]);
+    for (path, metadata) in walk(root)? {
+        let length = if metadata.is_file() { metadata.len() } else { 0 };
+        let link = if metadata.is_symlink() { path.read_link()? } else { PathBuf::new() };
+        let name = path.strip_prefix(root).unwrap_or(&path);
+        sum.add(&[name.as_os_str().as_bytes(), b"\0", link.as_os_str().as_bytes(), b"\0"].concat());
+        sum.add(&[u64::from(metadata.mode()), length].map(u64::to_le_bytes).concat());
+        if metadata.is_file() {
+            let mut file = File::open(&path)?;
+            while let length @ 1.. = file.read(&mut buffer)? {
+                sum.add(&buffer[..length]);
+            }
+        }
+    }
+    Ok(sum.finish())
+}
+
+/// The files, folders and links at a path, in a fixed order. Only the path itself is followed if it is a link, as by a mount.
+fn walk(root: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
+    let mut open = match root.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        metadata => vec![(root.to_owned(), metadata?)],
+    };
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    while let Some((path, metadata)) = open.pop() {
+        if metadata.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                open.push(entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?);
+            }
+        } else if !metadata.is_file() && !metadata.is_symlink() {
+            continue;
+        }
+        bytes += metadata.len();
+        found.push((path, metadata));
+        if bytes > MAX_BYTES || found.len() + open.len() > MAX_FILES {
+            let cause = format!("it has more than {} GiB or {MAX_FILES} files", MAX_BYTES >> 30);
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, cause));
+        }
+    }
+    found.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(found)
+}
+
+/// The project's folder on a host.
+pub(super) struct Folder<'a> {
+    pub(super) host: &'a Host,
+    pub(super) path: &'a Path,
+}
+
+impl Folder<'_> {
+    /// Gives the host a copy, unless it has this one.
+    pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
+        self.fill(origin, &self.path.join(Placing::COPIES).join(fingerprint))
+    }
+
+    /// Makes a folder for data.
+    pub(super) fn begin(&self, DataFolder { path, origin, existing }: &DataFolder) -> Result<(), Error> {
+        match existing {
+            Some(existing) => {
+                self.at(path, r#"ln -s "$3" "$2""#, &existing.to_string_lossy(), &mut |_| Ok(()))
+            }
+            None => self.fill(origin, path),
+        }
+    }
+
+    /// Keeps the file from which a container was made.
+    pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
+        let script = r#"umask 077; cat >"$2.part"; [ "$(wc -c <"$2.part")" = "$3" ]; mv "$2.part" "$2""#;
+        let (path, length) = (self.path.join(REVISIONS).join(revision), file.len().to_string());
+        self.at(&path, script, &length, &mut |input| input.write_all(file.as_bytes()))
+    }
+
+    pub(super) fn revision(&self, revision: &str) -> Option<String> {
+        self.host.run("read a file", &["cat", "--", self.path.join(REVISIONS).join(revision).to_str()?]).ok()
+    }
+
+    /// Removes the copies and revisions that are not among these names.
+    pub(super) fn tidy(&self, used: &BTreeSet<&str>) -> Result<(), Error> {
+        let script = r#"cd "$1" 2>/dev/null || exit 0; for path in "$2"/* "$3"/*; do
+            case " $4 " in *" ${path##*/} "*) ;; *) chmod -Rf u+w "$path" || true; rm -rf "$path" ;; esac; done"#;
+        let used = Vec::from_iter(used.iter().copied()).join(" ");
+        self.host
+            .script(
+                "remove old files",
+                script,
+                &[&self.path.to_string_lossy(), Placing::COPIES, REVISIONS, &used],
+            )
+            .map(drop)
+    }
+
+    fn fill(&self, origin: &Path, target: &Path) -> Result<(), Error> {
+        let entries = walk(origin)
+            .map_err(|error| self.host.error(&format!("get {}", origin.display()), &error.to_string()))?;
+        if entries.is_empty() {
+            return self.at(target, r#"mkdir "$2""#, "", &mut |_| Ok(()));
+        }
+        self.at(target, UNPACK, "", &mut |input| {
+            let mut archive = tar::Builder::new(io::BufWriter::new(input));
+            archive.sparse(false);
+            for (path, metadata) in &entries {
+                archive.follow_symlinks(!metadata.is_symlink());
+                let name = Path::new("content").iter().chain(path.strip_prefix(origin).unwrap_or(path));
+                archive.append_path_with_name(path, PathBuf::from_iter(name))?;
+            }
+            let mut end = tar::Header::new_gnu();
+            end.set_metadata_in_mode(&entries[0].1, tar::HeaderMode::Deterministic);
+            end.set_entry_type(tar::EntryType::Regular);
+            end.set_size(0);
+            archive.append_data(&mut end, "end", io::empty())?;
+            archive.into_inner()?.flush()
+        })
+    }
+
+    /// Runs a script that makes `target`, unless that exists.
+    fn at(
+        &self,
+        target: &Path,
+        script: &str,
+        argument: &str,
+        feed: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let (script, target) = (format!("{MAKE_FOLDERS}\n{script}"), target.to_string_lossy());
+        let words = ["sh", "-ec", &script, "sh", &self.path.to_string_lossy(), &target, argument];
+        self.host.feed(&format!("write {target}"), &words, feed).map(drop)
+    }
+}

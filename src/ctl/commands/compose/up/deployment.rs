@@ -1,0 +1,223 @@
+//! Carries out the plan of a project: the networks first, and then all services at once, each as soon as its dependencies allow.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use overlay_api::routes;
+use overlay_core::containers::compose::{
+    ClusterSurvey, Footprint, HostPlan, HostSurvey, Project, ProjectPlan, ServicePlan,
+};
+use parking_lot::{Condvar, Mutex};
+
+use super::copies::Folder;
+use super::rollout::Rollout;
+use crate::commands::compose::clients::Clients;
+use crate::commands::compose::hosts::{Logins, record};
+use crate::commands::compose::lock::ProjectLock;
+use crate::commands::compose::source::Source;
+use crate::commands::compose::{failure, steps};
+use crate::error::Error;
+
+/// All that the steps of `up` share.
+pub(super) struct Deployment<'a> {
+    pub(super) source: &'a Source<'a>,
+    pub(super) project: &'a Project,
+    pub(super) cluster: &'a ClusterSurvey,
+    pub(super) logins: &'a Logins<'a>,
+    pub(super) clients: Clients<'a>,
+    pub(super) lock: &'a ProjectLock,
+    pub(super) timeout: Option<Duration>,
+    /// How far each service is that has begun.
+    stages: Mutex<BTreeMap<String, Stage>>,
+    has_news: Condvar,
+}
+
+/// How far a service is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Its containers run, and all nodes know their names.
+    Started,
+    Serves,
+    /// Its containers have ended with success.
+    Completed,
+    Failed,
+}
+
+impl<'a> Deployment<'a> {
+    pub(super) fn new(
+        source: &'a Source<'a>,
+        project: &'a Project,
+        cluster: &'a ClusterSurvey,
+        logins: &'a Logins<'a>,
+        clients: Clients<'a>,
+        lock: &'a ProjectLock,
+        timeout: Option<Duration>,
+    ) -> Self {
+        Self {
+            source,
+            project,
+            cluster,
+            logins,
+            clients,
+            lock,
+            timeout,
+            stages: Mutex::default(),
+            has_news: Condvar::new(),
+        }
+    }
+
+    /// `orphans` are the services whose containers go in the end.
+    pub(super) fn run(&self, plan: &ProjectPlan<'_>, orphans: &[String]) -> Result<(), Error> {
+        self.lock.check()?;
+        let asked = Vec::from_iter(
+            (0..self.cluster.hosts.len()).filter(|host| self.cluster.hosts[*host].survey().is_some()),
+        );
+        let footprints = steps::try_map(&asked, |host| {
+            let mut footprint = self.cluster.hosts[*host].footprint.clone();
+            plan.services.iter().for_each(|service| service.record_start(*host, &mut footprint));
+            footprint.folder =
+                self.survey(*host)?.folder.to_str().filter(|_| !footprint.is_empty()).map(str::to_owned);
+            self.record(*host, &self.cluster.hosts[*host].footprint, &footprint).map(|()| (*host, footprint))
+        })?;
+        for network in &plan.networks {
+            self.clients.reporter.say("cluster", format!("creating the network {}", network.name));
+            self.clients.manager.call(routes::CREATE_NETWORK.request(network))?;
+        }
+        steps::try_map(&asked, |host| self.prepare(*host, plan))?;
+        let results: Vec<_> = thread::scope(|scope| {
+            let threads = Vec::from_iter(
+                plan.services.iter().map(|service| scope.spawn(|| self.deploy(plan, service))),
+            );
+            threads
+                .into_iter()
+                .map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
+        });
+        let mut errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+        let orphans = if errors.is_empty() { orphans } else { &[] };
+        let finished =
+            steps::try_map(&footprints, |(host, footprint)| self.finish(*host, plan, footprint, orphans));
+        errors.extend(finished.err().filter(|_| errors.is_empty()));
+        if errors.is_empty() { Ok(()) } else { Err(Error::Several(errors)) }
+    }
+
+    pub(super) fn survey(&self, host: usize) -> Result<&HostSurvey, Error> {
+        let host = &self.cluster.hosts[host];
+        host.survey()
+            .ok_or_else(|| failure(format!("{} has not been asked", host.name()), "run the command again"))
+    }
+
+    pub(super) fn reach(&self, service: &str, stage: Stage) {
+        self.stages.lock().insert(service.to_owned(), stage);
+        self.has_news.notify_all();
+    }
+
+    /// Gives a host the files and the networks of the containers that start there.
+    fn prepare(&self, index: usize, plan: &ProjectPlan<'_>) -> Result<(), Error> {
+        let starting =
+            plan.services.iter().filter_map(|it| Some((it, it.hosts.get(&index).filter(|it| it.starts())?)));
+        let starting: Vec<(&ServicePlan<'_>, &HostPlan<'_>)> = starting.collect();
+        if starting.is_empty() {
+            return Ok(());
+        }
+        let host = self.logins.host(index)?;
+        let folder = Folder { host: &host, path: &self.survey(index)?.folder };
+        for path in
+            BTreeSet::from_iter(starting.iter().flat_map(|(it, _)| it.service.copies()).map(|(path, _)| path))
+        {
+            folder.copy(path, self.cluster.copies.get(path).map_or("", String::as_str))?;
+        }
+        starting.iter().flat_map(|(_, on_host)| &on_host.folders).try_for_each(|data| folder.begin(data))?;
+        // Docker may still have a network of this name that was removed a moment ago.
+        let script = r#"for try in $(seq 150); do
+            if docker network inspect -f '{{.Options}}' "$1" 2>/dev/null | grep -q "$2"; then exit 0; fi; sleep 0.2; done
+            echo 'its Docker has not got the network; `overlayctl doctor` looks for the cause' >&2; exit 1"#;
+        for name in BTreeSet::from_iter(starting.iter().flat_map(|(service, _)| &service.networks)) {
+            let id =
+                self.clients.manager.call(routes::INSPECT_NETWORK.of(name.as_str()).request())?.network.id;
+            host.script(&format!("use the network {name}"), script, &[name.as_str(), &id.to_string()])?;
+        }
+        Ok(())
+    }
+
+    fn deploy(&self, plan: &ProjectPlan<'_>, service: &ServicePlan<'_>) -> Result<(), Error> {
+        let name = &service.service.name;
+        if let Some(failed) = service.has_changes().then(|| self.await_dependencies(plan, service)).flatten()
+        {
+            self.clients.reporter.warn(format!("{name} stays as it is, because {failed} has failed"));
+            self.reach(name, Stage::Failed);
+            return Ok(());
+        }
+        let result = Rollout::new(self, service).and_then(|rollout| rollout.run());
+        self.reach(name, *result.as_ref().unwrap_or(&Stage::Failed));
+        result.map(drop)
+    }
+
+    /// Returns the dependency whose failure stops the service, if there is one.
+    fn await_dependencies<'s>(&self, plan: &ProjectPlan<'_>, service: &ServicePlan<'s>) -> Option<&'s str> {
+        let (mut stages, service) = (self.stages.lock(), service.service);
+        let planned = service
+            .dependencies
+            .iter()
+            .filter(|(name, _)| plan.services.iter().any(|it| it.service.name == **name));
+        let mut failed = planned.filter(|(name, condition)| {
+            let is_enough =
+                |stage: &Stage| *stage != Stage::Started || !(condition.is_healthy || condition.is_completed);
+            self.has_news.wait_while(&mut stages, |stages| !stages.get(*name).is_some_and(is_enough));
+            // A container that it has joined is a new one even if that service was taken back.
+            stages.get(*name) == Some(&Stage::Failed)
+                && condition.is_required
+                && !service.joins.contains(*name)
+        });
+        failed.next().map(|(name, _)| name.as_str())
+    }
+
+    /// Removes what a host no longer needs, and corrects its record.
+    fn finish(
+        &self,
+        index: usize,
+        plan: &ProjectPlan<'_>,
+        recorded: &Footprint,
+        orphans: &[String],
+    ) -> Result<(), Error> {
+        let (mut footprint, stages) = (recorded.clone(), self.stages.lock().clone());
+        let doomed = self.cluster.hosts[index]
+            .containers()
+            .iter()
+            .filter(|it| orphans.iter().any(|name| name == it.service()));
+        let doomed = Vec::from_iter(doomed);
+        let has_changed =
+            plan.services.iter().any(|it| it.hosts.get(&index).is_some_and(|it| !it.changes.is_empty()));
+        if has_changed || !doomed.is_empty() {
+            self.lock.check()?;
+            let host = self.logins.host(index)?;
+            self.clients.remove(&host, &doomed, &[])?;
+            let containers = host.containers(&self.project.name, None)?;
+            let mounted = containers
+                .iter()
+                .flat_map(|it| it.mounted_paths())
+                .filter_map(|path| path.file_name()?.to_str());
+            let used = mounted.chain(containers.iter().map(|container| container.revision())).collect();
+            Folder { host: &host, path: &self.survey(index)?.folder }.tidy(&used)?;
+        }
+        orphans.iter().for_each(|service| footprint.remove_containers(service));
+        for service in &plan.services {
+            let name = &service.service.name;
+            match stages.get(name) {
+                Some(Stage::Completed) => _ = footprint.completed.insert(name.clone()),
+                Some(Stage::Serves) => _ = footprint.completed.remove(name),
+                _ => continue,
+            }
+            service.record_end(index, &mut footprint);
+        }
+        self.record(index, recorded, &footprint)
+    }
+
+    fn record(&self, host: usize, before: &Footprint, after: &Footprint) -> Result<(), Error> {
+        match before.label() == after.label() {
+            true => Ok(()),
+            false => record(self.clients.manager, &self.project.name, &self.cluster.hosts[host], after),
+        }
+    }
+}

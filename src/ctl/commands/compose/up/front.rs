@@ -1,0 +1,59 @@
+//! Keeps the cluster's service for a service of the file. Its ports and options follow the containers' labels, as always. Only
+//! what it needs to stand in for the containers is set here, before the first of them starts.
+
+use overlay_api::model::{Labels, Service};
+use overlay_api::{ServiceCreate, ServiceUpdate, routes};
+use overlay_core::containers::compose::{PROJECT_LABEL, ServicePlan};
+use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
+
+use crate::commands::compose::hosts::Host;
+use crate::error::Error;
+use crate::list::unless_gone;
+
+/// Creates the service or corrects its labels. Without `awaited`, it keeps what it awaits.
+pub(super) fn ensure(
+    manager: &Host,
+    project: &str,
+    plan: &ServicePlan<'_>,
+    awaited: Option<&Awaited>,
+) -> Result<(), Error> {
+    let Some(front) = plan.front.as_ref().filter(|_| plan.hosts.values().any(|host| host.count > 0)) else {
+        return Ok(());
+    };
+    let pair = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
+    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.of(front.name.as_str()).request()))?;
+    let found = found.map(|detail| detail.service).filter(|service| service.name == front.name);
+    let awaited =
+        awaited.cloned().or_else(|| Awaited::of_service(found.as_ref()?)).unwrap_or(Awaited::AnyPort);
+    let mut labels = Labels::from([pair((AWAIT_LABEL, &awaited.to_string()))]);
+    labels.extend(front.has_aliases.then(|| pair(ALIASES_LABEL)));
+    // Any change would take the service from the containers' labels.
+    labels.extend(found.as_ref().is_none_or(Service::follows_labels).then(|| pair(Service::FOLLOWS_LABELS)));
+    let Some(service) = found else {
+        labels.extend([pair((PROJECT_LABEL, project))]);
+        let networks = plan.networks.iter().map(ToString::to_string).collect();
+        let (name, publish, options) = (front.name.clone(), Vec::new(), Default::default());
+        return match manager.call(routes::CREATE_SERVICE.request(&ServiceCreate {
+            name,
+            networks,
+            publish,
+            options,
+            labels,
+        })) {
+            // Two services of the file may have the same one.
+            Err(error) if !error.is_conflict() => Err(error),
+            _ => Ok(()),
+        };
+    };
+    let aliases =
+        Some(ALIASES_LABEL.0.to_owned()).filter(|key| !front.has_aliases && service.labels.contains_key(key));
+    if aliases.is_none() && labels.iter().all(|(key, value)| service.labels.get(key) == Some(value)) {
+        return Ok(());
+    }
+    let change = ServiceUpdate {
+        labels_add: labels,
+        labels_rm: aliases.into_iter().collect(),
+        ..ServiceUpdate::default()
+    };
+    manager.call(routes::UPDATE_SERVICE.of(&service.id.to_string()).request(&change)).map(drop)
+}

@@ -1,0 +1,121 @@
+//! Clients outside and inside lose no request, whatever happens to a deployment.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, ensure};
+use overlay_harness::eventually;
+
+use super::Stage;
+use crate::steps::TIMEOUT;
+
+/// The servers take three seconds to listen, have no health check, and end at once at their signal. `api` names no port at all.
+/// Like nginx, `client` looks its name up only once.
+const FILE: &str = r#"
+x-server: &server
+  image: busybox
+  init: true
+  command: sh -c 'echo "starting $$HOSTNAME"; sleep 3; exec ${SERVER:-httpd -f -h /www}'
+  volumes: ["./www:/www:ro"]
+services:
+  web:
+    <<: *server
+    ports: ["8080:80"]
+    deploy: {replicas: 2}
+  api: *server
+  client:
+    image: busybox
+    init: true
+    depends_on: {api: {condition: service_healthy}}
+    healthcheck: {test: "true", interval: 1s}
+    command: >
+      sh -c 'api=$$(ping -c1 -W1 api | sed -n "s/^PING.*(\(.*\)):.*/\1/p");
+      while :; do wget -qO- -T5 http://$$api || echo FAILED; sleep 0.05; done'
+"#;
+
+#[test]
+fn a_redeployment_loses_no_request() {
+    Stage::run(|stage| {
+        stage.write("compose.yaml", FILE)?;
+        stage.sh("mkdir www; echo one >www/index.html")?;
+        stage.expect(
+            "compose up --dry-run",
+            &["web: 8080/tcp is public on all hosts", "shop_default is created"],
+        )?;
+        ensure!(stage.containers("")?.is_empty() && !stage.sh("overlayctl network ls")?.contains("shop"));
+        stage.expect("compose up", &["shop is deployed: 4 containers on 2 hosts"])?;
+        let first = stage.containers("")?;
+        stage.expect("compose up", &["shop is up to date"])?;
+        ensure!(stage.containers("")? == first);
+
+        under_load(stage, || {
+            stage.expect(
+                "echo two >www/index.html; compose up",
+                &["replace shop-web-1", "replace shop-api-1"],
+            )?;
+            ensure!(page(stage)? == "two\n");
+
+            let good = stage.containers("")?;
+            let never = "! SERVER='sleep 1000' compose up --wait-timeout 5";
+            stage.expect(never, &["does not listen on TCP port 80", "Its last lines:\n  starting"])?;
+            ensure!(stage.containers("")? == good);
+
+            // The first run is killed while an old container is drained, and the next one must wait for its lock.
+            let killed = "echo three >www/index.html; overlayctl compose up >log 2>&1 &
+                until grep -q 'gets no new clients' log; do kill -0 $!; sleep 0.1; done; kill -9 $!";
+            stage.sh(killed)?;
+            stage.expect("compose up", &["waiting for another command", "shop is deployed"])?;
+            ensure!(stage.containers("")?.len() == 4 && page(stage)? == "three\n");
+            stage.expect("compose restart web", &["Restarted 2 containers"])
+        })?;
+        stage.expect("compose logs client | cut -d'|' -f2 | uniq", &[" one\n", " two\n", " three\n"])?;
+        ensure!(
+            !stage.sh("compose logs client")?.contains("FAILED"),
+            "a request between containers has failed"
+        );
+
+        // Each of two runs at once either does all or nothing.
+        stage.sh("{ compose up --scale web=1 || true; } & compose up --scale web=4 || true; wait")?;
+        ensure!([1, 4].contains(&stage.containers("web")?.len()));
+        stage.expect("compose up >/dev/null; compose ps web", &["n1", "n2", "*:8080->80/tcp"])?;
+        stage.expect(
+            "echo in | compose exec --node n2 web sh -c 'cat; ls /sys/class/net; exit 7' || echo $?",
+            &["in\neth0\nlo\n7\n"],
+        )?;
+        stage.sh("setsid overlayctl compose logs -f --tail 0 web >follow 2>&1 </dev/null & compose up --scale web=3")?;
+        eventually("the log follows a new container", TIMEOUT, || {
+            stage.sh("grep 'shop-web-.* | starting' follow")
+        })?;
+
+        stage.expect("cd /; compose -p shop down", &["Removed 5 containers"])?;
+        let left = stage.sh("overlayctl network ls; overlayctl service ls; overlayctl node inspect n1 n2; ssh n2 ls -R /var/lib/overlay-compose")?;
+        ensure!(stage.containers("")?.is_empty() && !left.contains("shop"), "{left}");
+        Ok(())
+    });
+}
+
+fn page(stage: &Stage) -> Result<String> {
+    let urls = stage.hosts.iter().map(|host| format!("http://{}:8080/", host.address()));
+    let pages = stage
+        .external
+        .client()
+        .output(Command::new("curl").args(["-sSf", "--fail-early", "-m", "10"]).args(urls))?;
+    Ok(pages.split_inclusive('\n').next_back().unwrap_or_default().to_owned())
+}
+
+/// A client outside asks both hosts without a pause.
+fn under_load(stage: &Stage, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                page(stage)?;
+                std::thread::sleep(std::time::Duration::from_millis(30));
+            }
+            Ok(())
+        });
+        let worked = work();
+        is_done.store(true, Ordering::Relaxed);
+        worked.and(client.join().unwrap())
+    })
+}
