@@ -79,6 +79,13 @@ pub(crate) async fn named(dockerd: &Dockerd, name: &str) -> Result<Container> {
     found.into_iter().find(|container| container.name() == name).context("the container is gone")
 }
 
+/// The names of the containers that do not run, by their ids. One that Docker is starting is among them.
+pub(crate) async fn not_running(dockerd: &Dockerd) -> Result<BTreeMap<String, String>> {
+    let found: Vec<Container> =
+        dockerd.containers(&json!({"status": ["created", "exited", "restarting"]})).await?;
+    Ok(found.iter().map(|container| (container.id.clone(), container.name().to_owned())).collect())
+}
+
 /// The ids of all containers, with the names of the networks that each one is in.
 pub(crate) async fn all(dockerd: &Dockerd) -> Result<BTreeMap<String, BTreeSet<String>>> {
     let all: Vec<Container> = dockerd.containers(&json!({})).await?;

@@ -86,6 +86,9 @@ impl Driver {
             None => {
                 self.memory.lock().askers.remove(&network);
                 offer.candidates = processes::starting()?;
+                let names = self.ask_docker(containers::not_running(&self.dockerd), LOCKED_TIMEOUT).await;
+                offer.candidate_names = names.unwrap_or_default();
+                offer.candidate_names.retain(|id, _| offer.candidates.contains(id));
             }
         }
         match self.agent.step(&ContainerStep::Offer(offer)).await {
@@ -137,11 +140,7 @@ impl Driver {
     }
 
     /// While Docker starts itself, it starts its containers and answers nobody.
-    async fn ask_docker(
-        &self,
-        find: impl Future<Output = Result<Container>>,
-        limit: Duration,
-    ) -> Option<Container> {
+    async fn ask_docker<T>(&self, find: impl Future<Output = Result<T>>, limit: Duration) -> Option<T> {
         if self.follower.hears_docker() { find.await.ok() } else { timeout(limit, find).await.ok()?.ok() }
     }
 

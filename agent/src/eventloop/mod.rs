@@ -20,6 +20,7 @@ use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::{Command, Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::containers::attach;
+use overlay_core::containers::life::Vacated;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::docker_dns::DockerDns;
@@ -133,6 +134,7 @@ pub struct EventLoop {
     docker_dns: DockerDns,
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
     unused_grants: attach::UnusedGrants,
+    vacated: Vacated,
     proposals: JoinSet<()>,
     /// The running check whether a majority of the managers answers.
     majority_check: JoinSet<bool>,
@@ -182,6 +184,7 @@ impl EventLoop {
             resolv_conf: NetnsFiles::default(),
             docker_dns: DockerDns::start(),
             unused_grants,
+            vacated: Vacated::default(),
             proposals,
             majority_check,
             reclaims,

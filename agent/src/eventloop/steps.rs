@@ -83,7 +83,7 @@ impl EventLoop {
             now: clock::since_epoch(),
             released: &self.unused_grants.pending(),
         };
-        life::decide(&request.step, &request.input, &context).map_err(|halt| match halt {
+        life::decide(&request.step, &request.input, &context, &self.vacated).map_err(|halt| match halt {
             Halt::Needs(need) => Ok(StepOutcome::Needs(need)),
             Halt::Refused(error) if error.is_transient(&intent.hostname(member.node())) => {
                 Ok(StepOutcome::Retry((*error).into()))
@@ -100,6 +100,10 @@ impl EventLoop {
         let is_attached = |attachment: &Attachment| !attachment.netns.is_reservation();
         stored.iter_mut().filter(|it| is_attached(it)).for_each(|it| self.select_labels(&mut it.endpoint));
         stored.retain(|it| self.attachments.get(it.endpoint.id) != Some(it));
+        removed
+            .iter()
+            .filter_map(|id| self.attachments.get(*id))
+            .for_each(|it| self.vacated.record(&it.endpoint));
         let ids: Vec<_> = stored.iter().map(|it| it.endpoint.id).collect();
         let before: Vec<_> =
             removed.iter().chain(&ids).filter_map(|id| self.attachments.remove(*id)).collect();

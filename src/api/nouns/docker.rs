@@ -76,12 +76,22 @@ pub struct ContainerOffer {
     /// Without a name: the ids of the containers that Docker may be asking for, the most likely one first.
     #[serde(default)]
     pub candidates: Vec<String>,
+    /// The names of those candidates that do not run yet, by their ids.
+    #[serde(default)]
+    pub candidate_names: BTreeMap<String, String>,
 }
 
 impl ContainerOffer {
     /// A request without any of the optional fields.
     pub const fn new(network: NetworkId, ipv6: bool) -> Self {
-        Self { network, ipv6, chosen: None, name: None, candidates: Vec::new() }
+        Self {
+            network,
+            ipv6,
+            chosen: None,
+            name: None,
+            candidates: Vec::new(),
+            candidate_names: BTreeMap::new(),
+        }
     }
 }
 

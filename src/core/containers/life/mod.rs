@@ -11,7 +11,7 @@
 //!
 //! | Docker's call | step | module |
 //! |---|---|---|
-//! | `RequestAddress` | `Offer`, or `Cancel` after a refusal | `start` |
+//! | `RequestAddress` | `Offer`, or `Cancel` after a refusal | `start`, `vacated` |
 //! | `CreateEndpoint` | `Admit`, or `Cancel` after a refusal | `start` |
 //! | `Join` | `Join` | `join`, `interface` |
 //! | `EndpointOperInfo` | `HandOver` | `run` |
@@ -31,6 +31,7 @@ mod stage;
 mod start;
 #[cfg(test)]
 mod tests;
+mod vacated;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,6 +45,7 @@ use crate::cluster::intent::Command;
 pub use error::StepError;
 pub use interface::DEFAULT_IFNAME_PREFIX;
 pub use run::is_abandoned;
+pub use vacated::Vacated;
 
 /// What the agent has found out for a step.
 #[derive(Debug, Clone)]
@@ -99,9 +101,10 @@ pub fn decide(
     step: &ContainerStep,
     input: &StepInput,
     context: &AttachContext<'_>,
+    vacated: &Vacated,
 ) -> Result<Transition, Halt> {
     let (present, missing) = (context.attachments.clone(), context.missing.clone());
-    let mut machine = Machine { before: *context, input, present, missing };
+    let mut machine = Machine { before: *context, input, vacated, present, missing };
     let subject = match step {
         ContainerStep::Offer(offer) => Some(machine.offer(offer)?),
         ContainerStep::Admit(admit) => Some(machine.admit(admit)?),
@@ -127,6 +130,7 @@ pub fn decide(
 struct Machine<'a> {
     before: AttachContext<'a>,
     input: &'a StepInput,
+    vacated: &'a Vacated,
     present: BTreeMap<EndpointId, Attachment>,
     missing: BTreeMap<EndpointId, Attachment>,
 }

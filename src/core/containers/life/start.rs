@@ -21,14 +21,27 @@ use crate::services::declared::Members;
 struct Wish {
     /// The agent chooses those of the other families.
     addresses: Vec<IpAddr>,
-    /// An address that the agent must not choose.
-    avoided: Option<IpAddr>,
+    /// The addresses that the agent must not choose.
+    avoided: Vec<IpAddr>,
     mac: Option<MacAddr>,
     lease: Lease,
 }
 
+/// Where a container had its addresses before.
+enum Former {
+    Reservation(Box<Attachment>),
+    /// A container of its name has left these.
+    Vacancy(Vec<IpAddr>),
+}
+
+impl Former {
+    fn of(reservation: &Attachment) -> Self {
+        Self::Reservation(Box::new(reservation.clone()))
+    }
+}
+
 impl Machine<'_> {
-    /// Reserves the address that the user has chosen, or the one that the container had before, or a new one.
+    /// Reserves the address that the user has chosen, or the one that a container of this name had before, or a new one.
     pub(super) fn offer(&mut self, offer: &ContainerOffer) -> Result<EndpointId, Halt> {
         let network = self.network(offer.network)?;
         let has_family = |ipv6| network.subnets.iter().any(|subnet| subnet.gateway.is_ipv6() == ipv6);
@@ -45,15 +58,39 @@ impl Machine<'_> {
         lease.chosen.retain(|address| !is_asked(address));
         lease.chosen.extend(offer.chosen);
 
-        let former = begun.or_else(|| self.stopped_for(offer)).cloned();
-        let (had, mut addresses): (Vec<_>, Vec<_>) =
-            former.iter().flat_map(|it| it.endpoint.addresses()).partition(is_asked);
+        let former = match begun.map(Former::of).or_else(|| self.former(offer)) {
+            Some(Former::Reservation(reservation)) => *reservation,
+            Some(Former::Vacancy(addresses)) => return self.reserve_anew(network, &addresses, lease),
+            None => return self.reserve_anew(network, &[], lease),
+        };
+        let (had, mut addresses): (Vec<_>, Vec<_>) = former.endpoint.addresses().partition(is_asked);
         let had = had.first().copied();
         // If another container got a static address, its own could not start.
-        let avoided = had.filter(|had| former.iter().any(|it| stage::is_static(&it.endpoint, *had)));
+        let avoided = had.filter(|had| stage::is_static(&former.endpoint, *had));
         addresses.extend(offer.chosen.or(had.filter(|_| avoided.is_none())));
-        let avoided = avoided.filter(|_| offer.chosen.is_none());
-        self.reserve(network, former, Wish { addresses, avoided, mac: None, lease })
+        let avoided = avoided.filter(|_| offer.chosen.is_none()).into_iter().collect();
+        self.reserve(network, Some(former), Wish { addresses, avoided, mac: None, lease })
+    }
+
+    /// Reserves addresses for a container that has none: those that its predecessor has `vacated`, or else some that no other
+    /// container has vacated. Neither is worth a new grant, for which the managers would have to answer.
+    fn reserve_anew(
+        &mut self,
+        network: &Network,
+        vacated: &[IpAddr],
+        lease: Lease,
+    ) -> Result<EndpointId, Halt> {
+        let wish = |addresses, avoided| Wish { addresses, avoided, mac: None, lease: lease.clone() };
+        let same = (!vacated.is_empty()).then(|| wish(vacated.to_vec(), Vec::new()));
+        let other = wish(Vec::new(), self.vacated.addresses_in(network.id).collect());
+        for preferred in same.into_iter().chain([other]).filter(|_| lease.chosen.is_empty()) {
+            let mut attempt = self.clone();
+            if let Ok(id) = attempt.reserve(network, None, preferred) {
+                *self = attempt;
+                return Ok(id);
+            }
+        }
+        self.reserve(network, None, wish(lease.chosen.clone(), Vec::new()))
     }
 
     pub(super) fn cancel(&mut self, network: NetworkId) {
@@ -70,25 +107,37 @@ impl Machine<'_> {
         }
     }
 
-    /// The reservation that an offer is for. Without the container's name, several that start at the same moment may get each
+    /// The addresses that an offer is for. Without the container's name, several that start at the same moment may get each
     /// other's address.
-    fn stopped_for(&self, offer: &ContainerOffer) -> Option<&Attachment> {
+    fn former(&self, offer: &ContainerOffer) -> Option<Former> {
         let stopped = || self.reservations_in(offer.network).filter(|it| self.stage(it) == Stage::Stopped);
         if let Some(chosen) = offer.chosen {
-            return stopped().find(|it| it.endpoint.addresses().any(|address| address == chosen));
+            return stopped()
+                .find(|it| it.endpoint.addresses().any(|address| address == chosen))
+                .map(Former::of);
         }
         let is_dynamic = |it: &&Attachment| {
             let mut asked = it.endpoint.addresses().filter(|address| address.is_ipv6() == offer.ipv6);
             !asked.any(|address| stage::is_static(&it.endpoint, address))
         };
         let dynamic = || stopped().filter(is_dynamic);
-        match &offer.name {
-            Some(name) => dynamic().find(|it| self.is_named(&it.endpoint, name)),
-            None => offer
-                .candidates
-                .iter()
-                .find_map(|id| dynamic().find(|it| stage::owner(&it.endpoint) == Some(id.as_str()))),
-        }
+        let named = |name: &String| {
+            let reservation = dynamic().find(|it| self.is_named(&it.endpoint, name)).map(Former::of);
+            reservation.or_else(|| self.vacancy(offer.network, name))
+        };
+        let candidate = |id: &String| {
+            let own = dynamic().find(|it| stage::owner(&it.endpoint) == Some(id.as_str()));
+            own.map(Former::of).or_else(|| named(offer.candidate_names.get(id)?))
+        };
+        offer.name.as_ref().map_or_else(|| offer.candidates.iter().find_map(candidate), named)
+    }
+
+    /// The addresses that the last container of this name has left, unless an endpoint of this node has one of them by now.
+    fn vacancy(&self, network: NetworkId, container: &str) -> Option<Former> {
+        let addresses = self.vacated.of(network, container)?;
+        let local = self.present.values().chain(self.missing.values()).map(|it| &it.endpoint);
+        let mut used = local.filter(|it| it.network == network).flat_map(Endpoint::addresses);
+        (!used.any(|address| addresses.contains(&address))).then(|| Former::Vacancy(addresses.to_vec()))
     }
 
     /// Whether the endpoint is of the container with this name. Until `Describe`, only the endpoint's own name tells. That ends
@@ -128,7 +177,8 @@ impl Machine<'_> {
         // Docker asks for no IPv6 address if the container has IPv6 turned off.
         let kept = former.iter().flat_map(|it| it.endpoint.addresses());
         let addresses = admit.addresses.iter().copied().chain(kept).collect();
-        let id = self.reserve(network, former, Wish { addresses, avoided: None, mac: admit.mac, lease })?;
+        let id =
+            self.reserve(network, former, Wish { addresses, avoided: Vec::new(), mac: admit.mac, lease })?;
         if let Some(container) = container {
             self.rehearse_join(admit, container)?;
         }
@@ -183,8 +233,11 @@ impl Machine<'_> {
             self.before.check_node()?;
         }
 
-        let released =
-            released.iter().copied().chain(wish.avoided.map(|address| (network.id, address))).collect();
+        let released = released
+            .iter()
+            .copied()
+            .chain(wish.avoided.iter().map(|address| (network.id, *address)))
+            .collect();
         let context = AttachContext { released: &released, ..self.context() };
         // With the same bits, the endpoint keeps its id.
         let same = |it: &Attachment| Random { id: *it.endpoint.id.as_bytes(), mac: it.endpoint.mac.bytes() };

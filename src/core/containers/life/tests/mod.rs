@@ -17,6 +17,7 @@ const NETWORK: NetworkId = NetworkId::from_bytes([2; 16]);
 /// Its `world` has the endpoints that are stored.
 struct Agent {
     world: World,
+    vacated: Vacated,
     /// The outcome for containers that declare a service.
     service: Result<Option<String>, ApiError>,
     /// The number of steps so far, in place of random bits.
@@ -27,7 +28,7 @@ impl Agent {
     fn new() -> Self {
         let mut world = World::new();
         network(&mut world.intent, create(2, "both", &["10.2.0.0/20", "fd00::/64"])).unwrap();
-        Self { world, service: Ok(None), steps: 0 }
+        Self { world, vacated: Vacated::default(), service: Ok(None), steps: 0 }
     }
 
     /// Takes a step, and returns its endpoint.
@@ -41,13 +42,17 @@ impl Agent {
         let mut input =
             StepInput { netns, service: None, random: Random { id: bits.to_be_bytes(), mac: [2; 6] } };
         let Transition { removed, stored, subject } = loop {
-            match decide(step, &input, &self.world.attach_context()) {
+            match decide(step, &input, &self.world.attach_context(), &self.vacated) {
                 Ok(transition) => break transition,
                 Err(Halt::Needs(Need::Grant(command))) => drop(apply(&mut self.world.intent, &command)?),
                 Err(Halt::Needs(Need::Service(..))) => input.service = Some(self.service.clone()),
                 Err(Halt::Refused(error)) => return Err((*error).into()),
             }
         };
+        removed
+            .iter()
+            .filter_map(|id| self.world.missing.get(id))
+            .for_each(|it| self.vacated.record(&it.endpoint));
         for id in removed.into_iter().chain(stored.iter().map(|it| it.endpoint.id)) {
             self.world.attachments.remove(&id);
             self.world.missing.remove(&id);

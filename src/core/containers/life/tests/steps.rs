@@ -30,6 +30,7 @@ impl Start {
     fn unnamed(name: &str, number: u8) -> Self {
         let mut offer = ContainerOffer::new(NETWORK, false);
         offer.candidates = vec![name.to_owned()];
+        offer.candidate_names = [(name.to_owned(), name.to_owned())].into();
         let mut join = ContainerJoin::new(number.to_string(), name.to_owned(), number.to_string());
         join.spec = Some(spec(name));
         Self { offer, admit: ContainerAdmit::new(number.to_string(), Vec::new()), join }
@@ -264,4 +265,44 @@ fn a_container_without_ipv6_has_no_ipv6_address() {
     agent.step(&disconnect("1")).unwrap();
     let second = Start::named("web", 2).run(&mut agent).endpoint;
     assert!(second.ip4 == first.ip4 && second.ip6.is_some(), "{second:?}");
+}
+
+#[test]
+fn a_recreated_container_gets_the_addresses_of_its_predecessor() {
+    for (start, is_swept) in
+        [Start::named, Start::unnamed].into_iter().flat_map(|it| [(it, true), (it, false)])
+    {
+        let mut agent = Agent::new();
+        let old = start("api", 1).run(&mut agent).endpoint;
+        agent.step(&disconnect("1")).unwrap();
+        if is_swept {
+            agent.step(&ContainerStep::Forget { endpoints: vec![old.id] }).unwrap();
+        }
+        (2..4).for_each(|number| drop(start(&format!("job{number}"), number).run(&mut agent)));
+        let mut new = start("api", 4);
+        (new.offer.candidates, new.join.container) = (vec!["new".to_owned()], "new".to_owned());
+        new.offer.candidate_names = [("new".to_owned(), "api".to_owned())].into();
+        new.admit.spec = None;
+        assert!(new.run(&mut agent).endpoint.addresses().eq(old.addresses()), "{is_swept}");
+    }
+}
+
+#[test]
+fn vacated_addresses_cost_no_grant_and_are_not_taken_back() {
+    let mut agent = Agent::new();
+    let mut grants = None;
+    for number in 1..100 {
+        let job = Start::named(&format!("job{number}"), number).run(&mut agent).endpoint;
+        agent.step(&disconnect(&number.to_string())).unwrap();
+        agent.step(&ContainerStep::Forget { endpoints: vec![job.id] }).unwrap();
+        assert_eq!(
+            grants.get_or_insert_with(|| agent.world.intent.grants.clone()),
+            &agent.world.intent.grants
+        );
+    }
+    let mut other = Start::named("other", 100);
+    other.offer.chosen = agent.vacated.of(NETWORK, "job99").map(|addresses| addresses[0]);
+    let taken = other.run(&mut agent).endpoint.ip4;
+    agent.step(&disconnect("100")).unwrap();
+    assert_ne!(Start::named("job99", 101).run(&mut agent).endpoint.ip4, taken);
 }
