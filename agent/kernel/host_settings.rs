@@ -34,6 +34,11 @@ pub fn accept_own_addresses() -> Result<()> {
     ["accept_local", "route_localnet"].into_iter().try_for_each(|name| keep("ipv4", "lo", name, "1"))
 }
 
+/// The lowest port that the kernel gives to a socket that asks for none.
+pub fn first_ephemeral_port() -> Option<u16> {
+    fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?.split_whitespace().next()?.parse().ok()
+}
+
 /// A device that is gone, or a kernel without IPv6, needs no setting.
 fn keep(family: &str, device: &str, name: &str, value: &str) -> Result<()> {
     let path = format!("/proc/sys/net/{family}/conf/{device}/{name}");

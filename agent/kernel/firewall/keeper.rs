@@ -13,6 +13,7 @@ use tracing::warn;
 
 use super::nfnetlink::Generation;
 use super::own_table::OwnTable;
+use super::source_ports::{SourcePortTable, SourcePorts};
 use super::{Egress, Outcome, legacy, ruleset, tunnel};
 
 /// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
@@ -31,6 +32,8 @@ const BURST: Duration = Duration::from_secs(5);
 pub(super) struct Wanted {
     pub(super) egress: Option<Egress>,
     pub(super) tunnel: Option<TunnelInput>,
+    /// `None` until the table is first needed.
+    pub(super) source_ports: Option<SourcePorts>,
 }
 
 /// What the event loop asks for.
@@ -49,6 +52,7 @@ pub(super) struct Report {
     pub(super) number: u64,
     pub(super) egress: Outcome,
     pub(super) tunnel: Outcome,
+    pub(super) source_ports: Outcome,
 }
 
 /// Equal versions stand for equal rules.
@@ -60,6 +64,7 @@ struct Version {
 
 struct Keeper {
     own_table: OwnTable,
+    source_ports: SourcePortTable,
     /// The tunnel's device, as long as there may be rules for it.
     tunnel_device: Option<String>,
     generation: Generation,
@@ -78,6 +83,7 @@ pub(super) fn start() -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Repo
     let ((requests, inbox), (reports, outbox)) = (mpsc::channel(), watch::channel(Report::default()));
     let keeper = Keeper {
         own_table: OwnTable::default(),
+        source_ports: SourcePortTable::default(),
         tunnel_device: None,
         generation: Generation::default(),
         reports,
@@ -125,7 +131,9 @@ impl Keeper {
     }
 
     const fn has_work(&self, request: &Request) -> bool {
-        request.wanted.egress.is_some() || self.tunnel_device.is_some()
+        request.wanted.egress.is_some()
+            || request.wanted.source_ports.is_some()
+            || self.tunnel_device.is_some()
     }
 
     fn is_outdated(&mut self, request: &Request) -> bool {
@@ -160,12 +168,16 @@ impl Keeper {
             let Some(device) = &self.tunnel_device else { return Ok(()) };
             tunnel::keep(device, wanted.tunnel.as_ref(), problems)
         });
+        let source_ports = attempt(&before.source_ports, |_| {
+            wanted.source_ports.as_ref().map_or(Ok(()), |ports| self.source_ports.apply(ports))
+        });
         self.tunnel_device.take_if(|_| wanted.tunnel.is_none() && tunnel.error.is_none());
         // If anything has changed meanwhile, also by the attempt itself, another one follows.
         self.seen = self.version();
-        self.done = (egress.error.is_none() && tunnel.error.is_none()).then(|| (wanted.clone(), version));
+        let has_succeeded = [&egress, &tunnel, &source_ports].iter().all(|it| it.error.is_none());
+        self.done = has_succeeded.then(|| (wanted.clone(), version));
         self.credit.0 = self.credit.0.saturating_sub(start.elapsed());
-        Report { number: *number, egress, tunnel }
+        Report { number: *number, egress, tunnel, source_ports }
     }
 }
 

@@ -9,7 +9,8 @@
 //! |---|---|
 //! | `keeper` | the thread: notices changes, and repairs |
 //! | `own_table` | the table `inet overlay`, and the settings for forwarding |
-//! | `features` | finds the parts of nftables that the kernel lacks for that table |
+//! | `source_ports` | the table `inet overlay_ports`, which keeps the host's connections off published ports |
+//! | `features` | finds the parts of nftables that the kernel lacks for the table `overlay` |
 //! | `ruleset` | the agent's rules for endpoints in the tables of others |
 //! | `tunnel` | the same for the tunnel |
 //! | `ports` | finds the agent's ports that these tables close |
@@ -30,6 +31,7 @@ mod nftables;
 mod own_table;
 mod ports;
 mod ruleset;
+mod source_ports;
 mod table;
 mod tunnel;
 
@@ -46,6 +48,7 @@ use tokio::sync::watch;
 use keeper::{Report, Request, Wanted};
 pub use own_table::refused_connections;
 pub use ports::closed_ports;
+pub use source_ports::SourcePorts;
 
 /// The longest time that [`Firewall::prepared`] waits.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,6 +88,8 @@ pub struct Firewall {
     request: Request,
     /// The number of the first request since nothing was wanted for endpoints.
     first: u64,
+    /// Whether the kernel had the table for source ports when this handle first looked.
+    had_source_ports: Option<bool>,
 }
 
 impl Firewall {
@@ -109,7 +114,7 @@ impl Firewall {
         if self.egress().is_none() {
             self.first = self.request.number + 1;
         }
-        self.send(Wanted { egress, tunnel: self.request.wanted.tunnel.clone() }, devices.collect())
+        self.send(Wanted { egress, ..self.request.wanted.clone() }, devices.collect())
     }
 
     /// The same for the tunnel. With `None`, the thread removes these rules.
@@ -120,7 +125,26 @@ impl Firewall {
         if self.request.wanted.tunnel == tunnel {
             return Ok(());
         }
-        self.send(Wanted { egress: self.egress().cloned(), tunnel }, self.request.devices.clone())
+        self.send(Wanted { tunnel, ..self.request.wanted.clone() }, self.request.devices.clone())
+    }
+
+    /// The same for the source ports of the host's connections. Returns how the latest attempt has ended.
+    ///
+    /// # Errors
+    /// The thread cannot be started, or that attempt has failed.
+    pub fn want_source_ports(&mut self, ports: SourcePorts) -> Result<()> {
+        let is_needless = match &self.request.wanted.source_ports {
+            Some(before) => *before == ports,
+            // An earlier agent may have left the table.
+            None => {
+                ports.clashes.is_empty() && !*self.had_source_ports.get_or_insert_with(source_ports::exists)
+            }
+        };
+        if !is_needless {
+            let wanted = Wanted { source_ports: Some(ports), ..self.request.wanted.clone() };
+            self.send(wanted, self.request.devices.clone())?;
+        }
+        self.thread.as_ref().map_or(Ok(()), |(_, reports)| reports.borrow().source_ports.clone().result())
     }
 
     fn send(&mut self, wanted: Wanted, devices: BTreeSet<String>) -> Result<()> {
@@ -169,13 +193,13 @@ impl Firewall {
     }
 }
 
-/// Removes the rules for the endpoints behind `device`. Packet forwarding is switched off again if it was off before,
+/// Removes the rules for the endpoints behind `device`, and for source ports. Packet forwarding is switched off again if it was off before,
 /// unless the host has other devices by now, such as those of a container runtime, that may need it.
 ///
 /// # Errors
 /// The rules or a setting cannot be changed.
 pub fn remove(device: &str, devices: impl Iterator<Item = String>) -> Result<()> {
-    let others = ruleset::remove(device);
+    let others = ruleset::remove(device).and(source_ports::remove());
     own_table::remove(&devices.collect::<BTreeSet<_>>()).and(others)
 }
 

@@ -15,7 +15,16 @@ pub(super) fn ruleset(family: &str) -> Result<String> {
     run(&["--terse", "--stateless", "--handle", "list", "ruleset", family], "")
 }
 
-/// Returns the same as JSON.
+/// The lines of a table of the family `inet` that have a handle, if it exists. Others may change by themselves, such as the number
+/// of elements of a set.
+pub(super) fn table(name: &str) -> Result<Option<String>> {
+    let (ruleset, start) = (ruleset("inet")?, format!("table inet {name} {{"));
+    let lines = ruleset.lines().skip_while(|line| !line.starts_with(&start)).take_while(|line| *line != "}");
+    Ok(Some(lines.filter(|line| line.contains("# handle ")).collect::<String>())
+        .filter(|text| !text.is_empty()))
+}
+
+/// Returns all tables of a family as JSON.
 pub(super) fn ruleset_json(family: &str) -> Result<String> {
     run(&["--terse", "--json", "list", "ruleset", family], "")
 }

@@ -66,7 +66,7 @@ impl OwnTable {
     /// # Errors
     /// The kernel refuses a setting, or `nft` is not installed.
     pub(super) fn apply(&mut self, access: &HostAccess, devices: &BTreeSet<String>) -> Result<()> {
-        let rules = list()?;
+        let rules = nft::table(TABLE)?;
         if let (None, Some(rules)) = (&self.applied, &rules) {
             self.closed = [elements(rules, CLOSED[0])?, elements(rules, CLOSED[1])?];
             self.raised = elements(rules, RAISED)?;
@@ -81,7 +81,8 @@ impl OwnTable {
         // A reload of the firewall may bring back the table as it was when somebody saved the rules.
         if !to_enable.is_empty() || self.applied != Some((access.clone(), rules)) {
             self.write(access)?;
-            let rules = list()?.context("another program has removed the agent's table at once")?;
+            let rules =
+                nft::table(TABLE)?.context("another program has removed the agent's table at once")?;
             self.applied = Some((access.clone(), Some(rules)));
         }
         self.lowered().iter().try_for_each(|device| set_accept_ra(device, "2"))?;
@@ -219,7 +220,7 @@ fn is_off(setting: &str) -> bool {
 
 /// See [`super::remove`].
 pub(super) fn remove(devices: &BTreeSet<String>) -> Result<()> {
-    let Some(rules) = list()? else { return Ok(()) };
+    let Some(rules) = nft::table(TABLE)? else { return Ok(()) };
     for (setting, set) in [FORWARD4, FORWARD6].into_iter().zip(CLOSED) {
         let closed = elements(&rules, set)?;
         if !closed.is_empty() && devices.is_subset(&closed) {
@@ -260,14 +261,6 @@ fn conntrack_setting(name: &str) -> Option<u32> {
 /// had too many.
 pub fn refused_connections() -> u64 {
     nfnetlink::counted_packets(TABLE, REFUSED).unwrap_or_default()
-}
-
-/// The lines of the table that have a handle, if it exists. Others may change by themselves, such as the number of elements of a set.
-fn list() -> Result<Option<String>> {
-    let (ruleset, start) = (nft::ruleset("inet")?, format!("table inet {TABLE} {{"));
-    let lines = ruleset.lines().skip_while(|line| !line.starts_with(&start)).take_while(|line| *line != "}");
-    Ok(Some(lines.filter(|line| line.contains("# handle ")).collect::<String>())
-        .filter(|text| !text.is_empty()))
 }
 
 /// The names in a set, if the table with this text has it.

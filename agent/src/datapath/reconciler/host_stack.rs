@@ -3,20 +3,26 @@
 use overlay_api::FirewallProblem;
 use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::TunnelInput;
-use overlay_core::datapath::reconcile::host_access::HostAccess;
+use overlay_core::datapath::reconcile::host_access::{HostAccess, PortClash};
 use overlay_core::datapath::reconcile::links::Links;
-use overlayd_kernel::firewall::Egress;
+use overlayd_kernel::firewall::{Egress, SourcePorts};
 use overlayd_kernel::host_settings;
 
 use super::{Pass, ReconcileInput, Reconciler};
 
 /// The names of the steps.
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
+const PORTS_STEP: &str = "keep the host's connections off the published ports";
 const STEP: &str = "let endpoints reach the host and the outside";
 
 impl Reconciler {
     /// Prepares the host's own network stack for endpoints.
     pub(super) async fn host_stack(&mut self, observed: &Links, pass: &mut Pass) -> anyhow::Result<()> {
+        if let Some(services) = &self.services {
+            let clashes = PortClash::all(services, host_settings::first_ephemeral_port());
+            let ports = SourcePorts { clashes, data_port: self.config.data_port };
+            pass.record(&PORTS_STEP, self.firewall.want_source_ports(ports));
+        }
         let (Some(tables), Some(services), Some(vxlan)) = (&self.tables, &self.services, &observed.vxlan)
         else {
             return Ok(());

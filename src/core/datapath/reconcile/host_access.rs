@@ -1,5 +1,5 @@
 //! What the host's own network stack does for endpoints: it routes, filters and masquerades their packets to the host
-//! and to the outside.
+//! and to the outside. It also keeps the host's own connections off the published ports.
 
 use overlay_api::model::{PortRange, Protocol};
 
@@ -23,14 +23,46 @@ impl HostAccess {
     /// Computes the parameters from the tables. Without an endpoint on this node, the host needs nothing.
     pub fn new(device: &str, tables: &Tables, services: &ServiceTables) -> Option<Self> {
         let mtu = tables.networks.values().map(|network| network.mtu).min()?;
-        let ports = |protocol| {
-            let first = PortKey { protocol, port: PortRange::UNPRIVILEGED.first(), address: None };
-            let published = services.ports.range(first..).map(|(key, _)| key);
-            largest_gap(published.take_while(|key| key.protocol == protocol).map(|key| key.port))
-        };
+        let ports = |protocol| largest_gap(published(services, protocol, PortRange::UNPRIVILEGED.first()));
         let (tcp_ports, udp_ports) = (ports(Protocol::Tcp), ports(Protocol::Udp));
         Some(Self { device: device.to_owned(), mtu, tcp_ports, udp_ports })
     }
+}
+
+/// Published ports that the kernel may also give to a connection of the host, or of a container on one of its bridges. The mesh
+/// would take the replies, so such a connection gets another source port by NAT.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PortClash {
+    /// The protocol.
+    pub protocol: Protocol,
+    /// The ports.
+    pub published: Vec<PortRange>,
+    /// The ports that those connections get instead.
+    pub free: PortRange,
+}
+
+impl PortClash {
+    /// The start of `ip_local_port_range` in a new network namespace, such as that of a container.
+    const USUAL_FIRST_EPHEMERAL: u16 = 32_768;
+
+    /// Finds the clashes on a host whose `ip_local_port_range` starts at `first_ephemeral`.
+    pub fn all(services: &ServiceTables, first_ephemeral: Option<u16>) -> Vec<Self> {
+        let first = first_ephemeral.unwrap_or(u16::MAX).min(Self::USUAL_FIRST_EPHEMERAL);
+        let of = |protocol| {
+            let clashing =
+                published(services, protocol, first).filter_map(|port| PortRange::new(port, port).ok());
+            let clashing = Some(PortRange::merged(clashing.collect())).filter(|ports| !ports.is_empty())?;
+            let free = largest_gap(published(services, protocol, PortRange::UNPRIVILEGED.first()));
+            Some(Self { protocol, published: clashing, free })
+        };
+        [Protocol::Tcp, Protocol::Udp].into_iter().filter_map(of).collect()
+    }
+}
+
+/// The published ports from `first` on, in ascending order.
+fn published(services: &ServiceTables, protocol: Protocol, first: u16) -> impl Iterator<Item = u16> {
+    let keys = services.ports.range(PortKey { protocol, port: first, address: None }..).map(|(key, _)| key);
+    keys.take_while(move |key| key.protocol == protocol).map(|key| key.port)
 }
 
 /// Returns the largest range of unprivileged ports that contains none of `published`, which are sorted. If there is no

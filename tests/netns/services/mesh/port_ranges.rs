@@ -1,10 +1,12 @@
 //! The widest port ranges that can be published, by a service with the longest and most unusual name that is valid.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
+use overlay_api::model::Protocol;
 use overlay_harness::client::ask_often;
-use overlay_harness::{EchoServer, Lab, Node, eventually};
+use overlay_harness::{EchoServer, Lab, Netns, Node, Topology, eventually};
 
 use super::{Hook, PROTOCOLS, cluster_with_client};
 use crate::steps::{TIMEOUT, expect_error};
@@ -77,4 +79,63 @@ fn all_published_ports_are_served(hook: Hook) {
         hook.verify_on(n3)?;
         n1.ctl(&["service", "rm", NAME]).map(drop)
     });
+}
+
+/// TURN servers publish such a range. The host has no endpoint, and a container on a bridge that it masquerades.
+#[test]
+fn a_host_gets_its_replies_although_ephemeral_ports_are_published() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([host], external) = (lab.nodes(), cluster_with_client(lab)?);
+        let (netns, container) = (host.netns(), lab.namespace("container")?);
+        netns.ip(&format!("link add docker0 type veth peer name eth0 netns {}", container.name()))?;
+        netns.ip_batch("address add 172.17.0.1/16 dev docker0\nlink set docker0 up\n")?;
+        container.ip_batch(
+            "address add 172.17.0.2/16 dev eth0\nlink set eth0 up\nroute add default via 172.17.0.1\n",
+        )?;
+        netns.sysctl("net.ipv4.ip_forward", "1")?;
+        let nft = |script: &str| netns.output(Command::new("nft").arg(script));
+        nft("add table nat; add chain nat post { type nat hook postrouting priority 100; }; \
+             add rule nat post ip saddr 172.17.0.0/16 masquerade")?;
+        let _servers =
+            [EchoServer::start(external.client(), "outside", 53)?, EchoServer::start(netns, "stub", 53)?];
+
+        let ports = ["--publish", "32768-65535:32768-65535/udp", "--publish", "40000-65535:40000-65535/tcp"];
+        host.ctl(&[&["service", "create", "turn", "--network", "blue"], &ports[..]].concat())?;
+        let has_table = |expected| {
+            eventually("the table follows the ports", TIMEOUT, || {
+                ensure!(nft("list tables")?.contains("overlay_ports") == expected);
+                Ok(())
+            })
+        };
+        let all_are_answered = || {
+            let (outside, outside6) = (external.address(false), external.address(true));
+            let paths = [(netns, outside), (netns, outside6), (netns, host.addr()), (&container, outside)];
+            paths.into_iter().try_for_each(|(client, server)| {
+                let ask = |protocol| ask_often_from_any(client, protocol, SocketAddr::new(server, 53));
+                PROTOCOLS.into_iter().try_for_each(ask)
+            })
+        };
+        has_table(true)?;
+        all_are_answered()?;
+        nft("delete table inet overlay_ports")?;
+        has_table(true)?;
+
+        host.ctl(&["service", "rm", "turn"])?;
+        has_table(false)?;
+        all_are_answered()
+    });
+}
+
+/// Has conversations from many ports, whatever address the server sees.
+fn ask_often_from_any(client: &Netns, protocol: Protocol, server: SocketAddr) -> Result<()> {
+    let ask = || match protocol {
+        Protocol::Tcp => TcpStream::connect_timeout(&server, TIMEOUT).map(drop),
+        Protocol::Udp => {
+            let socket = UdpSocket::bind("[::]:0")?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
+            socket.send_to(b"question", server)?;
+            socket.recv(&mut [0; 512]).map(drop)
+        }
+    };
+    client.run(|| (0..20).try_for_each(|_| ask().with_context(|| format!("{protocol} to {server}"))))
 }
