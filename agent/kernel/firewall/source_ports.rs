@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
+use overlay_abi::OWN_REPLY_PRIORITY;
 use overlay_core::datapath::reconcile::host_access::PortClash;
 
 use super::{nfnetlink, nft};
@@ -54,6 +55,7 @@ pub(super) fn remove() -> Result<()> {
     if exists() { nft::apply(&format!("delete table inet {TABLE}")) } else { Ok(()) }
 }
 
+/// On the loopback device, the kernel undoes the NAT before the mesh sees a reply. So those replies get a priority that tells.
 fn rules(SourcePorts { clashes, data_port }: &SourcePorts) -> String {
     let (mut of_host, mut of_bridges) = (String::new(), String::new());
     for PortClash { protocol, published, free } in clashes {
@@ -72,6 +74,10 @@ fn rules(SourcePorts { clashes, data_port }: &SourcePorts) -> String {
             counter {MOVED} {{ comment \"connections that got another source port\"; }}
             chain from_bridges {{
                 {of_bridges}
+            }}
+            chain own_replies {{
+                type filter hook postrouting priority filter
+                oifname \"lo\" ct direction reply ct status snat meta priority set {OWN_REPLY_PRIORITY}
             }}
             chain source_nat {{
                 type nat hook postrouting priority srcnat - 1

@@ -202,6 +202,10 @@ pub mod gateway_port {
     pub const FIRST_CLIENT: u16 = 49_152;
 }
 
+/// The priority that the host's firewall gives to a reply between two of its processes if the client's port is published.
+/// `tc_client` lets such a packet pass. Any number that no traffic class has would do.
+pub const OWN_REPLY_PRIORITY: u32 = 0x6f76_6f76;
+
 /// The MAC address of the VXLAN device.
 pub const HOST_MAC: Mac = [0x02, 0x6f, 0x77, 0, 0, 1];
 

@@ -2,6 +2,7 @@
 //! other network cards, bridges and VPNs.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::OWN_REPLY_PRIORITY;
 
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
@@ -10,7 +11,7 @@ use crate::{maps, service};
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
     let Some(node) = maps::node() else { return Ok(Verdict::Pass) };
-    if skb::is_in_vlan(ctx) {
+    if skb::is_in_vlan(ctx) || skb::metadata(ctx).priority == OWN_REPLY_PRIORITY {
         return Ok(Verdict::Pass);
     }
     let Some(packet) = context::get() else { return Ok(Verdict::Pass) };

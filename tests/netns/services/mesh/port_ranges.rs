@@ -109,8 +109,9 @@ fn a_host_gets_its_replies_although_ephemeral_ports_are_published() {
         };
         let all_are_answered = || {
             let (outside, outside6) = (external.address(false), external.address(true));
-            let paths = [(netns, outside), (netns, outside6), (netns, host.addr()), (&container, outside)];
-            paths.into_iter().try_for_each(|(client, server)| {
+            let of_host =
+                [outside, outside6, host.addr(), [127, 0, 0, 1].into()].map(|server| (netns, server));
+            of_host.into_iter().chain([(&container, outside)]).try_for_each(|(client, server)| {
                 let ask = |protocol| ask_often_from_any(client, protocol, SocketAddr::new(server, 53));
                 PROTOCOLS.into_iter().try_for_each(ask)
             })
