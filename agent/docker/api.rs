@@ -13,10 +13,11 @@ use hyper::body::Incoming;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use overlay_api::http::{Call, CallError, Json};
-use overlay_api::model::{Labels, Name, Network, NetworkId};
+use overlay_api::model::{ImageLabels, Labels, Name, Network, NetworkId};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ContainerStep, DockerStatus, EndpointRow, routes};
 use overlay_core::diagnosis::stall;
+use overlay_core::services::declared::ContainerLabels;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -199,6 +200,11 @@ impl Agent {
         self.call(routes::LIST_LOCAL_ENDPOINTS.request()).await
     }
 
+    /// What the labels of images count for in the cluster.
+    pub(crate) async fn image_labels(&self) -> Result<ImageLabels> {
+        Ok(self.call(routes::CLUSTER_OPTIONS.request()).await?.image_labels())
+    }
+
     pub(crate) async fn step(&self, step: &ContainerStep) -> Result<Option<EndpointRow>> {
         self.call(routes::TAKE_CONTAINER_STEP.request(step)).await
     }
@@ -268,6 +274,19 @@ impl Dockerd {
         self.0.send(Method::GET, &format!("/containers/{id}/json"), &()).await
     }
 
+    /// The labels of a container that has `all` of these, and the image with this id. The image may be gone.
+    pub(crate) async fn labels<'a>(&self, all: &'a Labels, image: &str) -> Result<ContainerLabels<'a>> {
+        if !ContainerLabels::matter(all) {
+            return Ok(ContainerLabels::new(all, &Labels::new()));
+        }
+        let mut image: Value = self.0.send(Method::GET, &format!("/images/{image}/json"), &()).await?;
+        let of_image = image.pointer_mut("/Config/Labels").map(Value::take).unwrap_or_default();
+        Ok(ContainerLabels::new(
+            all,
+            &serde_json::from_value::<Option<Labels>>(of_image)?.unwrap_or_default(),
+        ))
+    }
+
     pub(crate) async fn start(&self, id: &str) -> Result<()> {
         self.0.send::<Value>(Method::POST, &format!("/containers/{id}/start"), &()).await.map(drop)
     }
@@ -311,6 +330,11 @@ impl Dockerd {
     pub(crate) async fn remove_network(&self, id: &str) -> Result<()> {
         self.0.send::<Value>(Method::DELETE, &format!("/networks/{id}"), &()).await.map(drop)
     }
+}
+
+/// Whether this host has Docker's socket.
+pub fn is_installed() -> bool {
+    Dockerd::find().is_some()
 }
 
 /// What the network driver says about this host's Docker, if there is one.

@@ -198,3 +198,25 @@ impl PortBinding {
         if i32::from(self.proto) == libc::IPPROTO_UDP { Protocol::Udp } else { Protocol::Tcp }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_sysctl_of_the_interface_turns_ipv6_off() {
+        let is_without_ipv6 = |sysctls: &str| {
+            let request = json!({
+                "NetworkID": "1",
+                "EndpointID": "2",
+                "Interface": {"Address": "10.0.0.5/24", "AddressIPv6": "fd00::5/64"},
+                "Options": {"com.docker.network.endpoint.sysctls": sysctls},
+            });
+            serde_json::from_value::<CreateEndpoint>(request).unwrap().is_without_ipv6()
+        };
+        assert!(is_without_ipv6("net.ipv4.conf.IFNAME.rp_filter=2,net.ipv6.conf.IFNAME.disable_ipv6=1"));
+        assert!(!is_without_ipv6("net.ipv6.conf.IFNAME.disable_ipv6=0") && !is_without_ipv6(""));
+    }
+}

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context as _, Result};
 use overlay_api::model::{CONNECTION_LABEL, CONTAINER_LABEL};
 use overlay_api::{ContainerSpec, EndpointRow};
+use overlay_core::services::declared::Declared;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::api::Dockerd;
-use super::{labels, names};
+use super::names;
 
 /// What Docker knows about a container, also while it starts it.
 #[derive(Debug, Clone, Deserialize)]
@@ -18,7 +19,9 @@ pub(crate) struct Container {
     pub(crate) id: String,
     names: Vec<String>,
     #[serde(default)]
-    labels: BTreeMap<String, String>,
+    pub(crate) labels: BTreeMap<String, String>,
+    #[serde(rename = "ImageID")]
+    pub(crate) image: String,
     network_settings: NetworkSettings,
 }
 
@@ -47,17 +50,13 @@ impl Container {
     }
 
     /// What the agent needs to know before the container runs.
-    ///
-    /// # Errors
-    /// A label is invalid.
-    pub(crate) fn spec(&self) -> Result<ContainerSpec> {
+    pub(crate) fn spec(&self, Declared { declaration, labels }: Declared) -> ContainerSpec {
         let mut spec = ContainerSpec::new(self.id.clone(), names::endpoint_name(self.name(), &self.labels));
-        spec.declaration =
-            labels::declaration(self.name(), &self.labels, self.networks().map(String::as_str))?;
+        (spec.declaration, spec.labels) = (declaration, labels);
         let networks = self.network_settings.networks.iter();
         spec.gateway_priorities =
             networks.map(|(name, settings)| (name.clone(), settings.gw_priority)).collect();
-        Ok(spec)
+        spec
     }
 }
 

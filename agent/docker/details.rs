@@ -16,6 +16,8 @@ const MAX_SENT_LABEL_BYTES: usize = 128 << 10;
 pub(crate) struct Details {
     pub(crate) id: String,
     pub(crate) name: String,
+    /// The id of its image.
+    pub(crate) image: String,
     pub(crate) state: ProcessState,
     pub(crate) config: Settings,
     pub(crate) host_config: HostConfig,

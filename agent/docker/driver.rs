@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use overlay_api::model::{IFNAME_PREFIX_LABEL, NetworkId, by_family};
+use overlay_api::model::{IFNAME_PREFIX_LABEL, ImageLabels, NetworkId, by_family};
 use overlay_api::text::Hinted;
 use overlay_api::{
-    ContainerAdmit, ContainerJoin, ContainerOffer, ContainerStep, DockerStatus, EndpointLocal, EndpointRow,
+    ContainerAdmit, ContainerJoin, ContainerOffer, ContainerSpec, ContainerStep, DockerStatus, EndpointLocal,
+    EndpointRow,
 };
 use overlay_core::containers::life;
 use overlayd_kernel::{clock, netns};
@@ -48,6 +49,8 @@ pub(crate) struct Memory {
     pub(crate) networks: BTreeMap<String, NetworkId>,
     /// Whether no start has failed for lack of the agent since [`restarts::resume`] has run.
     pub(crate) has_resumed: bool,
+    /// The option of the cluster with which the running containers were last described.
+    image_labels: Option<ImageLabels>,
     /// For whom Docker has last asked for an address in each network, if it tells that.
     askers: BTreeMap<NetworkId, String>,
     /// The connections that have joined, by Docker's ids.
@@ -122,7 +125,7 @@ impl Driver {
         let name = network.and_then(|network| self.memory.lock().askers.get(&network).cloned());
         if let Some(name) = name {
             let container = self.ask_docker(containers::named(&self.dockerd, &name), LOCKED_TIMEOUT).await;
-            admit.spec = container.map(|container| container.spec()).transpose()?;
+            admit.spec = self.spec(container, LOCKED_TIMEOUT).await?.transpose()?;
         }
         self.agent.step(&ContainerStep::Admit(admit)).await.map(drop)
     }
@@ -144,6 +147,31 @@ impl Driver {
         if self.follower.hears_docker() { find.await.ok() } else { timeout(limit, find).await.ok()?.ok() }
     }
 
+    /// What the agent needs to know about a container, or what is wrong with its labels. There is neither if Docker does not tell
+    /// which labels are the image's.
+    async fn spec(
+        &self,
+        container: Option<Container>,
+        limit: Duration,
+    ) -> Result<Option<Result<ContainerSpec, Hinted>>> {
+        let Some(container) = container else { return Ok(None) };
+        let labels = self.dockerd.labels(&container.labels, &container.image);
+        let Some(labels) = self.ask_docker(labels, limit).await else { return Ok(None) };
+        let networks = container.networks().map(String::as_str);
+        let declared = labels.read(container.name(), networks, self.agent.image_labels().await?);
+        Ok(Some(declared.map(|declared| container.spec(declared))))
+    }
+
+    /// Lets the running containers follow a change of the cluster's option.
+    pub(crate) async fn follow_image_labels(&self) -> Result<()> {
+        let now = Some(self.agent.image_labels().await?);
+        if self.memory.lock().image_labels != now {
+            self.follower.update_all().await?;
+            self.memory.lock().image_labels = now;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn join(&self, request: Join) -> Result<Value> {
         // Docker 29 is the first to tell names, and the first to forget a network that a container could not join.
         let forgets_network = !self.memory.lock().askers.is_empty();
@@ -158,7 +186,7 @@ impl Driver {
         let mut join = ContainerJoin::new(request.connection.clone(), id.clone(), request.sandbox.clone());
         join.runtime_udp_ports = request.runtime_udp_ports();
         let container = self.ask_docker(containers::find(&self.dockerd, &id), SHORT_TIMEOUT).await;
-        join.spec = match container.map(|container| container.spec()).transpose() {
+        join.spec = match self.spec(container, SHORT_TIMEOUT).await?.transpose() {
             // The follower reports the wrong label.
             Err(_) if forgets_network => None,
             spec => spec?,

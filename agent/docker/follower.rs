@@ -5,17 +5,18 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, ContainerState};
+use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, ContainerState, Endpoint, Labels};
 use overlay_api::{ContainerStep, EndpointRow, EndpointUpdate};
+use overlay_core::services::declared::{ContainerLabels, Declared};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use tracing::warn;
 
 use super::api::{Agent, Dockerd, is_missing, is_transient};
+use super::containers;
 use super::details::Details;
 use super::events::{ContainerEvent, EventHandler};
 use super::names::Names;
-use super::{containers, labels};
 
 /// The pause before Docker or the agent is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,11 +53,7 @@ impl EventHandler for Arc<Follower> {
 
     async fn catch_up(&mut self) -> Result<()> {
         self.heard.lock().is_answering = true;
-        let rows = self.agent.endpoints().await?;
-        let attached: BTreeSet<_> =
-            rows.iter().filter(|row| !row.is_reserved()).filter_map(containers::joined).collect();
-        attached.into_iter().for_each(|id| self.update(id));
-        Ok(())
+        self.update_all().await
     }
 
     async fn handle(&mut self, event: ContainerEvent) -> Result<()> {
@@ -99,6 +96,15 @@ impl Follower {
         self.update(container);
     }
 
+    /// As [`Follower::update`], for all containers that run.
+    pub(crate) async fn update_all(self: &Arc<Self>) -> Result<()> {
+        let rows = self.agent.endpoints().await?;
+        let attached: BTreeSet<_> =
+            rows.iter().filter(|row| !row.is_reserved()).filter_map(containers::joined).collect();
+        attached.into_iter().for_each(|id| self.update(id));
+        Ok(())
+    }
+
     /// Updates the endpoints of a container in the background, as soon as Docker and the agent answer.
     pub(crate) fn update(self: &Arc<Self>, container: &str) {
         let (this, container) = (Arc::clone(self), container.to_owned());
@@ -128,9 +134,7 @@ impl Follower {
         let mut rows = self.agent.endpoints().await?;
         let known = self.remembered(container, &rows);
         rows.retain(|row| !row.is_reserved() && containers::joined(row).is_some_and(|id| id == container));
-        if rows.is_empty() {
-            return Ok(());
-        }
+        let Some(first) = rows.first() else { return Ok(()) };
         // Once a container's program has ended, Docker says nothing about it until it has removed its interfaces. That can take
         // seconds, in which the container would still get clients. So a signal to stop needs no question.
         let (details, is_current) = match known.filter(|known| self.is_told_to_stop(known)) {
@@ -141,11 +145,14 @@ impl Follower {
             },
         };
         self.heard.lock().details.insert(container.to_owned(), Arc::clone(&details));
+        let declared = self.declared(&details, &first.endpoint, is_current).await?;
         let mut result = Ok(());
         for row in &rows {
             let connection = row.endpoint.labels.get(CONNECTION_LABEL).cloned().unwrap_or_default();
             let step = if details.has_connection(&connection) {
-                ContainerStep::Describe { connection, change: self.change(&details, row).into() }
+                let labels = declared.as_ref().map_or_else(Clone::clone, |declared| declared.labels.clone());
+                let change = self.change(&details, declared.as_ref().ok(), row).into();
+                ContainerStep::Describe { connection, change, labels }
             } else if is_current {
                 // The endpoint is older than the details, so its connection has ended. A crash may have lost that step.
                 ContainerStep::Disconnect { connection }
@@ -155,6 +162,27 @@ impl Follower {
             result = result.and(self.agent.step(&step).await.map(drop));
         }
         result
+    }
+
+    /// What the labels of a container declare. If one is invalid, the inner error has only the labels for its endpoints.
+    async fn declared(
+        &self,
+        details: &Details,
+        endpoint: &Endpoint,
+        may_ask: bool,
+    ) -> Result<Result<Declared, Labels>> {
+        let mut labels = ContainerLabels::remembered(details.labels(), endpoint);
+        if may_ask {
+            match self.dockerd.labels(details.labels(), &details.image).await {
+                Err(error) if is_missing(&error) => {}
+                found => labels = found?,
+            }
+        }
+        let networks = details.network_settings.networks.keys().map(String::as_str);
+        Ok(labels.read(&details.name, networks, self.agent.image_labels().await?).map_err(|error| {
+            warn!(container = details.id, "{error}");
+            labels.record()
+        }))
     }
 
     /// Returns what Docker has last said about a container, and forgets those that have none of these endpoints.
@@ -170,14 +198,12 @@ impl Follower {
         signals.get(&details.id).into_iter().flatten().any(|signal| details.config.is_stopped_by(*signal))
     }
 
-    /// The change that gives an endpoint what Docker says.
-    fn change(&self, details: &Details, row: &EndpointRow) -> EndpointUpdate {
+    /// The change that gives an endpoint what Docker says. With an invalid label, nothing is `declared`.
+    fn change(&self, details: &Details, declared: Option<&Declared>, row: &EndpointRow) -> EndpointUpdate {
         let Names { name, aliases, dns_names } = Names::of(details, &row.network_name);
-        let networks = details.network_settings.networks.keys().map(String::as_str);
-        let declaration = labels::declaration(&details.name, details.labels(), networks);
-        let declaration = declaration.inspect_err(|error| warn!(container = details.id, "{error:#}"));
-        let service = matches!(declaration, Ok(None)).then(String::new);
-        let mut info = ContainerInfo { dns_names, declaration: declaration.ok().flatten(), ..details.info() };
+        let service = declared.is_some_and(|declared| declared.declaration.is_none()).then(String::new);
+        let declaration = declared.and_then(|declared| declared.declaration.clone());
+        let mut info = ContainerInfo { dns_names, declaration, ..details.info() };
         if self.is_told_to_stop(details) || !details.state.running {
             info.state = ContainerState::Stopping;
         }

@@ -17,7 +17,7 @@
 //! | `processes` | finds the container behind a call |
 //! | `hosts` | corrects a container's own addresses in its `/etc/hosts` |
 //! | `containers`, `details` | a container as `docker ps` and as `docker inspect` show it |
-//! | `names`, `labels` | the names of a container, and the service that it declares |
+//! | `names` | the names of a container |
 //! | `api` | requests to the agent and to dockerd |
 //! | `activation` | keeps these requests from starting a stopped Docker |
 //! | `events` | follows Docker's events, for the driver and for the agent |
@@ -33,7 +33,6 @@ mod events;
 mod follower;
 mod hosts;
 mod inspection;
-mod labels;
 mod names;
 mod networks;
 mod pools;
@@ -53,8 +52,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use overlay_api::model::{FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, LEASE_LABEL, STATIC_LABEL};
+use overlay_api::model::{
+    FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, INHERITED_LABEL, LEASE_LABEL, STATIC_LABEL,
+};
 use overlay_core::config::Config;
+use overlay_core::services::declared::{IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
@@ -64,7 +66,7 @@ use api::{Agent, Dockerd, is_transient};
 use driver::Driver;
 use follower::Follower;
 
-pub use api::status;
+pub use api::{is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, inspect, running_containers};
 pub use removal::containers_in;
@@ -75,11 +77,13 @@ pub const DRIVER: &str = "overlayd";
 /// The option of Docker's networks that has the id of the cluster's network.
 const NETWORK_OPTION: &str = "overlay.network";
 
-/// The labels and options that the driver reads or writes. `tests/interface` records them.
+/// The labels and options that the driver reads or writes, besides those of a service's options. `tests/interface` records them.
 pub const LABELS: &[&str] = &[
     NETWORK_OPTION,
-    labels::SERVICE,
-    labels::PUBLISH,
+    SERVICE_LABEL,
+    PUBLISH_LABEL,
+    IMAGE_LABELS_LABEL,
+    INHERITED_LABEL,
     STATIC_LABEL,
     FIRST_LABEL,
     LEASE_LABEL,

@@ -84,6 +84,10 @@ async fn update(agent: &Agent, dockerd: &Dockerd, driver: &Driver) -> Result<()>
             Hinted::new(format!("cannot create {name}: {error:#}"), hint).into()
         }));
     }
+    // A host that is in no cluster has no options.
+    if !wanted.is_empty() {
+        result = result.and(driver.follow_image_labels().await);
+    }
     result.and(driver.sweep().await).and(resume(driver).await)
 }
 

@@ -10,9 +10,9 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use overlay_api::model::{
-    Availability, ClusterOptions, Endpoint, EndpointId, Labels, Level, MacAddr, NetworkId, NetworkOptions,
-    Node, NodeId, PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions, ServiceOptionsChange,
-    SourceIp, TunnelKey,
+    Availability, ClusterOptions, Endpoint, EndpointId, ImageLabels, Labels, Level, MacAddr, NetworkId,
+    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions,
+    ServiceOptionsChange, SourceIp, TunnelKey,
 };
 use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
 use overlay_core::cluster::codec;
@@ -27,7 +27,7 @@ use overlay_core::containers::compose;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::containers::stack::Deployment;
 use overlay_core::datapath::firewall::{Route, iptables, nftables};
-use overlay_core::services::declared::Members;
+use overlay_core::services::declared::{ContainerLabels, Declared, Members, SERVICE_LABEL};
 use overlay_core::services::manifest;
 use overlay_packet::{Address, arp, ip, vxlan};
 use overlayd::containers::gateway;
@@ -52,6 +52,7 @@ pub const TARGETS: [(&str, Target); 15] = [
     ("facts", facts),
     ("firewall", firewall),
     ("format1", format1),
+    ("labels", labels),
     ("manifest", manifest),
     ("packet", packet),
     ("resolv_conf", resolv_conf),
@@ -216,6 +217,20 @@ pub fn firewall(bytes: &[u8]) {
     }
 }
 
+/// Reads a container's labels, one `KEY=VALUE` on each line. The options that they declare must be valid labels again.
+pub fn labels(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    let all: Labels = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+    let read = |all: &Labels| {
+        ContainerLabels::new(all, &Labels::new()).read("web", ["blue"].into_iter(), ImageLabels::Ignore)
+    };
+    if let Ok(Declared { declaration: Some(_), labels }) = read(&all) {
+        let again = labels.clone().into_iter().chain([(SERVICE_LABEL.to_owned(), "web".to_owned())]);
+        assert_eq!(read(&again.collect()).map(|declared| declared.labels), Ok(labels));
+    }
+}
+
 /// Reads a host's `resolv.conf`.
 pub fn resolv_conf(bytes: &[u8]) {
     assert!(!ResolvConf::parse(bytes, "n1").servers.is_empty());
@@ -334,6 +349,11 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ("firewall", "iptables".to_owned(), IPTABLES.to_vec()),
         ("firewall", "nftables".to_owned(), NFTABLES.to_vec()),
         ("api", "constraint".to_owned(), b"node.labels.zone != eu-west (1)".to_vec()),
+        (
+            "labels",
+            "web".to_owned(),
+            b"overlay.publish=80:80\noverlay.allow_from=10.0.0.0/8, ::1\noverlay.constraint=node.role==worker\n".to_vec(),
+        ),
         ("manifest", "shop".to_owned(), MANIFEST.to_vec()),
         ("compose", "shop".to_owned(), COMPOSE.to_vec()),
         ("stack", "web".to_owned(), STACK.to_vec()),

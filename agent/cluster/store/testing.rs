@@ -9,7 +9,7 @@ use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 
 /// The releases that have a fixture. From format 3 on, it has the name of its format.
-pub(crate) const RELEASES: [&str; 4] = ["3b8f79e", "98b5dfd", "format3", "format4"];
+pub(crate) const RELEASES: [&str; 5] = ["3b8f79e", "98b5dfd", "format3", "format4", "format5"];
 
 /// Unpacks the fixture of a release: see `tests/fixtures/make`.
 pub(crate) fn fixture(release: &str) -> TempDir {

@@ -70,7 +70,7 @@ impl Netlink {
 }
 
 /// The destination of a route, unless it is a default route.
-fn destination(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpNet> {
+pub(super) fn destination(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<IpNet> {
     let address = attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(IpAddr::from(*address)),
         RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(IpAddr::from(*address)),

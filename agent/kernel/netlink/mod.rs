@@ -15,6 +15,7 @@
 //! | `tunnel` | creates and configures the WireGuard device |
 //! | `tunnel_routes` | leads packets of the host's network stack into it |
 //! | `host_routes` | adds the host's routes to its endpoints |
+//! | `subnet_markers` | the routes that keep Docker's bridges off the networks' subnets |
 //! | `default_routes` | adds endpoints' default routes |
 //! | `routes` | asks for routes, source addresses and local addresses |
 //! | `interfaces` | keeps the devices and addresses that were last read, and finds the underlay |
@@ -31,6 +32,7 @@ mod interfaces;
 mod monitor;
 mod routes;
 mod rules;
+mod subnet_markers;
 #[cfg(test)]
 mod tests;
 mod tunnel;

@@ -117,6 +117,9 @@ pub const FIRST_LABEL: &str = "docker.first-network";
 /// The label of endpoints whose interface Docker shall name with this prefix and a number, and not with `ovl`.
 pub const IFNAME_PREFIX_LABEL: &str = "docker.interface-prefix";
 
+/// The label of endpoints that lists the keys of Overlay's labels which their container has from its image, separated by commas.
+pub const INHERITED_LABEL: &str = "docker.image-labels";
+
 /// The label of endpoints with whose addresses Docker is starting a container. Only the agent reads its value.
 pub const LEASE_LABEL: &str = "docker.lease";
 

@@ -13,20 +13,20 @@ pub struct Level(pub u8);
 impl Level {
     /// The rules for the log entries of release 3b8f79e.
     pub const FIRST: Self = Self(1);
-    /// The level of release 98b5dfd, of new clusters, and of everything that names none.
+    /// The level of release 98b5dfd, and of everything that names none.
     pub const BASE: Self = Self(2);
     /// The level of commands that change several networks and services at once.
     pub const THIRD: Self = Self(3);
     /// The level of encryption, of constraints, and of the limits on workers.
     pub const FOURTH: Self = Self(4);
-    /// The level of the command that sets any option of the cluster. No build supports it until something needs it.
+    /// The level of the command that sets any option of the cluster.
     pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = Self::FOURTH;
+    pub const SUPPORTED: Self = Self::FIFTH;
 
     const IN_VERSION: &str = ".level";
 
-    /// The version of this build, like `0.2.0+1a2b3c4.level4`. The level is part of this text and no field of its own,
+    /// The version of this build, like `0.2.0+1a2b3c4.level5`. The level is part of this text and no field of its own,
     /// because managers of release 98b5dfd would drop such a field.
     pub fn version_of_build(build_id: &str) -> String {
         format!("{}+{build_id}{}{}", env!("CARGO_PKG_VERSION"), Self::IN_VERSION, Self::SUPPORTED)

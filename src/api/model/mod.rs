@@ -27,9 +27,9 @@ pub use address::subnet::Subnet;
 pub use address::vni::Vni;
 pub use attachment::{
     Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IFNAME_PREFIX_LABEL,
-    LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
+    INHERITED_LABEL, LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
 };
-pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions};
+pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use endpoint::{Endpoint, by_family};

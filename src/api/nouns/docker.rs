@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
-use crate::model::{EndpointId, MacAddr, Name, NetworkId, Publish, ServiceDeclaration};
+use crate::model::{EndpointId, Labels, MacAddr, Name, NetworkId, Publish, ServiceDeclaration};
 use crate::{EndpointRow, EndpointUpdate};
 
 routes! {
@@ -45,6 +45,9 @@ pub enum ContainerStep {
         connection: String,
         /// What Docker says about the container.
         change: Box<EndpointUpdate>,
+        /// As [`ContainerSpec::labels`].
+        #[serde(default)]
+        labels: Labels,
     },
     /// Ends a connection. The container keeps its name and its addresses.
     Disconnect {
@@ -175,6 +178,9 @@ pub struct ContainerSpec {
     /// The service that its labels declare.
     #[serde(default)]
     pub declaration: Option<ServiceDeclaration>,
+    /// The labels for its endpoints: the options that it wants for the service, and which labels come from its image.
+    #[serde(default)]
+    pub labels: Labels,
     /// The names of its networks, each with its priority for the default route.
     #[serde(default)]
     pub gateway_priorities: BTreeMap<String, i64>,
@@ -183,6 +189,6 @@ pub struct ContainerSpec {
 impl ContainerSpec {
     /// A container without a service and without networks.
     pub const fn new(id: String, name: Name) -> Self {
-        Self { id, name, declaration: None, gateway_priorities: BTreeMap::new() }
+        Self { id, name, declaration: None, labels: Labels::new(), gateway_priorities: BTreeMap::new() }
     }
 }

@@ -11,6 +11,7 @@ use overlay_api::former::NetworkBody;
 use overlay_api::model::{Constraint, IFNAME_PREFIX_OPTION, Labels, Name, Network, NetworkOptions};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail, routes};
+use overlay_core::cluster::intent::warning_of_docker_pool;
 use overlay_core::containers::stack::RESERVED_NETWORKS;
 use overlay_core::services::manifest;
 
@@ -215,6 +216,9 @@ fn create(
         create_or_find(args.if_not_exists, || client.call(routes::CREATE_NETWORK.request(&request)), find)?
             .report(&format!("the network {} exists already", args.name), progress)?;
     warn_if_reserved(&args.name, progress)?;
+    if let Some(warning) = warning_of_docker_pool(&args.subnets) {
+        writeln!(progress, "warning: {warning:#}")?;
+    }
     let text = match args.format() {
         NewFormat::Id => format!("{}\n", network.id),
         NewFormat::Json => json(&NetworkBody::from(network))?,

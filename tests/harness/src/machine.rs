@@ -321,9 +321,17 @@ impl Machine {
     /// # Errors
     /// `overlayctl` fails on one of them.
     pub fn form_cluster(machines: &[&Self]) -> Result<()> {
+        Self::form_cluster_with(machines, "")
+    }
+
+    /// The same with these flags of `cluster init`.
+    ///
+    /// # Errors
+    /// `overlayctl` fails on one of the machines.
+    pub fn form_cluster_with(machines: &[&Self], flags: &str) -> Result<()> {
         let (manager, others) = machines.split_first().context("a cluster needs a node")?;
-        let token =
-            manager.run(&format!("overlayctl cluster init -q --advertise-addr {}", manager.address))?;
+        let token = manager
+            .run(&format!("overlayctl cluster init -q {flags} --advertise-addr {}", manager.address))?;
         for machine in others {
             let (own, token, manager) = (&machine.address, token.trim(), &manager.address);
             machine.run(&format!(

@@ -309,14 +309,17 @@ impl Node {
         self.ctl(&["status", "--wait", "--timeout", &timeout.as_secs().to_string()]).map(drop)
     }
 
-    /// Creates a cluster with this node as its manager, and returns the join token for workers.
+    /// Creates a cluster with this node as its manager, and returns the join token for workers. The cluster has the lowest level,
+    /// so that earlier releases can join it, and labs see the level rise.
     ///
     /// # Errors
     /// `overlayctl` fails.
     pub fn init_cluster(&self) -> Result<String> {
         let addresses = self.address_flags()?;
         let addresses: Vec<_> = addresses.iter().map(String::as_str).collect();
-        let token = self.ctl(&[&["cluster", "init", "-q"], &*addresses].concat())?;
+        let is_of_this_build = self.program.lock().is_ok_and(|installed| installed.is_none());
+        let options: &[_] = if is_of_this_build { &["--image-labels", "warn"] } else { &[] };
+        let token = self.ctl(&[&["cluster", "init", "-q"], options, &*addresses].concat())?;
         Ok(token.trim().to_owned())
     }
 

@@ -43,7 +43,8 @@ fn a_node_joins_by_itself(lab: &Lab, n1: &Node, n2: &Node) -> Result<()> {
     n2.start()?;
     waits_for(n2, "No such file")?;
     n1.start()?;
-    let token = n1.ctl(&["cluster", "init", "-q", "--if-not-exists", "--advertise-addr", "eth0:2377"])?;
+    let init = ["cluster", "init", "-q", "--if-not-exists", "--image-labels", "warn"];
+    let token = n1.ctl(&[&init[..], &["--advertise-addr", "eth0:2377"]].concat())?;
     n1.stop()?;
     fs::write(&file, format!("\u{feff}{}\r\n", token.trim()))?;
     waits_for(n2, "cannot be reached")?;

@@ -14,11 +14,21 @@ fn each_option_is_given_to_init_survives_a_restart_and_is_reset() {
         let [node] = lab.nodes();
         node.start()?;
         let addr = node.addr().to_string();
-        for (option, default) in ClusterOptions::default().with_defaults().given() {
+        node.ctl(&["cluster", "init", "--advertise-addr", &addr])?;
+        ensure!(changed_options(node)? == ClusterOptions::of_new_cluster());
+        node.ctl(&["cluster", "leave", "--force"])?;
+
+        let defaults = ClusterOptions::default().with_defaults();
+        for (option, default) in defaults.given() {
             let ClusterOption { key, level, example, shown_as: (_, words), .. } = *option;
             let flag = format!("--{}", option.flag);
-            let init =
-                |value| ["cluster", "init", "--if-not-exists", "--advertise-addr", &addr, &flag, value];
+            let others = defaults.given().filter(|(other, _)| other.key != key);
+            let others: Vec<_> =
+                others.map(|(other, default)| format!("--{}={default}", other.flag)).collect();
+            let init = |value| {
+                let own = ["cluster", "init", "--if-not-exists", "--advertise-addr", &addr, &flag, value];
+                Vec::from_iter(own.into_iter().chain(others.iter().map(String::as_str)))
+            };
 
             node.ctl(&init(&default))?;
             ensure!(node.status()?.level == Some(Level::BASE), "the default of {key} has raised the level");

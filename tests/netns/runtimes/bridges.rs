@@ -9,11 +9,12 @@ use crate::steps::TIMEOUT;
 /// The arguments of `network create`, for Docker and for Overlay.
 const NETWORKS: [&str; 3] = [
     "front --subnet 10.1.0.0/24 --ipv6 --subnet fd01::/64 --opt com.docker.network.container_iface_prefix=eth",
-    "back --subnet 10.2.0.0/24 --opt com.docker.network.container_iface_prefix=eth",
+    "back --subnet 172.20.0.0/16 --opt com.docker.network.container_iface_prefix=eth",
     "shop_default --label com.docker.compose.project=shop --label com.docker.compose.network=default",
 ];
 
-const CASES: [fn(&Machine) -> Result<()>; 3] = [interface_names, sysctls, compose_takes_the_network];
+const CASES: [fn(&Machine) -> Result<()>; 5] =
+    [interface_names, sysctls, compose_takes_the_network, recreation, subnets_of_bridges];
 
 #[test]
 fn a_container_has_the_settings_that_it_has_on_a_bridge() {
@@ -37,6 +38,7 @@ fn a_container_has_the_settings_that_it_has_on_a_bridge() {
         host.install_agent()?;
         Machine::form_cluster(&[host])?;
         run_cases("overlayctl")?;
+        a_bridge_in_a_subnet_is_reported(host)?;
         labels_change_when_no_container_is_in_the_way(&machines)
     });
 }
@@ -94,6 +96,40 @@ fn compose_takes_the_network(host: &Machine) -> Result<()> {
     host.run("cd /root; docker compose --project-name shop up --detach")?;
     ensure!(host.run("docker run --rm --network shop_default busybox wget -qO- -T 10 http://web")? == PAGE);
     Ok(())
+}
+
+fn recreation(host: &Machine) -> Result<()> {
+    let addresses = |name: &str| {
+        let format = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{.GlobalIPv6Address}} {{end}}";
+        host.run(&format!("docker inspect --format '{format}' {name}"))
+    };
+    let run = "docker run -d --name api --network front --network back nginx";
+    let up = "cd /root; docker compose --project-name shop up --detach --force-recreate --timeout 0";
+    host.run(&format!("{run}; {up}"))?;
+    let before = addresses("api shop-web-1")?;
+    host.run(&format!("docker rm --force api; {run}; {up}"))?;
+    ensure!(addresses("api shop-web-1")? == before, "at once");
+    host.run("docker rm --force api shop-web-1")?;
+    eventually("nothing is reserved", TIMEOUT, || host.run("! overlayctl endpoint ls | grep Reserved"))?;
+    host.run(&format!("{run}; {up}"))?;
+    ensure!(addresses("api shop-web-1")? == before, "after a while");
+    Ok(())
+}
+
+/// Without `back`, one of these bridges would get its subnet.
+fn subnets_of_bridges(host: &Machine) -> Result<()> {
+    host.run("for n in 1 2 3; do docker network create own$n; done")?;
+    host.run("docker run --rm --network own1 --network own2 --network own3 --network back busybox true")?;
+    host.run("docker network rm own1 own2 own3").map(drop)
+}
+
+fn a_bridge_in_a_subnet_is_reported(host: &Machine) -> Result<()> {
+    ensure!(!host.run("ip route get 172.20.0.9 2>&1 || true")?.contains("overlay0"));
+    host.run("docker network create --subnet 172.20.5.0/24 stubborn")?;
+    host.run("{ overlayctl doctor -o json || true; } | grep subnet_overlap; docker network rm stubborn")?;
+    host.run("overlayctl network create spare --subnet 172.30.0.0/16 2>&1 | grep \"in Docker's pool\"")?;
+    host.run("overlayctl network rm back spare")?;
+    eventually("the routes are gone", TIMEOUT, || host.run("! ip route | grep -F 172.20.0.0/16")).map(drop)
 }
 
 fn labels_change_when_no_container_is_in_the_way(machines: &[Machine; 1]) -> Result<()> {

@@ -16,6 +16,8 @@ mod docker;
 #[cfg(feature = "runtimes")]
 mod errors;
 #[cfg(feature = "runtimes")]
+mod labels;
+#[cfg(feature = "runtimes")]
 mod machines;
 #[cfg(feature = "runtimes")]
 mod names;

@@ -47,8 +47,10 @@ fn traefik_and_prometheus_find_the_containers_of_all_hosts() {
 fn a_node_goes_back_to_98b5dfd_and_is_upgraded_again() -> Result<()> {
     let former = release("98b5dfd")?.join("overlayd.deb");
     Lab::run(Topology::of(2), |lab| {
-        let machines = Machine::cluster::<2>(lab, System::Sid)?;
+        let machines = Machine::boot_all::<2>(lab, System::Sid)?;
         let [n1, n2] = &machines;
+        machines.iter().try_for_each(Machine::install_agent)?;
+        Machine::form_cluster_with(&[n1, n2], "--image-labels warn")?;
         n1.run("overlayctl network create proxy")?;
         wait_for_network(&machines, "proxy")?;
         n2.run("docker run -d --name reader --network none -v /run/overlay-docker:/api:ro busybox sleep infinity")?;

@@ -1,5 +1,8 @@
 //! The reconciler's steps that let endpoints reach the host and the outside, and let the tunnel's packets pass the host's firewall.
 
+use std::collections::BTreeSet;
+
+use ipnet::IpNet;
 use overlay_api::FirewallProblem;
 use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::TunnelInput;
@@ -13,6 +16,7 @@ use super::{Pass, ReconcileInput, Reconciler};
 /// The names of the steps.
 const TUNNEL_STEP: &str = "update the host's firewall for the tunnel";
 const PORTS_STEP: &str = "keep the host's connections off the published ports";
+const SUBNETS_STEP: &str = "keep Docker's bridges off the networks' subnets";
 const STEP: &str = "let endpoints reach the host and the outside";
 
 impl Reconciler {
@@ -45,6 +49,27 @@ impl Reconciler {
         }
         pass.record(&STEP, self.firewall.egress_outcome().result());
         Ok(())
+    }
+
+    /// Keeps the host's Docker, if it has one, from choosing the subnet of a network for a bridge.
+    pub(super) async fn mark_subnets(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        observed: &Links,
+        pass: &mut Pass,
+    ) {
+        let Some(vxlan) = observed.vxlan.as_ref().filter(|vxlan| vxlan.up) else { return };
+        let subnets = input.intent.networks.values().flat_map(|network| &network.subnets);
+        let subnets: BTreeSet<_> = subnets
+            .filter_map(|subnet| if let IpNet::V4(net) = subnet.net { Some(net.trunc()) } else { None })
+            .collect();
+        if (self.is_resync() || self.marked_subnets.as_ref() != Some(&subnets))
+            && overlayd_docker::is_installed()
+        {
+            let marked = self.netlink.mark_subnets(&vxlan.name, &subnets).await;
+            self.marked_subnets = marked.is_ok().then_some(subnets);
+            pass.record(&SUBNETS_STEP, marked);
+        }
     }
 
     /// Keeps the host's firewall from dropping what the BPF programs leave to the VXLAN device. A node without endpoints needs that

@@ -102,6 +102,8 @@ pub struct Reconciler {
     /// The index of an underlay device on which XDP does not work, and the reason.
     xdp_failure: Option<(u32, String)>,
     firewall: Firewall,
+    /// The subnets that Docker was last told to avoid.
+    marked_subnets: Option<BTreeSet<ipnet::Ipv4Net>>,
     tunnel: Tunnel,
     /// The host ends of veth pairs that existed at the end of the last pass.
     veths: BTreeSet<String>,
@@ -137,6 +139,7 @@ impl Reconciler {
             mesh,
             xdp_failure,
             firewall,
+            marked_subnets: None,
             tunnel: Tunnel::default(),
             veths,
             far_ends,
@@ -218,6 +221,7 @@ impl Reconciler {
             pass.record_failure("read the service tables", &error);
             false
         });
+        self.mark_subnets(input, &observed.links, pass).await;
         self.host_stack(&observed.links, pass).await?;
         self.programs(input, &observed, pass)?;
         self.tunnel_peers(input, &observed, pass);

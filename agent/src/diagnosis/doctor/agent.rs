@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use overlay_api::text::Hinted;
 use overlay_core::diagnosis::doctor::{AgentObservation, Certificate, ManagerContact};
+use overlay_core::services::declared;
 use overlayd_cluster::follower::{Majority, ManagerLink};
 use overlayd_cluster::managers::Recall;
 use overlayd_cluster::store::Store;
@@ -28,6 +29,10 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
     // What this node keeps by itself, and the nodes that it still calls.
     let unrecovered =
         [member.log.leftovers().describe(), Recall::load(store).unwrap_or_default().describe(&intent)];
+    let image_labels = state.attachments.values().filter_map(|it| {
+        let keys = declared::used_from_image(&intent, &it.endpoint)?;
+        Some((it.endpoint.name.to_string(), keys.to_owned()))
+    });
     AgentObservation {
         not_the_node,
         excluded: link.excluded.map(|excluded| Hinted::new(excluded.to_string(), excluded.hint())),
@@ -41,6 +46,7 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
         managers: contact(link),
         lacks_tunnel: local.tunnel.is_none() && intent.encryption().has_tunnel(),
         ignored_labels: state.ignored_labels(&intent),
+        image_labels: image_labels.collect(),
         unrecovered: unrecovered.concat(),
         ..of_any_host
     }

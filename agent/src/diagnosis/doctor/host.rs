@@ -6,8 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use nix::sys::statvfs::{FsFlags, statvfs};
-use overlay_api::model::{Publish, PublishMode, Service};
+use overlay_api::model::{Name, Network, Publish, PublishMode, Service};
 use overlay_api::text::Hinted;
 use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::Intent;
@@ -66,11 +67,29 @@ impl Host {
             conntrack,
             held_ports,
             closed_ports: closed_ports.unwrap_or_default(),
+            overlaps: self.overlaps(state, before, depth).await.unwrap_or_default(),
             resolvers,
             docker,
             lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
             ..HostObservation::default()
         }
+    }
+
+    /// A host may have thousands of devices, so a routine reads them only while there is an overlap.
+    async fn overlaps(
+        &self,
+        state: &AgentState,
+        before: &Report,
+        depth: Depth,
+    ) -> Option<Vec<(Name, IpNet)>> {
+        let had_any = before.symptoms.iter().any(|symptom| FindingKind::SubnetOverlap.is(&symptom.kind));
+        let intent = state.member.as_ref().filter(|_| had_any || depth == Depth::Thorough)?.intent();
+        let own = Netlink::open().ok()?.interfaces().await.ok()?.subnets(&self.config);
+        let overlap = |network: &Network| {
+            let net = own.iter().find(|net| network.subnets.iter().any(|subnet| subnet.overlaps(net)))?;
+            Some((network.name.clone(), *net))
+        };
+        Some(intent.networks.values().filter_map(overlap).collect())
     }
 
     /// A host whose file names no resolver is meant to have none.

@@ -48,7 +48,7 @@ pub(crate) async fn init(
         ..describe_this_node(&context, NodeId::from_bytes(rand::random()), addr, true).await?
     };
     let id = node.id;
-    let store = context.store.clone();
+    let (store, options) = (context.store.clone(), options.or(ClusterOptions::of_new_cluster()));
     let created = tokio::task::spawn_blocking(move || init_cluster(&store, node, lifetime, options)).await;
     let token = created.map_err(internal)??.token.to_string();
     start_membership(&context, Vec::new()).await?;

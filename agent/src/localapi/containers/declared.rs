@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use overlay_api::model::{Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId};
+use overlay_api::model::{
+    Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+};
 use overlay_api::{ApiError, EndpointUpdate, ErrorCode};
 use overlay_core::cluster::intent::{Command, ServiceChange};
 use overlay_core::containers::attach;
@@ -26,20 +28,22 @@ pub(crate) async fn provide(
     context: &Context,
     member: &MemberHandle,
     declaration: &ServiceDeclaration,
+    wanted: &ServiceOptions,
     network: NetworkId,
 ) -> Result<Option<String>, ApiError> {
     consistency::find_local_first(member, |intent| {
-        declared::check_constraints(intent, member.node, declaration)
+        declared::check_constraints(intent, member.node, declaration, wanted)
     })
     .await?;
     let (id, settled) = (ServiceId::from_bytes(rand::random()), Instant::now() + SPREAD_TIME);
     loop {
         let is_settled = Instant::now() >= settled;
-        let result = match with_members(context, member, |members| declared::plan(members, declaration, id)) {
-            Ok(plan) if plan.takes_over && !is_settled => None,
-            Ok(plan) => Some(carry_out(member, plan).await),
-            Err(conflict) => Some(Err(conflict.into())),
-        };
+        let result =
+            match with_members(context, member, |members| declared::plan(members, declaration, wanted, id)) {
+                Ok(plan) if plan.takes_over && !is_settled => None,
+                Ok(plan) => Some(carry_out(member, plan).await),
+                Err(conflict) => Some(Err(conflict.into())),
+            };
         match result {
             Some(Ok(())) => break,
             Some(Err(error)) if is_settled || error.code == ErrorCode::Unavailable => return Err(error),
@@ -61,7 +65,8 @@ pub(crate) async fn provide_late(
     change: &mut EndpointUpdate,
 ) -> Result<(), ApiError> {
     if let Some(declaration) = attach::new_declaration(endpoint, change) {
-        change.service = provide(context, member, declaration, endpoint.network).await?;
+        let wanted = declared::wanted_options(declaration, &endpoint.labels);
+        change.service = provide(context, member, declaration, &wanted, endpoint.network).await?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ use overlay_api::{
 };
 use overlay_core::cluster::intent::IntentError;
 use overlay_core::containers::attach::{self, Random};
+use overlay_core::services::declared::wanted_options;
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{host_access, netns};
 
@@ -46,7 +47,8 @@ pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Res
     .await?;
     let declaration = request.container_info.as_ref().and_then(|info| info.declaration.as_ref());
     if let Some(declaration) = declaration.filter(|_| !request.netns.is_empty()) {
-        request.service = declared::provide(&context, &member, declaration, network).await?;
+        let wanted = wanted_options(declaration, &request.labels);
+        request.service = declared::provide(&context, &member, declaration, &wanted, network).await?;
     }
     if let Some(service) = &request.service {
         check_service(&member, service).await?;

@@ -1,6 +1,6 @@
 //! Takes the steps of Docker's containers, and gets from the managers and the kernel what each step needs.
 
-use overlay_api::model::{NetnsRef, NetworkId, ServiceDeclaration};
+use overlay_api::model::{NetnsRef, NetworkId, ServiceDeclaration, ServiceOptions};
 use overlay_api::{ApiError, ContainerStep, EndpointRow};
 use overlay_core::cluster::intent::{Intent, IntentError};
 use overlay_core::containers::attach::Random;
@@ -39,10 +39,10 @@ pub(crate) async fn take(context: Context, step: ContainerStep) -> Result<Option
             StepOutcome::Done(attachment) => break attachment,
             StepOutcome::Retry(error) => attempts.pause(error).await?,
             StepOutcome::Needs(Need::Grant(command)) => attempts.get_grant(*command).await?,
-            StepOutcome::Needs(Need::Service(declaration, network)) => {
+            StepOutcome::Needs(Need::Service(declaration, wanted, network)) => {
                 // That may take seconds, in which others must be able to ask for grants.
                 attempts = Attempts::new(&context, &member);
-                input.service = Some(provide(&context, &member, &declaration, network).await);
+                input.service = Some(provide(&context, &member, &declaration, &wanted, network).await);
             }
         }
     };
@@ -83,9 +83,10 @@ async fn provide(
     context: &Context,
     member: &MemberHandle,
     declaration: &ServiceDeclaration,
+    wanted: &ServiceOptions,
     network: NetworkId,
 ) -> Result<Option<String>, ApiError> {
-    let service = declared::provide(context, member, declaration, network).await?;
+    let service = declared::provide(context, member, declaration, wanted, network).await?;
     if let Some(service) = &service {
         check_service(member, service).await?;
     }

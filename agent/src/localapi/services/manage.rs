@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use overlay_api::model::{
-    Endpoint, Health, HealthState, NetworkId, Node, NodeId, PREFER_LABEL, Preference, Publish, Service,
-    ServiceId,
+    Endpoint, Health, HealthState, NetworkId, Node, NodeId, Preference, Publish, Service, ServiceId,
 };
 use overlay_api::{
     ApiError, BackendEndpoint, BackendHealth, BackendRow, BackendState, BackendUpdate, ConfirmRequest,
@@ -19,6 +18,7 @@ use overlay_core::cluster::intent::{
 use overlay_core::cluster::reachability::RoundTrips;
 use overlay_core::containers::attach;
 use overlay_core::services::declared::Members;
+use overlay_core::services::declared::overruled;
 use overlay_core::services::preference::keep_preferred;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_kernel::clock;
@@ -86,8 +86,8 @@ pub(crate) async fn update(
         labels_add: request.labels_add,
     };
     change.drop_needless(&service);
-    // A preference that the operator names is no longer that of the containers' labels.
-    change.labels_rm.extend(change.options.prefer.map(|_| PREFER_LABEL.to_owned()));
+    // An option that the operator names is no longer that of the containers' labels.
+    change.labels_rm.extend(overruled(&change.options));
     let publish = change.publish_add.clone();
     declared::release(&context, &member, &publish, id).await?;
     declared::drop_closed_ports(&context, &member, &service, &mut change);

@@ -11,7 +11,7 @@ pub use allowed_ports::AllowedPorts;
 pub use table::ClusterOption;
 
 use self::table::cluster_options;
-use super::Level;
+use super::{Level, text_enum};
 
 cluster_options! {
     /// Options of the cluster. One that is left out has its default, or in a change stays as it is.
@@ -27,6 +27,38 @@ cluster_options! {
             shown_as: ("Workers", "may publish these ports"),
             example: "80,8000-8999",
         };
+        /// What the labels of a Docker container's image count for.
+        image_labels: ImageLabels = ImageLabels::Warn, ClusterOption {
+            level: Level::FIFTH,
+            flag: "image-labels",
+            value_name: "WHAT",
+            help: "Whether labels such as overlay.publish count if a container has them from its image: \"ignore\", as in a new \
+                cluster; \"use\"; or \"warn\", which uses and reports them, and lets nodes of 0.1.0 stay in the cluster",
+            meaning: "what the labels of images count for",
+            shown_as: ("Labels", "of images"),
+            example: "ignore",
+        };
+    }
+}
+
+impl ClusterOptions {
+    /// The options in which a new cluster differs from one that an earlier release has made.
+    pub fn of_new_cluster() -> Self {
+        Self { image_labels: Some(ImageLabels::Ignore), ..Self::default() }
+    }
+}
+
+text_enum! {
+    /// What Overlay's labels count for if a container has them from its image.
+    "choice for the labels of images",
+    pub enum ImageLabels {
+        /// They count, and a finding says so.
+        #[default]
+        Warn = "warn",
+        /// They count.
+        Use = "use",
+        /// They do not count, and a finding says so.
+        Ignore = "ignore",
     }
 }
 

@@ -69,6 +69,7 @@ pub use members::MAX_MANAGERS;
 pub use recovery::{Leftovers, Recovered, Witness, recover};
 pub(crate) use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
+pub use subnets::warning_of_docker_pool;
 
 /// Everything that users asked for, as of one version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

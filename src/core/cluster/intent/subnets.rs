@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use overlay_api::model::{Network, Node, Subnet};
+use overlay_api::text::Hinted;
 
 use super::{CreateNetwork, Intent, IntentError};
 
@@ -15,6 +16,30 @@ const DEFAULT_PREFIX: u8 = 20;
 /// The part of that range with which proposers begin. LANs, clouds, VPNs and the pools of Docker, Podman and Kubernetes keep to
 /// other parts by default.
 const RARE_POOL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 72, 0, 0), 13);
+
+/// The ranges from which Docker takes the subnets of its bridges, unless it is told otherwise.
+const DOCKER_POOLS: [Ipv4Net; 2] = [
+    Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 12),
+    Ipv4Net::new_assert(Ipv4Addr::new(192, 168, 0, 0), 16),
+];
+/// The part of those that Docker leaves out.
+const NOT_DOCKERS: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(172, 16, 0, 0), 16);
+
+/// The warning for a new network with these subnets, if Docker likes to give one of them to a bridge.
+pub fn warning_of_docker_pool(subnets: &[IpNet]) -> Option<Hinted> {
+    let is_dockers = |subnet: &&IpNet| {
+        DOCKER_POOLS.iter().any(|pool| overlap(subnet, &(*pool).into()))
+            && !IpNet::from(NOT_DOCKERS).contains(*subnet)
+    };
+    let subnet = subnets.iter().find(is_dockers)?;
+    Some(Hinted::new(
+        format!(
+            "{subnet} is in Docker's pool for bridges: the nodes of this version keep Docker off it, but a host that has such \
+             a bridge cannot join"
+        ),
+        "if you can, leave the subnet out, and the network gets one that Docker does not use",
+    ))
+}
 
 impl Intent {
     /// Gives each of these new networks an IPv4 subnet that few hosts use, unless it names one or an IPv4 gateway. Call this
@@ -115,6 +140,13 @@ fn overlap(one: &IpNet, other: &IpNet) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::fixtures::{cluster, create, network, node_id};
+
+    #[test]
+    fn only_a_subnet_that_docker_would_choose_gets_a_warning() {
+        let warns = |subnet: &str| super::warning_of_docker_pool(&[subnet.parse().unwrap()]).is_some();
+        assert!(["172.20.0.0/16", "172.31.5.0/24", "192.168.0.0/20", "172.0.0.0/8"].into_iter().all(warns));
+        assert!(!["172.16.0.0/16", "172.32.0.0/16", "10.7.0.0/16", "fd00::/64"].into_iter().any(warns));
+    }
 
     #[test]
     fn proposers_choose_rare_subnets_that_are_free() {

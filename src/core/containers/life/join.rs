@@ -20,6 +20,7 @@ use super::stage::{self, Lease, Stage};
 use super::start::plan;
 use super::{Halt, Machine, StepError};
 use crate::containers::attach;
+use crate::services::declared::is_declared;
 
 /// The number of digits in the short form of Docker's ids.
 const SHORT_ID: usize = 12;
@@ -36,6 +37,8 @@ enum WithoutService {
 struct Joiner {
     name: Name,
     info: ContainerInfo,
+    /// See [`ContainerSpec::labels`].
+    declared: Labels,
     is_first_network: bool,
 }
 
@@ -69,7 +72,7 @@ impl Machine<'_> {
     ) -> Result<EndpointId, Halt> {
         let reserved = self.admitted(&join.connection).ok_or(StepError::NotReserved)?.endpoint.clone();
         let (network, lease) = (self.network(reserved.network)?, Lease::of(&reserved).unwrap_or_default());
-        let Joiner { name, info, is_first_network } = self.introduce(join, &reserved, network);
+        let Joiner { name, info, declared, is_first_network } = self.introduce(join, &reserved, network);
         // Docker connects a container once to a network. So an earlier connection has ended, and a crash has lost that step.
         self.present.retain(|_, it| !is_of(&it.endpoint, &join.container, network));
         // Docker would reuse the name of an interface that it does not know.
@@ -88,7 +91,7 @@ impl Machine<'_> {
             ip: reserved.ip4,
             ip6: reserved.ip6,
             mac: Some(reserved.mac),
-            labels: labels(join, &lease, naming.as_ref(), is_first_network),
+            labels: labels(join, &lease, naming.as_ref(), is_first_network).chain(declared).collect(),
             ifname: naming.map(|naming| naming.ifname).or_else(|| lease.ifname.clone()),
             container_info: Some(info.clone()),
             handover,
@@ -104,8 +107,9 @@ impl Machine<'_> {
         // No service is created for a container that is refused for another reason.
         let mut attachment = plan(&request, netns.clone(), &self.context(), self.input.random)?;
         if let Some(declaration) = &info.declaration {
-            let backend =
-                self.service(declaration, network.id)?.map_err(|error| StepError::Service(error).into());
+            let backend = self
+                .service(declaration, &request.labels, network.id)?
+                .map_err(|error| StepError::Service(error).into());
             let backend = backend.and_then(|service| {
                 request.service = service;
                 plan(&request, netns, &self.context(), self.input.random)
@@ -147,7 +151,10 @@ impl Machine<'_> {
             declaration.networks.insert(network.name.clone());
         }
         let was_first = former.and_then(|it| it.labels.get(FIRST_LABEL)).is_some_and(|text| text == "true");
+        let mut had = former.map(|it| it.labels.clone()).unwrap_or_default();
+        had.retain(|key, _| is_declared(key));
         Joiner {
+            declared: spec.map_or(had, |spec| spec.labels.clone()),
             name: name.unwrap_or_else(|| Name::fit(id.get(..SHORT_ID).unwrap_or(id))),
             // Its names, and whether it has a health check, are known only when it runs.
             info: ContainerInfo {
@@ -183,7 +190,12 @@ fn is_of(endpoint: &Endpoint, container: &str, network: &Network) -> bool {
 }
 
 /// Only an interface that is handed over has a `naming`.
-fn labels(join: &ContainerJoin, lease: &Lease, naming: Option<&Naming>, is_first_network: bool) -> Labels {
+fn labels(
+    join: &ContainerJoin,
+    lease: &Lease,
+    naming: Option<&Naming>,
+    is_first_network: bool,
+) -> impl Iterator<Item = (String, String)> + use<> {
     let chosen: Vec<_> = lease.chosen.iter().map(ToString::to_string).collect();
     let labels = [
         (CONTAINER_LABEL, Some(join.container.clone())),
@@ -192,5 +204,5 @@ fn labels(join: &ContainerJoin, lease: &Lease, naming: Option<&Naming>, is_first
         (FIRST_LABEL, naming.map(|_| is_first_network.to_string())),
         (IFNAME_PREFIX_LABEL, naming.map(|it| it.prefix.clone()).filter(|it| it != DEFAULT_IFNAME_PREFIX)),
     ];
-    labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
+    labels.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)))
 }

@@ -36,11 +36,14 @@ mod vacated;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, EndpointId, NetnsRef, Network, NetworkId, ServiceDeclaration};
+use overlay_api::model::{
+    Attachment, EndpointId, Labels, NetnsRef, Network, NetworkId, ServiceDeclaration, ServiceOptions,
+};
 use overlay_api::{ApiError, ContainerStep};
 
 use super::attach::{AttachContext, Random};
 use crate::cluster::intent::Command;
+use crate::services::declared;
 
 pub use error::StepError;
 pub use interface::DEFAULT_IFNAME_PREFIX;
@@ -74,8 +77,8 @@ pub struct Transition {
 pub enum Need {
     /// The grant for an address.
     Grant(Box<Command>),
-    /// The service that the container's labels declare, for its endpoint in this network.
-    Service(Box<ServiceDeclaration>, NetworkId),
+    /// The service that the container's labels declare, with these options, for its endpoint in this network.
+    Service(Box<ServiceDeclaration>, Box<ServiceOptions>, NetworkId),
 }
 
 /// Why a step makes no transition.
@@ -110,7 +113,9 @@ pub fn decide(
         ContainerStep::Admit(admit) => Some(machine.admit(admit)?),
         ContainerStep::Join(join) => Some(machine.join(join)?),
         ContainerStep::HandOver { connection } => machine.hand_over(connection),
-        ContainerStep::Describe { connection, change } => machine.describe(connection, change)?,
+        ContainerStep::Describe { connection, change, labels } => {
+            machine.describe(connection, change, labels)?
+        }
         ContainerStep::Disconnect { connection } => machine.disconnect(connection),
         ContainerStep::Cancel { network } => {
             machine.cancel(*network);
@@ -159,13 +164,15 @@ impl<'a> Machine<'a> {
         id
     }
 
-    /// The outcome of providing the declared service.
+    /// The outcome of providing the declared service, for an endpoint with these labels.
     fn service(
         &self,
         declaration: &ServiceDeclaration,
+        labels: &Labels,
         network: NetworkId,
     ) -> Result<Result<Option<String>, ApiError>, Halt> {
-        let need = || Halt::Needs(Need::Service(Box::new(declaration.clone()), network));
+        let options = Box::new(declared::wanted_options(declaration, labels));
+        let need = || Halt::Needs(Need::Service(Box::new(declaration.clone()), options, network));
         self.input.service.clone().ok_or_else(need)
     }
 

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, CONTAINER_LABEL, DefaultRoute, Endpoint, EndpointId, LEASE_LABEL, NetnsRef,
+    Attachment, CONTAINER_LABEL, DefaultRoute, Endpoint, EndpointId, LEASE_LABEL, Labels, NetnsRef,
 };
 use overlay_api::{EndpointRow, EndpointUpdate};
 
 use super::stage::{self, Stage};
 use super::{Halt, Machine};
 use crate::containers::attach;
+use crate::services::declared::is_declared;
 
 /// Whether the driver shall send `Forget` for an endpoint: it is reserved for a container that was removed or has left the
 /// network, or for a start that has failed. `containers` has the names of the networks of each of Docker's containers, by id.
@@ -40,14 +41,21 @@ impl Machine<'_> {
         &mut self,
         connection: &str,
         change: &EndpointUpdate,
+        declared: &Labels,
     ) -> Result<Option<EndpointId>, Halt> {
-        let Some(attachment) = self.hand_over(connection).and_then(|id| self.present.remove(&id)) else {
+        let Some(mut attachment) = self.hand_over(connection).and_then(|id| self.present.remove(&id)) else {
             return Ok(None);
         };
         let mut change = change.clone();
+        let labels = &mut attachment.endpoint.labels;
+        let before: Labels = labels.extract_if(.., |key, _| is_declared(key)).collect();
+        labels.extend(declared.clone());
+        let with_new_options = change.container_info.as_ref().filter(|_| before != *declared);
+        let declaration = attach::new_declaration(&attachment.endpoint, &change)
+            .or_else(|| with_new_options?.declaration.as_ref());
         // The container runs already, so the rest of the change applies without its service, too.
-        if let Some(declaration) = attach::new_declaration(&attachment.endpoint, &change)
-            && let Ok(service) = self.service(declaration, attachment.endpoint.network)?
+        if let Some(declaration) = declaration
+            && let Ok(service) = self.service(declaration, declared, attachment.endpoint.network)?
         {
             change.service = service;
         }

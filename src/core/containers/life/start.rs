@@ -60,8 +60,8 @@ impl Machine<'_> {
 
         let former = match begun.map(Former::of).or_else(|| self.former(offer)) {
             Some(Former::Reservation(reservation)) => *reservation,
-            Some(Former::Vacancy(addresses)) => return self.reserve_anew(network, &addresses, lease),
-            None => return self.reserve_anew(network, &[], lease),
+            Some(Former::Vacancy(addresses)) => return self.reserve_anew(network, &addresses, &lease),
+            None => return self.reserve_anew(network, &[], &lease),
         };
         let (had, mut addresses): (Vec<_>, Vec<_>) = former.endpoint.addresses().partition(is_asked);
         let had = had.first().copied();
@@ -78,7 +78,7 @@ impl Machine<'_> {
         &mut self,
         network: &Network,
         vacated: &[IpAddr],
-        lease: Lease,
+        lease: &Lease,
     ) -> Result<EndpointId, Halt> {
         let wish = |addresses, avoided| Wish { addresses, avoided, mac: None, lease: lease.clone() };
         let same = (!vacated.is_empty()).then(|| wish(vacated.to_vec(), Vec::new()));

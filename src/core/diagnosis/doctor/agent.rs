@@ -1,6 +1,7 @@
 //! What an agent knows about itself at any moment, without looking at its host, and which of that is a symptom. The findings,
 //! the node's readiness and the fields of `status` are all made of this one observation.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ pub struct AgentObservation {
     pub firewall: Vec<FirewallProblem>,
     /// The containers whose service is not as their labels declare it.
     pub ignored_labels: Vec<IgnoredLabels>,
+    /// The containers whose image has a say in their service, each with the keys of those labels.
+    pub image_labels: BTreeMap<String, String>,
     /// What the last recovery has not brought back, as texts for users.
     pub unrecovered: Vec<String>,
 }
@@ -78,6 +81,7 @@ impl AgentObservation {
             self.managers(),
             self.kernel(),
             self.labels(),
+            self.image_labels(),
             self.recovery(),
         ];
         single.into_iter().flatten().chain(self.firewall())
@@ -184,6 +188,19 @@ impl AgentObservation {
         let evidence =
             self.ignored_labels.iter().map(|ignored| format!("{}: {}", ignored.container, ignored.cause));
         shown_by(evidence, Symptom { endpoints, ..symptom(FindingKind::LabelsIgnored, texts) })
+    }
+
+    fn image_labels(&self) -> Option<Symptom> {
+        let texts = [
+            "the labels of an image declare a service",
+            "whoever makes an image can open ports on all hosts, and take the clients of a service",
+            "run `overlayctl cluster update --image-labels ignore`, or `use` if you trust your images; the label \
+             overlay.image-labels decides the same for one container",
+        ];
+        let endpoints = self.image_labels.keys().cloned().collect();
+        let evidence =
+            self.image_labels.iter().map(|(name, keys)| format!("{name} has {keys} from its image"));
+        shown_by(evidence, Symptom { endpoints, ..symptom(FindingKind::ImageLabelsUsed, texts) })
     }
 
     fn recovery(&self) -> Option<Symptom> {

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use overlay_api::DockerStatus;
 use overlay_api::model::{Name, Protocol};
 use overlay_api::text::Hinted;
@@ -31,6 +32,8 @@ pub struct HostObservation {
     pub docker: Option<DockerStatus>,
     /// The published ports on which processes of the host listen.
     pub held_ports: Vec<HeldPort>,
+    /// The networks that overlap a subnet of the host's devices, each with that subnet.
+    pub overlaps: Vec<(Name, IpNet)>,
     /// The agent's ports that the host's firewall closes, if the host was in no cluster.
     pub closed_ports: Vec<Hinted>,
     /// The services whose tables in the kernel are not as they were written.
@@ -94,7 +97,12 @@ impl HostObservation {
             self.docker(),
             self.tables(),
         ];
-        let of_host = single.into_iter().flatten().chain(self.held_ports()).chain(self.closed_ports(agent));
+        let of_host = single
+            .into_iter()
+            .flatten()
+            .chain(self.held_ports())
+            .chain(self.overlaps())
+            .chain(self.closed_ports(agent));
         let all: Vec<Symptom> = agent.symptoms().chain(of_host).collect();
         let shown = all.iter().filter(|effect| !all.iter().any(|cause| hides(&cause.kind, &effect.kind)));
         shown.chain(&self.of_endpoints).cloned().collect()
@@ -204,6 +212,19 @@ impl HostObservation {
                 shown_by([cause.clone()], symptom(FindingKind::PortsClosed, texts))
             },
         )
+    }
+
+    fn overlaps(&self) -> impl Iterator<Item = Symptom> {
+        self.overlaps.iter().map(|(network, subnet)| {
+            let text = format!("a device of the host has a part of the subnet of {network}");
+            let affected = format!("containers in {network} neither reach that device's subnet, nor start if they are in both");
+            let hint = "`ip address` there names the device; if it is a bridge of Docker, remove its network and create it again";
+            Symptom {
+                network: Some(network.to_string()),
+                evidence: vec![format!("the device has {subnet}")],
+                ..symptom(FindingKind::SubnetOverlap, [&text, &affected, hint])
+            }
+        })
     }
 
     fn held_ports(&self) -> impl Iterator<Item = Symptom> {

@@ -155,6 +155,8 @@ kinds! {
             "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
         PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
         LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say.";
+        ImageLabelsUsed = "image_labels_used", Warning,
+            "The labels of a container's image declare its service, in a cluster that nobody has told to allow that.";
     }
     Container {
         InterfaceDown = "interface_down", Error, "The container's interface is down.";
@@ -176,6 +178,7 @@ kinds! {
     Network {
         SubnetExhausted = "subnet_exhausted", Error, "A subnet has no free address.",
             mild if "running containers do not have all of the addresses";
+        SubnetOverlap = "subnet_overlap", Warning, "A device of a host, such as a bridge of Docker, has a part of a network's subnet.";
     }
 }
 

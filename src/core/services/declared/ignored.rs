@@ -1,14 +1,63 @@
 //! Explains why a service is not as a running container declares it.
 
-use overlay_api::model::{Endpoint, NodeId, PREFER_LABEL, Preference, Publish, Service};
+use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Publish, Service, ServiceOptions};
 use overlay_api::text::Hinted;
 
+use super::labels::IMAGE_LABELS_LABEL;
 use super::members::ports_of;
+use super::options::{OPTION_LABELS, wanted_options};
 use crate::cluster::intent::Intent;
 
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
 /// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.
 pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted> {
+    of_service(intent, me, endpoint).or_else(|| of_image(intent, endpoint))
+}
+
+/// The keys of the labels that an endpoint's container has from its image, if these count and nobody has chosen that.
+pub fn used_from_image<'a>(intent: &Intent, endpoint: &'a Endpoint) -> Option<&'a str> {
+    endpoint.declaration().and(inherited(intent, endpoint, ImageLabels::Warn))
+}
+
+fn of_image(intent: &Intent, endpoint: &Endpoint) -> Option<Hinted> {
+    let keys = inherited(intent, endpoint, ImageLabels::Ignore)?;
+    Some(Hinted::new(
+        format!("these labels come from its image, and do not count: {keys}"),
+        format!(
+            "if you want them, give the container the label {IMAGE_LABELS_LABEL}=use, and otherwise {IMAGE_LABELS_LABEL}=ignore"
+        ),
+    ))
+}
+
+/// The keys of the labels from the image, if the cluster's option has this value and decides about them.
+fn inherited<'a>(intent: &Intent, endpoint: &'a Endpoint, option: ImageLabels) -> Option<&'a str> {
+    let keys = endpoint.labels.get(INHERITED_LABEL)?;
+    (!endpoint.labels.contains_key(IMAGE_LABELS_LABEL) && intent.options().image_labels() == option)
+        .then_some(keys)
+}
+
+/// The first of the `wanted` options that the service does not have.
+fn of_options(service: &Service, wanted: &ServiceOptions) -> Option<Hinted> {
+    let (label, value) = OPTION_LABELS.iter().find_map(|label| {
+        Some((label, label.value(wanted).filter(|value| *value != (label.text)(&service.options))?))
+    })?;
+    let (name, key, flag) = (&service.name, label.key, label.flag);
+    Some(if label.is_open(service) {
+        let cause = format!(
+            "the service {name} does not have {key}={value}, because a newer container has other labels"
+        );
+        Hinted::new(cause, "give all containers of the service the same labels")
+    } else {
+        Hinted::new(
+            format!(
+                "an operator has chosen the options of the service {name}, so {key}={value} does not count"
+            ),
+            format!("remove the label, or run `overlayctl service update {name} --{flag} '{value}'`"),
+        )
+    })
+}
+
+fn of_service(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted> {
     let declaration = endpoint.declaration().filter(|_| intent.why_ignored(me, endpoint).is_none())?;
     let name = &declaration.service;
     let Some(service) = intent.service_named(name) else {
@@ -31,17 +80,8 @@ pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinte
             "add a network without --internal",
         ));
     }
-    if ![Preference::None, service.options.prefer].contains(&declaration.prefer)
-        && !service.leaves_preference_to_labels()
-    {
-        let prefer = declaration.prefer;
-        return Some(Hinted::new(
-            format!("an operator has chosen which backends the service {name} prefers"),
-            format!(
-                "remove the label {PREFER_LABEL}, or run \
-             `overlayctl service update {name} --prefer {prefer}`"
-            ),
-        ));
+    if let Some(option) = of_options(service, &wanted_options(declaration, &endpoint.labels)) {
+        return Some(option);
     }
     let port = declaration.publish.iter().find(|port| !service.publish.contains(port))?;
     let lacks =

@@ -8,21 +8,25 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `labels` | reads a container's labels, and tells its user's from its image's |
 //! | `members` | finds the containers of each service, and its open ports |
 //! | `plan` | decides how the services must change for a container |
-//! | `prefer` | lets a label choose the service's preference |
+//! | `options` | lets labels choose the service's options |
 //! | `conflict` | tells applications apart that declare the same service |
 //! | `ignored` | explains why a service is not as declared |
 
 mod conflict;
 mod ignored;
+mod labels;
 mod members;
+mod options;
 mod plan;
-mod prefer;
 #[cfg(test)]
 mod tests;
 
 pub use conflict::Conflict;
-pub use ignored::ignored;
+pub use ignored::{ignored, used_from_image};
+pub use labels::{ContainerLabels, Declared, IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL, is_declared};
 pub use members::Members;
+pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, overruled, wanted_options, without_chosen};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 
 use overlay_api::ApiError;
 use overlay_api::model::{
-    Endpoint, NetworkId, NodeId, Preference, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+    Endpoint, NetworkId, NodeId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 
 use super::conflict::{self, Conflict};
 use super::members::{Members, networks_of, ports_of};
-use super::prefer;
+use super::options;
 use crate::cluster::intent::{
-    Command, CreateService, Intent, IntentError, ServiceChange, ServiceError, State, UnmetConstraint, apply,
+    Command, Constrained, CreateService, Intent, IntentError, ServiceChange, ServiceError, State,
+    UnmetConstraint, apply,
 };
 
 /// What to do before a container starts.
@@ -27,13 +28,14 @@ pub struct Plan {
     pub takes_over: bool,
 }
 
-/// Decides how to provide the service that a container declares. `id` is for a new service.
+/// Decides how to provide the service that a container declares, with the `wanted` options. `id` is for a new service.
 ///
 /// # Errors
 /// The service belongs to another application.
 pub fn plan(
     members: &Members<'_>,
     declaration: &ServiceDeclaration,
+    wanted: &ServiceOptions,
     id: ServiceId,
 ) -> Result<Plan, Conflict> {
     let intent = members.intent;
@@ -47,8 +49,8 @@ pub fn plan(
             name: declaration.service.clone(),
             networks: networks.into_iter().collect(),
             publish: ports.clone(),
-            options: ServiceOptions { prefer: declaration.prefer, ..ServiceOptions::default() },
-            labels: prefer::mark(declaration.prefer)
+            options: wanted.clone(),
+            labels: options::labels_of(wanted)
                 .into_iter()
                 .chain([(key.to_owned(), value.to_owned())])
                 .collect(),
@@ -64,17 +66,15 @@ pub fn plan(
     let mut commands = release(members, &ports, service.id);
     let takes_over =
         !commands.is_empty() || !service.networks.iter().any(|network| networks.contains(network));
-    let differs = service.options.prefer != declaration.prefer;
-    let preference =
-        if differs { prefer::change(service, declaration.prefer) } else { ServiceChange::default() };
+    let chosen = options::change(service, wanted);
     let lacks_any = ports.iter().any(|port| !service.publish.contains(port))
-        || preference.options.prefer.is_some_and(|new| new != Preference::None)
+        || !chosen.labels_add.is_empty()
         || networks.iter().any(|network| !service.networks.contains(network));
     // If a port gets another target, the newer container has its way.
     let kept: Vec<Publish> = open.into_iter().filter(|port| !overlaps(port, &ports)).collect();
     ports.extend(kept);
     networks.extend(members.used_networks(service));
-    let mut cleanup = update_with(service, &ports, &networks, preference);
+    let mut cleanup = update_with(service, &ports, &networks, chosen);
     commands.extend(cleanup.take_if(|_| lacks_any));
     Ok(Plan { opens, commands, cleanup, takes_over })
 }
@@ -82,14 +82,16 @@ pub fn plan(
 /// Checks that the node `me` may run a container with this declaration. Nothing may change for one that cannot start.
 ///
 /// # Errors
-/// The node does not meet a constraint of the service, or of one of the container's networks.
+/// The node does not meet a constraint of the service, of the `wanted` options, or of one of the container's networks.
 pub fn check_constraints(
     intent: &Intent,
     me: NodeId,
     declaration: &ServiceDeclaration,
+    wanted: &ServiceOptions,
 ) -> Result<(), UnmetConstraint> {
     let mut networks = declaration.networks.iter().filter_map(|name| intent.network_named(name));
     networks.try_for_each(|network| intent.check_in_network(me, network))?;
+    intent.check_met(me, &wanted.constraints, || Constrained::Service(declaration.service.clone()))?;
     intent.service_named(&declaration.service).map_or(Ok(()), |service| intent.check_in_service(me, service))
 }
 
@@ -151,8 +153,8 @@ pub fn missing<'a>(intent: &Intent, local: impl Iterator<Item = &'a Endpoint>) -
 pub fn is_within_labels(intent: &Intent, service: ServiceId, change: &ServiceChange) -> bool {
     let Some(service) = intent.services.get(&service).filter(|it| it.follows_labels()) else { return false };
     let ServiceChange { networks_rm, networks_add, publish_rm, publish_add, .. } = change.clone();
-    let preference = change.options.prefer.map(|new| prefer::change(service, new)).unwrap_or_default();
-    *change == ServiceChange { networks_rm, networks_add, publish_rm, publish_add, ..preference }
+    let chosen = options::permitted(service, change);
+    *change == ServiceChange { networks_rm, networks_add, publish_rm, publish_add, ..chosen }
 }
 
 /// The command after which a service has these ports and networks, unless it has them.

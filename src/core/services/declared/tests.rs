@@ -1,6 +1,6 @@
 use overlay_api::model::{
-    ContainerInfo, EndpointId, NetworkOptions, Preference, ServiceDeclaration, ServiceId, ServiceMembership,
-    Weight,
+    ClusterOptions, ContainerInfo, EndpointId, INHERITED_LABEL, Labels, NetworkOptions, Preference,
+    ServiceDeclaration, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 
 use super::*;
@@ -36,7 +36,13 @@ impl Cluster {
 
     /// Starts container `n` on a worker, with an endpoint in its first network that is not internal, if it has one.
     fn start(&mut self, n: u8, declaration: ServiceDeclaration) -> Result<Plan, String> {
-        let plan = plan(&self.members(), &declaration, ServiceId::from_bytes([n; 16]))
+        self.start_with(n, declaration, Labels::new())
+    }
+
+    /// The same for a container whose endpoint has these labels.
+    fn start_with(&mut self, n: u8, declaration: ServiceDeclaration, labels: Labels) -> Result<Plan, String> {
+        let wanted = wanted_options(&declaration, &labels);
+        let plan = plan(&self.members(), &declaration, &wanted, ServiceId::from_bytes([n; 16]))
             .map_err(|error| error.to_string())?;
         for command in plan.commands.iter().chain(&plan.cleanup) {
             if let Command::UpdateService { id, change } = command {
@@ -54,6 +60,7 @@ impl Cluster {
             Some(ServiceMembership::new(declaration.service.clone(), Weight::default()));
         container.endpoint.container_info =
             Some(ContainerInfo { declaration: Some(declaration), ..ContainerInfo::default() });
+        container.endpoint.labels = labels;
         self.0.add_local(container);
         Ok(plan)
     }
@@ -230,8 +237,8 @@ fn the_hint_for_a_port_that_is_taken_names_the_label() {
     let mut cluster = Cluster::new();
     cluster.start(1, declare("web", "shop", "mynet", "8080:80")).unwrap();
     for ports in ["8080:80", "2377:80", "7000:80 7000:81"] {
-        let plan =
-            plan(&cluster.members(), &declare("site", "blog", "other", ports), ServiceId::default()).unwrap();
+        let site = declare("site", "blog", "other", ports);
+        let plan = plan(&cluster.members(), &site, &ServiceOptions::default(), ServiceId::default()).unwrap();
         let hint = check(&cluster.0.intent, &plan.commands).unwrap_err().hint.unwrap();
         assert!(hint.contains("overlay.publish"), "{ports}: {hint}");
     }
@@ -272,8 +279,80 @@ fn no_worker_changes_constraints_and_containers_outside_them_do_not_count() {
     for change in changes {
         assert!(!is_within_labels(&cluster.0.intent, ServiceId::from_bytes([1; 16]), &change), "{change:?}");
     }
-    assert!(check_constraints(&cluster.0.intent, cluster.0.me, &web).is_err());
+    assert!(check_constraints(&cluster.0.intent, cluster.0.me, &web, &ServiceOptions::default()).is_err());
     assert_eq!(cluster.ports("web"), "");
     set_zone(&mut cluster.0.intent, 1, "a");
     assert_eq!(cluster.ports("web"), "8080:80");
+}
+
+/// A value for each option that is not its default, in the order of [`OPTION_LABELS`].
+const VALUES: [&str; 14] = [
+    "dnsrr",
+    "snat",
+    "ingress",
+    "10.0.0.0/8",
+    "client-ip:60",
+    "1m",
+    "drop",
+    "none",
+    "5s",
+    "2s",
+    "7",
+    "2m",
+    "local",
+    "node.hostname!=elsewhere",
+];
+
+#[test]
+fn labels_choose_each_option_and_give_it_back_but_do_not_overrule_an_operator() {
+    assert_eq!(OPTION_LABELS.len(), VALUES.len());
+    for (label, value) in OPTION_LABELS.iter().zip(VALUES) {
+        let (mut cluster, web) = (Cluster::new(), declare("web", "shop", "mynet", "8080:80"));
+        let labels = Labels::from([(label.key.to_owned(), value.to_owned())]);
+        let (wanted, usual) = (wanted_options(&web, &labels), ServiceOptions::default());
+        assert_ne!(wanted, usual, "{}", label.key);
+        let start = |cluster: &mut Cluster, n, labels: &Labels| {
+            let plan = cluster.start_with(n, web.clone(), labels.clone()).unwrap();
+            (cluster.0.intent.service("web").unwrap().options.clone(), plan.commands.len())
+        };
+        assert_eq!(start(&mut cluster, 1, &labels), (wanted.clone(), 1));
+        assert_eq!(start(&mut cluster, 2, &Labels::new()), (usual, 0));
+        assert!(cluster.ignored(1).contains("a newer container"), "{}", label.key);
+        assert_eq!(start(&mut cluster, 3, &labels), (wanted.clone(), 1));
+        assert!(!crate::services::manifest::export(&cluster.0.intent, None).contains("web"));
+
+        cluster.0.intent.services.values_mut().for_each(|it| drop(it.labels.remove(label.key)));
+        assert_eq!(start(&mut cluster, 4, &Labels::new()), (wanted, 0));
+        let mut reset = ServiceChange { labels_rm: vec![label.key.to_owned()], ..ServiceChange::default() };
+        (label.read)(&(label.text)(&ServiceOptions::default()), &mut reset.options).unwrap();
+        assert!(
+            !is_within_labels(&cluster.0.intent, ServiceId::from_bytes([1; 16]), &reset),
+            "{}",
+            label.key
+        );
+    }
+}
+
+#[test]
+fn a_container_must_meet_the_constraints_of_its_own_label() {
+    let (Cluster(world), web) = (Cluster::new(), declare("web", "shop", "mynet", ""));
+    let wanted = ServiceOptions { constraints: zone_a(), ..ServiceOptions::default() };
+    assert!(check_constraints(&world.intent, world.me, &web, &wanted).is_err());
+}
+
+#[test]
+fn labels_from_an_image_are_reported_until_somebody_decides_about_them() {
+    let mut cluster = Cluster::new();
+    let labels = Labels::from([(INHERITED_LABEL.to_owned(), PUBLISH_LABEL.to_owned())]);
+    cluster.start_with(1, declare("web", "", "mynet", "9999:80"), labels).unwrap();
+    let mut endpoint = cluster.0.attachments.values().next().unwrap().endpoint.clone();
+    let mut reports = |option: &str, endpoint: &_| {
+        let intent = &mut cluster.0.intent;
+        intent.cluster.as_mut().unwrap().set_options(ClusterOptions::parse("image_labels", option).unwrap());
+        (used_from_image(intent, endpoint).is_some(), ignored(intent, cluster.0.me, endpoint).is_some())
+    };
+    let all = ["warn", "use", "ignore"];
+    assert_eq!(all.map(|it| reports(it, &endpoint)), [(true, false), (false, false), (false, true)]);
+    endpoint.labels.insert(IMAGE_LABELS_LABEL.to_owned(), "use".to_owned());
+    assert_eq!(all.map(|it| reports(it, &endpoint)), [(false, false); 3]);
 }

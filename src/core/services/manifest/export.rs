@@ -1,11 +1,12 @@
 //! Writes the manifest that a cluster fulfils.
 
 use overlay_api::ServiceCreate;
-use overlay_api::model::{Labels, Name, PREFER_LABEL, Preference, Service, ServiceOptions};
+use overlay_api::model::{Labels, Name, Service, ServiceOptions};
 
 use super::file::OWNER;
 use super::settings::{Settings, network_request, service_request};
 use crate::cluster::intent::Intent;
+use crate::services::declared;
 use crate::services::yaml::{self, Map, Value};
 
 /// Writes the networks and services of `intent`. With a `name`, these are only the ones that a manifest of this name has
@@ -28,10 +29,7 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
         if present.follows_labels() {
             service.publish.clear();
         }
-        if present.prefers_by_label() {
-            service.options.prefer = Preference::None;
-            service.labels.remove(PREFER_LABEL);
-        }
+        (service.options, service.labels) = declared::without_chosen(present);
         if !comes_with_containers(&service) && is_chosen(&mut service.labels) {
             services.insert(
                 service.name.to_string(),

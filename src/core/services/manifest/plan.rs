@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{
-    Labels, Name, Network, NetworkId, PREFER_LABEL, Preference, Publish, Service, ServiceId,
-};
+use overlay_api::model::{Labels, Name, Network, NetworkId, Publish, Service, ServiceId};
 use overlay_api::{
     ApiError, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind, ServiceCreate,
 };
@@ -12,8 +10,10 @@ use overlay_api::{
 use super::existing::differs;
 use super::file::{Manifest, OWNER, invalid};
 use super::settings::{Settings, completed, keep_owner, network_request, service_request};
-use crate::cluster::intent::{Batch, CreateNetwork, CreateService, Intent, UpdateNetwork};
-use crate::services::declared::Members;
+use crate::cluster::intent::{
+    Batch, CreateNetwork, CreateService, Intent, UpdateNetwork, warning_of_docker_pool,
+};
+use crate::services::declared::{self, Members};
 
 /// The settings that endpoints have built on. A network with other values is another network.
 const FIXED: [&str; 3] = ["subnets", "gateways", "internal"];
@@ -121,6 +121,7 @@ impl<'a> Planner<'a> {
         let id = NetworkId::from_bytes(random());
         self.networks.insert(name.as_str(), id);
         let NetworkCreate { name, subnets, gateways, options, labels } = wanted;
+        self.plan.warnings.extend(warning_of_docker_pool(&subnets).map(|warning| warning.to_string()));
         self.plan.batch.create_networks.push(CreateNetwork { id, name, subnets, gateways, options, labels });
         Ok(())
     }
@@ -196,9 +197,8 @@ impl<'a> Planner<'a> {
         if follows && present.follows_labels() {
             wanted.networks = service_request(self.intent, present).networks;
         }
-        if follows && present.prefers_by_label() && wanted.options.prefer == Preference::None {
-            wanted.options.prefer = present.options.prefer;
-            wanted.labels.insert(PREFER_LABEL.to_owned(), present.options.prefer.to_string());
+        if follows {
+            declared::keep_chosen(present, &mut wanted.options, &mut wanted.labels);
         }
         Ok(wanted)
     }

@@ -144,3 +144,14 @@ fn a_cluster_of_format_4_comes_up_whole() {
         super::comes_up_whole(lab, "format4", 4)
     });
 }
+
+#[test]
+fn a_cluster_of_format_5_comes_up_whole() {
+    Lab::run(Topology::of(4), |lab| {
+        let _tunnels = Tunnel::on_all(lab)?;
+        super::comes_up_whole(lab, "format5", 5)?;
+        let status = lab.all_nodes()[3].ctl(&["status"])?;
+        ensure!(status.contains("of images: ignore"), "{status}");
+        Ok(())
+    });
+}

@@ -118,6 +118,11 @@ fn entries_of_level_4_keep_their_encoding() {
     is_encoded_as_in("format4");
 }
 
+#[test]
+fn entries_of_level_5_keep_their_encoding() {
+    is_encoded_as_in("format5");
+}
+
 fn is_encoded_as_in(release: &str) {
     let fixture = fixture(release);
     let dir = fixture.path().join("n1/state");

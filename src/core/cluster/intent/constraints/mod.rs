@@ -123,7 +123,7 @@ impl Intent {
         networks.filter_map(|id| self.networks.get(id)).try_for_each(|it| self.check_in_network(worker, it))
     }
 
-    fn check_met(
+    pub(crate) fn check_met(
         &self,
         node: NodeId,
         constraints: &BTreeSet<Constraint>,

@@ -107,7 +107,11 @@ fn describe(connection: &str, name: &str) -> ContainerStep {
         container_info: Some(info),
         ..Default::default()
     };
-    ContainerStep::Describe { connection: connection.to_owned(), change: change.into() }
+    ContainerStep::Describe {
+        connection: connection.to_owned(),
+        change: change.into(),
+        labels: Labels::new(),
+    }
 }
 
 fn disconnect(connection: &str) -> ContainerStep {

@@ -306,3 +306,17 @@ fn vacated_addresses_cost_no_grant_and_are_not_taken_back() {
     agent.step(&disconnect("100")).unwrap();
     assert_ne!(Start::named("job99", 101).run(&mut agent).endpoint.ip4, taken);
 }
+
+#[test]
+fn a_container_that_starts_with_docker_has_the_options_of_its_last_run() {
+    let (mut agent, mut first) = (Agent::new(), Start::unnamed("web", 1).declaring("site"));
+    let labels = Labels::from([("overlay.health".to_owned(), "none".to_owned())]);
+    first.join.spec.as_mut().unwrap().labels = labels;
+    first.admit(&mut agent).unwrap();
+    first.join(&mut agent).unwrap();
+    agent.step(&disconnect("1")).unwrap();
+    let mut second = Start::unnamed("web", 2);
+    second.join.spec = None;
+    second.admit(&mut agent).unwrap();
+    assert_eq!(second.join(&mut agent).unwrap().endpoint.labels["overlay.health"], "none");
+}

@@ -1,0 +1,258 @@
+//! Reads the labels by which a container declares a service.
+//!
+//! Docker gives a container the labels of its image too, and does not record which ones the user has given. So a label counts as
+//! the image's if the image has it with the same value.
+
+use std::collections::BTreeSet;
+
+use overlay_api::model::{
+    Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, ServiceDeclaration, ServiceOptions,
+    ServiceOptionsChange,
+};
+use overlay_api::text::Hinted;
+
+use super::options::{self, OPTION_LABELS};
+
+/// The service whose backend the container is.
+pub const SERVICE_LABEL: &str = "overlay.service";
+/// The ports that the service publishes.
+pub const PUBLISH_LABEL: &str = "overlay.publish";
+/// What the labels of the container's image count for, whatever the cluster's option says.
+pub const IMAGE_LABELS_LABEL: &str = "overlay.image-labels";
+
+/// Other spellings of labels: those of the flags.
+const ALIASES: [(&str, &str); 2] =
+    [("overlay.return", "overlay.return-path"), ("overlay.constraint", "overlay.constraints")];
+
+/// The labels of a container.
+#[derive(Debug, Clone)]
+pub struct ContainerLabels<'a> {
+    all: &'a Labels,
+    /// The keys of Overlay's labels that come from the image.
+    inherited: BTreeSet<&'a str>,
+}
+
+/// What the labels of a container say.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Declared {
+    /// Its service, if it has one.
+    pub declaration: Option<ServiceDeclaration>,
+    /// The rest, as labels for its endpoints.
+    pub labels: Labels,
+}
+
+impl<'a> ContainerLabels<'a> {
+    /// Whether any of these labels is Overlay's. If not, the image does not matter.
+    pub fn matter(labels: &Labels) -> bool {
+        ours(labels).next().is_some()
+    }
+
+    /// The labels of a container whose image has the labels `of_image`.
+    pub fn new(all: &'a Labels, of_image: &Labels) -> Self {
+        Self { all, inherited: ours(all).filter(|key| of_image.get(*key) == all.get(*key)).collect() }
+    }
+
+    /// The same without the image: the container's endpoint remembers which labels come from there.
+    pub fn remembered(all: &'a Labels, endpoint: &Endpoint) -> Self {
+        let known = endpoint.labels.get(INHERITED_LABEL).map_or("", String::as_str);
+        Self { all, inherited: ours(all).filter(|key| options::items(known).any(|it| it == *key)).collect() }
+    }
+
+    /// Reads the labels of the container with this name, which is in these networks. `of_cluster` is the cluster's option.
+    ///
+    /// # Errors
+    /// A label that counts is invalid.
+    pub fn read<'n>(
+        &self,
+        container: &str,
+        networks: impl Iterator<Item = &'n str>,
+        of_cluster: ImageLabels,
+    ) -> Result<Declared, Hinted> {
+        // Images that Compose has built have its other labels, and pass them on to any container.
+        let of_compose = |key: &str| self.all.get(&format!("com.docker.compose.{key}")).map(|it| it.trim());
+        let one_off = of_compose("oneoff").filter(|value| !value.is_empty());
+        let compose = |key: &str| one_off.and(of_compose(key)).filter(|value| !value.is_empty());
+        // `docker compose run` publishes no ports either.
+        if one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
+            return Ok(Declared::default());
+        }
+        let own_choice = self.get(IMAGE_LABELS_LABEL, ImageLabels::Ignore).map(str::parse::<ImageLabels>);
+        let own_choice = own_choice.transpose().map_err(|error| invalid(IMAGE_LABELS_LABEL, &error))?;
+        let label = |key| self.get(key, own_choice.unwrap_or(of_cluster));
+        let mut labels = self.record();
+        labels.extend(own_choice.map(|choice| (IMAGE_LABELS_LABEL.to_owned(), choice.to_string())));
+
+        let service =
+            match (label(SERVICE_LABEL), label(PUBLISH_LABEL), compose("project").zip(compose("service"))) {
+                (Some(name), ..) => name.parse().map_err(|error| invalid(SERVICE_LABEL, &error))?,
+                (None, None, _) => return Ok(Declared { declaration: None, labels }),
+                (None, Some(_), Some((project, service))) => Name::fit(&format!("{project}_{service}")),
+                (None, Some(_), None) => Name::fit(container.trim_start_matches('/')),
+            };
+        let ports = options::items(label(PUBLISH_LABEL).unwrap_or_default()).map(str::parse);
+        let publish = ports.collect::<Result<_, _>>().map_err(|error| {
+            Hinted::new(invalid(PUBLISH_LABEL, &error).cause, "write it as in 8080:80,53:53/udp")
+        })?;
+        let mut change = ServiceOptionsChange::default();
+        for (option, text) in OPTION_LABELS.iter().filter_map(|option| Some((option, label(option.key)?))) {
+            (option.read)(text, &mut change).map_err(|error| invalid(option.key, &error))?;
+        }
+        // The declaration has the preference, where nodes of 0.1.0 look for it.
+        let prefer = change.prefer.take().unwrap_or_default();
+        labels.extend(options::labels_of(&ServiceOptions::default().with(change)));
+        let networks = networks.filter_map(|name| name.parse().ok()).collect();
+        let project = compose("project").map(str::to_owned);
+        Ok(Declared {
+            declaration: Some(ServiceDeclaration { service, publish, networks, project, prefer }),
+            labels,
+        })
+    }
+
+    /// The label by which an endpoint remembers what comes from the image.
+    pub fn record(&self) -> Labels {
+        let keys = Vec::from_iter(self.inherited.iter().copied()).join(",");
+        (!keys.is_empty()).then(|| (INHERITED_LABEL.to_owned(), keys)).into_iter().collect()
+    }
+
+    /// The value of a label in any spelling. The user's comes before the image's.
+    fn get(&self, key: &str, of_image: ImageLabels) -> Option<&'a str> {
+        let given = ours(self.all).filter(|given| usual_spelling(given) == key);
+        let counting =
+            given.filter(|given| of_image != ImageLabels::Ignore || !self.inherited.contains(given));
+        Some(self.all.get(counting.min_by_key(|given| self.inherited.contains(given))?)?.trim())
+    }
+}
+
+/// Whether an endpoint has this label from [`Declared::labels`].
+pub fn is_declared(key: &str) -> bool {
+    key == INHERITED_LABEL || key == IMAGE_LABELS_LABEL || OPTION_LABELS.iter().any(|label| label.key == key)
+}
+
+/// The keys of Overlay's labels that have a value.
+fn ours(labels: &Labels) -> impl Iterator<Item = &str> {
+    let known =
+        || OPTION_LABELS.iter().map(|it| it.key).chain([SERVICE_LABEL, PUBLISH_LABEL, IMAGE_LABELS_LABEL]);
+    let set = labels.iter().filter(|(_, value)| !value.trim().is_empty()).map(|(key, _)| key.as_str());
+    set.filter(move |key| key.starts_with("overlay.") && known().any(|known| known == usual_spelling(key)))
+}
+
+fn usual_spelling(key: &str) -> String {
+    ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, key)| key).replace('_', "-")
+}
+
+fn invalid(key: &str, error: &impl ToString) -> Hinted {
+    let error = error.to_string();
+    Hinted::new(
+        format!("the label {key}: {}", error.lines().next().unwrap_or_default()),
+        "correct or remove it",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::model::{PREFER_LABEL, Preference};
+
+    use super::*;
+
+    const COMPOSE: [(&str, &str); 3] = [
+        ("com.docker.compose.project", "shop"),
+        ("com.docker.compose.service", "web"),
+        ("com.docker.compose.oneoff", "False"),
+    ];
+
+    fn labels(labels: &[&[(&str, &str)]]) -> Labels {
+        labels.concat().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    fn read(
+        given: &[&[(&str, &str)]],
+        image: &[(&str, &str)],
+        choice: ImageLabels,
+    ) -> Result<Declared, Hinted> {
+        let (mut all, image) = (labels(&[image]), labels(&[image]));
+        all.extend(labels(given));
+        ContainerLabels::new(&all, &image).read("/web1", ["front"].into_iter(), choice)
+    }
+
+    fn declared(labels: &[&[(&str, &str)]]) -> Result<Option<ServiceDeclaration>, Hinted> {
+        Ok(read(labels, &[], ImageLabels::Ignore)?.declaration)
+    }
+
+    fn name(labels: &[&[(&str, &str)]]) -> Option<String> {
+        declared(labels).unwrap().map(|declaration| declaration.service.to_string())
+    }
+
+    #[test]
+    fn the_name_comes_from_the_label_from_compose_or_from_the_container() {
+        let publish = [(PUBLISH_LABEL, "8080:80")];
+        assert_eq!(name(&[&COMPOSE, &publish, &[(SERVICE_LABEL, "site")]]).unwrap(), "site");
+        assert_eq!(name(&[&COMPOSE, &publish]).unwrap(), "shop_web");
+        assert_eq!(name(&[&publish]).unwrap(), "web1");
+        assert_eq!(name(&[&COMPOSE[..2], &publish]).unwrap(), "web1", "these labels come from the image");
+        assert_eq!(name(&[&COMPOSE, &[(PUBLISH_LABEL, ""), (SERVICE_LABEL, " ")]]), None);
+        assert_eq!(name(&[&COMPOSE, &publish, &[("com.docker.compose.oneoff", "True")]]), None);
+    }
+
+    #[test]
+    fn a_label_chooses_the_preference_and_a_wrong_one_is_named() {
+        let prefer = |value| {
+            declared(&[&[(SERVICE_LABEL, "site"), (PREFER_LABEL, value)]]).map(|it| it.unwrap().prefer)
+        };
+        assert_eq!([" Local ", ""].map(|it| prefer(it).unwrap()), [Preference::Local, Preference::None]);
+        let error = prefer("near").unwrap_err().to_string();
+        assert!(
+            error.contains(PREFER_LABEL) && error.contains("nearest") && error.contains("hint:"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn ports_may_stand_on_several_lines_and_a_wrong_one_is_named() {
+        let declaration = declared(&[&[(PUBLISH_LABEL, "80:80, 443:443\r\n53:53/UDP,\n0.0.0.0:80:80\n")]])
+            .unwrap()
+            .unwrap();
+        assert_eq!(declaration.publish.len(), 3);
+        let error = declared(&[&[(PUBLISH_LABEL, "80:http")]]).unwrap_err().to_string();
+        assert!(
+            error.contains(PUBLISH_LABEL) && error.contains("http") && error.contains("hint:"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn options_are_read_as_people_write_them() {
+        let given = [
+            (SERVICE_LABEL, "site"),
+            ("overlay.allow_from", "10.0.0.0/8, 192.0.2.7\r\n"),
+            ("overlay.constraint", "node.role == manager\r\nnode.labels.zone==a"),
+            ("overlay.return", "Ingress"),
+            ("overlay.health", "ports"),
+            ("overlay.colour", "red"),
+        ];
+        let expected = [
+            ("overlay.allow-from", "10.0.0.0/8,192.0.2.7/32"),
+            ("overlay.constraints", "node.role==manager,node.labels.zone==a"),
+            ("overlay.return-path", "ingress"),
+        ];
+        assert_eq!(read(&[&given], &[], ImageLabels::Ignore).unwrap().labels, labels(&[&expected]));
+        let error = declared(&[&given, &[("overlay.health-retries", "0")]]).unwrap_err();
+        assert!(error.cause.starts_with("the label overlay.health-retries: "), "{error}");
+    }
+
+    #[test]
+    fn the_labels_of_an_image_count_only_if_the_cluster_or_the_user_says_so() {
+        let image = [(PUBLISH_LABEL, "9999:80"), (IMAGE_LABELS_LABEL, "use")];
+        let ports = |given: &[(&str, &str)], image: &[(&str, &str)], choice| {
+            let declaration = read(&[given], image, choice).unwrap().declaration?;
+            Some(Vec::from_iter(declaration.publish.iter().map(|port| port.published().first())))
+        };
+        assert_eq!(ports(&[], &image, ImageLabels::Ignore), None);
+        assert_eq!(ports(&[(SERVICE_LABEL, "site")], &image, ImageLabels::Ignore), Some(vec![]));
+        assert_eq!(ports(&[(PUBLISH_LABEL, "80:80")], &image, ImageLabels::Ignore), Some(vec![80]));
+        assert_eq!(ports(&[(PUBLISH_LABEL, "9999:80 ")], &image, ImageLabels::Ignore), Some(vec![9999]));
+        assert_eq!(ports(&image[1..], &image[..1], ImageLabels::Ignore), Some(vec![9999]));
+        assert_eq!(ports(&[], &image, ImageLabels::Warn), Some(vec![9999]));
+        assert_eq!(ports(&[(IMAGE_LABELS_LABEL, "ignore")], &image, ImageLabels::Use), None);
+        assert_eq!(ports(&[], &[(PUBLISH_LABEL, "no port")], ImageLabels::Ignore), None);
+    }
+}
