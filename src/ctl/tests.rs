@@ -441,6 +441,20 @@ fn convert_stack_says_which_name_it_has_chosen() {
 }
 
 #[test]
+fn convert_stack_merges_files_and_finds_env_files_beside_the_first() {
+    let folder = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| {
+        std::fs::write(folder.path().join(name), text).unwrap();
+        folder.path().join(name).display().to_string()
+    };
+    write("live.env", "MODE=live");
+    let base = write("a.yml", "services: {web: {image: nginx, environment: [MODE=test]}}");
+    let live = write("b.yml", "services: {web: {env_file: live.env}}");
+    let merged = run(&format!("convert-stack --name shop {base} {live}"), vec![]).stdout;
+    assert!(merged.contains("live.env") && !merged.contains("MODE"), "{merged}");
+}
+
+#[test]
 fn the_token_may_be_in_a_file() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let line = format!("cluster join --token-file {} 10.0.0.1", file.path().display());

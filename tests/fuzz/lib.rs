@@ -25,7 +25,7 @@ use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::compose;
 use overlay_core::containers::names::ResolvConf;
-use overlay_core::containers::stack::Deployment;
+use overlay_core::containers::stack::{Deployment, Files};
 use overlay_core::datapath::firewall::{Route, iptables, nftables};
 use overlay_core::services::declared::{ContainerLabels, Declared, Members, SERVICE_LABEL};
 use overlay_core::services::manifest;
@@ -163,10 +163,12 @@ pub fn config(bytes: &[u8]) {
     }
 }
 
-/// Converts a stack file, and prints the result.
+/// Merges stack files, between which there is a zero byte, converts them, and prints the result.
 pub fn stack(bytes: &[u8]) {
     let deployment = Deployment { folder: "shop".to_owned(), ..Deployment::default() };
-    if let Ok(converted) = overlay_core::containers::stack::convert(bytes, &deployment) {
+    let contents: Vec<&[u8]> = bytes.split(|byte| *byte == 0).collect();
+    let files = Files { contents: &contents, stem: "", read: &|_| contents.last().map(|last| last.to_vec()) };
+    if let Ok(converted) = overlay_core::containers::stack::convert_files(files, &deployment) {
         let _ = converted.to_string();
     }
 }
@@ -357,6 +359,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ("manifest", "shop".to_owned(), MANIFEST.to_vec()),
         ("compose", "shop".to_owned(), COMPOSE.to_vec()),
         ("stack", "web".to_owned(), STACK.to_vec()),
+        ("stack", "merged".to_owned(), [STACK, STACK].join(&0)),
         (
             "docker_api",
             "events".to_owned(),

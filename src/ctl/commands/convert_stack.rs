@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use overlay_api::model::Name;
-use overlay_core::containers::stack::{self, Deployment};
+use overlay_api::text;
+use overlay_core::containers::stack::{self, Deployment, Files, MAX_FILES};
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use crate::error::Error;
@@ -14,9 +15,9 @@ use crate::files;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ConvertStackArgs {
-    /// Stack file, or "-" for the standard input
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    /// Stack file, or "-" for the standard input; several are merged as by "docker stack deploy"
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
     /// Name that the stack had in Swarm; its services, networks and volumes are named after it [default: the file's "name",
     /// or else its folder]
     #[arg(long, value_name = "STACK")]
@@ -25,16 +26,19 @@ pub(crate) struct ConvertStackArgs {
 
 const EXAMPLES: &str = "\
 Examples:
-  overlayctl convert-stack --name shop stack.yml > compose.yaml";
+  overlayctl convert-stack --name shop stack.yml > compose.yaml
+  overlayctl convert-stack --name shop stack.yml production.yml > compose.yaml";
 
 pub(crate) fn run(
     args: &ConvertStackArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let file = &args.file;
-    let content = files::read(file, MAX_FILE_BYTES)?;
-    let folder = folder(file).unwrap_or_default();
+    // One file too many is enough for the refusal.
+    let contents = args.files.iter().take(MAX_FILES + 1).map(|file| files::read(file, MAX_FILE_BYTES));
+    let contents = contents.collect::<Result<Vec<_>, _>>()?;
+    let first = args.files.first().map_or(Path::new(""), PathBuf::as_path);
+    let folder = folder(first).unwrap_or_default();
     let variables = std::env::vars_os();
     let deployment = Deployment {
         name: args.name.clone(),
@@ -43,8 +47,22 @@ pub(crate) fn run(
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .collect(),
     };
-    let converted = stack::convert(&content, &deployment)
-        .map_err(|cause| Error::InvalidStack { file: files::name(file), cause })?;
+    let stack = Files {
+        contents: &contents.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+        stem: first
+            .file_stem()
+            .and_then(|stem| stem.to_str())
+            .filter(|_| first.is_file())
+            .unwrap_or_default(),
+        read: &|file| {
+            files::read(&Some(folder.join(file)).filter(|file| file.is_file())?, MAX_FILE_BYTES).ok()
+        },
+    };
+    let converted = stack::convert_files(stack, &deployment).map_err(|cause| {
+        let named = cause.file().map_or(&args.files[..], |index| &args.files[index..=index]);
+        let names: Vec<String> = named.iter().map(|file| files::name(file)).collect();
+        Error::InvalidStack { file: text::list(&names, MAX_FILES), cause }
+    })?;
     out.write_all(converted.to_string().as_bytes())?;
     if args.name.is_none() {
         let name = &converted.name;

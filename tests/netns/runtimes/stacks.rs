@@ -1,18 +1,19 @@
 //! `overlayctl convert-stack`, with the real Docker, Compose and Traefik.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use overlay_harness::{Lab, Machine, System, Topology, binaries, eventually};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::quick_start::{wait_for_network, write};
 use crate::steps::TIMEOUT;
 
-/// An application whose `web` answers with the variable `SITE`, and whose `db` answers from its volume.
+/// An application whose `web` answers with the variable `SITE`, and whose `db` answers from its volume. In
+/// Swarm, Traefik routes to `web`, which names its port, and not to `admin`.
 const STACK: &str = r#"
 services:
   proxy:
     image: traefik:v3
-    command: --providers.swarm.exposedByDefault=false --entrypoints.web.address=:80
+    command: --providers.swarm --entrypoints.web.address=:80
     ports: [{published: "${PROXY:-8000}", target: 80}]
     networks: [front]
     volumes: [/var/run/docker.sock:/var/run/docker.sock:ro]
@@ -26,7 +27,6 @@ services:
     networks: [front, back]
     deploy:
       labels:
-        - traefik.enable=true
         - traefik.swarm.network=${SITE}_front
         - traefik.http.routers.${SITE}.rule=Host(`${SITE}`)
         - traefik.http.routers.${SITE}.middlewares=retry@swarm
@@ -37,6 +37,10 @@ services:
     ports: ["${DB_PORT}:80"]
     networks: [back]
     volumes: [data:/www]
+  admin:
+    image: nginx
+    expose: [80]
+    networks: [front]
 networks:
   front:
   back: {internal: "${CLOSED:-true}"}
@@ -66,8 +70,12 @@ fn converted_stacks_do_what_they_did_in_swarm() {
         }
 
         worker.import_traefik()?;
+        worker.run(&format!("{} docker compose -f /root/shop.yaml up --detach admin", STACKS[0].1))?;
+        let offered = "docker --host unix:///run/overlay-docker/docker.sock ps | grep '80/tcp.*admin'";
+        eventually("proxies see the port of admin", TIMEOUT, || worker.run(offered))?;
         worker.run(&format!("{} docker compose -f /root/shop.yaml up --detach proxy", STACKS[0].1))?;
         expect(manager, &(curl(8000) + " -H 'Host: shop'"), "shop")?;
+        expect(manager, &(curl(8000) + " -H 'Host: admin-shop' -w '%{http_code}\\n' || true"), "404")?;
 
         for host in ["db", "STACK_db", "tasks.STACK_db", "tasks.db"] {
             for (name, _) in STACKS {
@@ -87,20 +95,30 @@ fn docker_and_compose_agree_on_the_values(machine: &Machine) -> Result<()> {
         Ok::<Value, anyhow::Error>(serde_json::from_str(&json)?)
     };
     let samples = binaries::workspace().join("src/core/containers/stack/tests");
-    machine.copy(&samples.join("example.yml"), "/root/example.yml")?;
+    for file in ["example.yml", "spelling.yml", "base.yml", "override.yml"] {
+        machine.copy(&samples.join(file), &format!("/root/{file}"))?;
+    }
     config("overlayctl convert-stack --name shop /root/example.yml")?;
 
-    machine.copy(&samples.join("spelling.yml"), "/root/spelling.yml")?;
-    let in_swarm = config(r"docker stack config -c /root/spelling.yml | sed 's/\$/$$/g'")?;
-    let converted = config("overlayctl convert-stack --name shop /root/spelling.yml")?;
-    for service in ["values", "words", "variables"] {
-        for key in ["environment", "entrypoint", "command"] {
-            let (expected, found) =
-                (&in_swarm["services"][service][key], &converted["services"][service][key]);
-            ensure!(expected == found, "{service}.{key} is {found}, but was {expected}");
+    for files in ["/root/spelling.yml", "/root/base.yml /root/override.yml"] {
+        let flags = files.replace("/root", "-c /root");
+        let in_swarm = config(&format!(r"docker stack config {flags} | sed 's/\$/$$/g'"))?;
+        let converted = config(&format!("overlayctl convert-stack --name shop {files}"))?;
+        for (service, settings) in in_swarm["services"].as_object().context("no services")? {
+            for (key, expected) in settings.as_object().context("no settings")? {
+                let (expected, found) =
+                    (comparable(key, expected), comparable(key, &converted["services"][service][key]));
+                ensure!(expected == found, "{service}.{key} is {found}, but was {expected}");
+            }
         }
     }
     Ok(())
+}
+
+/// Mounts without their order, and without the options that Compose adds to their short form. Other settings stay as they are.
+fn comparable(key: &str, setting: &Value) -> Value {
+    let Some(mounts) = setting.as_array().filter(|_| key == "volumes") else { return setting.clone() };
+    mounts.iter().map(|it| (it["target"].to_string(), json!([it["source"], it["read_only"]]))).collect()
 }
 
 /// Does what the converted file says: `db` starts on the manager, where Swarm has left its volume, and `web` on the worker.

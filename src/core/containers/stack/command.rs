@@ -3,7 +3,8 @@
 
 use std::mem::take;
 
-use super::variables::{self, Part};
+use super::conversion::Conversion;
+use super::variables::{self, Part, Variable};
 use crate::services::yaml::Value;
 
 /// The characters that Swarm and Compose treat differently.
@@ -34,6 +35,17 @@ impl Words {
         }
     }
 
+    /// Whether Swarm has found no words in a command. A variable without a value or a default may still bring some.
+    pub(super) fn is_empty(path: &str, command: &Value, conversion: &mut Conversion<'_>) -> bool {
+        let Value::Text(text) = command else { return command.items().is_empty() };
+        let is_empty =
+            conversion.preview(text).is_some_and(|text| split(&variables::escaped(&text)).words.is_empty());
+        if is_empty {
+            conversion.decide_by(path, text);
+        }
+        is_empty
+    }
+
     pub(super) fn into_value(self) -> Value {
         if self.is_split_later {
             self.words.join(" ").into()
@@ -54,13 +66,13 @@ impl Word {
     fn push(&mut self, spelling: &str, part: Part<'_>, quote: Option<char>) {
         let (in_list, in_text) = match (part, quote) {
             // With braces, the variable ends here even if the next character lost its quotes.
-            (Part::Variable(variable), _) => {
-                let braced = if spelling.ends_with('}') {
-                    spelling.to_owned()
-                } else {
-                    format!("${{{}}}", variable.name)
-                };
-                (braced.clone(), quote.map_or(braced.clone(), |quote| format!("{quote}{braced}{quote}")))
+            (Part::Variable(variable), None) => (String::new(), without_quotes(variable)),
+            (Part::Variable(variable), Some(quote)) => {
+                let unquoted = |default: &str| split(&format!("{quote}{default}{quote}")).words.join(" ");
+                (
+                    variable.with_default(unquoted),
+                    format!("{quote}{}{quote}", variable.with_default(str::to_owned)),
+                )
             }
             (Part::Character(c), _) if c.is_whitespace() || "'\"".contains(c) || DISPUTED.contains(&c) => {
                 (spelling.to_owned(), format!("\\{c}"))
@@ -70,9 +82,31 @@ impl Word {
         self.in_list += &in_list;
         self.in_text += &in_text;
     }
+
+    fn into_text(self) -> String {
+        if self.in_text.is_empty() { "''".to_owned() } else { self.in_text }
+    }
+}
+
+/// Spells a variable outside of quotes, whose default is a part of the command like any other.
+fn without_quotes(variable: Variable<'_>) -> String {
+    variable.with_default(|default| {
+        // The dots stand for the text around the variable, so that spaces at the ends of the default are not lost.
+        let spelled =
+            words(&format!(".{default}.")).0.into_iter().map(Word::into_text).collect::<Vec<_>>().join(" ");
+        let spelled = spelled.strip_prefix('.').unwrap_or(&spelled);
+        spelled.strip_suffix('.').unwrap_or(spelled).to_owned()
+    })
 }
 
 fn split(text: &str) -> Words {
+    let (words, is_split_later) = words(text);
+    let spell = |word: Word| if is_split_later { word.into_text() } else { word.in_list };
+    Words { words: words.into_iter().map(spell).collect(), is_split_later }
+}
+
+/// Returns the words, and whether a variable is outside of quotes.
+fn words(text: &str) -> (Vec<Word>, bool) {
     let mut words = Vec::new();
     let (mut word, mut quote, mut is_split_later) = (None::<Word>, None, false);
     let mut parts = variables::parts(text);
@@ -98,10 +132,6 @@ fn split(text: &str) -> Words {
             }
         }
     }
-    let spell = |word: Word| match is_split_later {
-        false => word.in_list,
-        true if word.in_text.is_empty() => "''".to_owned(),
-        true => word.in_text,
-    };
-    Words { words: words.into_iter().chain(word).map(spell).collect(), is_split_later }
+    words.extend(word);
+    (words, is_split_later)
 }

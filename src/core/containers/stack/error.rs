@@ -13,16 +13,26 @@ const SAME_FILE: &str =
 pub struct StackError {
     cause: String,
     hint: String,
+    file: Option<usize>,
 }
 
 impl StackError {
     pub(super) fn new(cause: impl Into<String>, hint: impl Into<String>) -> Self {
-        Self { cause: cause.into(), hint: hint.into() }
+        Self { cause: cause.into(), hint: hint.into(), file: None }
     }
 
     /// Something at `place`, a line or a setting, that Swarm does not accept either.
     pub(super) fn invalid(place: impl Display, cause: impl Display) -> Self {
         Self::new(format!("{place}: {cause}"), SAME_FILE)
+    }
+
+    pub(super) fn in_file(self, index: usize) -> Self {
+        Self { file: Some(index), ..self }
+    }
+
+    /// The index of the file that has the error, unless the error is in the merged files.
+    pub const fn file(&self) -> Option<usize> {
+        self.file
     }
 
     /// What the user can do about the error.

@@ -9,6 +9,7 @@ mod command;
 mod conversion;
 mod deploy;
 mod error;
+mod merge;
 mod network_options;
 mod networks;
 mod pairs;
@@ -44,6 +45,20 @@ pub struct Deployment {
     pub environment: Environment,
 }
 
+/// How many files a stack has at most.
+pub const MAX_FILES: usize = 16;
+
+/// The files of a stack.
+#[derive(Clone, Copy)]
+pub struct Files<'a> {
+    /// The contents of the stack files. Later ones override earlier ones.
+    pub contents: &'a [&'a [u8]],
+    /// The name of the first file without its extension, after which the stack is named if nothing else gives a name.
+    pub stem: &'a str,
+    /// Reads a file that `env_file` names. Merging needs the names of its variables.
+    pub read: &'a dyn Fn(&str) -> Option<Vec<u8>>,
+}
+
 /// The result of a conversion. `Display` prints the Compose file, with comments that say what else to do.
 #[derive(Debug)]
 pub struct Converted {
@@ -61,32 +76,83 @@ pub struct Converted {
 /// # Errors
 /// The file is not YAML, exceeds a limit, has no services, or has a name or port that is not valid.
 pub fn convert(file: &[u8], deployment: &Deployment) -> Result<Converted, StackError> {
-    let mut stack = match yaml::read(file)? {
-        Value::Map(stack) if matches!(stack.get("services"), Some(Value::Map(_))) => stack,
-        _ => return Err(StackError::invalid("services", "there is no list of services")),
-    };
+    convert_files(Files { contents: &[file], stem: "", read: &|_| None }, deployment)
+}
+
+/// Merges stack files as `docker stack deploy` does, and converts the result.
+///
+/// # Errors
+/// As for [`convert`], or there are more than [`MAX_FILES`] files.
+pub fn convert_files(files: Files<'_>, deployment: &Deployment) -> Result<Converted, StackError> {
     let mut conversion = Conversion::new(&deployment.environment);
-    conversion.stack = stack_name(stack.shift_remove("name").as_ref(), deployment, &mut conversion)?;
+    let mut stack = read(files, &mut conversion)?;
     // Compose ignores it, with a warning.
     stack.shift_remove("version");
-    for (key, section) in &mut stack {
-        convert_variables(key, section, &mut conversion);
+    let in_file = stack.shift_remove("name").as_ref().and_then(Value::text).unwrap_or_default();
+    if let Some(name) = &deployment.name {
+        return convert_stack(name.as_str(), stack, conversion);
     }
 
-    let mut services = take_section(&mut stack, "services")?;
-    let mut networks = Networks::new(take_section(&mut stack, "networks")?);
+    let in_file = conversion.decide_by("name", &in_file);
+    let guess = |name: &str, origin: &str| {
+        let mut conversion = conversion.clone();
+        let what = "If the stack had another name, give --name, or its volumes start empty";
+        conversion.remarks.shift_insert(0, format!("name: {name} {origin}. {what}"));
+        convert_stack(name, stack.clone(), conversion)
+    };
+    // A name may also be too long for the services and networks that are named after it.
+    [
+        (in_file.clone(), "comes from the file"),
+        (project_name(&in_file), "comes from the file"),
+        (project_name(&deployment.folder), "comes from the file's folder"),
+        (project_name(files.stem), "comes from the file's name"),
+    ]
+    .iter()
+    .filter(|(name, _)| name.parse::<Name>().is_ok())
+    .find_map(|(name, origin)| guess(name, origin).ok())
+    .map_or_else(|| guess("stack", "is the default"), Ok)
+}
+
+/// Reads the files, and merges them.
+fn read(files: Files<'_>, conversion: &mut Conversion<'_>) -> Result<Map, StackError> {
+    if files.contents.len() > MAX_FILES {
+        let hint = "leave out the files that this deployment does not need, or merge some by hand";
+        return Err(StackError::new(format!("a stack has at most {MAX_FILES} files"), hint));
+    }
+    let no_services = || StackError::invalid("services", "there is no list of services");
+    let mut stack = Map::new();
+    for (index, content) in files.contents.iter().enumerate() {
+        let mut add = || {
+            let Value::Map(mut file) = yaml::read(content)? else { return Err(no_services()) };
+            file.iter_mut().for_each(|(key, section)| convert_variables(key, section, conversion));
+            merge::add(&mut stack, file, files.read, conversion)
+        };
+        add().map_err(|error| error.in_file(index))?;
+    }
+    if stack.contains_key("services") { Ok(stack) } else { Err(no_services()) }
+}
+
+fn convert_stack(
+    name: &str,
+    mut stack: Map,
+    mut conversion: Conversion<'_>,
+) -> Result<Converted, StackError> {
+    name.clone_into(&mut conversion.stack);
+    let mut services = take_section(&mut stack, "services");
+    let proxies = traefik::convert_proxies(&mut services, &mut conversion);
+    let mut networks = Networks::new(take_section(&mut stack, "networks"));
     for (key, service) in &mut services {
         let Value::Map(service) = service else {
             return Err(StackError::invalid(format!("services.{key}"), "the service has no settings"));
         };
-        services::convert(key, service, &mut networks, &mut conversion)?;
+        services::convert(key, service, &mut networks, &proxies, &mut conversion)?;
     }
-    let mut volumes = take_section(&mut stack, "volumes")?;
+    let mut volumes = take_section(&mut stack, "volumes");
     storage::convert_volumes(&mut volumes, &services, &mut conversion)?;
     let mut sections =
         vec![("services", services), ("networks", networks.into_section()), ("volumes", volumes)];
     for kind in ["configs", "secrets"] {
-        let mut files = take_section(&mut stack, kind)?;
+        let mut files = take_section(&mut stack, kind);
         storage::convert_files(kind, &mut files, &mut conversion)?;
         sections.push((kind, files));
     }
@@ -99,29 +165,6 @@ pub fn convert(file: &[u8], deployment: &Deployment) -> Result<Converted, StackE
     Ok(Converted { name, commands: Vec::from_iter(commands), remarks: Vec::from_iter(remarks), compose })
 }
 
-fn stack_name(
-    in_file: Option<&Value>,
-    deployment: &Deployment,
-    conversion: &mut Conversion<'_>,
-) -> Result<String, StackError> {
-    if let Some(name) = &deployment.name {
-        return Ok(name.to_string());
-    }
-    let (name, source) = match conversion.resolve("name", in_file)? {
-        name if name.is_empty() => (project_name(&deployment.folder), "the file's folder"),
-        name => (name, "the file"),
-    };
-    name.parse::<Name>().map_err(|error| {
-        let hint = "give the name that the stack had in Swarm, with --name";
-        StackError::new(format!("the stack cannot take its name from {source}: {error}"), hint)
-    })?;
-    let what = format!(
-        "{name} comes from {source}. If the stack had another name, give --name, or its volumes start empty"
-    );
-    conversion.remark("name", &what);
-    Ok(name)
-}
-
 /// The name of a Compose project, made as Compose makes it of a folder's name.
 fn project_name(name: &str) -> String {
     let name =
@@ -129,25 +172,19 @@ fn project_name(name: &str) -> String {
     name.trim_start_matches(['_', '-']).to_owned()
 }
 
-fn take_section(stack: &mut Map, key: &str) -> Result<Map, StackError> {
-    match stack.shift_remove(key) {
-        None | Some(Value::Null) => Ok(Map::new()),
-        Some(Value::Map(section)) => Ok(section),
-        Some(_) => Err(StackError::invalid(key, "expected a mapping of names to settings")),
-    }
+fn take_section(stack: &mut Map, key: &str) -> Map {
+    if let Some(Value::Map(section)) = stack.shift_remove(key) { section } else { Map::new() }
 }
 
 /// Spells the variables in a section so that Compose reads them as Swarm did.
 fn convert_variables(path: &str, section: &mut Value, conversion: &mut Conversion<'_>) {
     section.change_texts(&mut |text| {
-        let braced = variables::with_braces(text);
-        if let Some(variable) = variables::used_in(text).find(variables::Variable::is_nested) {
-            conversion
-                .remark(path, &format!("Compose replaces the $ after {}, and Swarm did not", variable.name));
-        } else if braced != *text {
-            conversion.remark(path, &format!("Swarm read {text} as {braced}"));
+        let spelled = variables::for_compose(text);
+        if spelled != *text {
+            conversion.remark(path, &format!("Swarm read {text} as Compose reads {spelled}"));
         }
-        *text = braced;
+        *text = spelled;
+        conversion.reveal(path, text, |variable, _, rest| !variable.ends_alike(rest));
     });
 }
 

@@ -1,5 +1,8 @@
 //! Labels and environment variables, which a file writes as a mapping, or as a list of `KEY=VALUE`.
 
+use std::collections::BTreeSet;
+
+use super::conversion::Conversion;
 use super::variables;
 use crate::services::yaml::{Map, Value};
 
@@ -16,6 +19,15 @@ pub(super) fn read(value: Option<&Value>) -> Map {
         }
         Some(list) => list.items().iter().filter_map(Value::text).map(pair).collect(),
     }
+}
+
+/// Adds pairs. Each replaces the pair that has its key, however variables spell that key.
+pub(super) fn extend(pairs: &mut Map, more: Map, conversion: &Conversion<'_>) {
+    let keys: BTreeSet<_> = more.keys().filter_map(|key| conversion.preview(key)).collect();
+    pairs.retain(|key, _| {
+        more.contains_key(key) || conversion.preview(key).is_none_or(|key| !keys.contains(&key))
+    });
+    pairs.extend(more);
 }
 
 /// Writes a mapping, unless a key has a variable: Compose replaces none in the keys of a mapping.

@@ -20,12 +20,12 @@ pub(super) struct Ports {
 }
 
 /// An entry of `ports`. Its parts may contain variables.
-#[derive(Default)]
-struct Port {
-    address: String,
-    published: String,
-    target: String,
-    protocol: String,
+#[derive(Clone)]
+pub(super) struct Port {
+    pub(super) address: String,
+    pub(super) published: String,
+    pub(super) target: String,
+    pub(super) protocol: String,
 }
 
 pub(super) fn convert(
@@ -72,7 +72,7 @@ pub(super) fn convert(
 }
 
 impl Port {
-    fn of(entry: &Value) -> Self {
+    pub(super) fn of(entry: &Value) -> Self {
         let part = |key| entry.get(key).and_then(Value::text).unwrap_or_default();
         match entry.text() {
             Some(text) => Self::parse(&text),
@@ -86,7 +86,7 @@ impl Port {
     }
 
     /// Reads `[[ADDRESS:]PUBLISHED:]TARGET[/PROTOCOL]`.
-    fn parse(text: &str) -> Self {
+    pub(super) fn parse(text: &str) -> Self {
         let halves = variables::split(text, '/');
         let mut parts = variables::split(halves[0], ':');
         let mut last = || parts.pop().unwrap_or_default().to_owned();
@@ -94,12 +94,12 @@ impl Port {
         Self { address: parts.join(":"), published, target, protocol: protocol(&halves[1..].join("/")) }
     }
 
-    fn is_published(&self) -> bool {
+    pub(super) fn is_published(&self) -> bool {
         !["", "0"].contains(&self.published.as_str())
     }
 
     /// The port without its address.
-    fn short(&self) -> String {
+    pub(super) fn short(&self) -> String {
         let published = if self.is_published() { format!("{}:", self.published) } else { String::new() };
         let protocol = if self.protocol.is_empty() { String::new() } else { format!("/{}", self.protocol) };
         format!("{published}{}{protocol}", self.target)

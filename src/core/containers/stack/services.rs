@@ -7,7 +7,8 @@ use super::error::StackError;
 use super::networks::Networks;
 use super::ports::{self, Ports};
 use super::templates::{self, Place};
-use super::{command, deploy, pairs, storage, traefik, variables};
+use super::traefik::{self, Proxies};
+use super::{command, deploy, pairs, storage, variables};
 use crate::services::yaml::{Map, Value, map};
 
 /// Makes a container a backend of a service.
@@ -42,6 +43,7 @@ pub(super) fn convert(
     key: &str,
     service: &mut Map,
     networks: &mut Networks,
+    proxies: &Proxies,
     conversion: &mut Conversion<'_>,
 ) -> Result<(), StackError> {
     let path = format!("services.{key}");
@@ -56,15 +58,14 @@ pub(super) fn convert(
     convert_container(&path, &name, service, conversion);
     let mut in_overlay = networks.attach(&path, service, conversion)?;
 
-    let mut deploy = service.shift_remove("deploy").unwrap_or_default();
-    if !traefik::convert_proxy(&path, service, &mut deploy, conversion)
-        && traefik::mounts_docker_socket(service)
-    {
+    let deploy = service.shift_remove("deploy").unwrap_or_default();
+    if traefik::mounts_docker_socket(service, conversion) {
         let what = "Docker's socket shows only its own host, and no Swarm. /run/overlay-docker/docker.sock lists the \
                     containers of all hosts";
         conversion.remark(&format!("{path}.volumes"), what);
     }
-    let mut labels = labels(&path, service, &deploy, networks, conversion);
+    let own = [service.get("labels"), deploy.get("labels")];
+    let mut labels = traefik::merge_labels(&path, own, proxies, networks, conversion);
     let deploy = deploy::convert(&path, &deploy, service.get("restart"), conversion)?;
     service.insert("restart".to_owned(), deploy.restart.into());
     if !deploy.kept.is_empty() {
@@ -109,7 +110,8 @@ fn remove_ignored(path: &str, service: &mut Map, conversion: &mut Conversion<'_>
 fn convert_container(path: &str, name: &Name, service: &mut Map, conversion: &mut Conversion<'_>) {
     // An empty command leaves that of the image in Swarm, and removes it in Compose.
     service.retain(|key, value| {
-        !["command", "entrypoint"].contains(&key.as_str()) || !command::Words::of(value).words.is_empty()
+        !["command", "entrypoint"].contains(&key.as_str())
+            || !command::Words::is_empty(&format!("{path}.{key}"), value, conversion)
     });
     for (key, value) in service {
         let path = format!("{path}.{key}");
@@ -118,7 +120,7 @@ fn convert_container(path: &str, name: &Name, service: &mut Map, conversion: &mu
             "command" | "entrypoint" => command::convert(value),
             "hostname" | "volumes" => templates::convert(&path, value, place, conversion),
             "environment" => {
-                *value = environment(value);
+                *value = environment(&path, value, conversion);
                 templates::convert(&path, value, place, conversion);
             }
             "env_file" => *value = Value::List(value.items().iter().map(raw_env_file).collect()),
@@ -132,10 +134,12 @@ fn convert_container(path: &str, name: &Name, service: &mut Map, conversion: &mu
 }
 
 /// Swarm takes the value of an empty variable from the shell, as both do for one without a `=`.
-fn environment(setting: &Value) -> Value {
+fn environment(path: &str, setting: &Value, conversion: &mut Conversion<'_>) -> Value {
     let mut environment = pairs::read(Some(setting));
     for (name, value) in &mut environment {
-        if *value == "".into() && variables::is_name(name) {
+        let Some(text) = value.text().filter(|_| variables::is_name(name)) else { continue };
+        if text.is_empty() || conversion.has_value(name) && conversion.expanded(&text).is_empty() {
+            conversion.decide_by(path, &text);
             *value = format!("${{{name}:-}}").into();
         }
     }
@@ -148,23 +152,6 @@ fn raw_env_file(file: &Value) -> Value {
         Value::Map(_) => file.clone(),
         _ => map([("path", file.clone()), ("format", "raw".into())]),
     }
-}
-
-/// A container now stands for its service, so it gets the labels of both.
-fn labels(
-    path: &str,
-    service: &Map,
-    deploy: &Value,
-    networks: &Networks,
-    conversion: &mut Conversion<'_>,
-) -> Map {
-    let mut labels = pairs::read(service.get("labels"));
-    if labels.keys().any(|key| traefik::is_label(key)) {
-        conversion
-            .remark(&format!("{path}.labels"), "Traefik now reads these too, and not only deploy.labels");
-    }
-    labels.extend(pairs::read(deploy.get("labels")));
-    traefik::convert_labels(path, labels, networks, conversion)
 }
 
 /// No label chooses the endpoint mode. The containers join the service that this command creates.

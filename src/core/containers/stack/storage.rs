@@ -32,6 +32,14 @@ pub(super) fn source(mount: &Value) -> Option<String> {
     }
 }
 
+/// Where a container has a volume, a config or a secret.
+pub(super) fn target(mount: &Value) -> Option<String> {
+    match mount {
+        Value::Text(text) => variables::split(text, ':').into_iter().take(2).next_back().map(str::to_owned),
+        _ => mount.get("target")?.text(),
+    }
+}
+
 /// Gives each volume the name that it had in Swarm, so that it keeps its data under any project name.
 pub(super) fn convert_volumes(
     volumes: &mut Map,
@@ -41,7 +49,7 @@ pub(super) fn convert_volumes(
     let mut users: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for (name, service) in services {
         for source in service.get("volumes").into_iter().flat_map(Value::items).filter_map(source) {
-            users.entry(source).or_default().insert(name);
+            users.entry(conversion.expanded(&source)).or_default().insert(name);
         }
     }
     for (key, volume) in volumes {
@@ -53,7 +61,9 @@ pub(super) fn convert_volumes(
         } else {
             let mut settings = if let Value::Map(settings) = volume { settings.clone() } else { Map::new() };
             settings.shift_remove("external");
-            if volume.get("name").and_then(Value::text).is_none_or(|name| name.is_empty()) {
+            let name = volume.get("name").and_then(Value::text).unwrap_or_default();
+            if conversion.preview(&name).is_some_and(|name| name.is_empty()) {
+                conversion.decide_by(&path, &name);
                 settings.insert("name".to_owned(), variables::escaped(&conversion.scoped(key)).into());
             }
             if settings.shift_remove("x-cluster-spec").is_some() {

@@ -1,4 +1,5 @@
-//! Variables such as `${PORT:-8080}`, in Swarm's grammar. In the texts of a stack, `$$` stands for `$`.
+//! Variables such as `${PORT:-8080}`, in Swarm's grammar. In the texts of a stack, `$$` stands for `$`. After
+//! [`for_compose`], that also holds in defaults.
 
 /// A part of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -18,20 +19,33 @@ pub(super) struct Variable<'a> {
 
 impl<'a> Variable<'a> {
     /// What replaces the variable if it has this value. An error has the message of a required variable.
-    pub(super) fn replacement(&self, value: Option<&'a str>) -> Result<Option<&'a str>, &'a str> {
+    pub(super) fn replacement(&self, value: Option<&str>) -> Result<Option<String>, &'a str> {
         let (value, modifier) = match self.modifier.strip_prefix(':') {
             Some(modifier) => (value.filter(|value| !value.is_empty()), modifier),
             None => (value, self.modifier),
         };
         match (value, modifier.strip_prefix('?')) {
             (None, Some(message)) => Err(message),
-            _ => Ok(value.or(modifier.strip_prefix('-'))),
+            _ => Ok(value.map(str::to_owned).or_else(|| Some(self.default()?.replace("$$", "$")))),
         }
     }
 
-    /// Compose replaces a variable in the default of another one, and Swarm does not.
-    pub(super) fn is_nested(&self) -> bool {
-        self.modifier.contains('$')
+    /// The default, as it is spelled.
+    pub(super) fn default(&self) -> Option<&'a str> {
+        self.modifier.strip_prefix(':').unwrap_or(self.modifier).strip_prefix('-')
+    }
+
+    /// Spells the variable with braces, and with another default if it has one.
+    pub(super) fn with_default(&self, change: impl FnOnce(&str) -> String) -> String {
+        let default = self.default();
+        let operator = &self.modifier[..self.modifier.len() - default.map_or(0, str::len)];
+        format!("${{{}{operator}{}}}", self.name, default.map(change).unwrap_or_default())
+    }
+
+    /// Whether Compose finds the variable's end, if `rest` follows it. Swarm ends a default at its first `}`, and Compose
+    /// counts the braces.
+    pub(super) fn ends_alike(&self, rest: &str) -> bool {
+        rest.starts_with(&"}".repeat(self.modifier.matches('{').count()))
     }
 }
 
@@ -106,13 +120,18 @@ pub(super) fn escaped(text: &str) -> String {
     text.replace('$', "$$")
 }
 
-/// Puts braces around variables that have a modifier, as Compose needs them there.
-pub(super) fn with_braces(text: &str) -> String {
-    let spell = |(spelling, part): (&str, Part<'_>)| match part {
-        Part::Variable(Variable { name, modifier }) if !modifier.is_empty() => {
-            format!("${{{name}{modifier}}}")
-        }
-        _ => spelling.to_owned(),
-    };
-    parts(text).map(spell).collect()
+/// Replaces each variable for which `change` returns a text. It also gets what follows the variable.
+pub(super) fn change(text: &str, mut change: impl FnMut(Variable<'_>, &str) -> Option<String>) -> String {
+    let (mut changed, mut rest) = (String::new(), text);
+    for (spelling, part) in parts(text) {
+        rest = &rest[spelling.len()..];
+        let other = if let Part::Variable(variable) = part { change(variable, rest) } else { None };
+        changed += other.as_deref().unwrap_or(spelling);
+    }
+    changed
+}
+
+/// Compose needs braces around a variable that has a modifier. It also replaces a `$` in a default, which Swarm does not.
+pub(super) fn for_compose(text: &str) -> String {
+    change(text, |variable, _| (!variable.modifier.is_empty()).then(|| variable.with_default(escaped)))
 }

@@ -1,9 +1,11 @@
 //! Tests of whole conversions. `tests/netns/runtimes/stacks.rs` lets Docker and Compose judge the same files.
 
+mod merge;
 mod names;
 mod ports;
 mod services;
 mod traefik;
+mod variables;
 
 use super::*;
 

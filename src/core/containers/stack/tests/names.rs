@@ -18,19 +18,23 @@ fn everything_is_named_after_the_stack() {
 }
 
 #[test]
-fn without_a_name_the_file_or_its_folder_gives_one() {
-    let convert = |start: &str, folder: &str| {
+fn no_stack_needs_to_be_given_a_name() {
+    let long = "f".repeat(60);
+    for (start, folder, stem, name, origin) in [
+        ("name: ${N:-blog}", "My Shop", "", "blog", "comes from the file."),
+        ("name: My Blog", "My Shop", "", "myblog", "comes from the file."),
+        ("", "My Shop", "", "myshop", "comes from the file's folder"),
+        ("", "", "wiki", "wiki", "comes from the file's name"),
+        ("", &long, "wiki", "wiki", "comes from the file's name"),
+        ("name: Ёж", "Проект", "", "stack", "is the default"),
+    ] {
         let deployment = Deployment { folder: folder.to_owned(), ..Deployment::default() };
-        convert((start.to_owned() + &with_web("")).as_bytes(), &deployment)
-    };
-    for (start, name, source) in
-        [("name: ${N:-blog}\n", "blog", "the file."), ("", "myshop", "the file's folder")]
-    {
-        let converted = convert(start, "My Shop").unwrap();
+        let text = format!("{start}\n{}", with_web(""));
+        let files = Files { contents: &[text.as_bytes()], stem, read: &|_| None };
+        let converted = convert_files(files, &deployment).unwrap();
         assert_eq!(converted.commands, [format!("overlayctl network create {name}_default")]);
-        assert!(converted.remarks_on(&format!("name: {name} comes from {source}")), "{converted}");
+        assert!(converted.remarks_on(&format!("name: {name} {origin}")), "{converted}");
     }
-    assert!(convert("", "").unwrap_err().hint().contains("--name"));
 }
 
 #[test]

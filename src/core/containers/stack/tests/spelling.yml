@@ -40,3 +40,13 @@ services:
   variables:
     image: busybox
     command: run ${OPTIONS:--a -b} "${TITLE:-c d}" e;f ''
+  defaults:
+    image: busybox
+    environment:
+      DOLLAR: ${UNSET:-ab$cd}
+      DOLLARS: ${UNSET:-ab$$cd}
+      NESTED: ${UNSET:-${OTHER:-c}} and ${UNSET:-d}
+      BRACE: ${UNSET:-a{b} ${UNSET:-c}
+      JSON: '${UNSET:-{"a":{"b":1}}}'
+    entrypoint: run "${UNSET:-a\"b;c}" '${UNSET:-\d+}'
+    command: run${UNSET:- a;b 'c > d' } ${UNSET:-e&f}
