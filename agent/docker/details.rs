@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use overlay_api::model::{ContainerInfo, ContainerState, ExposedPort, HealthState, Labels};
+use overlay_core::containers::own_data::OwnData;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -22,6 +23,15 @@ pub(crate) struct Details {
     pub(crate) config: Settings,
     pub(crate) host_config: HostConfig,
     pub(crate) network_settings: NetworkSettings,
+    mounts: Option<Vec<Mount>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Mount {
+    destination: String,
+    #[serde(rename = "RW")]
+    is_writable: bool,
 }
 
 #[derive(Deserialize)]
@@ -131,8 +141,22 @@ impl Details {
             labels: self.labels().clone(),
             ..ContainerInfo::default()
         };
+        info.labels.remove(ContainerInfo::OWN_DATA_LABEL);
+        info.labels
+            .extend(self.own_data().map(|data| (ContainerInfo::OWN_DATA_LABEL.to_owned(), data.to_string())));
         info.limit(MAX_SENT_LABEL_BYTES);
         info
+    }
+
+    fn own_data(&self) -> Option<OwnData> {
+        let writable = self.mounts.iter().flatten().filter(|mount| mount.is_writable);
+        // A container that has just ended has no such file.
+        let mounts = std::fs::read(format!("/proc/{}/mounts", self.state.pid)).ok()?;
+        OwnData::of(
+            self.labels(),
+            writable.map(|mount| mount.destination.as_str()),
+            &String::from_utf8_lossy(&mounts),
+        )
     }
 }
 

@@ -57,6 +57,7 @@ use overlay_api::model::{
 };
 use overlay_core::config::Config;
 use overlay_core::services::declared::{IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
+use overlay_core::containers::own_data::PER_HOST;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
@@ -89,6 +90,7 @@ pub const LABELS: &[&str] = &[
     LEASE_LABEL,
     IFNAME_PREFIX_OPTION,
     IFNAME_PREFIX_LABEL,
+    PER_HOST.0,
 ];
 
 /// Where Docker looks for the sockets of plugins.

@@ -41,6 +41,8 @@ impl ContainerInfo {
     pub const MAX_LABEL_BYTES_PER_NODE: usize = 4 << 20;
     /// How many exposed ports travel at most. `EXPOSE 10000-20000` stands for 10,001.
     pub const MAX_EXPOSED: usize = 100;
+    /// The label that Overlay gives to a container of Compose which writes to a disk of its host. It always travels.
+    pub const OWN_DATA_LABEL: &str = "overlay.own-data";
 
     /// The size of the labels' keys and values.
     pub fn label_bytes(&self) -> usize {
@@ -49,7 +51,7 @@ impl ContainerInfo {
 
     /// Keeps only what travels to other nodes. `neighbours` are those of the other endpoints on this node.
     pub fn select<'a>(&mut self, prefixes: &LabelPrefixes, neighbours: impl Iterator<Item = &'a Self>) {
-        self.labels.retain(|key, _| prefixes.matches(key));
+        self.labels.retain(|key, _| prefixes.matches(key) || key == Self::OWN_DATA_LABEL);
         let room = Self::MAX_LABEL_BYTES_PER_NODE.saturating_sub(neighbours.map(Self::label_bytes).sum());
         self.limit(room.min(Self::MAX_LABEL_BYTES));
     }

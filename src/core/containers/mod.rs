@@ -5,6 +5,7 @@
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
 //! | [`life`] | the life of a Docker container in a network, as a state machine |
 //! | [`names`] | what the names that containers look up lead to |
+//! | [`own_data`] | whether a container of Compose keeps data on its own host |
 //! | [`removal`] | whether a network may be removed |
 //! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
 //! | [`compose`] | deploying a Compose file on several hosts |
@@ -15,5 +16,6 @@ pub mod catalog;
 pub mod compose;
 pub mod life;
 pub mod names;
+pub mod own_data;
 pub mod removal;
 pub mod stack;

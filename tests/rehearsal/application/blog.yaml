@@ -30,6 +30,7 @@ services:
     image: blog-web
     command: nginx -c /app/nginx.conf
     stop_signal: SIGQUIT
+    labels: [overlay.volumes=per-host]
     depends_on: [db]
     networks: [front, back]
     volumes: ["/root/blog:/app"]
@@ -54,6 +55,7 @@ services:
   writer:
     image: application
     command: bash /app/writer.sh blog blog_db
+    labels: [overlay.volumes=per-host]
     depends_on: [db]
     networks: [back]
     volumes: ["/root/blog:/app"]

@@ -8,6 +8,7 @@ services:
     volumes: [".:/app"]
     labels:
       overlay.publish: 8082:80,7000:7/udp
+      overlay.volumes: per-host
   db:
     image: application
     restart: always
@@ -22,6 +23,8 @@ services:
     image: application
     restart: always
     command: bash /app/writer.sh chat chat_db
+    labels:
+      overlay.volumes: per-host
     networks: [front, back]
     volumes: [".:/app"]
 

@@ -14,6 +14,7 @@ services:
     labels:
       overlay.service: site
       overlay.publish: 8080:80
+      overlay.volumes: per-host
   db:
     <<: *common
     command: bash /app/database.sh
@@ -25,6 +26,8 @@ services:
   writer:
     <<: *common
     command: bash /app/writer.sh shop database
+    labels:
+      overlay.volumes: per-host
 
 networks:
   shop:

@@ -101,6 +101,7 @@ impl Catalog {
     ) -> Container {
         let infos = || endpoints.iter().filter_map(|endpoint| endpoint.container_info.as_ref());
         let labels = infos().flat_map(|info| info.labels.clone());
+        let labels = labels.filter(|(key, _)| key != ContainerInfo::OWN_DATA_LABEL);
         let labels = labels.chain(endpoints.iter().flat_map(|endpoint| input.shown(&endpoint.labels)));
         let checks =
             endpoints.iter().filter_map(|endpoint| Some(endpoint.service.as_ref()?.health.as_ref()?.state));

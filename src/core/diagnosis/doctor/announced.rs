@@ -6,6 +6,7 @@ use overlay_api::model::{ContainerInfo, Endpoint, NodeId};
 use overlay_api::{Finding, OmittedLabels, Place, RefusedEndpoints, SharedName};
 
 use super::kinds::FindingKind;
+use super::split_data;
 use super::text::list;
 use crate::cluster::facts::{UngrantedEndpoints, View};
 use crate::cluster::intent::{Claim, Intent};
@@ -20,6 +21,8 @@ pub struct AnnouncedFaults {
     pub shared_names: Vec<SharedName>,
     /// The endpoints whose containers have too many labels.
     pub omitted_labels: Vec<OmittedLabels>,
+    /// The services that keep separate data on several hosts. `status` has no other field for them.
+    pub split_data: Vec<Finding>,
 }
 
 impl AnnouncedFaults {
@@ -40,17 +43,19 @@ impl AnnouncedFaults {
             let endpoint = format!("{}/{}", intent.networks.get(&endpoint.network)?.name, endpoint.name);
             Some(OmittedLabels { endpoint, hostname: intent.hostname(node), bytes })
         };
+        let endpoints: Vec<_> = endpoints.collect();
         Self {
+            split_data: split_data::findings(intent, &endpoints),
             refused: ungranted.iter().filter_map(|(node, it)| refused(intent, view, *node, it)).collect(),
-            shared_names: names::shared_names(endpoints).into_iter().filter_map(shared).collect(),
+            shared_names: names::shared_names(endpoints.into_iter()).into_iter().filter_map(shared).collect(),
             omitted_labels: view.endpoints().filter_map(omitted).collect(),
         }
     }
 
     /// One finding for each fault, so that each of them is named, however many there are.
     pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
-        let refused = self.refused.iter().map(ungranted);
-        refused.chain(self.shared_names.iter().map(shared)).chain(self.omitted_labels.iter().map(too_large))
+        let of_endpoints = self.refused.iter().map(ungranted).chain(self.shared_names.iter().map(shared));
+        of_endpoints.chain(self.omitted_labels.iter().map(too_large)).chain(self.split_data.iter().cloned())
     }
 }
 

@@ -22,7 +22,7 @@ pub fn findings_in(status: &Status) -> Vec<Finding> {
     let agent =
         AgentObservation { failures, firewall, ignored_labels, unrecovered, ..AgentObservation::default() };
     let report = Report { symptoms: agent.symptoms().collect(), paths: Vec::new() };
-    let announced = AnnouncedFaults { refused, shared_names, omitted_labels };
+    let announced = AnnouncedFaults { refused, shared_names, omitted_labels, split_data: Vec::new() };
     let all =
         of_lone_host(&status.hostname, &report, 0).into_iter().chain(announced.findings().map(printable));
     findings.extend(all.filter(|finding| !status.findings.iter().any(|known| says_all_of(known, finding))));

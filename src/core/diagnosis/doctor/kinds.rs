@@ -172,6 +172,8 @@ kinds! {
             "The container's node does not meet a constraint of its network or service, so the nodes ignore the container.",
             mild if "the constraint is that of a service which has other backends";
         NameShared = "name_shared", Warning, "An endpoint's name also leads to other endpoints of its network.";
+        DataSplit = "data_split", Warning,
+            "The containers of one Compose service run on several hosts, and each writes to a [volume of its own](labels.md#data-on-several-hosts).";
         LabelsTooLarge = "labels_too_large", Warning,
             "The container's labels are too large to travel between the nodes, so proxies do not get the container.";
     }

@@ -17,6 +17,7 @@
 //! | `settings` | finds full subnets and devices with a small MTU |
 //! | `constraints` | finds endpoints that are ignored because of a constraint |
 //! | `announced` | finds endpoints without a grant, shared names and too large labels |
+//! | `split_data` | finds services of Compose that keep separate data on several hosts |
 //! | `versions` | finds agents that do not support the cluster's level |
 //! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
 //! | `text` | names, lists and limits for texts |
@@ -38,6 +39,7 @@ mod paths;
 mod probing;
 mod readiness;
 mod settings;
+mod split_data;
 mod symptoms;
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,31 @@ fn a_name_is_shared_only_if_another_endpoint_has_it() {
 }
 
 #[test]
+fn data_is_split_if_one_service_has_its_own_on_two_hosts() {
+    let (mut cluster, [one, other]) = with_network();
+    let with_data = |endpoint: &Endpoint, value: &str| {
+        let labels = [(ContainerInfo::OWN_DATA_LABEL.to_owned(), value.to_owned())].into();
+        Endpoint {
+            container_info: Some(ContainerInfo { labels, ..ContainerInfo::default() }),
+            ..endpoint.clone()
+        }
+    };
+    announce(&mut cluster, 2, &with_data(&one, "shop db /data"));
+    announce(
+        &mut cluster,
+        2,
+        &with_data(&Endpoint { name: "second".parse().unwrap(), ..other.clone() }, "shop db /data"),
+    );
+    for value in ["blog db /data", "shop cache /data", "shop"] {
+        announce(&mut cluster, 3, &with_data(&other, value));
+        assert_eq!(cluster.named(), [""; 0], "{value}");
+    }
+    announce(&mut cluster, 3, &with_data(&other, "shop db /my data"));
+    assert_eq!(cluster.named(), ["data_split 2,3"]);
+    assert!(cluster.findings()[0].evidence[2].ends_with("writes to its own /my data"));
+}
+
+#[test]
 fn labels_that_did_not_travel_are_named_with_their_size() {
     let (mut cluster, [endpoint, _]) = with_network();
     let container_info =
