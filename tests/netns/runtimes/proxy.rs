@@ -21,13 +21,15 @@ fn traefik_and_prometheus_find_the_containers_of_all_hosts() {
         let document = QuickStart::read("docs/how-to/proxy.md", "")?;
         n2.import_traefik()?;
         n2.import_prometheus()?;
-        write(n2, "/root/prometheus.yml", document.blocks("yaml")[1])?;
+        write(n2, "/root/prometheus.yml", document.blocks("yaml")[2])?;
         machines
             .iter()
             .try_for_each(|machine| write(machine, "/root/compose.yaml", document.blocks("yaml")[0]))?;
         let printed = document.run(&machines)?;
         ensure!(printed.contains(PAGE) && printed.contains("root-web-1-n1"), "{printed}");
         expect_targets(n2, &["n1", "n2"])?;
+        prometheus_finds_a_container_by_its_second_network(&machines)?;
+        caddy_gets_what_it_asks_for(n1, n2, &document)?;
 
         no_request_fails_while_a_container_stops(n1, n2)?;
         routes_follow_containers(n1, n2)?;
@@ -73,6 +75,49 @@ fn a_node_goes_back_to_98b5dfd_and_is_upgraded_again() -> Result<()> {
         Ok(())
     });
     Ok(())
+}
+
+fn prometheus_finds_a_container_by_its_second_network(machines: &[Machine; 2]) -> Result<()> {
+    let [n1, n2] = machines;
+    n1.run("overlayctl network create back")?;
+    wait_for_network(machines, "back")?;
+    n1.run("docker run -d --name both --network back --network proxy -l prometheus.job=both nginx")?;
+    expect_targets(n2, &["n1", "n1", "n2"])?;
+    n1.run("docker rm --force both").map(drop)
+}
+
+/// No distribution has caddy-docker-proxy, so this makes its calls: it finds its network, lists the containers, and lists
+/// them again after an event.
+fn caddy_gets_what_it_asks_for(n1: &Machine, n2: &Machine, document: &QuickStart) -> Result<()> {
+    let curl = format!("curl -sSfG --unix-socket {SOCKET} http://docker/v1.44");
+    let get =
+        |path: &str| Ok::<Value, anyhow::Error>(serde_json::from_str(&n2.run(&format!("{curl}{path}"))?)?);
+    ensure!(get("/info")?["Swarm"]["LocalNodeState"] == "inactive");
+    let network = get("/networks/proxy")?;
+    ensure!(network["Ingress"] == false, "{network}");
+
+    write(n1, "/root/caddy.yaml", document.blocks("yaml")[1])?;
+    write(n1, "/root/prefixes.toml", document.blocks("toml")[0])?;
+    n1.run("docker compose -f /root/caddy.yaml -p caddy up --detach site")?;
+    let filters =
+        r#"{"scope":{"local":true,"swarm":true},"type":{"config":true,"container":true,"service":true}}"#;
+    n2.run(&format!(
+        "systemd-run --unit events {curl}/events -No /root/events --data-urlencode 'filters={filters}'"
+    ))?;
+    // The labels of a container that runs already travel after the restart.
+    n1.run(
+        "cat /root/prefixes.toml >>/etc/overlay/overlayd.toml; systemctl restart overlayd overlayd-docker",
+    )?;
+    eventually("Caddy hears of the site, and finds its address", 2 * TIMEOUT, || {
+        n2.run(r#"grep '"Action":"start"' /root/events | grep site.example"#)?;
+        let site = &get("/containers/json --data-urlencode 'filters={\"name\":[\"site\"]}'")?[0];
+        let interface = &site["NetworkSettings"]["Networks"]["proxy"];
+        ensure!(site["Labels"]["caddy.reverse_proxy"] == "{{upstreams 80}}", "{site}");
+        ensure!(interface["NetworkID"] == network["Id"], "{site}");
+        n2.run(&format!("docker exec root-web-1 wget -qO- http://{}", interface["IPAddress"]))
+    })?;
+    n2.run("systemctl stop events")?;
+    n1.run("docker rm --force caddy-site-1").map(drop)
 }
 
 fn no_request_fails_while_a_container_stops(n1: &Machine, n2: &Machine) -> Result<()> {

@@ -25,7 +25,7 @@ impl Machine {
     /// # Errors
     /// Prometheus is not installed, or Docker fails.
     pub fn import_prometheus(&self) -> Result<()> {
-        self.copy_program(Path::new("/usr/bin/prometheus"), "runtimes")?;
+        self.copy_program(&binaries::target()?.join("machines/prometheus/usr/bin/prometheus"), "runtimes")?;
         let flags = r#""--config.file=/etc/prometheus/prometheus.yml", "--storage.tsdb.path=/tmp/data""#;
         let changes = format!(r#"--change 'USER 65534' --change 'ENTRYPOINT ["/program", {flags}]'"#);
         self.import("prom/prometheus", &changes)
