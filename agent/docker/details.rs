@@ -29,6 +29,8 @@ pub(crate) struct Details {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Mount {
+    #[serde(default)]
+    source: String,
     destination: String,
     #[serde(rename = "RW")]
     is_writable: bool,
@@ -150,13 +152,10 @@ impl Details {
 
     fn own_data(&self) -> Option<OwnData> {
         let writable = self.mounts.iter().flatten().filter(|mount| mount.is_writable);
+        let writable = writable.map(|mount| (mount.source.as_str(), mount.destination.as_str()));
         // A container that has just ended has no such file.
         let mounts = std::fs::read(format!("/proc/{}/mounts", self.state.pid)).ok()?;
-        OwnData::of(
-            self.labels(),
-            writable.map(|mount| mount.destination.as_str()),
-            &String::from_utf8_lossy(&mounts),
-        )
+        OwnData::of(self.labels(), writable, &String::from_utf8_lossy(&mounts))
     }
 }
 

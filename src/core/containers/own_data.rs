@@ -4,17 +4,29 @@
 //! Only a container's node knows its mounts. It tells the other nodes by a label, which every release passes on.
 
 use std::fmt;
+use std::path::Path;
 
 use overlay_api::model::{ContainerInfo, Labels, Name};
 
 /// The label by which users say that each host shall have its own data, and its value.
 pub const PER_HOST: (&str, &str) = ("overlay.volumes", "per-host");
 
-/// File systems that store nothing, and those that several hosts share.
-const VOLATILE: [&str; 11] = [
-    "bpf", "cgroup", "cgroup2", "debugfs", "devpts", "devtmpfs", "mqueue", "proc", "sysfs", "tmpfs",
-    "tracefs",
+/// Sockets, devices and settings that every host has. They hold no data, even if a file forgets to say `ro`.
+const OF_SYSTEM: [&str; 11] = [
+    "/dev",
+    "/etc/hostname",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/tmp/.X11-unix",
+    "/var/run",
 ];
+
+/// The file systems that several hosts share. Most of those in user space, such as fuse.glusterfs, are of that kind.
 const SHARED: [&str; 10] =
     ["beegfs", "ceph", "cifs", "fuse", "gfs2", "lustre", "nfs", "nfs4", "ocfs2", "smb3"];
 
@@ -30,17 +42,22 @@ pub struct OwnData {
 }
 
 impl OwnData {
-    /// `writable` are the paths of a container's writable volumes and bind mounts, and `mounts` is its `/proc/PID/mounts`.
-    /// Anonymous volumes count too, because databases keep their data in them.
-    pub fn of<'a>(labels: &Labels, writable: impl Iterator<Item = &'a str>, mounts: &str) -> Option<Self> {
+    /// `writable` are a container's writable volumes and bind mounts, each with its path on the host and in the container.
+    /// Anonymous volumes count too, because databases keep their data in them. `mounts` is the container's `/proc/PID/mounts`.
+    pub fn of<'a>(
+        labels: &Labels,
+        writable: impl Iterator<Item = (&'a str, &'a str)>,
+        mounts: &str,
+    ) -> Option<Self> {
         let label = |key: &str| labels.get(key).map(String::as_str);
         if label(PER_HOST.0) == Some(PER_HOST.1) || label("com.docker.compose.oneoff") == Some("True") {
             return None;
         }
+        let paths = writable.filter(|(source, _)| !is_of_system(Path::new(source))).map(|(_, path)| path);
         Some(Self {
             project: label("com.docker.compose.project")?.parse().ok()?,
             service: label("com.docker.compose.service")?.parse().ok()?,
-            path: writable.filter(|path| stores_on_host(path, mounts)).min()?.to_owned(),
+            path: paths.filter(|path| is_on_disk(path, mounts)).min()?.to_owned(),
         })
     }
 
@@ -58,19 +75,19 @@ impl fmt::Display for OwnData {
     }
 }
 
+/// Whether a path of a host is a part of its system, or a socket.
+pub fn is_of_system(path: &Path) -> bool {
+    OF_SYSTEM.iter().any(|system| path.starts_with(system)) || path.extension().is_some_and(|it| it == "sock")
+}
+
 /// This looks at no file, because a question to a file server that is down never returns.
-fn stores_on_host(path: &str, mounts: &str) -> bool {
-    // The kernel has followed the link that most images have at /var/run.
-    let followed = path.strip_prefix("/var").filter(|rest| rest.starts_with("/run"));
+fn is_on_disk(path: &str, mounts: &str) -> bool {
     let kind = mounts.lines().rev().find_map(|line| {
         let mut fields = line.split(' ').skip(1);
         let point = fields.next()?.replace(r"\040", " ");
-        fields.next().filter(|_| point == path || Some(point.as_str()) == followed)
+        fields.next().filter(|_| point == path)?.split('.').next()
     });
-    // Most file systems in user space, such as fuse.glusterfs and fuse.sshfs, are those of servers.
-    let kind = kind.and_then(|kind| kind.split('.').next()).unwrap_or_default();
-    let is_socket = path.rsplit_once('.').is_some_and(|(_, ending)| ["sock", "socket"].contains(&ending));
-    !is_socket && !VOLATILE.contains(&kind) && !SHARED.contains(&kind)
+    kind.is_none_or(|kind| kind != "tmpfs" && !SHARED.contains(&kind))
 }
 
 #[cfg(test)]
@@ -79,9 +96,7 @@ mod tests {
 
     const MOUNTS: &str = r"overlay / overlay rw 0 0
 /dev/vda1 /data ext4 rw 0 0
-/dev/vda1 /app/php.sock ext4 rw 0 0
-tmpfs /run/dbus tmpfs rw 0 0
-proc /host/proc proc rw 0 0
+tmpfs /cache tmpfs rw 0 0
 :/export /my\040files nfs4 rw 0 0
 a:/b /uploads fuse.glusterfs rw 0 0";
 
@@ -89,12 +104,13 @@ a:/b /uploads fuse.glusterfs rw 0 0";
         let compose = [("com.docker.compose.project", "shop"), ("com.docker.compose.service", "db")];
         let labels =
             compose.iter().chain(labels).map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-        OwnData::of(&labels.collect(), writable.iter().copied(), MOUNTS).map(|data| data.to_string())
+        OwnData::of(&labels.collect(), writable.iter().map(|path| (*path, *path)), MOUNTS)
+            .map(|data| data.to_string())
     }
 
     #[test]
     fn only_a_disk_of_the_host_has_data_of_its_own() {
-        let others = ["/app/php.sock", "/var/run/dbus", "/host/proc", "/my files", "/uploads"];
+        let others = ["/app/php.sock", "/var/run/dbus", "/etc/localtime", "/cache", "/my files", "/uploads"];
         assert_eq!(of(&[], &others), None);
         assert_eq!(of(&[], &[&others[..], &["/data"]].concat()).as_deref(), Some("shop db /data"));
     }
