@@ -1,10 +1,10 @@
 //! A container as `docker inspect` shows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use overlay_api::model::{ContainerInfo, ContainerState, ExposedPort, HealthState, Labels};
+use overlay_api::model::{ContainerInfo, ContainerState, ExposedPort, HealthState, Labels, PortRange};
 use overlay_core::containers::own_data::OwnData;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -55,7 +55,7 @@ struct Health {
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Settings {
     labels: Option<Labels>,
-    /// The keys are like `80/tcp`.
+    /// The keys are like `80/tcp`. Compose passes its setting `expose` on as it is written, such as `80` or `80-82`.
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
     /// Like `SIGQUIT`, `QUIT`, `3` or `SIGRTMIN+3`.
     stop_signal: Option<String>,
@@ -78,6 +78,21 @@ impl Settings {
             None => name.parse().ok().or_else(|| Some(format!("SIG{name}").parse::<Signal>().ok()? as i32)),
         };
         own == Some(signal) || [libc::SIGTERM, libc::SIGKILL].contains(&signal)
+    }
+
+    fn exposed(&self) -> Vec<ExposedPort> {
+        let read = |text: &String| {
+            let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+            let (ports, protocol) = (ports.parse::<PortRange>().ok()?, protocol.parse().ok()?);
+            Some(
+                ports
+                    .ports()
+                    .take(ContainerInfo::MAX_EXPOSED)
+                    .map(move |port| ExposedPort { port, protocol }),
+            )
+        };
+        let ports = self.exposed_ports.iter().flat_map(BTreeMap::keys).filter_map(read).flatten();
+        Vec::from_iter(ports.collect::<BTreeSet<_>>())
     }
 
     pub(crate) fn stop_timeout(&self) -> Duration {
@@ -130,16 +145,11 @@ impl Details {
 
     /// What all endpoints of the container have in common. The agent chooses which of the labels travel.
     pub(crate) fn info(&self) -> ContainerInfo {
-        let exposed = |text: &String| {
-            let (port, protocol) = text.split_once('/')?;
-            Some(ExposedPort { port: port.parse().ok()?, protocol: protocol.parse().ok()? })
-        };
-        let ports = self.config.exposed_ports.iter().flat_map(BTreeMap::keys);
         let mut info = ContainerInfo {
             id: self.id.clone(),
             state: if self.state.paused { ContainerState::Paused } else { ContainerState::Running },
             health: self.state.health.as_ref().and_then(|health| health.status.parse::<HealthState>().ok()),
-            exposed: ports.filter_map(exposed).collect(),
+            exposed: self.config.exposed(),
             labels: self.labels().clone(),
             ..ContainerInfo::default()
         };
@@ -164,6 +174,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn ports_are_exposed_however_compose_spells_them() {
+        let ports = json!({"ExposedPorts": {"80": {}, "80/tcp": {}, "53-54/udp": {}, "9/sctp": {}}});
+        let exposed = serde_json::from_value::<Settings>(ports).unwrap().exposed();
+        let texts: Vec<_> = exposed.iter().map(|it| format!("{}/{}", it.port, it.protocol)).collect();
+        assert_eq!(texts, ["53/udp", "54/udp", "80/tcp"]);
+    }
 
     #[test]
     fn the_containers_own_signal_stops_it_and_one_to_reload_does_not() {
