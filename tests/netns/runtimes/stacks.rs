@@ -26,6 +26,8 @@ services:
     ports: ["0.0.0.0:${PORTS}:80/TCP"]
     networks: [front, back]
     deploy:
+      mode: global
+      update_config: {order: start-first}
       labels:
         - traefik.swarm.network=${SITE}_front
         - traefik.http.routers.${SITE}.rule=Host(`${SITE}`)

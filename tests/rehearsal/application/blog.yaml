@@ -23,7 +23,6 @@ services:
       start_interval: 500ms
       interval: 24h
     deploy:
-      replicas: 2
       placement:
         constraints: [node.role == manager]
   web:
@@ -35,7 +34,6 @@ services:
     networks: [front, back]
     volumes: ["/root/blog:/app"]
     deploy:
-      replicas: 2
       labels:
         - traefik.enable=true
         - traefik.swarm.network=blog_front

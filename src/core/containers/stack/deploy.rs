@@ -6,7 +6,7 @@ use crate::services::yaml::{Map, Value};
 
 /// What `deploy` and `restart` say about a service.
 pub(super) struct Deploy {
-    /// What Compose understands in the same way.
+    /// What stays in the file. `docker compose up` ignores the placement, and `overlayctl compose up` obeys it.
     pub(super) kept: Map,
     /// The setting `restart` of Compose.
     pub(super) restart: String,
@@ -34,37 +34,35 @@ pub(super) fn convert(
             },
             "mode" => match conversion.resolve(&path, Some(value))?.as_str() {
                 "" | "replicated" => {}
-                "global" => conversion.remark(&path, "start this service on every host"),
-                "replicated-job" | "global-job" => {
-                    is_job = true;
-                    conversion.remark(&path, "this job runs once on each host where you start it");
+                mode @ ("global" | "global-job" | "replicated-job") => {
+                    kept.extend(mode.starts_with("global").then(|| (key.to_owned(), "global".into())));
+                    is_job = mode.ends_with("job");
+                    if is_job {
+                        conversion.remark(
+                            &path,
+                            "this job is now a service that is not started again after it succeeds",
+                        );
+                    }
                 }
                 other => return Err(StackError::invalid(path, format!("Swarm has no mode {other:?}"))),
             },
             "replicas" => {
-                let written = value.text().unwrap_or_default();
-                match conversion.preview(&written).unwrap_or(written).as_str() {
-                    "0" => kept.extend([(key.to_owned(), value.clone())]),
-                    "1" => {}
-                    number => {
-                        let what = format!(
-                            "start {number} containers in all: one on each host, or more with --scale"
-                        );
-                        conversion.remark(&path, &what);
-                    }
+                if !["0", "1"].contains(&conversion.expanded(&value.text().unwrap_or_default()).as_str()) {
+                    conversion.remark(
+                        &path,
+                        "plain `docker compose up` starts that many on each host; give it --scale",
+                    );
                 }
+                kept.insert(key.to_owned(), value.clone());
             }
             "resources" => kept.extend([(key.to_owned(), resources(&path, value.clone(), conversion))]),
             "placement" => {
-                let wishes = flat(value);
-                if !wishes.is_empty() {
-                    conversion
-                        .remark(&path, &format!("choose the hosts of this service yourself ({wishes})"));
-                }
+                remark_on_constraints(&path, value, conversion);
+                kept.insert(key.to_owned(), value.clone());
             }
-            "update_config" | "rollback_config" => {
-                conversion
-                    .remark(&path, "update one host after the other, with `docker compose up --detach`");
+            "update_config" => kept.extend([(key.to_owned(), value.clone())]),
+            "rollback_config" => {
+                conversion.remark(&path, "left out: to go back, deploy the former file again")
             }
             _ if key.starts_with("x-") => {}
             _ => conversion.remark(&path, "neither Compose nor Overlay has such a setting"),
@@ -77,6 +75,24 @@ pub(super) fn convert(
     // Swarm never repeats a job that has succeeded.
     let restart = if is_job && restart == "always" { "on-failure".to_owned() } else { restart };
     Ok(Deploy { kept, restart, is_dnsrr })
+}
+
+/// Overlay's nodes have labels, roles and ids of their own.
+fn remark_on_constraints(path: &str, placement: &Value, conversion: &mut Conversion<'_>) {
+    for constraint in placement.get("constraints").into_iter().flat_map(Value::items).filter_map(Value::text)
+    {
+        let what = match conversion.expanded(&constraint).trim_start() {
+            it if it.starts_with("node.labels.") => {
+                "give the nodes their labels, with `overlayctl node update --label-add`"
+            }
+            it if it.starts_with("node.role") => "this now means the role in Overlay",
+            it if it.starts_with("node.id") => {
+                "write node.hostname instead, as the nodes have other ids in Overlay"
+            }
+            _ => continue,
+        };
+        conversion.remark(path, &format!("{constraint}: {what}"));
+    }
 }
 
 fn resources(path: &str, mut resources: Value, conversion: &mut Conversion<'_>) -> Value {
@@ -119,20 +135,4 @@ fn plain_restart(
         conversion.remark(path, "it is now \"always\", as Swarm ignored \"no\"");
     }
     Ok(if restart.starts_with("on-failure") { restart } else { "always".to_owned() })
-}
-
-/// A value in one line, without its empty parts.
-fn flat(value: &Value) -> String {
-    let parts: Vec<String> = match value {
-        Value::List(items) => items.iter().map(flat).collect(),
-        Value::Map(map) => {
-            let entries = map.iter().map(|(key, value)| (key, flat(value)));
-            entries
-                .filter(|(_, value)| !value.is_empty())
-                .map(|(key, value)| format!("{key} {value}"))
-                .collect()
-        }
-        _ => value.text().into_iter().collect(),
-    };
-    parts.join(", ")
 }

@@ -203,10 +203,7 @@ impl fmt::Display for Converted {
         };
         comment("Run these commands once, on a manager of Overlay:", &self.commands)?;
         comment("These settings work differently without Swarm:", &self.remarks)?;
-        writeln!(
-            f,
-            "# Then start on each host the services that it shall have: docker compose up --detach SERVICE...\n"
-        )?;
+        writeln!(f, "# Then deploy the stack on all hosts: overlayctl compose up\n")?;
         f.write_str(&yaml::write(&self.compose))
     }
 }

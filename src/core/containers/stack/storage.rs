@@ -78,7 +78,7 @@ pub(super) fn convert_volumes(
     Ok(())
 }
 
-/// Makes a file on each host of each secret or config, as only Swarm stores them. `kind` is the name of the section.
+/// Makes a file of each secret or config, as only Swarm stores them. `kind` is the name of the section.
 pub(super) fn convert_files(
     kind: &str,
     files: &mut Map,
@@ -93,16 +93,12 @@ pub(super) fn convert_files(
         }
         if is_external || definition.get("driver").is_some() {
             let file = format!("./{kind}/{key}");
-            conversion
-                .remark(&path, &format!("only Swarm stores it: write its content to {file} on each host"));
+            conversion.remark(&path, &format!("only Swarm stores it: write its content to {file}"));
             *definition = map([("file", variables::escaped(&file).into())]);
         } else if let Value::Map(settings) = definition {
             settings.retain(|key, _| key != "external" && key != "template_driver");
             if let Some(file) = settings.get("file").and_then(Value::text) {
-                conversion.remark(
-                    &path,
-                    &format!("copy {file} to each host; the container's user must be able to read it"),
-                );
+                conversion.remark(&path, &format!("the container's user must be able to read {file}"));
             }
         }
     }

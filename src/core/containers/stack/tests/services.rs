@@ -46,9 +46,16 @@ fn containers_restart_as_in_swarm() {
 }
 
 #[test]
-fn a_service_without_replicas_does_not_start() {
-    assert_eq!(web("deploy: {replicas: 0}").web("deploy"), yaml("replicas: 0"));
-    assert_eq!(web("deploy: {replicas: 3}").web("deploy"), Value::Null);
+fn the_placement_stays_for_the_deployment() {
+    for deploy in [
+        "{replicas: 0}",
+        "{replicas: '${N:-3}', update_config: {order: stop-first}}",
+        "{mode: global, placement: {constraints: [node.hostname != n1]}}",
+    ] {
+        assert_eq!(web(&format!("deploy: {deploy}")).web("deploy"), yaml(deploy));
+    }
+    assert_eq!(web("deploy: {mode: global-job}").web("deploy"), yaml("mode: global"));
+    assert!(web("deploy: {placement: {constraints: [node.labels.a==b]}}").remarks_on("--label-add"));
 }
 
 #[test]
