@@ -62,7 +62,7 @@ pub(super) fn convert(
             }
             "update_config" => kept.extend([(key.to_owned(), value.clone())]),
             "rollback_config" => {
-                conversion.remark(&path, "left out: to go back, deploy the former file again")
+                conversion.remark(&path, "left out: to go back, deploy the former file again");
             }
             _ if key.starts_with("x-") => {}
             _ => conversion.remark(&path, "neither Compose nor Overlay has such a setting"),

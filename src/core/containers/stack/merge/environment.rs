@@ -46,7 +46,7 @@ pub(super) fn merge(
         match environment.get_mut(&name) {
             Some(earlier) if is_empty => super::keep(&path, earlier, &text, conversion),
             None if is_empty && in_earlier_files.contains_key(&name) => {
-                drop(conversion.decide_by(&path, &text))
+                drop(conversion.decide_by(&path, &text));
             }
             _ => drop(overrides.insert(name, value)),
         }

@@ -57,7 +57,7 @@ pub(super) fn add(
             let path = format!("{key}.{name}");
             match (key.as_str(), known.get_mut(&name), entry) {
                 ("services", Some(Value::Map(base)), Value::Map(next)) => {
-                    service(&path, base, next, read, conversion)
+                    service(&path, base, next, read, conversion);
                 }
                 ("services", Some(_), _) => {
                     return Err(StackError::invalid(path, "the service has no settings"));

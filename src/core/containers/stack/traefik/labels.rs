@@ -125,7 +125,7 @@ fn for_docker(path: &str, labels: Map, networks: &Networks, conversion: &mut Con
                 continue;
             }
             Some(_) => {
-                value.change_texts(&mut |text| *text = conversion.rewrite(path, text, renamed_provider))
+                value.change_texts(&mut |text| *text = conversion.rewrite(path, text, renamed_provider));
             }
         }
         converted.insert(key, value);
