@@ -56,8 +56,8 @@ use overlay_api::model::{
     FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, INHERITED_LABEL, LEASE_LABEL, STATIC_LABEL,
 };
 use overlay_core::config::Config;
-use overlay_core::services::declared::{IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
 use overlay_core::containers::own_data::PER_HOST;
+use overlay_core::services::declared::{IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;

@@ -156,14 +156,14 @@ impl Clients<'_> {
         else {
             return Ok(None);
         };
-        let inspect = routes::INSPECT_SERVICE.of(membership.service.as_str()).request();
+        let inspect = routes::INSPECT_SERVICE.request(membership.service.as_str());
         let Some(service) = unless_gone(self.manager.call(inspect))?.map(|detail| detail.service) else {
             return Ok(None);
         };
         if drained || endpoints.iter().any(|it| service.drained_since(it.id).is_some()) {
-            let update = routes::UPDATE_BACKEND.of(&format!("{}.{}", service.name, endpoint.id));
+            let backend = format!("{}.{}", service.name, endpoint.id);
             let change: Option<IntentVersion> =
-                unless_gone(self.manager.call(update.request(&BackendUpdate { drained })))?;
+                unless_gone(self.manager.call(routes::UPDATE_BACKEND.request(&backend, &BackendUpdate { drained })))?;
             change.map_or(Ok(()), |change| {
                 confirm(self.manager.agent(), change, CONFIRM_TIMEOUT, &mut std::io::sink())
             })?;

@@ -138,14 +138,14 @@ fn remove_from_cluster(manager: &Host, project: &str, reporter: &Reporter) -> Re
         for row in services.iter().filter(|row| is_own(&row.service.labels) && row.service.follows_labels()) {
             match row.backends {
                 0 => drop(unless_gone(
-                    manager.call(routes::REMOVE_SERVICE.of(&row.service.id.to_string()).request()),
+                    manager.call(routes::REMOVE_SERVICE.request(&row.service.id.to_string())),
                 )?),
                 _ => obstacles
                     .push(format!("the service {} stays, because it has other backends", row.service.name)),
             }
         }
         for network in manager.call(routes::LIST_NETWORKS.request())?.iter().filter(|it| is_own(&it.labels)) {
-            match manager.call(routes::REMOVE_NETWORK.of(&network.id.to_string()).request()) {
+            match manager.call(routes::REMOVE_NETWORK.request(&network.id.to_string())) {
                 Ok(_) => reporter.say("cluster", format!("removed the network {}", network.name)),
                 Err(error) if error.is_conflict() => {
                     obstacles.push(format!("the network {} stays: {error}", network.name))

@@ -73,7 +73,7 @@ pub(super) fn run(
         {
             let name = Some(same[0].1.label("overlay.service")).filter(|name| !name.is_empty());
             let service = name
-                .map(|name| unless_gone(client.call(routes::INSPECT_SERVICE.of(name).request())))
+                .map(|name| unless_gone(client.call(routes::INSPECT_SERVICE.request(name))))
                 .transpose()?;
             for (host, container) in same {
                 rows.push(row(host, container, service.as_ref().and_then(Option::as_ref))?);

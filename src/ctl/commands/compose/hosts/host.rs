@@ -137,8 +137,7 @@ impl Host {
 
     /// The sockets of the container with these endpoints. A container that has just ended has none.
     pub(crate) fn sockets(&self, endpoints: &[Endpoint]) -> Result<EndpointSockets, Error> {
-        match endpoints.first().map(|it| self.call(routes::ENDPOINT_SOCKETS.of(&it.id.to_string()).request()))
-        {
+        match endpoints.first().map(|it| self.call(routes::ENDPOINT_SOCKETS.request(&it.id.to_string()))) {
             None | Some(Err(Error::Api(_))) => Ok(EndpointSockets::default()),
             Some(sockets) => sockets,
         }

@@ -166,5 +166,5 @@ pub(in crate::commands::compose) fn record(
         Some(label) => drop(change.labels_add.insert(key, label)),
         None => change.labels_rm.push(key),
     }
-    manager.call(routes::UPDATE_NODE.of(&host.node.id.to_string()).request(&change)).map(drop)
+    manager.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &change)).map(drop)
 }

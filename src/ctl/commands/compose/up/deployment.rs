@@ -134,8 +134,7 @@ impl<'a> Deployment<'a> {
             if docker network inspect -f '{{.Options}}' "$1" 2>/dev/null | grep -q "$2"; then exit 0; fi; sleep 0.2; done
             echo 'its Docker has not got the network; `overlayctl doctor` looks for the cause' >&2; exit 1"#;
         for name in BTreeSet::from_iter(starting.iter().flat_map(|(service, _)| &service.networks)) {
-            let id =
-                self.clients.manager.call(routes::INSPECT_NETWORK.of(name.as_str()).request())?.network.id;
+            let id = self.clients.manager.call(routes::INSPECT_NETWORK.request(name.as_str()))?.network.id;
             host.script(&format!("use the network {name}"), script, &[name.as_str(), &id.to_string()])?;
         }
         Ok(())

@@ -21,7 +21,7 @@ pub(super) fn ensure(
         return Ok(());
     };
     let pair = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
-    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.of(front.name.as_str()).request()))?;
+    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(front.name.as_str())))?;
     let found = found.map(|detail| detail.service).filter(|service| service.name == front.name);
     let awaited =
         awaited.cloned().or_else(|| Awaited::of_service(found.as_ref()?)).unwrap_or(Awaited::AnyPort);
@@ -55,5 +55,5 @@ pub(super) fn ensure(
         labels_rm: aliases.into_iter().collect(),
         ..ServiceUpdate::default()
     };
-    manager.call(routes::UPDATE_SERVICE.of(&service.id.to_string()).request(&change)).map(drop)
+    manager.call(routes::UPDATE_SERVICE.request(&service.id.to_string(), &change)).map(drop)
 }
