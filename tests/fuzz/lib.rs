@@ -41,7 +41,7 @@ use serde::de::DeserializeOwned;
 pub type Target = fn(&[u8]);
 
 /// The targets by name. Each one has a file in `targets/fuzz_targets` and a folder in `corpus`.
-pub const TARGETS: [(&str, Target); 15] = [
+pub const TARGETS: [(&str, Target); 16] = [
     ("api", api),
     ("command", command),
     ("compose", compose),

@@ -27,7 +27,7 @@ pub struct ExternalNetwork {
     client: Netns,
     router: Netns,
     /// What has to live as long as the lab: VPNs, and programs that run on the nodes.
-    parts: Vec<Box<dyn Any>>,
+    parts: Vec<Box<dyn Any + Sync>>,
 }
 
 impl ExternalNetwork {

@@ -148,7 +148,7 @@ fn remove_from_cluster(manager: &Host, project: &str, reporter: &Reporter) -> Re
             match manager.call(routes::REMOVE_NETWORK.request(&network.id.to_string())) {
                 Ok(_) => reporter.say("cluster", format!("removed the network {}", network.name)),
                 Err(error) if error.is_conflict() => {
-                    obstacles.push(format!("the network {} stays: {error}", network.name))
+                    obstacles.push(format!("the network {} stays: {error}", network.name));
                 }
                 Err(error) => return Err(error),
             }

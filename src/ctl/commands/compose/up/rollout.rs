@@ -323,7 +323,7 @@ impl<'a> Rollout<'a> {
                 self.clients.reporter.say(&host.name, format!("{} serves", container.name()));
             }
             Progress::Completed if is_new => {
-                self.clients.reporter.say(&host.name, format!("{} has done its work", container.name()))
+                self.clients.reporter.say(&host.name, format!("{} has done its work", container.name()));
             }
             _ => {}
         }

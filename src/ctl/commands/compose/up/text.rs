@@ -38,10 +38,10 @@ pub(super) fn plan(
     match (list(orphans, MAX_NAMES), removes) {
         _ if orphans.is_empty() => {}
         (names, true) => {
-            lines.push(format!("The containers of {names} are removed, because the file no longer has them."))
+            lines.push(format!("The containers of {names} are removed, because the file no longer has them."));
         }
         (names, false) => {
-            lines.push(format!("The file no longer has {names}. With --remove-orphans, their containers go."))
+            lines.push(format!("The file no longer has {names}. With --remove-orphans, their containers go."));
         }
     }
     lines.extend(plan.notes.iter().map(|note| format!("Note: {note}.")));
