@@ -63,7 +63,7 @@ impl ExternalNetwork {
     }
 
     /// Keeps a part of the lab until the lab ends.
-    pub(crate) fn keep(&mut self, part: impl Any) {
+    pub(crate) fn keep(&mut self, part: impl Any + Sync) {
         self.parts.push(Box::new(part));
     }
 
