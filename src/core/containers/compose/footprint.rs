@@ -33,6 +33,11 @@ impl Footprint {
         format!("{PREFIX}{project}")
     }
 
+    /// The projects that have a footprint in the labels of a node.
+    pub fn projects(labels: &Labels) -> impl Iterator<Item = &str> {
+        labels.keys().filter_map(|key| key.strip_prefix(PREFIX))
+    }
+
     /// Reads the footprint from the labels of a node.
     pub fn of(project: &str, labels: &Labels) -> Self {
         labels.get(&Self::key(project)).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()

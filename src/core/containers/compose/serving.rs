@@ -1,5 +1,6 @@
 //! Decides whether a container serves: when its health check passes, or else when its ports listen, or else after some seconds.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_api::EndpointSockets;
@@ -11,6 +12,9 @@ use crate::services::stand_in::Awaited;
 
 /// A container that replaces one that works has nothing to wait for. After so many ends, it is given up.
 const MAX_RESTARTS: u32 = 3;
+
+/// With these codes, a shell says that it cannot run a command. No other service's start mends that.
+const CANNOT_RUN: [i32; 2] = [126, 127];
 
 /// What is seen of a container at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -30,6 +34,8 @@ pub struct Observation<'a> {
 pub struct Patience {
     /// What it must listen on, unless it has a health check.
     pub awaited: Awaited,
+    /// The UDP ports of which it must also open one, if there are any.
+    pub udp_ports: BTreeSet<u16>,
     /// Whether it must end with success.
     pub must_complete: bool,
     /// Whether a container that works is to go for it.
@@ -85,6 +91,9 @@ impl Patience {
             "running" => {}
             "exited" if code == 0 && (self.must_complete || !self.replaces) => return Progress::Completed,
             "exited" => return Progress::Failed(format!("it has ended with the code {code}")),
+            "restarting" if CANNOT_RUN.contains(&code) => {
+                return Progress::Failed(format!("it keeps ending with the code {code}"));
+            }
             "restarting" => return waiting(&format!("it keeps ending with the code {code}")),
             _ if !container.state.error.is_empty() => return Progress::Failed(container.state.error.clone()),
             status => return Progress::Failed(format!("it is {status}")),
@@ -93,15 +102,15 @@ impl Patience {
             _ if self.must_complete => Some("it has not ended".to_owned()),
             Some("healthy") => None,
             Some("starting") => Some("its health check has not passed".to_owned()),
-            Some(_) => {
-                let last =
-                    items(&container.state.health["Log"]).last().map(|check| text(&check["Output"]).trim());
-                let output = last.and_then(|output| output.lines().last()).map(|line| format!(": {line}"));
-                return Progress::Failed(format!("its health check fails{}", output.unwrap_or_default()));
-            }
-            None => self.awaited.lack(sockets, age),
+            Some(_) => return Progress::Failed(failed_check(container)),
+            None => self.awaited.lack(sockets, age).or_else(|| self.lack_of_udp(sockets)),
         };
         lack.or_else(|| self.lack_as_backend(endpoints)).map_or(Progress::Serves, Progress::Waiting)
+    }
+
+    fn lack_of_udp(&self, sockets: &EndpointSockets) -> Option<String> {
+        let port = self.udp_ports.first().filter(|_| self.udp_ports.is_disjoint(&sockets.udp));
+        port.map(|port| format!("it does not listen on UDP port {port}"))
     }
 
     fn lack_as_backend(&self, endpoints: &[Endpoint]) -> Option<String> {
@@ -115,5 +124,16 @@ impl Patience {
             health.state != HealthState::Healthy || health.closed_ports.iter().any(is_closed)
         })?;
         Some(health.error.clone().unwrap_or_else(|| "it has not passed a check".to_owned()))
+    }
+}
+
+/// A program says why it fails at its start, as before a usage, or at its end, as after a meter of progress.
+fn failed_check(container: &ComposeContainer) -> String {
+    let output = items(&container.state.health["Log"]).last().map_or("", |check| text(&check["Output"]));
+    let mut lines = output.lines().map(str::trim).filter(|line| !line.is_empty());
+    match (lines.next(), lines.next_back()) {
+        (None, _) => "its health check fails".to_owned(),
+        (Some(only), None) => format!("its health check fails: {only}"),
+        (Some(first), Some(last)) => format!("its health check fails: {first} … {last}"),
     }
 }

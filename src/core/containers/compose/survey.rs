@@ -105,10 +105,8 @@ impl SurveyedHost {
         self.survey().map_or(&[], |survey| &survey.containers)
     }
 
-    pub(super) fn containers_of<'a>(
-        &'a self,
-        service: &'a str,
-    ) -> impl Iterator<Item = &'a ComposeContainer> {
+    /// The containers of one service, as far as known.
+    pub fn containers_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ComposeContainer> {
         self.containers().iter().filter(move |container| container.service() == service)
     }
 

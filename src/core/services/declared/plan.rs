@@ -14,6 +14,7 @@ use crate::cluster::intent::{
     Command, Constrained, CreateService, Intent, IntentError, ServiceChange, ServiceError, State,
     UnmetConstraint, apply,
 };
+use crate::services::stand_in::Awaited;
 
 /// What to do before a container starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -62,6 +63,10 @@ pub fn plan(
         return Ok(Plan::default());
     }
     let open = members.open_ports(service);
+    // Whoever replaces the containers of such a service gives a port its new target, once a new container serves.
+    if Awaited::of_service(service).is_some() {
+        ports.retain(|port| open.contains(port) || !overlaps(port, &open));
+    }
     let opens = ports.iter().filter(|port| !overlaps(port, &open)).copied().collect();
     let mut commands = release(members, &ports, service.id);
     let takes_over =

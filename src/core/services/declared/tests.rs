@@ -356,3 +356,19 @@ fn labels_from_an_image_are_reported_until_somebody_decides_about_them() {
     endpoint.labels.insert(IMAGE_LABELS_LABEL.to_owned(), "use".to_owned());
     assert_eq!(all.map(|it| reports(it, &endpoint)), [(false, false); 3]);
 }
+
+#[test]
+fn a_service_that_awaits_its_containers_keeps_the_target_of_an_open_port() {
+    let mut cluster = Cluster::new();
+    cluster.start(1, declare("web", "shop", "mynet", "8080:80")).unwrap();
+    let labels_add = [(crate::services::stand_in::AWAIT_LABEL.to_owned(), "any".to_owned())].into();
+    let change = ServiceChange { labels_add, ..ServiceChange::default() };
+    apply(&mut cluster.0.intent, &Command::UpdateService { id: ServiceId::from_bytes([1; 16]), change })
+        .unwrap();
+
+    cluster.start(2, declare("web", "shop", "mynet", "8080:88 8081:81")).unwrap();
+    assert_eq!(cluster.ports("web"), "8080:80 8081:81");
+    cluster.stop(1);
+    cluster.start(3, declare("web", "shop", "mynet", "8080:88")).unwrap();
+    assert_eq!(cluster.ports("web"), "8080:88 8081:81");
+}

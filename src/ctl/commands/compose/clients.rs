@@ -38,7 +38,7 @@ pub(super) struct Clients<'a> {
 impl Clients<'_> {
     /// Waits until a container serves, has ended with success, or has failed.
     pub(super) fn await_start(self, host: &Host, id: &str, patience: &Patience) -> Result<Progress, Error> {
-        let (start, mut first_count, mut told) = (Instant::now(), None, String::new());
+        let (start, mut first_count, mut told) = (Instant::now(), None, BTreeSet::new());
         loop {
             let (container, age) = host.inspect(id)?;
             let endpoints = host.endpoints(id)?;
@@ -47,10 +47,11 @@ impl Clients<'_> {
                 container.restart_count.saturating_sub(*first_count.get_or_insert(container.restart_count));
             let seen = Observation { container: &container, age, endpoints: &endpoints, sockets: &sockets };
             match patience.judge(&seen, start.elapsed(), restarts) {
-                Progress::Waiting(why) if why == told || start.elapsed() < Duration::from_secs(1) => {}
+                Progress::Waiting(why) if told.contains(&why) || start.elapsed() < Duration::from_secs(1) => {
+                }
                 Progress::Waiting(why) => {
                     self.reporter.say(&host.name, format!("waiting for {}: {why}", container.name()));
-                    told = why;
+                    told.insert(why);
                 }
                 progress => return Ok(progress),
             }
@@ -162,8 +163,9 @@ impl Clients<'_> {
         };
         if drained || endpoints.iter().any(|it| service.drained_since(it.id).is_some()) {
             let backend = format!("{}.{}", service.name, endpoint.id);
-            let change: Option<IntentVersion> =
-                unless_gone(self.manager.call(routes::UPDATE_BACKEND.request(&backend, &BackendUpdate { drained })))?;
+            let change: Option<IntentVersion> = unless_gone(
+                self.manager.call(routes::UPDATE_BACKEND.request(&backend, &BackendUpdate { drained })),
+            )?;
             change.map_or(Ok(()), |change| {
                 confirm(self.manager.agent(), change, CONFIRM_TIMEOUT, &mut std::io::sink())
             })?;

@@ -47,6 +47,7 @@ pub(super) fn run(
     let _lock = ProjectLock::take(&manager, project, progress)?;
     logins.refresh()?;
     let hosts = logins.survey(project, None)?;
+    logins.warn_if_unknown(project, &hosts, progress)?;
     let removed = containers(&logins, &hosts, &args.services, &mut std::io::sink())?.len();
     let is_meant =
         |service: &str| args.services.is_empty() || args.services.iter().any(|name| name == service);
@@ -111,7 +112,7 @@ fn clean(
         [ "$driver" = overlayd ] || docker network rm "$id" || true; done"#;
     host.script("remove the project's networks", script, &[&filter])?;
     if let Some(folder) = &surveyed.footprint.folder {
-        let script = r#"[ -d "$1" ] || exit 0; cd "$1"; chmod -Rf u+w "$2" || true; rm -rf "$2" "$3"; cd /; rmdir "$1" 2>/dev/null || echo kept"#;
+        let script = r#"[ -d "$1" ] || exit 0; cd "$1"; chmod -Rf u+w "$2" || true; rm -rf "$2" "$3" || true; cd /; rmdir "$1" 2>/dev/null || echo kept"#;
         if !host
             .script("remove the project's files", script, &[folder, Placing::COPIES, REVISIONS])?
             .is_empty()

@@ -54,7 +54,7 @@ impl ProjectLock {
             if !std::mem::replace(&mut has_told, true) {
                 writeln!(
                     progress,
-                    "waiting for another command that changes {project}: {}",
+                    "waiting for another command that changes {project}, or was interrupted a moment ago: {}",
                     crate::output::printable(&other)
                 )?;
             }

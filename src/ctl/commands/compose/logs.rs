@@ -58,7 +58,9 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut logins = Logins::new(client)?;
-    let mut placed = containers(&logins, &logins.survey(project, None)?, &args.services, progress)?;
+    let hosts = logins.survey(project, None)?;
+    logins.warn_if_unknown(project, &hosts, progress)?;
+    let mut placed = containers(&logins, &hosts, &args.services, progress)?;
     let width = placed.iter().map(|it| title(it).len()).max().unwrap_or_default();
     let from_start =
         [format!("--tail={}", args.tail), format!("--since={}", args.since.as_deref().unwrap_or_default())];

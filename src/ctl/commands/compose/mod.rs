@@ -44,7 +44,9 @@ const EXAMPLES: &str = "\
 Examples:
   overlayctl -H ssh://root@n1 compose up
   overlayctl compose -f compose.yaml -f production.yaml up --dry-run
-  overlayctl compose -p shop logs --follow web";
+  overlayctl compose -p shop logs --follow web
+
+In place of Compose's \"build\", \"pull\" and \"stop\", use \"up --build\", \"up --pull always\" and \"down NAME\".";
 
 #[derive(Debug, Subcommand)]
 enum ComposeCommand {
@@ -57,7 +59,6 @@ enum ComposeCommand {
     /// Remove the project's containers and networks, and keep its data
     Down(down::DownArgs),
     /// List the project's containers on all hosts
-    #[command(alias = "ls")]
     Ps(ps::PsArgs),
     /// Show the output of the project's containers on all hosts
     Logs(logs::LogsArgs),

@@ -66,7 +66,9 @@ pub(super) fn run(
     args.ls.show(client, out, progress, || {
         let mut logins = logins.borrow_mut();
         logins.refresh()?;
-        let placed = containers(&logins, &logins.survey(project, None)?, &args.services, &mut io::stderr())?;
+        let hosts = logins.survey(project, None)?;
+        logins.warn_if_unknown(project, &hosts, &mut io::stderr())?;
+        let placed = containers(&logins, &hosts, &args.services, &mut io::stderr())?;
         let mut rows = Vec::new();
         for same in placed
             .chunk_by(|(_, one), (_, other)| one.label("overlay.service") == other.label("overlay.service"))

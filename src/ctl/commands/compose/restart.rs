@@ -37,6 +37,7 @@ pub(super) fn run(
     let manager = logins.manager()?;
     let lock = ProjectLock::take(&manager, project, progress)?;
     let hosts = logins.survey(project, None)?;
+    logins.warn_if_unknown(project, &hosts, progress)?;
     let mut placed = containers(&logins, &hosts, &args.services, progress)?;
     let is_done = |service: &str| hosts.iter().any(|host| host.footprint.completed.contains(service));
     placed.retain(|(_, container)| !args.services.is_empty() || !is_done(container.service()));
@@ -49,6 +50,7 @@ pub(super) fn run(
             let listened = Clients::listened([(&**host, container)].into_iter())?;
             let patience = Patience {
                 awaited: Awaited::after(&listened, &[].into(), &container.exposed()),
+                udp_ports: [].into(),
                 must_complete: is_done(container.service()),
                 replaces: false,
                 is_backend: container.is_backend(),

@@ -1,7 +1,9 @@
 //! Finds the user's Compose files, and has Compose read them.
 
+use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
+use std::io::Write;
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -11,9 +13,10 @@ use overlay_core::containers::compose::{ComposeError, Project};
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::failure;
-use super::hosts::capture;
+use super::hosts::{capture, capture_both};
 use crate::error::Error;
 use crate::files;
+use crate::output::warn;
 
 /// The files that Compose looks for, in its order.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
@@ -54,7 +57,7 @@ impl SourceArgs {
         if let Some(name) = &self.project_name {
             return Ok(name.clone());
         }
-        let config = Source::find(self)?.config(&["--format=json"])?;
+        let [config, _] = Source::find(self)?.config(&["--format=json"])?;
         let config: serde_json::Value = serde_json::from_str(&config).unwrap_or_default();
         let name = config["name"].as_str().map(str::to_owned);
         name.ok_or_else(|| failure("Compose has not told the project's name", "give it with --project-name"))
@@ -96,16 +99,18 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    pub(super) fn read(&self) -> Result<Project, Error> {
-        let config = self.config(&["--format=json"])?;
+    /// Passes on what Compose warns of, such as a variable that is not set.
+    pub(super) fn read(&self, progress: &mut dyn Write) -> Result<Project, Error> {
+        let [config, log] = self.config(&["--format=json"])?;
+        warn(&Vec::from_iter(BTreeSet::from_iter(log.lines().map(message))), progress)?;
         // Without it, only the paths in the project's folder count as the project's.
-        let unresolved = self.config(&["--format=json", "--no-path-resolution"]).unwrap_or_default();
+        let [unresolved, _] = self.config(&["--format=json", "--no-path-resolution"]).unwrap_or_default();
         Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))
     }
 
     /// The names of the services of all profiles.
     pub(super) fn all_services(&self) -> Result<String, Error> {
-        self.run(self.compose()?.args(["--profile=*", "config", "--services"]))
+        self.run(self.compose()?.args(["--profile=*", "config", "--services"])).map(|[names, _]| names)
     }
 
     /// Builds images with the Docker that `at` gives to a command. Compose shows its own progress.
@@ -116,7 +121,7 @@ impl<'a> Source<'a> {
     ) -> Result<(), Error> {
         let mut command = self.compose()?;
         at(command.args(["build", "--"]).args(services))?;
-        let mut feed = |input: &mut dyn std::io::Write| input.write_all(&self.input);
+        let mut feed = |input: &mut dyn Write| input.write_all(&self.input);
         super::hosts::pass_through(&mut command, &mut feed).map_err(|cause| {
             failure(
                 format!("the build has failed: {cause}"),
@@ -143,12 +148,12 @@ impl<'a> Source<'a> {
         Ok(command)
     }
 
-    fn config(&self, options: &[&str]) -> Result<String, Error> {
+    fn config(&self, options: &[&str]) -> Result<[String; 2], Error> {
         self.run(self.compose()?.arg("config").args(options))
     }
 
-    fn run(&self, command: &mut Command) -> Result<String, Error> {
-        capture(command, &mut |input| input.write_all(&self.input)).map_err(|cause| {
+    fn run(&self, command: &mut Command) -> Result<[String; 2], Error> {
+        capture_both(command, &mut |input| input.write_all(&self.input)).map_err(|cause| {
             let hint = match self.files.is_empty() {
                 true => "run this in the project's folder, or name the file with --file",
                 false => "`docker compose config` shows the same error",
@@ -169,6 +174,12 @@ impl<'a> Source<'a> {
         command.args(args.profile.iter().map(|profile| option("profile", profile)));
         Ok(command)
     }
+}
+
+/// The text in a line of Compose's log, as in `time="…" level=warning msg="…"`.
+fn message(line: &str) -> String {
+    let text = line.split_once(" msg=").and_then(|(_, text)| serde_json::from_str(text).ok());
+    text.unwrap_or_else(|| line.to_owned())
 }
 
 fn option(name: &str, value: impl AsRef<std::ffi::OsStr>) -> OsString {

@@ -57,8 +57,15 @@ fn data_stays_on_its_host_and_files_and_images_are_copied() {
         stage.expect("! compose -f compose.yaml -f more.yaml up", &taken)?;
         ensure!(stage.containers("")?.is_empty());
 
-        let plan =
-            ["shop_data is new on n2", "127.0.0.1:5432:80/tcp stays on n2", "only-here is copied to n1"];
+        stage.write("more.yaml", "services: {app: {environment: ['A=${UNSET}']}}")?;
+        let unset = r#"warning: The "UNSET" variable is not set"#;
+        stage.expect("compose -f compose.yaml -f more.yaml up --dry-run", &[unset])?;
+
+        let plan = [
+            "data begins on n2: shop_data and ./state",
+            "127.0.0.1:5432:80/tcp stays on n2",
+            "only-here is copied to n1",
+        ];
         stage.expect("OVERLAY_HOST=ssh://n1 compose up", &plan)?;
         let inside = r#"compose exec app sh -c 'wget -qO- database && /shared/run; echo $BUILT $PRICE; stat -c "%a %u" /run/secrets/key'"#;
         stage.expect(inside, &["ran\nyes 5$ a piece\n440 7\n"])?;

@@ -15,12 +15,13 @@ const FILE: &str = r#"
 x-server: &server
   image: busybox
   init: true
-  command: sh -c 'echo "starting $$HOSTNAME"; sleep 3; exec ${SERVER:-httpd -f -h /www}'
+  command: sh -c 'echo "starting $$HOSTNAME"; sleep 3; exec ${SERVER:-httpd -f -h /www -p} $${PORT:-80}'
   volumes: ["./www:/www:ro"]
 services:
   web:
     <<: *server
-    ports: ["8080:80"]
+    ports: ["8080:${PORT:-80}"]
+    environment: [PORT]
     deploy: {replicas: 2}
   api: *server
   client:
@@ -56,9 +57,12 @@ fn a_redeployment_loses_no_request() {
             ensure!(page(stage)? == "two\n");
 
             let good = stage.containers("")?;
-            let never = "! SERVER='sleep 1000' compose up --wait-timeout 5";
+            let never = "! SERVER=sleep PORT=88 compose up --wait-timeout 5";
             stage.expect(never, &["does not listen on TCP port 80", "Its last lines:\n  starting"])?;
             ensure!(stage.containers("")? == good);
+
+            stage
+                .expect("echo PORT=88 >.env; compose up >/dev/null; overlayctl service ls", &["8080->88"])?;
 
             // The first run is killed while an old container is drained, and the next one must wait for its lock.
             let killed = "echo three >www/index.html; overlayctl compose up >log 2>&1 &
@@ -77,7 +81,7 @@ fn a_redeployment_loses_no_request() {
         // Each of two runs at once either does all or nothing.
         stage.sh("{ compose up --scale web=1 || true; } & compose up --scale web=4 || true; wait")?;
         ensure!([1, 4].contains(&stage.containers("web")?.len()));
-        stage.expect("compose up >/dev/null; compose ps web", &["n1", "n2", "*:8080->80/tcp"])?;
+        stage.expect("compose up >/dev/null; compose ps web", &["n1", "n2", "*:8080->88/tcp"])?;
         stage.expect(
             "echo in | compose exec --node n2 web sh -c 'cat; ls /sys/class/net; exit 7' || echo $?",
             &["in\neth0\nlo\n7\n"],
@@ -87,7 +91,12 @@ fn a_redeployment_loses_no_request() {
             stage.sh("grep 'shop-web-.* | starting' follow")
         })?;
 
-        stage.expect("cd /; compose -p shop down", &["Removed 5 containers"])?;
+        let renamed = "sed -i 's/^  web:/  edge:/' compose.yaml; compose up --remove-orphans";
+        stage.expect(renamed, &["edge: it takes 8080/tcp over from web"])?;
+        ensure!(stage.containers("web")?.is_empty() && page(stage)? == "three\n");
+
+        stage.expect("compose -p shpo down", &["no project shpo; it has shop"])?;
+        stage.expect("cd /; compose -p shop down", &["Removed 4 containers"])?;
         let left = stage.sh("overlayctl network ls; overlayctl service ls; overlayctl node inspect n1 n2; ssh n2 ls -R /var/lib/overlay-compose")?;
         ensure!(stage.containers("")?.is_empty() && !left.contains("shop"), "{left}");
         Ok(())

@@ -21,6 +21,8 @@ pub struct HostPlan<'a> {
     pub has_outdated: bool,
     /// How the host gets the image, if it needs it.
     pub image: ImageSource,
+    /// The data that begins there.
+    pub new_data: Vec<&'a Store>,
     /// The folders that the host gets for data.
     pub folders: Vec<DataFolder>,
 }
@@ -127,6 +129,7 @@ impl<'a> Planner<'a> {
             reason,
             has_outdated,
             image: ImageSource::Present,
+            new_data: Vec::new(),
             folders: Vec::new(),
         };
         if on_host.starts() {
@@ -134,20 +137,17 @@ impl<'a> Planner<'a> {
                 return Err(self.unavailable(service, index));
             }
             on_host.image = source;
-            on_host.folders = self.new_stores(plan, host);
+            self.add_stores(plan, host, &mut on_host);
         }
         Ok(on_host)
     }
 
-    /// Notes the data that begins on a host, and returns the folders for it.
-    fn new_stores(self, plan: &mut ServicePlan<'a>, host: &SurveyedHost) -> Vec<DataFolder> {
-        let (Some(survey), service, mut folders) = (host.survey(), plan.service, Vec::new()) else {
-            return Vec::new();
-        };
+    /// Finds the data that a host lacks, and the folders for it.
+    fn add_stores(self, plan: &mut ServicePlan<'a>, host: &SurveyedHost, on_host: &mut HostPlan<'a>) {
+        let (Some(survey), service) = (host.survey(), plan.service) else { return };
         for store in service.data.iter().filter(|store| !self.has(host, store) && !self.is_remote(store)) {
-            let (name, host_name) = (self.project.describe(store), host.name());
             let Store::Folder(origin) = store else {
-                plan.notes.push(format!("{name} is new on {host_name}"));
+                on_host.new_data.push(store);
                 continue;
             };
             // Plain Compose has used the path of the machine that it ran on.
@@ -158,13 +158,15 @@ impl<'a> Planner<'a> {
             });
             let existing = mounted.map(|mount| &mount.source).or(survey.paths.get(origin)).cloned();
             let path = data_path(&survey.folder, &self.project.folder, origin);
-            plan.notes.push(match &existing {
-                Some(existing) => format!("{name} is {} on {host_name}", existing.display()),
-                None => format!("{name} is new on {host_name}, at {}", path.display()),
-            });
-            folders.push(DataFolder { path, origin: origin.clone(), existing });
+            match &existing {
+                Some(existing) => {
+                    let name = self.project.describe(store);
+                    plan.notes.push(format!("{name} is {} on {}", existing.display(), host.name()));
+                }
+                None => on_host.new_data.push(store),
+            }
+            on_host.folders.push(DataFolder { path, origin: origin.clone(), existing });
         }
-        folders
     }
 }
 

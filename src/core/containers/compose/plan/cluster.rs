@@ -1,11 +1,11 @@
 //! What a project needs of the cluster itself: its networks and its ports.
 
 use overlay_api::NetworkCreate;
-use overlay_api::model::{Name, Network, Publish};
+use overlay_api::model::{Name, Network, Publish, Service};
 
 use super::{Planner, ServicePlan};
 use crate::containers::compose::project::ProjectNetwork;
-use crate::containers::compose::{ComposeError, ComposeService};
+use crate::containers::compose::{ComposeContainer, ComposeError, ComposeService};
 
 impl<'a> Planner<'a> {
     pub(super) fn network(self, name: &str) -> Option<&'a Network> {
@@ -87,31 +87,81 @@ impl<'a> Planner<'a> {
         Ok(missing)
     }
 
-    /// The ports that a service opens on all hosts, without those that its own containers have on theirs so far.
-    pub(super) fn new_ports(self, plan: &ServicePlan<'_>) -> Result<Vec<Publish>, ComposeError> {
-        let Some(front) = plan.front.as_ref().filter(|_| plan.hosts.values().any(|host| host.count > 0))
-        else {
-            return Ok(Vec::new());
-        };
-        let mut new = Vec::new();
-        for port in &front.publish {
-            match self
-                .cluster
+    /// Finds the ports that a service opens on all hosts, but for those that its own containers have on theirs so far. It can take
+    /// a port over from one of the `earlier` services, or from an orphan that goes.
+    pub(super) fn add_ports(
+        self,
+        plan: &mut ServicePlan<'a>,
+        earlier: &[ServicePlan<'a>],
+    ) -> Result<(), ComposeError> {
+        let service = plan.service;
+        let own = self
+            .cluster
+            .services
+            .iter()
+            .filter(|it| it.name == service.cluster_service && it.follows_labels());
+        for port in own.flat_map(|it| &it.publish) {
+            if !self
+                .project
                 .services
-                .iter()
-                .find_map(|it| Some((it, Publish::first_shared(&[*port], &it.publish)?)))
+                .values()
+                .any(|it| Publish::first_shared(&[*port], &it.ports.everywhere).is_some())
             {
-                Some((service, _)) if service.name == front.name => {}
-                Some((service, number)) => {
-                    let cause =
-                        format!("the service {} publishes port {number}/{}", service.name, port.protocol());
-                    let hint = "choose another port, or take it from that service first";
-                    return Err(ComposeError::of_service(&plan.service.name, "ports", cause, hint));
-                }
-                None => new.extend(self.held_on_host(plan.service, port).is_none().then_some(*port)),
+                plan.notes.push(format!("{}/{} is no longer public", port.published(), port.protocol()));
             }
         }
-        Ok(new)
+        if plan.front.is_none() || plan.hosts.values().all(|host| host.count == 0) {
+            return Ok(());
+        }
+        for port in &service.ports.everywhere {
+            let Some((holder, number)) = self.holder(port) else {
+                plan.new_ports.extend(self.held_on_host(service, port).is_none().then_some(*port));
+                continue;
+            };
+            if holder.name == service.cluster_service {
+                continue;
+            }
+            let port = format!("{number}/{}", port.protocol());
+            let gives_way = |other: &str| {
+                self.options.removed.contains(other) || earlier.iter().any(|it| it.service.name == other)
+            };
+            let hint = match self.behind(holder) {
+                Some(other) if gives_way(other) => {
+                    plan.notes.push(format!(
+                        "it takes {port} over from {other}, so the port is closed until it serves"
+                    ));
+                    plan.takes_ports_of.insert(other);
+                    continue;
+                }
+                Some(other) if self.project.services.contains_key(other) => {
+                    format!("run `overlayctl compose down {other}` first, or choose another port")
+                }
+                Some(other) => format!("the file no longer has {other}, so add --remove-orphans"),
+                None => "choose another port, or take it from that service first".to_owned(),
+            };
+            let cause = format!("the service {} publishes port {port}", holder.name);
+            return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+        }
+        Ok(())
+    }
+
+    /// Whether a service wants a port that another one of the project has.
+    pub(super) fn wants_port_of(self, service: &ComposeService, other: &ComposeService) -> bool {
+        let mut holders = service.ports.everywhere.iter().filter_map(|port| self.holder(port));
+        service.name != other.name && holders.any(|(holder, _)| self.behind(holder) == Some(&other.name))
+    }
+
+    /// The cluster's service that has one of these ports, and that port.
+    fn holder(self, ports: &Publish) -> Option<(&'a Service, u16)> {
+        self.cluster.services.iter().find_map(|it| Some((it, Publish::first_shared(&[*ports], &it.publish)?)))
+    }
+
+    /// The project's service whose containers decide the ports of a service of the cluster.
+    fn behind(self, holder: &Service) -> Option<&'a str> {
+        let mut containers = self.hosts().flat_map(|(_, host)| host.containers());
+        let found = containers
+            .find(|it| holder.follows_labels() && it.label("overlay.service") == holder.name.as_str());
+        found.map(ComposeContainer::service)
     }
 
     /// The first of these ports that Docker has opened for a container of the service.

@@ -49,6 +49,8 @@ pub struct ClusterSurvey {
 pub struct UpOptions {
     /// The services to deploy.
     pub services: BTreeSet<String>,
+    /// The services that the file no longer has, and whose containers go.
+    pub removed: BTreeSet<String>,
     /// Whether containers that are up to date are replaced too.
     pub force_recreate: bool,
     /// The images that a dry run has not built or pulled, although it would have.
@@ -83,6 +85,8 @@ pub struct ServicePlan<'a> {
     pub front: Option<Front>,
     /// The ports that no node has open for it so far.
     pub new_ports: Vec<Publish>,
+    /// The services whose old containers must be gone before it can have their ports.
+    pub takes_ports_of: BTreeSet<&'a str>,
     /// Whether another service waits for its end.
     pub is_job: bool,
     /// How many containers are replaced at once.
@@ -189,7 +193,9 @@ impl<'a> Planner<'a> {
                     "remove a dependency",
                 )
             };
-            let next = open.iter().position(is_free).ok_or_else(circle)?;
+            let has_ports = |it: &&ComposeService| open.iter().all(|other| !self.wants_port_of(it, other));
+            let best = open.iter().position(|it| is_free(it) && has_ports(it));
+            let next = best.or_else(|| open.iter().position(is_free)).ok_or_else(circle)?;
             ordered.push(open.remove(next));
         }
         Ok(ordered)
@@ -224,6 +230,7 @@ impl<'a> Planner<'a> {
                 front: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
                     .then(|| Front { name: service.cluster_service.clone(), publish, has_aliases }),
                 new_ports: Vec::new(),
+                takes_ports_of: BTreeSet::new(),
                 is_job,
                 parallelism: service.deploy.parallelism,
                 delay: service.deploy.delay,
@@ -243,7 +250,7 @@ impl<'a> Planner<'a> {
                 plan.hosts.insert(index, on_host);
             }
         }
-        plan.new_ports = self.new_ports(&plan)?;
+        self.add_ports(&mut plan, earlier)?;
         Ok(plan)
     }
 

@@ -255,7 +255,7 @@ impl<'a> Planner<'a> {
     pub(super) fn unavailable(self, service: &ComposeService, host: usize) -> ComposeError {
         let (host, name) = (&self.cluster.hosts[host], self.cluster.hosts[host].name());
         let (cause, hint) = match &host.access {
-            Access::Absent { cause, hint, .. } => (format!("does not answer: {cause}"), hint.clone()),
+            Access::Absent { cause, hint, .. } => (format!("cannot be used: {cause}"), hint.clone()),
             _ => (
                 format!("has the availability {}", host.node.availability),
                 format!("run `overlayctl node update {name} --availability active`"),

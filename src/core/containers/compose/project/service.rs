@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::Name;
+use overlay_api::model::{Name, Protocol, Publish};
 use serde_json::{Map, Value, json};
 
 use super::deploy::{self, Deploy, MAX_REPLICAS, Scale};
@@ -280,6 +280,13 @@ impl ComposeService {
     /// The TCP ports on which the file says that the container listens.
     pub const fn listed_ports(&self) -> &BTreeSet<u16> {
         &self.ports.listed
+    }
+
+    /// The single UDP ports that it publishes, if it has no TCP port to be judged by. Those of a range open on demand.
+    pub fn only_udp_ports(&self) -> BTreeSet<u16> {
+        let targets = self.ports.everywhere.iter().map(Publish::targets);
+        let single = targets.filter(|it| it.first() == it.last()).map(|it| it.first());
+        single.filter(|_| self.ports.everywhere.iter().all(|it| it.protocol() == Protocol::Udp)).collect()
     }
 }
 

@@ -105,3 +105,32 @@ fn of_several_files_the_one_with_the_setting_is_named() {
     let files = ["services: {web: {deploy: {mode: x}}}", "services: {web: {image: a}}", "{"];
     assert_eq!(files.map(|file| error.depth_in(file.as_bytes())), [4, 2, 0]);
 }
+
+#[test]
+fn a_port_moves_to_another_service_once_its_old_containers_can_go() {
+    let with_port = json!({"ports": [port(8080, 80)]});
+    let mut stage = Stage::new(json!({"web": with_port}));
+    stage.up();
+    let mut holder = crate::fixtures::bare_service(1, &[]);
+    (holder.name, holder.publish) = ("shop_web".parse().unwrap(), vec!["8080:80".parse().unwrap()]);
+    let (key, value) = overlay_api::model::Service::FOLLOWS_LABELS;
+    holder.labels.insert(key.to_owned(), value.to_owned());
+    stage.cluster.services.push(holder);
+    let order = |stage: &Stage| {
+        let line = |it: &ServicePlan<'_>| format!("{}{:?}", it.service.name, it.takes_ports_of);
+        stage
+            .with_plan(|_, plan| plan.services.iter().map(line).collect::<String>())
+            .unwrap_or_else(|it| it.hint().to_owned())
+    };
+
+    stage.set("web", "ports", json!([]));
+    assert_eq!(stage.notes(), "8080/tcp is no longer public");
+    stage.document["services"] = json!({"edge": with_port, "web": {}});
+    assert_eq!(order(&stage), r#"web{}edge{"web"}"#);
+    stage.set("web", "depends_on", json!({"edge": {}}));
+    assert!(order(&stage).contains("compose down web"));
+    stage.document["services"] = json!({"edge": with_port});
+    assert!(order(&stage).contains("--remove-orphans"));
+    stage.removed = &["web"];
+    assert_eq!(order(&stage), r#"edge{"web"}"#);
+}

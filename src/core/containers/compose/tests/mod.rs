@@ -19,6 +19,7 @@ const FOLDER: &str = "/var/lib/overlay-compose/shop";
 struct Stage {
     document: Value,
     cluster: ClusterSurvey,
+    removed: &'static [&'static str],
     made: usize,
 }
 
@@ -37,7 +38,7 @@ impl Stage {
             "volumes": {"data": {"name": "shop_data"}, "files": {"name": "shop_files"}},
         });
         let cluster = ClusterSurvey { hosts: (1..=3).map(host).collect(), ..ClusterSurvey::default() };
-        let mut stage = Self { document, cluster, made: 0 };
+        let mut stage = Self { document, cluster, removed: &[], made: 0 };
         stage.document["services"] = services;
         stage
     }
@@ -72,7 +73,8 @@ impl Stage {
 
     fn with_plan<T>(&self, look: impl FnOnce(&Project, &ProjectPlan<'_>) -> T) -> Result<T, ComposeError> {
         let project = self.project()?;
-        let options = UpOptions { services: project.select(&[], true)?, ..UpOptions::default() };
+        let removed = self.removed.iter().map(ToString::to_string).collect();
+        let options = UpOptions { services: project.select(&[], true)?, removed, ..UpOptions::default() };
         Ok(look(&project, &plan(&project, &self.cluster, &options)?))
     }
 
@@ -84,7 +86,10 @@ impl Stage {
 
     fn notes(&self) -> String {
         self.with_plan(|_, plan| {
-            Vec::from_iter(plan.services.iter().flat_map(|it| it.notes.clone())).join("\n")
+            let hosts =
+                plan.services.iter().flat_map(|it| &it.hosts).filter(|(_, it)| !it.new_data.is_empty());
+            let new_data = hosts.map(|(host, _)| format!("data is new on host-{}", host + 1));
+            Vec::from_iter(plan.services.iter().flat_map(|it| it.notes.clone()).chain(new_data)).join("\n")
         })
         .unwrap()
     }
@@ -178,7 +183,7 @@ fn start(host: &mut HostSurvey, plan: &ServicePlan<'_>, number: usize) {
         anonymous
             .map(|path| json!({"Type": "volume", "RW": true, "Name": "0".repeat(64), "Destination": path})),
     );
-    let labels = json!({SERVICE_LABEL: plan.service.name, REVISION_LABEL: plan.revision, IMAGE_LABEL: image.map(Image::fingerprint).unwrap_or_default()});
+    let labels = json!({SERVICE_LABEL: plan.service.name, "overlay.service": plan.service.cluster_service, REVISION_LABEL: plan.revision, IMAGE_LABEL: image.map(Image::fingerprint).unwrap_or_default()});
     let container = json!({"Id": number.to_string(), "State": {"Status": "running"}, "Config": {"Labels": labels}, "Mounts": mounts});
     host.containers.push(serde_json::from_value(container).unwrap());
 }

@@ -53,7 +53,7 @@ fn a_host_that_is_drained_or_dead_is_replaced_and_one_that_still_serves_is_not()
     stage.cluster.hosts[0].node.availability = Availability::Drain;
     assert_eq!(stage.up(), "web-@1 web+1@3");
     stage.lose(2, true);
-    assert_eq!(stage.refusal(), "services.web: it needs host-2, which does not answer: it is off");
+    assert_eq!(stage.refusal(), "services.web: it needs host-2, which cannot be used: it is off");
     stage.lose(2, false);
     assert_eq!(stage.up(), "web+1@3");
 }

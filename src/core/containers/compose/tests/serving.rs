@@ -8,6 +8,7 @@ use crate::services::stand_in::Awaited;
 fn replacing() -> Patience {
     Patience {
         awaited: Awaited::Ports([80].into()),
+        udp_ports: [].into(),
         must_complete: false,
         replaces: true,
         is_backend: false,
@@ -44,6 +45,9 @@ fn a_health_check_counts_before_ports_and_those_before_time() {
         (&replacing(), &running, &[81], 60, r#"Failed("after 60 s, it does not listen on TCP port 80"#),
         (&any, &running, &[], 9, "Waiting"),
         (&any, &running, &[], 10, "Serves"),
+        (&Patience { udp_ports: [53].into(), ..any.clone() }, &running, &[80], 10, "Waiting"),
+        (&any, &json!({"Status": "restarting", "ExitCode": 1}), &[], 1, "Waiting"),
+        (&any, &json!({"Status": "restarting", "ExitCode": 127}), &[], 1, "Failed"),
         (&Patience { is_backend: true, ..replacing() }, &running, &[80], 1, "Waiting"),
     ] {
         assert!(judge(patience, state, ports, seconds).starts_with(start), "{state} {ports:?} {seconds}");

@@ -15,6 +15,14 @@ pub(in crate::commands::compose) type Feed<'a> = &'a mut dyn FnMut(&mut dyn Writ
 
 /// Returns what a program prints, or its last words if it fails.
 pub(in crate::commands::compose) fn capture(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
+    capture_both(command, feed).map(|[output, _]| output)
+}
+
+/// The same, with what it prints as errors although it succeeds.
+pub(in crate::commands::compose) fn capture_both(
+    command: &mut Command,
+    feed: Feed<'_>,
+) -> Result<[String; 2], String> {
     run(command.stdout(Stdio::piped()).stderr(Stdio::piped()), feed)
 }
 
@@ -26,7 +34,7 @@ pub(in crate::commands::compose) fn pass_through(
     run(command.stdout(io::stderr()), feed).map(drop)
 }
 
-fn run(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
+fn run(command: &mut Command, feed: Feed<'_>) -> Result<[String; 2], String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let mut child =
         command.stdin(Stdio::piped()).spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
@@ -38,7 +46,7 @@ fn run(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
     match (child.wait().map_err(|error| error.to_string())?, fed) {
         // A program need not read its input.
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.to_string()),
-        (status, _) if status.success() => Ok(output),
+        (status, _) if status.success() => Ok([output, errors]),
         (status, _) => {
             let lines = Vec::from_iter(errors.lines().map(str::trim).filter(|line| !line.is_empty()));
             let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");

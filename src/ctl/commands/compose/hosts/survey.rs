@@ -51,6 +51,21 @@ impl Logins<'_> {
         Ok(hosts)
     }
 
+    /// Warns if no host has anything of a project, since its name may be wrong.
+    pub(crate) fn warn_if_unknown(
+        &self,
+        name: &str,
+        hosts: &[SurveyedHost],
+        progress: &mut dyn Write,
+    ) -> Result<(), Error> {
+        if hosts.iter().any(|host| !host.footprint.is_empty() || !host.containers().is_empty()) {
+            return Ok(());
+        }
+        let known = BTreeSet::from_iter(self.nodes.iter().flat_map(|node| Footprint::projects(&node.labels)));
+        let others = if known.is_empty() { "none".to_owned() } else { list(&Vec::from_iter(known), 20) };
+        warn(&[format!("the cluster has no project {name}; it has {others}")], progress)
+    }
+
     /// Asks the `chosen` ones of the hosts.
     pub(crate) fn ask(
         &self,
@@ -105,12 +120,21 @@ fn survey(
         survey.images.extend(host.image(name)?.map(|image| (name.clone(), image)));
     }
     // Data that this user cannot see must not pass for none.
-    let script = r#"[ ! -e "$1" ] || cd "$1"; shift; for path; do if [ -e "$path" ]; then echo yes; else echo no; fi; done"#;
+    let script = r#"if [ -e "$1" ] && [ ! -x "$1" ]; then stat -c %U "$1"; exit; fi
+        echo; shift; for path; do if [ -e "$path" ]; then echo yes; else echo no; fi; done"#;
     let paths =
         Vec::from_iter([survey.folder.clone()].into_iter().chain(project.paths_on_host(&survey.folder)));
     let words = Vec::from_iter(paths.iter().filter_map(|path| path.to_str()));
     let found = host.script("look for the project's files", script, &words)?;
-    let existing = words[1..].iter().zip(found.lines()).filter(|(_, answer)| *answer == "yes");
+    let mut answers = found.lines();
+    if let Some(owner) = answers.next().filter(|owner| !owner.is_empty()) {
+        let cause = format!("{} belongs to {owner}", survey.folder.display());
+        return Err(failure(
+            cause,
+            format!("log in on {} as {owner}, who has deployed the project", host.name),
+        ));
+    }
+    let existing = words[1..].iter().zip(answers).filter(|(_, answer)| *answer == "yes");
     survey.paths = existing.map(|(path, _)| PathBuf::from(path)).collect();
     Ok(survey)
 }

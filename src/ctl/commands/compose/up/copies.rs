@@ -143,7 +143,7 @@ impl Folder<'_> {
         let used = Vec::from_iter(used.iter().copied()).join(" ");
         self.host
             .script(
-                "remove old files",
+                &format!("remove old files from {}", self.path.display()),
                 script,
                 &[&self.path.to_string_lossy(), Placing::COPIES, REVISIONS, &used],
             )

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use overlay_api::model::{Publish, Service};
 use overlay_api::routes;
 use overlay_core::containers::compose::{
     ClusterSurvey, Footprint, HostPlan, HostSurvey, Project, ProjectPlan, ServicePlan,
@@ -18,6 +19,9 @@ use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::commands::compose::{failure, steps};
 use crate::error::Error;
+
+/// How long a port may stay open after its last container has gone.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// All that the steps of `up` share.
 pub(super) struct Deployment<'a> {
@@ -67,8 +71,8 @@ impl<'a> Deployment<'a> {
         }
     }
 
-    /// `orphans` are the services whose containers go in the end.
-    pub(super) fn run(&self, plan: &ProjectPlan<'_>, orphans: &[String]) -> Result<(), Error> {
+    /// `orphans` are the services whose containers go: in the end, unless another service needs their ports.
+    pub(super) fn run(&self, plan: &ProjectPlan<'_>, orphans: &BTreeSet<String>) -> Result<(), Error> {
         self.lock.check()?;
         let asked = Vec::from_iter(
             (0..self.cluster.hosts.len()).filter(|host| self.cluster.hosts[*host].survey().is_some()),
@@ -85,6 +89,10 @@ impl<'a> Deployment<'a> {
             self.clients.manager.call(routes::CREATE_NETWORK.request(network))?;
         }
         steps::try_map(&asked, |host| self.prepare(*host, plan))?;
+        let in_the_way =
+            |orphan: &&String| plan.services.iter().any(|it| it.takes_ports_of.contains(orphan.as_str()));
+        let early = BTreeSet::from_iter(orphans.iter().filter(in_the_way).cloned());
+        steps::try_map(&asked, |host| self.remove_orphans(*host, &early))?;
         let results: Vec<_> = thread::scope(|scope| {
             let threads = Vec::from_iter(
                 plan.services.iter().map(|service| scope.spawn(|| self.deploy(plan, service))),
@@ -95,9 +103,11 @@ impl<'a> Deployment<'a> {
                 .collect()
         });
         let mut errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
-        let orphans = if errors.is_empty() { orphans } else { &[] };
-        let finished =
-            steps::try_map(&footprints, |(host, footprint)| self.finish(*host, plan, footprint, orphans));
+        let gone = if errors.is_empty() { orphans } else { &early };
+        let finished = steps::try_map(&footprints, |(host, footprint)| {
+            self.remove_orphans(*host, &(gone - &early))?;
+            self.finish(*host, plan, footprint, gone)
+        });
         errors.extend(finished.err().filter(|_| errors.is_empty()));
         if errors.is_empty() { Ok(()) } else { Err(Error::Several(errors)) }
     }
@@ -148,14 +158,14 @@ impl<'a> Deployment<'a> {
             self.reach(name, Stage::Failed);
             return Ok(());
         }
-        let result = Rollout::new(self, service).and_then(|rollout| rollout.run());
+        let result = self.await_ports(service).and_then(|()| Rollout::new(self, service)?.run());
         self.reach(name, *result.as_ref().unwrap_or(&Stage::Failed));
         result.map(drop)
     }
 
-    /// Returns the dependency whose failure stops the service, if there is one.
+    /// Waits also for the services whose ports it takes over. Returns the one whose failure stops the service, if there is one.
     fn await_dependencies<'s>(&self, plan: &ProjectPlan<'_>, service: &ServicePlan<'s>) -> Option<&'s str> {
-        let (mut stages, service) = (self.stages.lock(), service.service);
+        let (mut stages, holders, service) = (self.stages.lock(), &service.takes_ports_of, service.service);
         let planned = service
             .dependencies
             .iter()
@@ -169,36 +179,73 @@ impl<'a> Deployment<'a> {
                 && condition.is_required
                 && !service.joins.contains(*name)
         });
-        failed.next().map(|(name, _)| name.as_str())
+        failed.next().map(|(name, _)| name.as_str()).or_else(|| {
+            let mut holders =
+                holders.iter().copied().filter(|name| self.project.services.contains_key(*name));
+            holders.find(|name| {
+                self.has_news
+                    .wait_while(&mut stages, |it| it.get(*name).is_none_or(|it| *it == Stage::Started));
+                stages.get(*name) == Some(&Stage::Failed)
+            })
+        })
     }
 
-    /// Removes what a host no longer needs, and corrects its record.
+    /// Waits until the managers have closed the ports that a service takes over. If they never do, its start says who has them.
+    fn await_ports(&self, plan: &ServicePlan<'_>) -> Result<(), Error> {
+        let Some(front) = plan.front.as_ref().filter(|_| !plan.takes_ports_of.is_empty()) else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        let is_in_the_way = |it: &Service| {
+            it.name != front.name && Publish::first_shared(&front.publish, &it.publish).is_some()
+        };
+        while Instant::now() < deadline
+            && self
+                .clients
+                .manager
+                .call(routes::LIST_SERVICES.request())?
+                .iter()
+                .any(|row| is_in_the_way(&row.service))
+        {
+            thread::sleep(Duration::from_millis(200));
+        }
+        Ok(())
+    }
+
+    fn remove_orphans(&self, index: usize, orphans: &BTreeSet<String>) -> Result<(), Error> {
+        let doomed =
+            Vec::from_iter(orphans.iter().flat_map(|name| self.cluster.hosts[index].containers_of(name)));
+        if doomed.is_empty() {
+            return Ok(());
+        }
+        self.lock.check()?;
+        self.clients.remove(&*self.logins.host(index)?, &doomed, &[])
+    }
+
+    /// Removes the files that a host no longer needs, and corrects its record. The containers of the `orphans` are gone.
     fn finish(
         &self,
         index: usize,
         plan: &ProjectPlan<'_>,
         recorded: &Footprint,
-        orphans: &[String],
+        orphans: &BTreeSet<String>,
     ) -> Result<(), Error> {
         let (mut footprint, stages) = (recorded.clone(), self.stages.lock().clone());
-        let doomed = self.cluster.hosts[index]
-            .containers()
-            .iter()
-            .filter(|it| orphans.iter().any(|name| name == it.service()));
-        let doomed = Vec::from_iter(doomed);
         let has_changed =
             plan.services.iter().any(|it| it.hosts.get(&index).is_some_and(|it| !it.changes.is_empty()));
-        if has_changed || !doomed.is_empty() {
+        if has_changed || !orphans.is_disjoint(&recorded.services) {
             self.lock.check()?;
             let host = self.logins.host(index)?;
-            self.clients.remove(&host, &doomed, &[])?;
             let containers = host.containers(&self.project.name, None)?;
             let mounted = containers
                 .iter()
                 .flat_map(|it| it.mounted_paths())
                 .filter_map(|path| path.file_name()?.to_str());
             let used = mounted.chain(containers.iter().map(|container| container.revision())).collect();
-            Folder { host: &host, path: &self.survey(index)?.folder }.tidy(&used)?;
+            // Another user may have made them.
+            if let Err(error) = (Folder { host: &host, path: &self.survey(index)?.folder }).tidy(&used) {
+                self.clients.reporter.warn(error.to_string());
+            }
         }
         orphans.iter().for_each(|service| footprint.remove_containers(service));
         for service in &plan.services {

@@ -1,8 +1,8 @@
 //! Keeps the cluster's service for a service of the file. Its ports and options follow the containers' labels, as always. Only
-//! what it needs to stand in for the containers is set here, before the first of them starts.
+//! what it needs to stand in for the containers is set here, before the first of them starts, and a port's new target after that.
 
-use overlay_api::model::{Labels, Service};
-use overlay_api::{ServiceCreate, ServiceUpdate, routes};
+use overlay_api::model::{Labels, Publish, Service};
+use overlay_api::{ServiceCreate, ServiceUpdate, Unpublish, routes};
 use overlay_core::containers::compose::{PROJECT_LABEL, ServicePlan};
 use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
 
@@ -20,7 +20,6 @@ pub(super) fn ensure(
     let Some(front) = plan.front.as_ref().filter(|_| plan.hosts.values().any(|host| host.count > 0)) else {
         return Ok(());
     };
-    let pair = |(key, value): (&str, &str)| (key.to_owned(), value.to_owned());
     let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(front.name.as_str())))?;
     let found = found.map(|detail| detail.service).filter(|service| service.name == front.name);
     let awaited =
@@ -56,4 +55,32 @@ pub(super) fn ensure(
         ..ServiceUpdate::default()
     };
     manager.call(routes::UPDATE_SERVICE.request(&service.id.to_string(), &change)).map(drop)
+}
+
+/// Gives the service the ports that the containers before have kept for their own targets.
+pub(super) fn retarget(manager: &Host, plan: &ServicePlan<'_>) -> Result<(), Error> {
+    let Some(front) = plan.front.as_ref().filter(|front| !front.publish.is_empty()) else { return Ok(()) };
+    let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(front.name.as_str())))?;
+    let Some(service) = found.map(|detail| detail.service).filter(Service::follows_labels) else {
+        return Ok(());
+    };
+    let publish_add =
+        Vec::from_iter(front.publish.iter().copied().filter(|it| !service.publish.contains(it)));
+    if publish_add.is_empty() {
+        return Ok(());
+    }
+    let former = service.publish.iter().filter(|it| Publish::first_shared(&[**it], &publish_add).is_some());
+    let change = ServiceUpdate {
+        publish_rm: former
+            .map(|it| Unpublish { published: it.published(), protocol: it.protocol() })
+            .collect(),
+        publish_add,
+        labels_add: Labels::from([pair(Service::FOLLOWS_LABELS)]),
+        ..ServiceUpdate::default()
+    };
+    manager.call(routes::UPDATE_SERVICE.request(&service.id.to_string(), &change)).map(drop)
+}
+
+fn pair((key, value): (&str, &str)) -> (String, String) {
+    (key.to_owned(), value.to_owned())
 }

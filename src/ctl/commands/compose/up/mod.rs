@@ -89,7 +89,7 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let blame = |error: ComposeError| source.blame(&error);
-    let mut project = source.read()?;
+    let mut project = source.read(progress)?;
     args.scale.iter().try_for_each(|(service, count)| project.scale(service, *count)).map_err(blame)?;
     let (project, services) = (&project, project.select(&args.services, !args.no_deps).map_err(blame)?);
     let mut cluster = ClusterSurvey {
@@ -101,15 +101,17 @@ pub(super) fn run(
     let (manager, workshop) = (logins.manager()?, Workshop::find(logins.host(0)?));
     let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project.name, progress)).transpose()?;
     let unknown_images = workshop.prepare(source, project, &services, args, progress)?;
-    let options = UpOptions { services, force_recreate: args.force_recreate, unknown_images };
+    let mut options =
+        UpOptions { services, force_recreate: args.force_recreate, unknown_images, ..UpOptions::default() };
     logins.refresh()?;
     let logins = &logins;
     cluster.images = workshop.images(project)?;
     Reporter::show(progress, |_| survey(logins, &manager, project, &options, &mut cluster))?;
 
+    let orphans = orphans(source, project, &cluster)?;
+    options.removed.extend(orphans.iter().filter(|_| args.remove_orphans).cloned());
     let mut first_plan = plan(project, &cluster, &options).map_err(blame)?;
     check_ports(&manager, source, &mut first_plan)?;
-    let orphans = orphans(source, project, &cluster)?;
     out.write_all(text::plan(project, &cluster, &first_plan, &orphans, args.remove_orphans).as_bytes())?;
     out.flush()?;
     let Some(lock) = &lock else { return Ok(()) };
@@ -121,9 +123,7 @@ pub(super) fn run(
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
         let clients = Clients { manager: &manager, reporter };
         let deployment = Deployment::new(source, project, cluster, logins, clients, lock, args.wait_timeout);
-        deployment
-            .run(&plan, if args.remove_orphans { &orphans } else { &[] })
-            .map(|()| text::summary(project, &plan))
+        deployment.run(&plan, &options.removed).map(|()| text::summary(project, &plan))
     })?;
     Ok(out.write_all(summary.as_bytes())?)
 }

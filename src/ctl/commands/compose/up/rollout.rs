@@ -8,6 +8,7 @@ use overlay_core::containers::compose::{
     Change, ComposeContainer, HostPlan, Patience, Placing, Progress, ServicePlan, render, with_image,
 };
 use overlay_core::services::stand_in::Awaited;
+use parking_lot::Mutex;
 
 use super::copies::Folder;
 use super::deployment::{Deployment, Stage};
@@ -30,6 +31,8 @@ pub(super) struct Rollout<'a> {
     sites: Vec<Site<'a>>,
     /// What its new containers must listen on.
     awaited: Awaited,
+    /// Held while the cluster's service gets its ports, since containers on several hosts may begin to serve at once.
+    retargeting: Mutex<()>,
 }
 
 /// The service on one host.
@@ -60,8 +63,14 @@ impl<'a> Rollout<'a> {
             Ok(Site { index: *index, host: deployment.logins.host(*index)?, plan })
         };
         let sites = plan.hosts.iter().map(site).collect::<Result<_, Error>>()?;
-        let mut rollout =
-            Self { deployment, clients: deployment.clients, plan, sites, awaited: Awaited::AnyPort };
+        let mut rollout = Self {
+            deployment,
+            clients: deployment.clients,
+            plan,
+            sites,
+            awaited: Awaited::AnyPort,
+            retargeting: Mutex::default(),
+        };
         if plan.has_changes() {
             let all = rollout.sites.iter().flat_map(|site| {
                 site.old().chain(site.plan.kept.iter().copied()).map(|it| (&*site.host, it))
@@ -137,11 +146,19 @@ impl<'a> Rollout<'a> {
         }
         self.remove(&|old| !goes_first(old))?;
         let ends = ends.concat();
+        if ends.contains(&Progress::Serves) {
+            self.retarget()?;
+        }
         Ok(if !ends.is_empty() && ends.iter().all(|end| *end == Progress::Completed) {
             Stage::Completed
         } else {
             Stage::Serves
         })
+    }
+
+    fn retarget(&self) -> Result<(), Error> {
+        let _turn = self.retargeting.lock();
+        front::retarget(self.clients.manager, self.plan)
     }
 
     /// Whether any container that runs is to go.
@@ -302,6 +319,7 @@ impl<'a> Rollout<'a> {
             &*site.host,
             Patience {
                 awaited: self.awaited.clone(),
+                udp_ports: self.plan.service.only_udp_ports(),
                 must_complete: self.plan.is_job,
                 replaces: self.has_fallback(),
                 is_backend: container.is_backend() && self.plan.front.is_some(),
@@ -320,6 +338,7 @@ impl<'a> Rollout<'a> {
             }
             Progress::Serves if is_new => {
                 self.clients.await_known(host, container, true)?;
+                self.retarget()?;
                 self.clients.reporter.say(&host.name, format!("{} serves", container.name()));
             }
             Progress::Completed if is_new => {

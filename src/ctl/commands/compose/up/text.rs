@@ -1,6 +1,7 @@
 //! The texts of `compose up`: its plan, and its result.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use overlay_api::model::Publish;
 use overlay_api::text::list;
@@ -31,17 +32,20 @@ pub(super) fn plan(
     let mut lines =
         Vec::from_iter(plan.networks.iter().map(|it| format!("The network {} is created.", it.name)));
     lines.extend(images(cluster, plan));
+    lines.extend(data(project, cluster, plan));
     for service in plan.services.iter().filter(|service| service.hosts.values().any(HostPlan::starts)) {
-        let notes = notes(project, cluster, service).into_iter();
+        let notes = notes(cluster, service).into_iter();
         lines.extend(notes.map(|note| format!("{}: {note}.", service.service.name)));
     }
     match (list(orphans, MAX_NAMES), removes) {
         _ if orphans.is_empty() => {}
         (names, true) => {
-            lines.push(format!("The containers of {names} are removed, because the file no longer has them."));
+            lines
+                .push(format!("The containers of {names} are removed, because the file no longer has them."));
         }
         (names, false) => {
-            lines.push(format!("The file no longer has {names}. With --remove-orphans, their containers go."));
+            lines
+                .push(format!("The file no longer has {names}. With --remove-orphans, their containers go."));
         }
     }
     lines.extend(plan.notes.iter().map(|note| format!("Note: {note}.")));
@@ -98,7 +102,7 @@ fn images(cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Vec<String> {
     ways.into_iter().map(line).collect()
 }
 
-fn notes(project: &Project, cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
+fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
     let mut notes = Vec::new();
     let published = service.front.iter().flat_map(|front| &front.publish);
     let port = |port: &Publish| {
@@ -122,18 +126,41 @@ fn notes(project: &Project, cluster: &ClusterSurvey, service: &ServicePlan<'_>) 
     }
     notes.extend(outage(service));
     notes.extend(service.notes.iter().cloned());
-    for store in service.data_folders() {
-        let has_content = |path: &std::path::Path| {
-            path.is_file() || path.read_dir().is_ok_and(|mut it| it.next().is_some())
-        };
-        if matches!(store, Store::Folder(path) if has_content(path)) {
-            let name = project.describe(store);
-            notes.push(format!(
-                "{name} is writable, so a host gets a copy only once; with `:ro`, it gets each change"
-            ));
-        }
-    }
     notes
+}
+
+/// Says where data begins, and which of the user's files no longer reach a host.
+fn data(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Vec<String> {
+    let names = |stores: BTreeSet<&Store>| {
+        list(&Vec::from_iter(stores.into_iter().map(|store| project.describe(store))), MAX_NAMES)
+    };
+    let mut new: BTreeMap<usize, BTreeSet<&Store>> = BTreeMap::new();
+    for (host, on_host) in plan.services.iter().flat_map(|service| &service.hosts) {
+        new.entry(*host).or_default().extend(&on_host.new_data);
+    }
+    let mut lines = Vec::new();
+    for (host, stores) in new.into_iter().filter(|(_, stores)| !stores.is_empty()) {
+        let host = &cluster.hosts[host];
+        let place = host.survey().filter(|_| stores.iter().any(|store| matches!(store, Store::Folder(_))));
+        let place = place.map(|it| format!(" The project's folders are below {}.", it.folder.display()));
+        lines.push(format!(
+            "New data begins on {}: {}.{}",
+            host.name(),
+            names(stores),
+            place.unwrap_or_default()
+        ));
+    }
+    let has_content = |path: &Path| path.is_file() || path.read_dir().is_ok_and(|mut it| it.next().is_some());
+    let folders = plan.services.iter().flat_map(ServicePlan::data_folders);
+    let seeds =
+        BTreeSet::from_iter(folders.filter(|it| matches!(it, Store::Folder(path) if has_content(path))));
+    if !seeds.is_empty() {
+        lines.push(format!(
+            "Containers can write to {}, so your files there are copied only once. With `:ro`, each change is.",
+            names(seeds)
+        ));
+    }
+    lines
 }
 
 /// Says why a service is replaced with an interruption.
@@ -158,7 +185,8 @@ pub(super) fn summary(project: &Project, plan: &ProjectPlan<'_>) -> String {
     let containers = count(used().map(|(_, host)| host.count).sum(), "container");
     let hosts = count(BTreeSet::from_iter(used().map(|(host, _)| host)).len(), "host");
     let state = if plan.has_changes() { "is deployed" } else { "is up to date" };
-    format!("{} {state}: {containers} on {hosts}.\n", project.name)
+    let part = if plan.services.len() < project.services.len() { "This part of " } else { "" };
+    format!("{part}{} {state}: {containers} on {hosts}.\n", project.name)
 }
 
 fn host_names(cluster: &ClusterSurvey, hosts: impl Iterator<Item = usize>) -> String {
