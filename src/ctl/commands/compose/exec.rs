@@ -20,7 +20,7 @@ pub(super) struct ExecArgs {
     #[arg(long, value_name = "NUMBER", default_value = "1")]
     index: NonZeroUsize,
     /// Give the command no terminal
-    #[arg(short = 'T', long, alias = "no-TTY")]
+    #[arg(short = 'T', long, visible_alias = "no-TTY")]
     no_tty: bool,
     /// Has no effect, since the command always gets the standard input
     #[arg(short, long, hide = true)]
