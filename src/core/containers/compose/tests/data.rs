@@ -49,7 +49,7 @@ fn the_volume_of_an_image_is_data_too() {
     stage.set("db", "deploy", on(2));
     assert!(stage.refusal().contains("its data is on host-1"));
     stage.lose(1, false);
-    assert!(stage.refusal().contains("which cannot be used"), "no host that answers has the image");
+    assert!(stage.refusal().contains("which does not answer"), "no host that answers has the image");
 }
 
 #[test]

@@ -253,7 +253,7 @@ fn an_interface_is_named_by_its_user_or_by_its_network() {
         assert_eq!((attached.ifname.as_str(), told), (ifname, prefix));
     }
     start(7, Some("wan0")).is_refused(&mut agent, "wan0");
-    start(7, Some("a/b")).is_refused(&mut agent, "a/b");
+    assert!(start(7, Some("a/b")).admit(&mut agent).unwrap_err().error.contains("must not contain"));
 }
 
 #[test]
