@@ -47,6 +47,9 @@ impl Budget {
     /// Servers that are drained before they stop close only their long connections.
     pub(crate) const DRAINED: Self = Self { ended_connections: usize::MAX, ..Self::NOTHING };
 
+    /// A drain runs out while nobody stops its server, so the nodes end the long connections.
+    pub(crate) const DRAIN_RUNS_OUT: Self = Self { broken_connections: usize::MAX, ..Self::DRAINED };
+
     /// What a host costs that shuts down: its long connections, and the rows that need its database or its writer.
     pub(crate) const REBOOT: Self =
         Self { broken_connections: usize::MAX, lost_rows: usize::MAX, ..Self::NOTHING };

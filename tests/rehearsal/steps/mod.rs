@@ -65,7 +65,7 @@ static COMPOSE: &[Step] = &[
     step("up-scale", &FROM_LAPTOP, Budget::DRAINED, compose_up::scale),
     step("up-slow-image", &FROM_LAPTOP, Budget::DRAINED, compose_up::slow_image),
     step("up-bad-image", &FROM_LAPTOP, Budget::NOTHING, compose_up::bad_image),
-    step("up-killed", &FROM_LAPTOP, Budget::DRAINED, compose_up::killed),
+    step("up-killed", &FROM_LAPTOP, Budget::DRAIN_RUNS_OUT, compose_up::killed),
 ];
 
 static HOSTS: &[Step] = &[
