@@ -19,6 +19,8 @@ use crate::node::state::MemberHandle;
 
 /// The time within which this node learns that a container has started or stopped on another one.
 const SPREAD_TIME: Duration = Duration::from_secs(1);
+/// How long after that a refused plan is made again if the services have changed meanwhile.
+const RACE_TIME: Duration = Duration::from_secs(4);
 /// The pause before a refused plan is made again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,17 +38,24 @@ pub(crate) async fn provide(
     })
     .await?;
     let (id, settled) = (ServiceId::from_bytes(rand::random()), Instant::now() + SPREAD_TIME);
+    let plan = || with_members(context, member, |members| declared::plan(members, declaration, wanted, id));
     loop {
-        let is_settled = Instant::now() >= settled;
-        let result =
-            match with_members(context, member, |members| declared::plan(members, declaration, wanted, id)) {
-                Ok(plan) if plan.takes_over && !is_settled => None,
-                Ok(plan) => Some(carry_out(member, plan).await),
-                Err(conflict) => Some(Err(conflict.into())),
-            };
+        let (is_settled, planned) = (Instant::now() >= settled, plan());
+        let result = match planned.clone() {
+            Ok(plan) if plan.takes_over && !is_settled => None,
+            Ok(plan) => Some(carry_out(member, plan).await),
+            Err(conflict) => Some(Err(conflict.into())),
+        };
         match result {
             Some(Ok(())) => break,
-            Some(Err(error)) if is_settled || error.code == ErrorCode::Unavailable => return Err(error),
+            Some(Err(error)) if error.code == ErrorCode::Unavailable => return Err(error),
+            // Containers on several hosts take a port over at the same moment, and only the first one's commands apply.
+            Some(Err(error)) if is_settled => {
+                let is_current = consistency::sync_replica(member).await.is_ok();
+                if !is_current || Instant::now() > settled + RACE_TIME || plan().ok() == planned.ok() {
+                    return Err(error);
+                }
+            }
             // A container on another host may have been faster, or may be gone by now.
             _ => sleep(RETRY_INTERVAL).await,
         }
