@@ -6,7 +6,7 @@ use std::process::Command;
 
 use clap::Args;
 
-use super::hosts::{Logins, containers};
+use super::hosts::{DOCKER, Logins, containers};
 use super::{count, failure};
 use crate::client::Client;
 use crate::error::Error;
@@ -58,7 +58,7 @@ pub(super) fn run(
         let cause = format!("{} has {}{place}", service[0], count(placed.len(), "running container"));
         failure(cause, "`overlayctl compose ps` lists them")
     })?;
-    let mut command = Command::new("docker");
+    let mut command = Command::new(DOCKER);
     host.lend_docker(&mut command)?.args(["exec", "--interactive"]);
     command
         .args((!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal()).then_some("--tty"));

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use super::hosts::{Logins, Placed, containers};
+use super::hosts::{DOCKER, Logins, Placed, containers};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -127,7 +127,7 @@ fn read(
     lines: SyncSender<Vec<u8>>,
 ) -> Result<Reader, Error> {
     let ((host, container), (output, input)) = (placed, io::pipe()?);
-    let mut command = Command::new("docker");
+    let mut command = Command::new(DOCKER);
     host.lend_docker(&mut command)?.arg("logs").args(options);
     command
         .args(args.follow.then_some("--follow"))

@@ -13,7 +13,7 @@ use overlay_core::containers::compose::{ComposeError, Project};
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::failure;
-use super::hosts::{capture, capture_both};
+use super::hosts::{DOCKER, capture, capture_both};
 use crate::error::Error;
 use crate::files;
 use crate::output::warn;
@@ -190,7 +190,7 @@ fn option(name: &str, value: impl AsRef<std::ffi::OsStr>) -> OsString {
 
 /// Compose as a plugin of Docker, or as a program of its own.
 fn program() -> Result<Command, Error> {
-    const FORMS: [(&str, &[&str]); 2] = [("docker", &["compose"]), ("docker-compose", &[])];
+    const FORMS: [(&str, &[&str]); 2] = [(DOCKER, &["compose"]), ("docker-compose", &[])];
     static FOUND: LazyLock<Option<(&str, &[&str])>> = LazyLock::new(|| {
         FORMS.into_iter().find(|(program, words)| {
             let version =

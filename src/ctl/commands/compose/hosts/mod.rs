@@ -14,5 +14,5 @@ mod survey;
 
 pub(super) use self::host::Host;
 pub(super) use self::logins::Logins;
-pub(super) use self::process::{capture, capture_both, pass_through};
+pub(super) use self::process::{DOCKER, capture, capture_both, pass_through};
 pub(super) use self::survey::{Placed, containers, record};

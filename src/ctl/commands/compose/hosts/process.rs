@@ -13,6 +13,9 @@ const LAST_LINES: usize = 5;
 /// Writes the standard input of a program.
 pub(in crate::commands::compose) type Feed<'a> = &'a mut dyn FnMut(&mut dyn Write) -> io::Result<()>;
 
+/// Docker's command line. It is the user's own, and tests find it only on their machines, so `scripts/programs` does not list it.
+pub(in crate::commands::compose) const DOCKER: &str = "docker";
+
 /// Returns what a program prints, or its last words if it fails.
 pub(in crate::commands::compose) fn capture(command: &mut Command, feed: Feed<'_>) -> Result<String, String> {
     capture_both(command, feed).map(|[output, _]| output)

@@ -13,7 +13,7 @@ use overlay_core::containers::compose::{
 
 use super::UpArgs;
 use crate::commands::compose::failure;
-use crate::commands::compose::hosts::{Host, Logins, capture};
+use crate::commands::compose::hosts::{DOCKER, Host, Logins, capture};
 use crate::commands::compose::source::Source;
 use crate::commands::compose::steps::{self, Reporter};
 use crate::error::Error;
@@ -30,7 +30,7 @@ pub(super) struct Workshop {
 
 impl Workshop {
     pub(super) fn find(first_host: Arc<Host>) -> Self {
-        let (_, error) = subprocess::run(Command::new("docker").arg("version"));
+        let (_, error) = subprocess::run(Command::new(DOCKER).arg("version"));
         Self { first_host, is_local: error.is_none() }
     }
 
@@ -92,7 +92,7 @@ impl Workshop {
         if !self.is_local {
             return self.first_host.image(name);
         }
-        let mut inspect = Command::new("docker");
+        let mut inspect = Command::new(DOCKER);
         let json =
             capture(inspect.args(["image", "inspect", "--format={{json .}}", "--", name]), &mut |_| Ok(()));
         Ok(json.ok().and_then(|json| serde_json::from_str(&json).ok()))
@@ -126,7 +126,7 @@ pub(super) fn distribute(
                 // An image that is named by its digest cannot get that name in any other way.
                 ImageSource::Copy { from, digest } if !name.contains('@') => {
                     if digest.as_ref().is_none_or(|digest| pull(&host, service, digest, reporter).is_err()) {
-                        let mut save = Command::new("docker");
+                        let mut save = Command::new(DOCKER);
                         match from {
                             Holder::User => workshop.lend(&mut save)?,
                             Holder::Host(from) => _ = logins.host(*from)?.lend_docker(&mut save)?,
@@ -155,7 +155,7 @@ pub(super) fn distribute(
 fn pull(host: &Host, service: &ComposeService, reference: &str, reporter: &Reporter) -> Result<(), Error> {
     let name = &service.image;
     reporter.say(&host.name, format!("pulling {name}"));
-    let mut command = Command::new("docker");
+    let mut command = Command::new(DOCKER);
     host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);
     command
         .args(service.platform.iter().map(|platform| format!("--platform={platform}")))
