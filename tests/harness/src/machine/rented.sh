@@ -15,6 +15,6 @@ sed -i '/^Package: cloud-init$/,/^$/ { /^Conflicts:/d }' var/lib/dpkg/status
 # Each machine enables what its provider would.
 chroot . systemctl --quiet disable firewalld NetworkManager
 chroot . systemctl --quiet enable systemd-networkd
-printf '%s\n' 'datasource_list: [NoCloud]' 'users: []' 'ssh_genkeytypes: []' >etc/cloud/cloud.cfg.d/90-local.cfg
+printf '%s\n' 'datasource_list: [NoCloud]' 'users: []' 'ssh_genkeytypes: [ed25519]' >etc/cloud/cloud.cfg.d/90-local.cfg
 # udev would act on the devices of the real machine, so it does not run. netplan calls this program.
 ln -sf true usr/bin/udevadm
