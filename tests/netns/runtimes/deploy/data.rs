@@ -64,7 +64,7 @@ fn data_stays_on_its_host_and_files_and_images_are_copied() {
         let plan = [
             "data begins on n2: shop_data and ./state",
             "127.0.0.1:5432:80/tcp stays on n2",
-            "only-here is copied to n1",
+            "n1: copying only-here",
         ];
         stage.expect("OVERLAY_HOST=ssh://n1 compose up", &plan)?;
         let inside = r#"compose exec app sh -c 'wget -qO- database && /shared/run; echo $BUILT $PRICE; stat -c "%a %u" /run/secrets/key'"#;
