@@ -78,6 +78,10 @@ fn a_redeployment_loses_no_request() {
             "a request between containers has failed"
         );
 
+        // Connections that are open when a port gets another target may be reset, so no client runs meanwhile.
+        stage.expect("echo PORT=88 >.env; compose up >/dev/null; overlayctl service ls", &["8080->88"])?;
+        ensure!(page(stage)? == "three\n");
+
         // Each of two runs at once either does all or nothing.
         stage.sh("{ compose up --scale web=1 || true; } & compose up --scale web=4 || true; wait")?;
         ensure!([1, 4].contains(&stage.containers("web")?.len()));
