@@ -61,9 +61,6 @@ fn a_redeployment_loses_no_request() {
             stage.expect(never, &["does not listen on TCP port 80", "Its last lines:\n  starting"])?;
             ensure!(stage.containers("")? == good);
 
-            stage
-                .expect("echo PORT=88 >.env; compose up >/dev/null; overlayctl service ls", &["8080->88"])?;
-
             // The first run is killed while an old container is drained, and the next one must wait for its lock.
             let killed = "echo three >www/index.html; overlayctl compose up >log 2>&1 &
                 until grep -q 'gets no new clients' log; do kill -0 $!; sleep 0.1; done; kill -9 $!";
