@@ -45,11 +45,15 @@ pub mod origin {
 
 shared! {
     /// What the agent wants to know.
-    Watch: 8 {
+    Watch: 12 {
         /// See [`kind`].
         kinds: u32 = 0,
         /// The time since the boot, in seconds, at which the programs stop reporting. So they do if the agent is killed.
         until: u32 = 4,
+        /// The port of a probe that must not go where the Maglev table says, or 0.
+        steered_port: u16 = 8,
+        /// The slot of the backend that gets that probe.
+        steered_to: u16 = 10,
     }
 
     /// The headers of a packet. Of VXLAN between nodes, they are the inner ones. What the packet lacks is 0.

@@ -36,6 +36,7 @@ macro_rules! shared {
     };
 }
 
+pub mod attempts;
 mod drop_reason;
 pub mod events;
 pub mod layout;

@@ -9,6 +9,8 @@ pub const PORTS_LEN: usize = 4;
 pub mod tcp {
     /// The length of a header without options.
     pub const LEN: usize = 20;
+    /// The offset of the sequence number.
+    pub const SEQUENCE_AT: usize = 4;
     /// The offset of the flags.
     pub const FLAGS_AT: usize = 13;
     /// The offset of the checksum.

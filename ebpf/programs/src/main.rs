@@ -40,7 +40,8 @@ use packet::skb::{Outcome, Verdict};
 #[classifier]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::ENDPOINT);
-    conclude(&ctx, hook::tc_endpoint::run(&ctx))
+    let count = |reason: &_| state::attempts::count_drop(packet::skb::metadata(&ctx).ifindex, *reason);
+    conclude(&ctx, hook::tc_endpoint::run(&ctx).inspect_err(count))
 }
 
 #[classifier]

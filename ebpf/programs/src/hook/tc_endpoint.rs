@@ -3,6 +3,7 @@
 //! no packet reaches the host's own network stack but those for its published ports.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::attempts::Way;
 use overlay_abi::{Destination, DropReason, LocalEndpoint, gateway_mac};
 use overlay_packet::{ethernet, icmp, ip};
 
@@ -12,6 +13,7 @@ use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, mss};
 use crate::reply::{gateway, neighbour};
 use crate::service::{backend, vip};
+use crate::state::attempts;
 use crate::tunnel::{encap, host};
 
 #[inline(always)]
@@ -53,7 +55,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     check_not_group(&packet.headers.ethernet, header)?;
     check_source(endpoint, header)?;
-    if packet.headers.ethernet.destination == gateway_mac(endpoint.vni) {
+    let is_for_gateway = packet.headers.ethernet.destination == gateway_mac(endpoint.vni);
+    attempts::leaves(ctx, &packet.headers, (!is_for_gateway).then_some(Way::Inside), 0);
+    if is_for_gateway {
         return send_to_gateway(ctx, packet, endpoint);
     }
     let destination = match maps::destination(endpoint.vni, packet.headers.ethernet.destination) {
@@ -75,6 +79,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
             if vip::reverse(ctx, packet, endpoint.vni)? {
                 packet.headers.write(ctx)?;
             }
+            attempts::enters(ctx, &packet.headers, local);
             Ok(skb::redirect_to_endpoint(ctx, local))
         }
     }

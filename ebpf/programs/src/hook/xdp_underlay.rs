@@ -8,6 +8,7 @@ use aya_ebpf::bindings::xdp_action;
 use aya_ebpf::programs::XdpContext;
 use overlay_abi::DropReason;
 use overlay_abi::services::{Backend, FlowKey, Port, scope};
+use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip, vxlan};
 
 use super::{report, xdp_snat_reply};
@@ -16,7 +17,7 @@ use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
 use crate::state::next_hop::{self, XDP_RENEWAL_INTERVAL};
-use crate::state::{events, flow};
+use crate::state::{attempts, events, flow};
 use crate::{clock, maps};
 
 /// The offset of the IP header.
@@ -87,6 +88,9 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     }
     let node = maps::node()?;
     let next_hop = next_hop::to_peer(node, &backend.vtep, packet.now, XDP_RENEWAL_INTERVAL)?;
+    if packet.transport().opens() {
+        note_attempt(ctx, packet, slot);
+    }
     let room = if node.vtep.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN };
     // Some drivers leave no room in front of a packet. tc must then get the packet as it came.
     if !xdp::move_start(ctx, -(room as i32)) {
@@ -106,6 +110,14 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     }
     maps::count_packets(slot, 1, length as u64);
     Some(next_hop::transmit_from_xdp(node, next_hop.device))
+}
+
+#[inline(always)]
+fn note_attempt(ctx: &XdpContext, packet: &ClientPacket, slot: u32) -> Option<u32> {
+    let start = IP_AT + if packet.ethertype == ethernet::IPV4 { ip::V4_LEN } else { ip::V6_LEN };
+    let header_length: u8 = xdp::load(ctx, start + tcp::FLAGS_AT - 1)?;
+    let sequence = xdp::load(ctx, start + tcp::SEQUENCE_AT)?;
+    Some(attempts::client_asks(&raw const packet.key, sequence, header_length.into(), slot))
 }
 
 /// Reads a plain TCP or UDP packet to a published port.

@@ -4,6 +4,7 @@
 //! with one call, changed in memory, and written back with one call, together with outer headers if there are any.
 
 use core::mem::offset_of;
+use overlay_packet::transport::tcp;
 
 use aya_ebpf::helpers::{bpf_skb_load_bytes, bpf_skb_store_bytes};
 use aya_ebpf::programs::TcContext;
@@ -58,6 +59,23 @@ impl Headers {
     pub fn v4_payload_start(&self) -> Option<&[u8; ip::V6_LEN - ip::V4_LEN]> {
         let payload = self.ip.v4_payload_start()?;
         if self.has_transport == 0 { None } else { Some(payload) }
+    }
+
+    /// False if it is no TCP segment, or surely has neither SYN nor RST. This costs no call of the kernel. The frame starts with its
+    /// Ethernet header.
+    #[inline(always)]
+    pub fn may_open_or_reset(&self, ctx: &TcContext) -> bool {
+        const FLAGS6_AT: usize = WITH_IP6 + tcp::FLAGS_AT;
+        if self.ip.protocol() != ip::protocol::TCP {
+            return false;
+        }
+        let flags = match self.v4_payload_start() {
+            Some(start) => start[tcp::FLAGS_AT],
+            None if self.ip.is_v4() || ctx.data() + FLAGS6_AT + 1 > ctx.data_end() => return true,
+            // SAFETY: the byte lies between the packet's start and end. The comparison proves it to the verifier.
+            None => unsafe { *((ctx.data() + FLAGS6_AT) as *const u8) },
+        };
+        flags & (tcp::SYN | tcp::RST) != 0
     }
 
     /// Checks that it is an IP packet, and not shorter than it says.

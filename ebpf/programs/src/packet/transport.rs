@@ -28,6 +28,13 @@ pub struct Transport {
 }
 
 impl Transport {
+    /// Whether the packet is a client's SYN.
+    #[inline(always)]
+    pub fn opens(&self) -> bool {
+        self.flags & (transport::tcp::SYN | transport::tcp::ACK) == transport::tcp::SYN
+            && self.part != Part::Quoted
+    }
+
     /// Only the time of arrival is known yet.
     #[inline(always)]
     pub const fn unread(now: u64) -> Self {

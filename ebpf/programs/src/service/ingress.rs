@@ -1,9 +1,11 @@
 //! The ingress node of a published port: sends a client's packet to a backend on any node.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::attempts::state as attempt_state;
 use overlay_abi::services::{Backend, FlowKey, Port, scope};
 use overlay_abi::{Address, DropReason};
 use overlay_packet::ethernet;
+use overlay_packet::transport::tcp;
 
 use super::select::{self, BACKEND_GONE};
 use super::{backend, loopback, snat};
@@ -11,7 +13,7 @@ use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::reject;
-use crate::state::{flow, fragment};
+use crate::state::{attempts, flow, fragment};
 use crate::tunnel::encap;
 
 /// Handles a packet from a client outside, or from a process or an endpoint of this host. It passes if it is not for a published
@@ -52,6 +54,9 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
     }
     fragment::store_ports(packet, 0);
     let slot = find_backend(packet, port, is_from_this_host);
+    if packet.transport.opens() {
+        note_attempt(ctx, packet, slot);
+    }
     let Some(backend) = select::backend(slot) else {
         return reject_without_backend(ctx, packet, port.service, slot);
     };
@@ -64,6 +69,23 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
         return deliver(ctx, packet, port, backend);
     }
     encap::send(ctx, packet, backend.vni, &backend.vtep, passage)
+}
+
+#[inline(never)]
+fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
+    let Ok([a, b, c, d, .., header_length]) = skb::load::<9>(ctx, packet.transport.at + tcp::SEQUENCE_AT)
+    else {
+        return;
+    };
+    attempts::client_asks(
+        &raw const packet.key,
+        u32::from_ne_bytes([a, b, c, d]),
+        header_length.into(),
+        slot,
+    );
+    if select::backend(slot).is_none() {
+        attempts::client_knows(&raw const packet.key, attempt_state::REFUSED.into());
+    }
 }
 
 /// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.
@@ -92,6 +114,7 @@ fn deliver(
 ) -> Result<(), DropReason> {
     backend::translate(ctx, packet, backend, port, &Address::NONE)?;
     packet.headers.write(ctx)?;
+    attempts::enters(ctx, &packet.headers, backend.ifindex);
     skb::redirect_to_endpoint(ctx, backend.ifindex);
     Ok(())
 }

@@ -3,8 +3,9 @@
 //! A flow with SNAT has an entry in scope [`scope::SNAT_REPLY`], because its replies return here. If it kept its client's port,
 //! that entry is the only one, and the lookup goes through it.
 
+use overlay_abi::attempts::state as attempt_state;
 use overlay_abi::services::{
-    AffinityKey, Backend, Flow, FlowKey, Port, Service, port_flag, scope, service_flag,
+    AffinityKey, Backend, Flow, FlowKey, Port, Service, port_flag, scope, service_flag, state,
 };
 use overlay_abi::{Address, Mac, gateway_mac, ingress_mac};
 use overlay_packet::ip;
@@ -13,7 +14,7 @@ use overlay_packet::transport::tcp;
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
-use crate::state::{affinity, flow, flow_table, handshake};
+use crate::state::{affinity, attempts, events, flow, flow_table, handshake};
 
 /// In place of a slot: the flow's backend is gone. No backend has this slot, so XDP leaves the packet to tc, which rejects it.
 pub const BACKEND_GONE: u32 = u32::MAX;
@@ -50,7 +51,7 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
     if let Some(flow) = flow::find(key, transport.now) {
         let snat_port = flow.port;
         if !flow::is_reopened(flow, transport)
-            && let slot @ 1.. = backend_of(flow, transport)
+            && let slot @ 1.. = backend_of(key, flow, transport)
         {
             return (slot, snat_port);
         }
@@ -90,7 +91,7 @@ fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 
         return 0;
     };
     if !flow::is_reopened(flow, transport)
-        && let slot @ 1.. = backend_of(flow, transport)
+        && let slot @ 1.. = backend_of(key, flow, transport)
     {
         return slot;
     }
@@ -111,12 +112,15 @@ pub fn delete_snat_entry(key: &FlowKey, now: u64) {
 
 /// The slot of the flow's backend, which gets another packet; 0 if a new backend may be selected, or [`BACKEND_GONE`].
 #[inline(always)]
-fn backend_of(flow: &mut Flow, transport: &Transport) -> u32 {
+fn backend_of(key: &FlowKey, flow: &mut Flow, transport: &Transport) -> u32 {
     let (slot, generation) = (flow.backend, flow.generation);
     match maps::backend(slot) {
         Some(backend)
             if backend.generation == generation && !flow::is_retry_for_another(backend, transport) =>
         {
+            if flow.state == state::SYN {
+                note_answer(key, transport);
+            }
             flow::track(flow, transport);
             slot
         }
@@ -141,7 +145,16 @@ pub fn new_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bool
     if slot != 0 && transport.part != Part::Quoted && (snat || !is_syn) {
         store(key, transport, port, slot, snat);
     }
+    note_answer(key, transport);
     slot
+}
+
+/// Notes that a client has got the answer to its SYN, if this packet can show that.
+#[inline(always)]
+fn note_answer(key: &FlowKey, transport: &Transport) {
+    if transport.flags & tcp::SYN == 0 && transport.flags & (tcp::ACK | tcp::RST) != 0 {
+        attempts::client_knows(key, attempt_state::ANSWERED.into());
+    }
 }
 
 /// The slot of the backend for a packet without a flow; 0 if there is none. The rest of a handshake follows its SYN.
@@ -157,7 +170,11 @@ fn choose_backend(key: &FlowKey, port: &Port, is_syn: bool) -> u32 {
             return slot;
         }
     }
-    let slot = match affinity::backend(&client(key, port)) {
+    let known = match events::steered_backend(key.source_port) {
+        0 => affinity::backend(&client(key, port)),
+        slot => slot,
+    };
+    let slot = match known {
         0 => {
             let table = Service::table(!key.source.is_v4(), is_local_only(port));
             maps::maglev_slot(&service.tables[table & 3], hash)

@@ -5,6 +5,7 @@
 //! the virtual address as the other end. Its network stack would drop packets from its own address.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::attempts::Way;
 use overlay_abi::services::{AffinityKey, Backend, FlowKey, Vip, node_flag, scope};
 use overlay_abi::{Address, DropReason, LocalEndpoint};
 use overlay_packet::ip;
@@ -15,7 +16,7 @@ use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{icmp_error, mss, rewrite};
 use crate::reply::gateway;
-use crate::state::{affinity, flow, flow_table, fragment};
+use crate::state::{affinity, attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
 
 /// Whether any network of this node has a virtual address.
@@ -41,8 +42,12 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
     fragment::store_ports(packet, endpoint.vni);
     packet.endpoint = skb::metadata(ctx).ifindex;
     let slot = find_backend(packet, endpoint.vni, vip);
+    if packet.transport.opens() {
+        attempts::leaves(ctx, &packet.headers, Some(Way::Inside), slot);
+    }
     let Some(backend) = backend_of_service(slot, vip) else {
         ingress::reject_without_backend(ctx, packet, vip.service, slot)?;
+        attempts::enters(ctx, &packet.headers, packet.endpoint);
         return Ok(Verdict::Redirect);
     };
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
@@ -53,6 +58,7 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
             store_reply_to_itself(packet, endpoint.vni);
         }
         gateway::swap_ends(ctx, &packet.headers.ethernet, packet.ip().is_v4())?;
+        attempts::enters(ctx, &packet.headers, backend.ifindex);
         return Ok(skb::redirect_to_endpoint(ctx, backend.ifindex));
     }
     // This comes before the destination changes: an ICMP error must quote the packet as the endpoint has sent it.
@@ -137,6 +143,7 @@ fn send_to_backend(
         return encap::send(ctx, packet, backend.vni, &backend.vtep, passage);
     }
     packet.headers.write(ctx)?;
+    attempts::enters(ctx, &packet.headers, backend.ifindex);
     skb::redirect_to_endpoint(ctx, backend.ifindex);
     Ok(())
 }

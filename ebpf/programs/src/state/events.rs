@@ -1,4 +1,5 @@
-//! The events that the agent asks for, and the memory in which one is put together. Nothing here decides what becomes of a packet.
+//! The events that the agent asks for, and the memory in which one is put together. Nothing here decides what becomes of a
+//! client's packet.
 
 use aya_ebpf::bindings::{BPF_RB_AVAIL_DATA, BPF_RB_NO_WAKEUP};
 use aya_ebpf::macros::map;
@@ -18,7 +19,7 @@ const SEEN_FLOWS_SIZE: u32 = 32_768;
 const FLOW_IDLE: u32 = 30;
 
 #[unsafe(no_mangle)]
-static mut WATCH: Watch = Watch { kinds: 0, until: 0 };
+static mut WATCH: Watch = Watch { kinds: 0, until: 0, steered_port: 0, steered_to: 0 };
 
 #[map]
 static EVENTS: RingBuf = RingBuf::with_byte_size(EVENTS_SIZE, 0);
@@ -49,6 +50,19 @@ struct SeenFlow {
 pub fn wanted() -> u32 {
     // SAFETY: a number of this size is read and written at once.
     unsafe { (&raw const WATCH.kinds).read_volatile() }
+}
+
+/// The slot of the backend that the agent has chosen for the probe from this port, or 0.
+#[inline(always)]
+pub fn steered_backend(port: u16) -> u32 {
+    // SAFETY: as in `wanted`.
+    let steered = || unsafe {
+        ((&raw const WATCH.steered_port).read_volatile(), (&raw const WATCH.steered_to).read_volatile())
+    };
+    match (wanted() != 0).then(steered) {
+        Some((steered_port, slot)) if steered_port == port => slot.into(),
+        _ => 0,
+    }
 }
 
 /// Stops the events if the agent has not asked for them in time. Returns whether they go on.

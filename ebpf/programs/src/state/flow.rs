@@ -51,9 +51,7 @@ pub fn is_reopened(flow: &Flow, transport: &Transport) -> bool {
 /// Whether the client repeats a SYN that its flow's backend has not accepted, and which that backend would not get any more.
 #[inline(always)]
 pub fn is_retry_for_another(backend: &Backend, transport: &Transport) -> bool {
-    backend.accepts == 0
-        && transport.flags & (tcp::SYN | tcp::ACK) == tcp::SYN
-        && transport.part != Part::Quoted
+    backend.accepts == 0 && transport.opens()
 }
 
 /// Whether to drop a backend's reply, because it refuses the connection. A program that is told to stop closes its socket before

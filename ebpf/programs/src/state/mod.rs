@@ -10,9 +10,11 @@
 //! | `nat` | the ports that NAT has given to flows |
 //! | `next_hop` | the MAC addresses of next hops |
 //! | `route` | the devices that the host's routes choose |
+//! | `attempts` | what becomes of attempts to open a connection |
 //! | `events` | what the agent wants to hear of, and the flows that it has heard of |
 
 pub mod affinity;
+pub mod attempts;
 pub mod events;
 pub mod flow;
 pub mod flow_table;

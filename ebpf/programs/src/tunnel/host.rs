@@ -4,6 +4,7 @@
 //! The host sees each endpoint under a *node-local* address, because the subnets of networks may overlap.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::attempts::Way;
 use overlay_abi::{Address, DropReason, HOST_MAC, LocalEndpoint, gateway_mac, node_local};
 use overlay_packet::ip;
 
@@ -12,6 +13,7 @@ use crate::packet::address;
 use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::transport::Transport;
+use crate::state::attempts;
 
 /// The addresses where clouds hand out the host's credentials.
 const METADATA4: Address = Address::v4([169, 254, 169, 254]);
@@ -24,6 +26,7 @@ const DNS: u16 = 53;
 pub fn send(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) -> Outcome {
     address::find_upper_layer(ctx, packet)?;
     check(ctx, packet, endpoint)?;
+    attempts::leaves(ctx, &packet.headers, Some(Way::Outside), 0);
     address::replace(ctx, packet)?;
     let ethernet = &mut packet.headers.ethernet;
     (ethernet.destination, ethernet.source) = (HOST_MAC, gateway_mac(endpoint.vni));
@@ -74,6 +77,7 @@ pub fn readdress(ctx: &TcContext, packet: &mut PacketContext) -> Result<u32, Dro
     let ifindex = find_endpoint(packet)?;
     address::replace(ctx, packet)?;
     packet.headers.write(ctx)?;
+    attempts::enters(ctx, &packet.headers, ifindex);
     Ok(ifindex)
 }
 

@@ -1,0 +1,243 @@
+//! Notes what becomes of attempts to open a TCP connection. Nothing here decides what becomes of a packet.
+//!
+//! A hash selects the place of an attempt. One that waits keeps its place until the agent has seen it, and a SYN that finds its
+//! place taken is not noted. So a flood costs neither memory nor writes. Two CPUs may write one place at once, which spoils one
+//! attempt.
+
+use aya_ebpf::bindings::{__sk_buff, BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
+use aya_ebpf::helpers::bpf_ktime_get_ns;
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::{Array, PerCpuHashMap};
+use aya_ebpf::programs::TcContext;
+use overlay_abi::attempts::map::{ACCOUNTS_SIZE, ATTEMPTS_SIZE, PART_BITS};
+use overlay_abi::attempts::{Account, Answers, Attempt, EndpointDropKey, Ends, PATIENCE, Way, mark, state};
+use overlay_abi::services::FlowKey;
+use overlay_abi::{Address, DropReason, vni_of_gateway};
+use overlay_packet::transport::{quick_hash, tcp};
+use overlay_packet::{ethernet, ip};
+
+use crate::clock::{self, MILLISECOND, SECOND, since};
+use crate::packet::headers::Headers;
+use crate::packet::skb;
+
+const MICROSECOND: u64 = 1000;
+/// How long an attempt that waits keeps its place.
+const KEPT: u64 = PATIENCE as u64 * MICROSECOND + 2 * SECOND;
+/// A SYN that comes again within this time is the same packet, which XDP has left to tc.
+const SAME_PACKET: u64 = 20 * MILLISECOND;
+/// No operating system repeats a SYN sooner.
+const SHORTEST_TIMEOUT: u64 = 200 * MILLISECOND;
+/// Operating systems send a TCP header of at least so many words in a SYN. Scanners send one option at most.
+const USUAL_HEADER_WORDS: u8 = 7;
+
+#[map]
+static ATTEMPTS: Array<Attempt> = Array::with_max_entries(ATTEMPTS_SIZE, BPF_F_MMAPABLE);
+#[map]
+static ANSWERS: PerCpuHashMap<Account, Answers> =
+    PerCpuHashMap::with_max_entries(ACCOUNTS_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static ENDPOINT_DROPS: PerCpuHashMap<EndpointDropKey, u64> =
+    PerCpuHashMap::with_max_entries(ACCOUNTS_SIZE, BPF_F_NO_PREALLOC);
+
+/// Which segments [`note_segment`] notes, as bits beside the number of the way.
+const IS_V4: u32 = 1 << 8;
+const ONLY_ANSWERS: u32 = 1 << 9;
+
+/// Notes a packet that enters the endpoint behind a host device. The frame is final, and starts with its Ethernet header.
+#[inline(always)]
+pub fn enters(ctx: &TcContext, headers: &Headers, ifindex: u32) {
+    if headers.may_open_or_reset(ctx) {
+        let is_from_gateway = vni_of_gateway(headers.ethernet.source).is_some();
+        note(ctx, headers, ifindex, if is_from_gateway { Way::Published } else { Way::Served } as u32, 0);
+    }
+}
+
+/// Notes an endpoint's packet before any change. Without a way, a SYN is left to a later call.
+#[inline(always)]
+pub fn leaves(ctx: &TcContext, headers: &Headers, way: Option<Way>, backend: u32) {
+    if headers.may_open_or_reset(ctx) {
+        let how = way.map_or(Way::Inside as u32 | ONLY_ANSWERS, |way| way as u32);
+        note(ctx, headers, skb::metadata(ctx).ifindex, how, backend);
+    }
+}
+
+#[inline(always)]
+fn note(ctx: &TcContext, headers: &Headers, ifindex: u32, how: u32, backend: u32) {
+    let header = &headers.ip;
+    if !header.is_v4() {
+        note_segment(ctx.skb.skb, ifindex, how, backend);
+    } else if header.length() == ip::V4_LEN && !header.is_later_fragment() {
+        note_segment(ctx.skb.skb, ifindex, how | IS_V4, backend);
+    }
+}
+
+/// See [`crate::packet::global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn note_segment(skb: *mut __sk_buff, ifindex: u32, how: u32, backend: u32) -> u32 {
+    read_segment(&TcContext::new(skb), ifindex, how, backend).is_ok().into()
+}
+
+#[inline(always)]
+fn read_segment(ctx: &TcContext, at: u32, how: u32, backend: u32) -> Result<(), DropReason> {
+    let (way, v4) = (how as u8, how & IS_V4 != 0);
+    let start = ethernet::LEN + if v4 { ip::V4_LEN } else { ip::V6_LEN };
+    let [source_port, destination_port] = load::<[u16; 2]>(ctx, start)?.map(u16::from_be);
+    let [header_length, flags] = skb::load(ctx, start + tcp::FLAGS_AT - 1)?;
+    let is_syn = flags & (tcp::SYN | tcp::ACK) == tcp::SYN;
+    if flags & (tcp::SYN | tcp::RST) == 0 || is_syn && how & ONLY_ANSWERS != 0 {
+        return Ok(());
+    }
+    let (client_port, server_port) =
+        if is_syn { (source_port, destination_port) } else { (destination_port, source_port) };
+    let mut ends = Ends { client: Address::NONE, server: Address::NONE, client_port, server_port, at };
+    // Both addresses end the IP header, the source first.
+    let length = if v4 { 4 } else { 16 };
+    let (source, destination) = (start - 2 * length, start - length);
+    load_address(ctx, if is_syn { source } else { destination }, v4, &mut ends.client)?;
+    load_address(ctx, if is_syn { destination } else { source }, v4, &mut ends.server)?;
+    // SAFETY: the helper only reads the clock.
+    let now = unsafe { bpf_ktime_get_ns() };
+    if is_syn {
+        open(&ends, way, (load(ctx, start + tcp::SEQUENCE_AT)?, header_length), backend, now);
+    } else {
+        // What enters an endpoint answers what has left it, and the other way round.
+        let asked = if Way::part(way) == Way::part(Way::Served as u8) { Way::Inside } else { Way::Served };
+        answer(&ends, asked, if flags & tcp::RST != 0 { state::REFUSED } else { state::ANSWERED }, now);
+    }
+    Ok(())
+}
+
+#[inline(always)]
+fn load<T>(ctx: &TcContext, offset: usize) -> Result<T, DropReason> {
+    ctx.load(offset).map_err(|_| DropReason::Truncated)
+}
+
+#[inline(always)]
+fn load_address(ctx: &TcContext, offset: usize, v4: bool, to: &mut Address) -> Result<(), DropReason> {
+    if v4 {
+        *to = Address::from_v4_word(load(ctx, offset)?);
+        return Ok(());
+    }
+    skb::load_into(ctx, offset, &mut to.0)
+}
+
+/// Notes a client's SYN for a published port. `header_length` is the byte of the TCP header that has it.
+///
+/// See [`crate::packet::global`], also for the next function.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn client_asks(key: *const FlowKey, sequence: u32, header_length: u32, backend: u32) -> u32 {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
+    open(&ends_of(key), Way::Ingress as u8, (sequence, header_length as u8), backend, clock::now());
+    1
+}
+
+/// Notes that the attempt of a published port's client has got this [`state`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn client_knows(key: *const FlowKey, state: u32) -> u32 {
+    // SAFETY: as in `client_asks`.
+    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
+    answer(&ends_of(key), Way::Ingress, state as u8, clock::now());
+    1
+}
+
+#[inline(always)]
+fn ends_of(key: &FlowKey) -> Ends {
+    Ends {
+        client: key.source.copy_by_words(),
+        server: key.destination.copy_by_words(),
+        client_port: key.source_port,
+        server_port: key.destination_port,
+        at: key.destination_port.into(),
+    }
+}
+
+#[inline(always)]
+fn place(ends: &Ends, way: u8) -> Option<&'static mut Attempt> {
+    let ports = u32::from(ends.server_port) << 16 | u32::from(ends.client_port);
+    let hash = quick_hash(&ends.client, &ends.server, ports ^ ends.at.rotate_left(20));
+    let index = Way::part(way) << PART_BITS | hash >> (u32::BITS - PART_BITS);
+    // SAFETY: the memory is the map's, and any bytes are a valid attempt.
+    ATTEMPTS.get_ptr_mut(index).map(|attempt| unsafe { &mut *attempt })
+}
+
+#[inline(always)]
+fn has_ends(attempt: &Attempt, ends: &Ends) -> bool {
+    let own = &attempt.ends;
+    (own.client_port, own.server_port, own.at) == (ends.client_port, ends.server_port, ends.at)
+        && own.client == ends.client
+        && own.server == ends.server
+}
+
+#[inline(always)]
+fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32, now: u64) {
+    let Some(attempt) = place(ends, way) else { return };
+    let age = since(attempt.began, now);
+    if attempt.sequence == sequence && has_ends(attempt, ends) {
+        return repeat(attempt, age);
+    }
+    if attempt.state == state::WAITING && age < KEPT {
+        return;
+    }
+    (attempt.ends.client, attempt.ends.server) = (ends.client.copy_by_words(), ends.server.copy_by_words());
+    (attempt.ends.client_port, attempt.ends.server_port) = (ends.client_port, ends.server_port);
+    (attempt.ends.at, attempt.sequence, attempt.backend) = (ends.at, sequence, backend as u16);
+    attempt.marks = if header_length >> 4 < USUAL_HEADER_WORDS { mark::CRAFTED } else { 0 };
+    (attempt.way, attempt.state, attempt.took, attempt.began) = (way, state::WAITING, PATIENCE, now);
+}
+
+#[inline(always)]
+fn repeat(attempt: &mut Attempt, age: u64) {
+    if age < SAME_PACKET {
+        return;
+    }
+    attempt.marks |= if age < SHORTEST_TIMEOUT { mark::CRAFTED } else { mark::REPEATED };
+    let is_of_client = Way::part(attempt.way) == Way::part(Way::Inside as u8);
+    // The answer may have crossed the repeated SYN.
+    let has_had_time = age > u64::from(attempt.took) * MICROSECOND + SHORTEST_TIMEOUT;
+    if is_of_client && attempt.state == state::ANSWERED && has_had_time {
+        (attempt.state, attempt.took) = (state::IGNORED, (age / MICROSECOND) as u32);
+    }
+}
+
+#[inline(always)]
+fn answer(ends: &Ends, way: Way, state: u8, now: u64) {
+    let Some(attempt) = place(ends, way as u8) else { return };
+    let took = since(attempt.began, now) / MICROSECOND;
+    if attempt.state != state::WAITING || took >= u64::from(PATIENCE) || !has_ends(attempt, ends) {
+        return;
+    }
+    (attempt.state, attempt.took) = (state, took as u32);
+    count(Account { at: attempt.ends.at, way: attempt.way.into() }, state, took);
+}
+
+#[inline(always)]
+fn count(account: Account, state: u8, took: u64) {
+    let found = ANSWERS.get_ptr_mut(account).or_else(|| {
+        let _ = ANSWERS.insert(account, Answers::default(), 0);
+        ANSWERS.get_ptr_mut(account)
+    });
+    // SAFETY: the entry stays until the program ends, and no other program uses this CPU's counters until then.
+    let Some(answers) = found.map(|answers| unsafe { &mut *answers }) else { return };
+    if state == state::REFUSED {
+        answers.refused += 1;
+    } else {
+        (answers.answered, answers.micros) = (answers.answered + 1, answers.micros + took);
+    }
+}
+
+/// Counts a dropped packet of an endpoint. It is not counted if the map has no room.
+#[inline(never)]
+pub fn count_drop(ifindex: u32, reason: DropReason) {
+    let key = EndpointDropKey::new(ifindex, reason);
+    match ENDPOINT_DROPS.get_ptr_mut(key) {
+        // SAFETY: as in `count`.
+        Some(packets) => unsafe { *packets += 1 },
+        None => {
+            let _ = ENDPOINT_DROPS.insert(key, 1, 0);
+        }
+    }
+}
