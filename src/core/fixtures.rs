@@ -53,6 +53,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         unreached: BTreeMap::new(),
         shuts_down: false,
         private: Vec::new(),
+        ejected: Default::default(),
         report: Default::default(),
     }
 }
@@ -234,6 +235,7 @@ pub(crate) struct World {
     pub(crate) ifnames: BTreeSet<String>,
     pub(crate) released: BTreeSet<(NetworkId, IpAddr)>,
     pub(crate) round_trips: RoundTrips,
+    pub(crate) lost_for: BTreeMap<IpAddr, Duration>,
     /// The time since the Unix epoch.
     pub(crate) now: Duration,
 }
@@ -252,6 +254,7 @@ impl World {
             ifnames: BTreeSet::from(["lo".to_owned()]),
             released: BTreeSet::new(),
             round_trips: RoundTrips::new(),
+            lost_for: BTreeMap::new(),
             now: Duration::ZERO,
         }
     }

@@ -233,6 +233,7 @@ impl Agent {
         let (path_mtus, addresses, tables, direct, round_trips) = Default::default();
         let host = Host { me: node(0), config, underlay: Some(underlay), path_mtus: &path_mtus, mark: 1 };
         let found = ObservedHost {
+            lost_for: &BTreeMap::new(),
             ifindexes,
             addresses: &addresses,
             tables: &tables,
@@ -295,6 +296,7 @@ fn fact(number: u32) -> NodeFact {
         unreached: BTreeMap::new(),
         shuts_down: false,
         private: Vec::new(),
+        ejected: Default::default(),
         report: Default::default(),
     }
 }

@@ -93,6 +93,7 @@ impl ServiceCluster {
             unreached: BTreeMap::new(),
             shuts_down: false,
             private: Vec::new(),
+            ejected: Default::default(),
             report: Default::default(),
         });
         for number in 0..services {
@@ -146,6 +147,7 @@ impl ServiceCluster {
         };
         let (attachments, ifindexes, addresses, direct, round_trips) = Default::default();
         let observed_host = ObservedHost {
+            lost_for: &BTreeMap::new(),
             ifindexes: &ifindexes,
             addresses: &addresses,
             tables: observed,

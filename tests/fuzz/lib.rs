@@ -547,6 +547,7 @@ fn delta() -> Delta {
         unreached: BTreeMap::new(),
         shuts_down: false,
         private: Vec::new(),
+        ejected: Default::default(),
         report: Default::default(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")

@@ -82,6 +82,11 @@ impl Config {
         })
     }
 
+    /// The socket on which the agent waits for the process that answers DNS queries in its absence.
+    pub fn standby_path(&self) -> PathBuf {
+        self.socket.with_extension("dns")
+    }
+
     /// The path of the socket of Docker's API. Containers mount its folder, so that has nothing else. An agent with a
     /// `socket` of its own may be one of several on the host, and gets a folder beside that socket.
     pub fn docker_api_path(&self) -> PathBuf {

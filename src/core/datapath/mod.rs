@@ -8,6 +8,8 @@
 //! | [`flows`] | the entries of a node's flow table: their backends, and filters |
 //! | [`traffic`] | the traffic counters of services |
 
+//! | [`attempts`] | what becomes of attempts to connect: figures, lasting harm, and the backends to eject |
+pub mod attempts;
 pub mod firewall;
 pub mod flows;
 pub mod reconcile;

@@ -6,7 +6,7 @@ use std::ops::AddAssign;
 use serde::{Deserialize, Serialize};
 
 use overlay_api::model::ServiceId;
-use overlay_api::{BackendRow, Counts};
+use overlay_api::{BackendRow, Counts, NodeConnections, Outcomes};
 
 use crate::datapath::flows::Backend;
 
@@ -18,6 +18,12 @@ pub struct Traffic {
     /// The dropped packets of each service and drop reason. The reason is text because a node with another version may
     /// have other reasons.
     pub drops: BTreeMap<(ServiceId, String), u64>,
+    /// The attempts to connect that have arrived at each backend.
+    #[serde(default)]
+    pub served: BTreeMap<Backend, Outcomes>,
+    /// What else one node has counted of such attempts. A sum has none of it.
+    #[serde(default)]
+    pub of_node: NodeConnections,
 }
 
 impl Traffic {
@@ -25,6 +31,9 @@ impl Traffic {
     pub fn add(&mut self, other: Self) {
         for (backend, counts) in other.backends {
             *self.backends.entry(backend).or_default() += counts;
+        }
+        for (backend, outcomes) in other.served {
+            *self.served.entry(backend).or_default() += outcomes;
         }
         for (of, packets) in other.drops {
             *self.drops.entry(of).or_default() += packets;
@@ -79,14 +88,17 @@ mod tests {
         let mut sum = Traffic {
             backends: [(backend(1), counts(1)), (backend(2), counts(2))].into(),
             drops: [(reason("too_big"), 1)].into(),
+            ..Traffic::default()
         };
         sum.add(Traffic {
             backends: [(backend(2), counts(3)), (backend(3), counts(4))].into(),
             drops: [(reason("too_big"), 2), (reason("no_backend"), 3)].into(),
+            ..Traffic::default()
         });
         let expected = Traffic {
             backends: [(backend(1), counts(1)), (backend(2), counts(5)), (backend(3), counts(4))].into(),
             drops: [(reason("too_big"), 3), (reason("no_backend"), 3)].into(),
+            ..Traffic::default()
         };
         assert_eq!(sum, expected);
     }

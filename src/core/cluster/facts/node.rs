@@ -1,9 +1,9 @@
 //! Record type 1: what a node announces about itself. There is one such record per node, so its key has no id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::NodeId;
+use overlay_api::model::{EndpointId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{RecordKey, Report};
@@ -27,6 +27,8 @@ pub struct NodeFact {
     pub shuts_down: bool,
     /// Its addresses in private networks, through which the tunnel may lead. Only the first [`MAX_PRIVATE`] count.
     pub private: Vec<IpAddr>,
+    /// Its backends that leave clients unanswered, and should get no new ones. Only the first 16 count.
+    pub ejected: BTreeSet<EndpointId>,
     /// What the node has found wrong. It travels in records of its own.
     pub report: Report,
 }
@@ -36,6 +38,9 @@ pub const MAX_UNREACHED: usize = 16;
 
 /// The largest number of private addresses that a node announces.
 pub const MAX_PRIVATE: usize = 4;
+
+/// The largest number of ejected backends that a node announces.
+const MAX_EJECTED: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 struct EncodedNode {
@@ -48,10 +53,12 @@ struct EncodedNode {
     shuts_down: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     private: Vec<IpAddr>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ejected: Vec<[u8; 16]>,
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
-    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, report: _ } = fact;
+    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, ejected, report: _ } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     super::encode(&EncodedNode {
         vtep: *vtep,
@@ -60,15 +67,26 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         unreached: unreached.take(MAX_UNREACHED).collect(),
         shuts_down: *shuts_down,
         private: private.clone(),
+        ejected: ejected.iter().take(MAX_EJECTED).map(|backend| *backend.as_bytes()).collect(),
     })
 }
 
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
-    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down, mut private } =
+    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down, mut private, ejected } =
         super::decode(body)?;
     private.truncate(MAX_PRIVATE);
     let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
-    Some(NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, report: Report::default() })
+    let ejected = ejected.into_iter().take(MAX_EJECTED).map(EndpointId::from_bytes).collect();
+    Some(NodeFact {
+        vtep,
+        underlay_mtu,
+        version,
+        unreached,
+        shuts_down,
+        private,
+        ejected,
+        report: Report::default(),
+    })
 }
 
 #[cfg(test)]
@@ -86,6 +104,7 @@ mod tests {
             unreached: BTreeMap::from([(NodeId::from_bytes([7; 16]), 300)]),
             shuts_down: true,
             private: vec!["10.0.0.7".parse().unwrap()],
+            ejected: [EndpointId::from_bytes([8; 16])].into(),
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -111,6 +130,7 @@ mod tests {
             unreached: BTreeMap::new(),
             shuts_down: false,
             private: Vec::new(),
+            ejected: BTreeSet::new(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

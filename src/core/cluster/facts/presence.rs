@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::NodeId;
+use serde::{Deserialize, Serialize};
 
 use super::View;
 use crate::cluster::reachability::{Hearsay, Peer, WATCHED_PEERS};
 
 /// How far this node can rely on another one, from least to most.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Presence {
     /// Its data path has not answered for seconds, although its agent is there.
     Lost,
@@ -57,6 +58,19 @@ impl View {
             kept.retain(|vtep, _| !known.contains(vtep));
         }
         kept
+    }
+
+    /// The VTEPs of the members that are taken for dead, and have not said that they shut down. They may only be cut off.
+    pub fn vteps_out_of_reach(&self) -> BTreeSet<IpAddr> {
+        let departed = self.departed().filter(|(_, fact)| !fact.shuts_down).map(|(_, fact)| fact.vtep);
+        let unheard = self.unheard().filter(|(node, _)| self.presence(*node) == Presence::Lost);
+        let mut vteps: BTreeSet<_> = departed.chain(unheard.map(|(_, vtep)| vtep)).collect();
+        if !vteps.is_empty() {
+            for (_, fact) in self.nodes() {
+                vteps.remove(&fact.vtep);
+            }
+        }
+        vteps
     }
 
     /// The peers that the node `me` asks whether they are alive. `vtep` and `mtu` are those of its own underlay.

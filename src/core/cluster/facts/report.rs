@@ -49,6 +49,12 @@ pub struct Symptom {
     pub hint: String,
     /// When it was first seen, in seconds since the Unix epoch.
     pub since: Option<u64>,
+    /// The other nodes that it concerns, such as those of the servers that do not answer.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub towards: Vec<NodeId>,
+    /// The names of those servers.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub servers: Vec<String>,
 }
 
 /// What a node has found out about its path to another one.

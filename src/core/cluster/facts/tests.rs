@@ -32,6 +32,7 @@ fn fact() -> NodeFact {
         unreached: BTreeMap::new(),
         shuts_down: false,
         private: Vec::new(),
+        ejected: Default::default(),
         report: Default::default(),
     }
 }

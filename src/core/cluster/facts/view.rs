@@ -113,6 +113,17 @@ impl View {
         }
     }
 
+    /// Whether `node` has found that this backend of its own leaves clients unanswered.
+    pub fn is_ejected(&self, node: NodeId, backend: EndpointId) -> bool {
+        self.node(node).is_some_and(|fact| fact.ejected.contains(&backend))
+    }
+
+    /// What speaks against giving clients to a backend on `node`, for users.
+    pub fn doubt(&self, node: NodeId, backend: EndpointId) -> Option<&'static str> {
+        let ejected = || self.is_ejected(node, backend).then_some("ejected: it has left clients unanswered");
+        self.presence(node).doubt().or_else(ejected)
+    }
+
     /// Whether only the data path of `node` answers, and not its agent.
     pub fn is_unattended(&self, node: NodeId) -> bool {
         self.doubts.get(&node) == Some(&Presence::Unattended)

@@ -205,6 +205,13 @@ impl Intent {
         self.nodes.get(&node).map_or_else(|| node.short(), |node| node.hostname.clone())
     }
 
+    /// A name that no other node has: the host name, and the start of the id if two nodes have that host name.
+    pub fn unique_name(&self, node: NodeId) -> String {
+        let name = self.hostname(node);
+        let is_shared = self.nodes.values().any(|other| other.id != node && other.hostname == name);
+        if is_shared { format!("{name} ({})", node.short()) } else { name }
+    }
+
     /// Checks that an endpoint of `node` can have `address` in `subnet`: `node` was granted the address, or can be.
     ///
     /// # Errors

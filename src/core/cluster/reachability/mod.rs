@@ -79,7 +79,7 @@ pub struct Reply {
     pub size: u16,
 }
 
-/// The results of the checks. Peers that have departed appear only in `liveness`.
+/// The results of the checks. Peers that have departed appear only in `liveness` and `lost_since`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReachabilityReport {
     /// Whether each peer answers.
@@ -90,6 +90,8 @@ pub struct ReachabilityReport {
     pub unknown: Vec<NodeId>,
     /// The peers that don't reply, with the time of the first request without a reply.
     pub unreached: BTreeMap<NodeId, Duration>,
+    /// The same for the peers that are lost, by their VTEPs.
+    pub lost_since: BTreeMap<IpAddr, Duration>,
     /// The VTEPs of the peers whose packets arrive here also if they have a foreign source address. Such peers can reply
     /// to clients in the name of this node.
     pub direct: BTreeSet<IpAddr>,
@@ -172,6 +174,8 @@ impl Reachability {
         for (node, check) in &self.peers {
             let liveness = check.pulse.liveness(now);
             all.liveness.insert(*node, liveness);
+            let lost_since = check.pulse.unanswered_since().filter(|_| liveness == Liveness::Lost);
+            all.lost_since.extend(lost_since.map(|since| (check.peer.vtep, since)));
             if check.peer.hearsay.has_departed {
                 continue;
             }

@@ -6,6 +6,7 @@ use std::iter;
 use std::net::IpAddr;
 
 use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, Name, NetworkId, NodeId, Service};
+use serde::{Deserialize, Serialize};
 
 use crate::cluster::intent::Intent;
 
@@ -13,7 +14,7 @@ use crate::cluster::intent::Intent;
 pub type DockerContainers = BTreeMap<String, DockerContainer>;
 
 /// What only its own host knows about one of Docker's containers.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DockerContainer {
     /// Its networks by their names: the cluster's and the host's.
     pub connections: BTreeMap<String, DockerConnection>,
@@ -22,7 +23,7 @@ pub struct DockerContainer {
 }
 
 /// One of Docker's containers in one network.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DockerConnection {
     /// The container's addresses.
     pub addresses: Vec<IpAddr>,

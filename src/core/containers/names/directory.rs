@@ -124,6 +124,10 @@ impl Directory {
         self.view.presence(node)
     }
 
+    pub(super) fn is_ejected(&self, node: NodeId, endpoint: &Endpoint) -> bool {
+        self.view.is_ejected(node, endpoint.backend_id())
+    }
+
     pub(super) fn service(&self, network: NetworkId, name: &str) -> Option<&Service> {
         self.service_among(self.services.get(&Key::of(name))?, network)
     }

@@ -183,6 +183,9 @@ impl Directory {
             fit.extend(unfit);
             return without_nodes(self.most_present(fit, Presence::Unattended));
         }
+        if fit.iter().any(|(node, endpoint)| !self.is_ejected(*node, endpoint)) {
+            fit.retain(|(node, endpoint)| !self.is_ejected(*node, endpoint));
+        }
         let mut best = self.most_present(fit, Presence::Present);
         keep_preferred(&mut best, prefer, asker.node, &self.round_trips, |(node, _)| Some(*node));
         without_nodes(best)

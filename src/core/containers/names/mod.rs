@@ -8,11 +8,13 @@
 //! |---|---|
 //! | `asker` | the container that looks a name up, and the order of its networks |
 //! | `directory` | the indexes of all names and addresses |
+//! | `knowledge` | all that a node knows about names, and the updates for a copy of it |
 //! | `lookup` | the rules by which a name leads to addresses |
 //! | `resolv_conf` | the host's settings for all other names |
 
 mod asker;
 mod directory;
+mod knowledge;
 mod lookup;
 mod resolv_conf;
 
@@ -20,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::asker::{Asker, DockerConnection, DockerContainer, DockerContainers};
 pub use self::directory::Directory;
+pub use self::knowledge::{Knowledge, Update};
 pub use self::lookup::{Owners, ServicePort};
 pub use self::resolv_conf::{NameServer, ResolvConf};
 use overlay_api::model::{Endpoint, NetworkId, NodeId};

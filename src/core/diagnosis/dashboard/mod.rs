@@ -8,8 +8,10 @@
 
 mod history;
 mod hosts;
+mod journal;
 mod survey;
 
 pub use history::{History, Rate, Recent, STEP, STEPS};
 pub use hosts::is_own_host;
+pub use journal::Journal;
 pub use survey::{NodeReport, Path, Sums, Survey};

@@ -165,7 +165,7 @@ fn without_agent(examination: &Examination<'_>, absence: Absence, nodes: &[NodeI
         summary: format!("On {}, the agent {state}", list(&place.nodes)),
         evidence: vec![evidence.to_owned()],
         affected: format!(
-            "{} find no names and get no checks, and no container can start",
+            "{} get no checks and find no new names, and no container can start",
             examination.endpoints_on(nodes.iter().copied())
         ),
         hint: hint.to_owned(),

@@ -183,7 +183,19 @@ fn of_backend(
             && health.is_some_and(is_open)
     };
     let doubtful = || wanted.iter().filter(|port| !passes(port));
+    // Until its start period ends, a program may have opened only some of its ports.
+    let is_early = health.is_some_and(|health| {
+        health.state != HealthState::Unhealthy
+            && now < health.since + u64::from(service.options.health_start_period.0)
+    });
+    let has_one = wanted.iter().any(|port| listeners.iter().any(|it| (it.protocol, it.port) == *port));
     let misplaced = doubtful().find_map(|port| misplaced(service, endpoint, *port, &wanted, listeners));
+    if is_early
+        && has_one
+        && !misplaced.as_ref().is_some_and(|it| FindingKind::BackendWrongAddress.is(&it.kind))
+    {
+        return None;
+    }
     let deaf = || {
         let has_socket = |port: &&_| listeners.iter().any(|it| (it.protocol, it.port) == **port);
         let (protocol, port) = doubtful().find(|port| starts_since.is_none() && !has_socket(port))?;

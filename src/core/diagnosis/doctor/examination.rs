@@ -64,7 +64,7 @@ impl Examination<'_> {
 
     /// The place of a fault on these nodes.
     pub(super) fn place(&self, nodes: impl IntoIterator<Item = NodeId>) -> Place {
-        let mut nodes: Vec<String> = nodes.into_iter().map(|node| self.intent.hostname(node)).collect();
+        let mut nodes: Vec<String> = nodes.into_iter().map(|node| self.intent.unique_name(node)).collect();
         nodes.sort();
         Place { nodes, ..Place::default() }
     }

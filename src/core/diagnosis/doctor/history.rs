@@ -27,6 +27,8 @@ impl History {
                 let mut short =
                     Symptom { evidence: first_lines(symptom.evidence.clone()), ..symptom.clone() };
                 short.endpoints.truncate(MAX_ENDPOINTS);
+                short.towards.truncate(MAX_ENDPOINTS);
+                short.servers.truncate(MAX_ENDPOINTS);
                 let is_same = |it: &&Symptom| it.cause() == short.cause() && it.endpoints == short.endpoints;
                 confirmed
                     .symptoms
@@ -90,8 +92,13 @@ fn merged(symptoms: Vec<Symptom>) -> Vec<Symptom> {
     for symptom in symptoms {
         match merged.iter_mut().find(|first| first.cause() == symptom.cause()) {
             Some(first) => {
-                first.endpoints.extend(symptom.endpoints);
+                let new =
+                    Vec::from_iter(symptom.endpoints.into_iter().filter(|it| !first.endpoints.contains(it)));
+                first.endpoints.extend(new);
                 first.evidence.extend(symptom.evidence);
+                first.towards.extend(symptom.towards);
+                first.servers.extend(symptom.servers);
+                first.severity = first.severity.max(symptom.severity);
             }
             None => merged.push(symptom),
         }

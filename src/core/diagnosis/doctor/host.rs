@@ -9,6 +9,7 @@ use overlay_api::text::Hinted;
 
 use super::agent::{AgentObservation, kernel_differs};
 use super::kinds::{FindingKind, hides};
+use super::surroundings::Surroundings;
 use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
@@ -40,6 +41,10 @@ pub struct HostObservation {
     pub damaged_tables: Vec<Name>,
     /// What is wrong inside the network namespaces of its endpoints.
     pub of_endpoints: Vec<Symptom>,
+    /// What others do to it.
+    pub surroundings: Surroundings,
+    /// The harm that clients have seen.
+    pub harm: Vec<Symptom>,
 }
 
 /// A file system.
@@ -102,10 +107,11 @@ impl HostObservation {
             .flatten()
             .chain(self.held_ports())
             .chain(self.overlaps())
+            .chain(self.surroundings.symptoms())
             .chain(self.closed_ports(agent));
         let all: Vec<Symptom> = agent.symptoms().chain(of_host).collect();
         let shown = all.iter().filter(|effect| !all.iter().any(|cause| hides(&cause.kind, &effect.kind)));
-        shown.chain(&self.of_endpoints).cloned().collect()
+        shown.chain(&self.of_endpoints).chain(&self.harm).cloned().collect()
     }
 
     fn event_loop(&self) -> Option<Symptom> {

@@ -20,6 +20,8 @@ pub enum Subject {
     Container,
     /// A network.
     Network,
+    /// What clients experience. It becomes a part of any finding that explains it.
+    Harm,
 }
 
 /// All that is fixed about a kind of finding.
@@ -135,6 +137,18 @@ kinds! {
         TunnelMissing = "tunnel_missing", Error,
             "The cluster encrypts, and the node's WireGuard device cannot be made or configured.",
             hides [KernelDiffers, PathBlocked, DataPortBlocked, TunnelBlocked, NatBetweenNodes];
+        AddressConflict = "address_conflict", Error, "Two machines answer for a node's address.",
+            hides [
+                PathBlocked, DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, PacketLoss, NodeDown,
+                NodeCutOff, AgentAway
+            ];
+        ForeignProgram = "foreign_program", Error,
+            "Packets do not pass, and a BPF program of other software gets them before Overlay's.",
+            hides [DataPortBlocked, TunnelBlocked];
+        NoWayOut = "no_way_out", Error, "The host has lost its default route, or its router does not answer.",
+            mild if "only IPv6 is affected";
+        RepairRepeats = "repair_repeats", Error,
+            "The agent has had to put the same thing back four times in five minutes: a setting, a rule, a program, a device or a mount.";
         FirewallBlocks = "firewall_blocks", Warning, "The host's firewall drops packets of containers.";
         PortsClosed = "ports_closed", Warning, "The host has not joined yet, and its firewall closes ports that other nodes need.";
         DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
@@ -181,6 +195,14 @@ kinds! {
         SubnetExhausted = "subnet_exhausted", Error, "A subnet has no free address.",
             mild if "running containers do not have all of the addresses";
         SubnetOverlap = "subnet_overlap", Warning, "A device of a host, such as a bridge of Docker, has a part of a network's subnet.";
+    }
+    Harm {
+        ClientsUnanswered = "clients_unanswered", Error,
+            "Connections arrive in a container, which leaves them unanswered or refuses them. A backend is ejected for that.";
+        ConnectionsFail = "connections_fail", Error, "A container's connections to another one, or to a virtual address, fail.";
+        PublishedPortFails = "published_port_fails", Error, "Clients of a published port get no answer, or find no backend.";
+        OutsideUnanswered = "outside_unanswered", Error, "A container's connections to the host or the outside fail.",
+            mild if "other addresses there answer, or the server refuses them";
     }
 }
 
@@ -237,6 +259,44 @@ pub(super) fn causes_of(code: &str) -> &'static [FindingKind] {
 /// Whether each node notices a fault with this code by itself. A thousand announcements of it would only be a storm.
 pub(super) fn concerns_all_nodes(code: &str) -> bool {
     FindingKind::of(code).is_some_and(|kind| kind.declaration().subject == Subject::Managers)
+}
+
+/// Whether this code stands for harm that clients have seen, and not for a cause.
+pub(super) fn is_harm(code: &str) -> bool {
+    FindingKind::of(code).is_some_and(|kind| kind.declaration().subject == Subject::Harm)
+}
+
+/// Whether a fault with this code can make connections fail.
+pub(super) fn costs_connections(code: &str) -> bool {
+    use FindingKind::*;
+    matches!(
+        FindingKind::of(code),
+        Some(
+            PathBlocked
+                | DataPortBlocked
+                | TunnelBlocked
+                | NatBetweenNodes
+                | PacketLoss
+                | NodeDown
+                | NodeCutOff
+                | TableFull
+                | KernelDiffers
+                | TunnelMissing
+                | AddressConflict
+                | ForeignProgram
+                | NoWayOut
+                | RepairRepeats
+                | FirewallBlocks
+                | BackendWrongAddress
+                | BackendWrongPort
+                | BackendUnhealthy
+                | InterfaceDown
+                | InterfaceChanged
+                | EndpointRejected
+                | ConstraintUnmet
+                | ClientsUnanswered
+        )
+    )
 }
 
 #[cfg(test)]

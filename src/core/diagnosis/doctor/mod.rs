@@ -6,7 +6,8 @@
 //! | module | does |
 //! |---|---|
 //! | `kinds` | declares each kind of finding: its code, its severity, its meaning, and what it hides |
-//! | `agent`, `host`, `endpoints` | make symptoms of what one node observes |
+//! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
+//! | `harm` | makes symptoms of the connections that fail |
 //! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
 //! | `history` | dates symptoms, and chooses those that the node announces |
@@ -32,6 +33,7 @@ mod compat;
 mod constraints;
 mod endpoints;
 mod examination;
+mod harm;
 mod history;
 mod host;
 mod kinds;
@@ -40,6 +42,7 @@ mod probing;
 mod readiness;
 mod settings;
 mod split_data;
+mod surroundings;
 mod symptoms;
 #[cfg(test)]
 mod tests;
@@ -56,11 +59,13 @@ pub use self::compat::findings_in;
 pub use self::endpoints::{EndpointObservation, Interface, Listener};
 pub use self::examination::Examination;
 use self::examination::Paths;
+pub use self::harm::{Complaint, Scene, is_cured};
 pub use self::history::History;
 pub use self::host::{Disk, HeldPort, HostObservation, Usage};
 pub use self::kinds::{FindingKind, KindDeclaration, Subject};
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::readiness::{FactsProgress, Progress};
+pub use self::surroundings::{DeadEnd, Surroundings};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;
 use overlay_api::Finding;

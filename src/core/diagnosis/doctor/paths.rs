@@ -155,6 +155,9 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         Fault::ApiPort => !blamed.pairs.iter().any(|(_, to)| nodes[to].manager),
         _ => false,
     };
+    // A firewall is the likely cause only if the node itself answers on another port.
+    let is_blocked = affected().all(|path| path.knocks().contains(&Knock::Open));
+    let closed = if is_blocked { "is blocked" } else { "does not pass" };
     let (summary, affected_ones, hint) = match fault {
         Fault::Cut => (
             format!("No packets pass {at}"),
@@ -173,7 +176,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             (format!("The tunnel carries no packets {at}"), traffic, allow(format!("UDP {data_port}")))
         }
         Fault::DataPort => (
-            format!("UDP {data_port} is blocked {}", one_way(examination, blamed, paths).unwrap_or(at)),
+            format!("UDP {data_port} {closed} {}", one_way(examination, blamed, paths).unwrap_or(at)),
             traffic,
             format!(
                 "allow UDP {data_port} between all nodes, in the firewalls on the way and the cloud's security rules"
@@ -196,7 +199,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             )
         }
         Fault::GossipPort => (
-            format!("The gossip port {gossip_port} is blocked {at}"),
+            format!("The gossip port {gossip_port} {closed} {at}"),
             "the nodes learn of each other's new containers late, or not at all".to_owned(),
             allow(format!("UDP and TCP {gossip_port}")),
         ),
@@ -206,7 +209,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             } else {
                 "nodes that reach no manager learn of no changes, and get no more addresses"
             };
-            (format!("TCP {api_port} is blocked {at}"), affected.to_owned(), allow(format!("TCP {api_port}")))
+            (format!("TCP {api_port} {closed} {at}"), affected.to_owned(), allow(format!("TCP {api_port}")))
         }
         Fault::Clock => (
             if blamed.spot == Spot::At {
@@ -232,7 +235,14 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         evidence: blamed.pairs.iter().map(evidence).collect(),
         seconds: examination.age(affected().map(|path| path.since)),
         affected: affected_ones,
-        hint,
+        hint: match fault {
+            Fault::Cut | Fault::DataPort | Fault::GossipPort | Fault::ApiPort if !is_blocked => {
+                format!(
+                    "{hint}; other causes look the same: a wrong route, or a second machine with a node's address"
+                )
+            }
+            _ => hint,
+        },
         ..kind.finding(place)
     }
 }

@@ -9,7 +9,7 @@ use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::absent::Absent;
-use super::kinds::{FindingKind, causes_of, hides};
+use super::kinds::{FindingKind, causes_of, costs_connections, hides, is_harm};
 use super::text::{list, printable};
 use crate::cluster::facts::{Report, Symptom};
 
@@ -34,13 +34,23 @@ pub fn of_lone_host(hostname: &str, report: &Report, now: u64) -> Vec<Finding> {
 }
 
 pub(super) fn add_findings(examination: &Examination<'_>, absent: &Absent, findings: &mut Vec<Finding>) {
+    let name = |node| examination.intent.unique_name(node);
     let mut causes = BTreeMap::<_, Vec<_>>::new();
     for (node, report) in examination.all_reports().filter(|(node, _)| !absent.contains_key(node)) {
         for symptom in &report.symptoms {
-            causes.entry(symptom.cause()).or_default().push((examination.intent.hostname(node), symptom));
+            causes.entry(symptom.cause()).or_default().push((name(node), symptom));
         }
     }
-    let merged = causes.into_values().map(|symptoms| merge(&symptoms, examination.now));
+    let (harms, causes): (Vec<_>, Vec<_>) = causes.into_values().partition(|it| is_harm(&it[0].1.kind));
+    let merged = causes.into_iter().map(|symptoms| {
+        let mut finding = merge(&symptoms, examination.now);
+        // Other nodes see such a fault, and its place is the node that they ask.
+        if FindingKind::AddressConflict.is(&finding.kind) {
+            finding.place = examination.place(symptoms[0].1.towards.iter().copied());
+            finding.summary = format!("{}: {}", list(&finding.place.nodes), symptoms[0].1.text);
+        }
+        finding
+    });
     let (others, effects): (Vec<_>, Vec<_>) = merged.partition(|finding| causes_of(&finding.kind).is_empty());
     // What is only a warning so far explains nothing.
     for cause in others.iter().filter(|it| it.severity == Severity::Error) {
@@ -48,9 +58,9 @@ pub(super) fn add_findings(examination: &Examination<'_>, absent: &Absent, findi
         findings.retain(|it| !hides(&cause.kind, &it.kind) || !it.place.nodes.iter().any(is_there));
     }
     findings.extend(others);
-    let managers: Vec<&String> = examination.intent.managers().map(|node| &node.hostname).collect();
+    let managers: Vec<String> = examination.intent.managers().map(|node| name(node.id)).collect();
     for effect in effects {
-        let is_involved = |node: &String| managers.contains(&node) || effect.place.nodes.contains(node);
+        let is_involved = |node: &String| managers.contains(node) || effect.place.nodes.contains(node);
         let explains = |it: &&mut Finding| {
             causes_of(&effect.kind).iter().any(|cause| cause.is(&it.kind))
                 && it.place.nodes.iter().any(is_involved)
@@ -62,6 +72,48 @@ pub(super) fn add_findings(examination: &Examination<'_>, absent: &Absent, findi
                 cause.evidence.insert(0, effect.summary);
             }
             None => findings.push(effect),
+        }
+    }
+    add_harms(examination, harms, findings);
+}
+
+/// Adds what clients have seen to the finding that explains it, or else as a finding of its own.
+fn add_harms(
+    examination: &Examination<'_>,
+    mut harms: Vec<Vec<(String, &Symptom)>>,
+    findings: &mut Vec<Finding>,
+) {
+    // What a server does explains what its clients see.
+    harms.sort_by_key(|symptoms| !FindingKind::ClientsUnanswered.is(&symptoms[0].1.kind));
+    for symptoms in harms {
+        let harm = merge(&symptoms, examination.now);
+        let towards = examination.place(symptoms.iter().flat_map(|(_, it)| it.towards.iter().copied())).nodes;
+        let is_involved = |name: &String| {
+            harm.place.endpoints.contains(name) || symptoms.iter().any(|(_, it)| it.servers.contains(name))
+        };
+        let is_at_server = FindingKind::ClientsUnanswered.is(&harm.kind);
+        let explains = |it: &&mut Finding| match &it.place {
+            _ if !costs_connections(&it.kind) || it.kind == harm.kind => false,
+            Place { nodes, service: None, endpoints, .. } if endpoints.is_empty() => {
+                let is_on_the_way = |node| harm.place.nodes.contains(node) || towards.contains(node);
+                let is_for_outside =
+                    [FindingKind::NoWayOut, FindingKind::FirewallBlocks].iter().any(|kind| kind.is(&it.kind));
+                let stays_inside = is_for_outside && FindingKind::ConnectionsFail.is(&harm.kind);
+                // These packets have arrived, so the way is not at fault.
+                !is_at_server && !stays_inside && nodes.iter().any(is_on_the_way)
+            }
+            Place { service, endpoints, .. } => {
+                endpoints.iter().any(is_involved)
+                    || !is_at_server && service.is_some() && *service == harm.place.service
+            }
+        };
+        match findings.iter_mut().find(explains) {
+            Some(cause) => {
+                cause.severity = cause.severity.max(harm.severity);
+                let figures = harm.evidence.first().map(|figures| format!("; {figures}"));
+                cause.evidence.push(harm.summary + &figures.unwrap_or_default());
+            }
+            None => findings.push(harm),
         }
     }
 }

@@ -6,6 +6,7 @@ use overlay_api::model::{Endpoint, NodeId};
 use overlay_api::{Trace, TraceStage, TraceStep, TraceVerdict};
 
 use super::sender::{DOWN_HINT, Sender, down_nodes};
+use crate::diagnosis::doctor::DeadEnd;
 use crate::diagnosis::events::Roster;
 
 /// A trace that is under way.
@@ -17,6 +18,8 @@ pub struct Report<'a> {
     /// The destination as the user wrote it.
     to: String,
     steps: Vec<TraceStep>,
+    /// What is wrong with the [way out](Report::way_out).
+    pub dead_end: Option<DeadEnd>,
 }
 
 /// Why something does not work, and what to do.
@@ -52,7 +55,14 @@ impl Fault {
 impl<'a> Report<'a> {
     /// Starts a trace.
     pub fn new(roster: &'a Roster<'a>, sender: Sender<'a>, to: &str) -> Self {
-        Self { roster, from: sender.name(roster), sender, to: to.to_owned(), steps: Vec::new() }
+        Self {
+            roster,
+            from: sender.name(roster),
+            sender,
+            to: to.to_owned(),
+            steps: Vec::new(),
+            dead_end: None,
+        }
     }
 
     /// The sender.

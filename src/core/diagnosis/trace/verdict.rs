@@ -102,6 +102,15 @@ impl Report<'_> {
         }
     }
 
+    /// The node that must route the packet or its reply out of the overlay, and the address, if there is one.
+    pub fn way_out(&self, path: &Path<'_>) -> Option<(NodeId, IpAddr)> {
+        match (path.plan.source, path.plan.goal) {
+            (ProbeSource::Client(client), _) => Some((path.reply.as_ref()?.node, client)),
+            (_, Goal::Outside) => Some((path.plan.node, path.plan.probe.to.ip())),
+            _ => None,
+        }
+    }
+
     fn what_is_sent(&self, Plan { probe, source, .. }: &Plan<'_>) -> String {
         let what = match probe.protocol {
             Some(Protocol::Tcp) => format!("a TCP SYN to {}", probe.to),
@@ -187,6 +196,7 @@ impl Report<'_> {
                 self.fail(TraceStage::Reply, last, self.dropped(last, "the reply", reason, meaning))
             }
             Some(End::Lost(from)) => self.fail(TraceStage::Reply, last, self.lost("the reply", *from, last)),
+            Some(End::Left) if let Some(fault) = self.dead_end(last) => self.fail(TraceStage::Reply, last, fault),
             Some(End::Left | End::Unknown(_)) if is_client => self.reached(Some(format!(
                 "the way between {} and the nodes is not checked; `overlayctl monitor` shows whether its own packets arrive",
                 self.from
@@ -217,6 +227,9 @@ impl Report<'_> {
         let (to, hostname) = (plan.probe.to, self.hostname(plan.node));
         let networks = self.sender.networks(self.roster);
         let is_isolated = !networks.is_empty() && networks.iter().all(|network| network.options.internal);
+        if let Some(fault) = self.dead_end(plan.node).filter(|_| !is_isolated) {
+            return self.fail(TraceStage::Node, plan.node, fault);
+        }
         let hint = match plan.goal {
             Goal::Outside | Goal::Node(..) if is_isolated => {
                 format!("{} is only in networks with --internal, which have no way out", self.from)
@@ -405,13 +418,18 @@ impl Report<'_> {
                 health.state,
                 health.error.as_ref().map(|it| format!(": {it}")).unwrap_or_default()
             )
-        } else if let Some(doubt) = roster.view.presence(*owner).doubt() {
+        } else if let Some(doubt) = roster.view.doubt(*owner, endpoint.backend_id()) {
             format!("is left out: {doubt}")
         } else {
             "is not selected for this port".to_owned()
         };
         let hint = format!("`overlayctl service ps {}` shows the state of its backends", service.name);
         Fault::new(format!("{} {state}", endpoint.name), hint)
+    }
+
+    fn dead_end(&self, node: NodeId) -> Option<Fault> {
+        let (cause, hint) = self.dead_end?.explain();
+        Some(Fault::new(format!("on {}, {cause}", self.hostname(node)), hint))
     }
 
     fn not_left(&self, sent: &Sent) -> Fault {

@@ -12,6 +12,7 @@ use overlay_api::model::{
 use overlay_api::text::Hinted;
 
 use super::options::{self, OPTION_LABELS};
+use crate::services::reset_after;
 
 /// The service whose backend the container is.
 pub const SERVICE_LABEL: &str = "overlay.service";
@@ -100,6 +101,9 @@ impl<'a> ContainerLabels<'a> {
         // The declaration has the preference, where nodes of 0.1.0 look for it.
         let prefer = change.prefer.take().unwrap_or_default();
         labels.extend(options::labels_of(&ServiceOptions::default().with(change)));
+        let wait = label(reset_after::LABEL).map(reset_after::parse).transpose();
+        let wait = wait.map_err(|error| invalid(reset_after::LABEL, &error))?;
+        labels.extend(wait.map(|time| (reset_after::LABEL.to_owned(), time.to_string())));
         let networks = networks.filter_map(|name| name.parse().ok()).collect();
         let project = compose("project").map(str::to_owned);
         Ok(Declared {
@@ -125,13 +129,20 @@ impl<'a> ContainerLabels<'a> {
 
 /// Whether an endpoint has this label from [`Declared::labels`].
 pub fn is_declared(key: &str) -> bool {
-    key == INHERITED_LABEL || key == IMAGE_LABELS_LABEL || OPTION_LABELS.iter().any(|label| label.key == key)
+    [INHERITED_LABEL, IMAGE_LABELS_LABEL, reset_after::LABEL].contains(&key)
+        || OPTION_LABELS.iter().any(|label| label.key == key)
 }
 
 /// The keys of Overlay's labels that have a value.
 fn ours(labels: &Labels) -> impl Iterator<Item = &str> {
-    let known =
-        || OPTION_LABELS.iter().map(|it| it.key).chain([SERVICE_LABEL, PUBLISH_LABEL, IMAGE_LABELS_LABEL]);
+    let known = || {
+        OPTION_LABELS.iter().map(|it| it.key).chain([
+            SERVICE_LABEL,
+            PUBLISH_LABEL,
+            IMAGE_LABELS_LABEL,
+            reset_after::LABEL,
+        ])
+    };
     let set = labels.iter().filter(|(_, value)| !value.trim().is_empty()).map(|(key, _)| key.as_str());
     set.filter(move |key| key.starts_with("overlay.") && known().any(|known| known == usual_spelling(key)))
 }

@@ -14,6 +14,7 @@ use serde_json::Value as Json;
 
 use super::file::{Manifest, ManifestSource, invalid, not_yaml};
 use super::settings::fields;
+use crate::services::reset_after;
 use crate::services::yaml::{self, Value};
 
 const EXAMPLE: &str = "`overlayctl apply --help` shows an example";
@@ -100,13 +101,16 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
     let (networks, publish, options, labels) = Default::default();
     let mut service = ServiceCreate { name: entry.name()?, networks, publish, options, labels };
     let options = fields(&ServiceOptions::default());
-    let own = ["networks", "publish", "labels", "constraints", "prefer"];
+    let own = ["networks", "publish", "labels", "constraints", "prefer", "reset_after"];
     let known: Vec<&str> = own.into_iter().chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
         match key {
             "networks" => service.networks = entry.each(|it| Ok(it.parse::<Name>()?.to_string()))?,
             "publish" => service.publish = entry.each(port)?,
-            "labels" => service.labels = labels_of(&entry)?,
+            "labels" => service.labels.extend(labels_of(&entry)?),
+            "reset_after" => {
+                drop(service.labels.insert(reset_after::LABEL.to_owned(), entry.text()?.to_owned()))
+            }
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "prefer" => service.options.prefer = entry.parse()?,
             "allow_from" => {
@@ -116,6 +120,8 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             _ => set_option(&mut service.options, key, &entry)?,
         }
     }
+    reset_after::of_labels(&service.labels)
+        .map_err(|error| entry.error(error, "write it as in `reset_after: 1m`"))?;
     if service.networks.is_empty() {
         return Err(entry.error("the service is in no network", "add one, as in `networks: [mynet]`"));
     }

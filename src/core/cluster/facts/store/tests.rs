@@ -12,6 +12,7 @@ fn first_delta(generation: u64) -> Delta {
         unreached: Default::default(),
         shuts_down: false,
         private: Vec::new(),
+        ejected: Default::default(),
         report: Default::default(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")

@@ -68,7 +68,7 @@ proptest! {
             let host = Host { me: *me, config: &config, underlay: Some(&underlay), path_mtus: &BTreeMap::new(), mark: 7 };
             let ifindexes = attachments.values().map(|here| here.host_ifname("ovl")).zip(100..).collect();
             let (addresses, direct, tables) = (&BTreeMap::new(), &Default::default(), &ServiceTables::default());
-            let found = ObservedHost { ifindexes: &ifindexes, addresses, tables, direct, round_trips, now: *now };
+            let found = ObservedHost { ifindexes: &ifindexes, addresses, tables, direct, lost_for: &BTreeMap::new(), round_trips, now: *now };
             let rest = (
                 desired::links(&host, intent, view, attachments),
                 desired::services(&host, intent, view, attachments, found, true),

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId,
+    Attachment, Endpoint, EndpointId, Name, NodeId, Publish, ReturnPath, Service, ServiceId, Vni,
 };
 
 use crate::cluster::facts::{Presence, View};
@@ -14,6 +15,7 @@ use crate::datapath::reconcile::desired::{Host, ObservedHost};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
+use crate::services::reset_after;
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;
@@ -32,6 +34,8 @@ pub(super) struct Candidate<'a> {
     pub(super) node: Option<NodeId>,
     /// That of its node.
     pub(super) presence: Presence,
+    /// Whether its node has found that it leaves clients unanswered.
+    pub(super) is_ejected: bool,
 }
 
 impl Candidate<'_> {
@@ -124,6 +128,7 @@ pub(super) fn known_backends<'a>(
             is_published,
             node: Some(node),
             presence,
+            is_ejected: view.is_ejected(node, endpoint.backend_id()),
         };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
     };
@@ -144,18 +149,54 @@ pub(super) fn known_backends<'a>(
             add(owner, endpoint, BackendLocation::Remote { vtep: peer.vtep, mtu: entry.mtu, returns });
         }
     }
-    backends.values_mut().for_each(give_up_lost);
     backends
 }
 
-/// Removes the backends on lost nodes if another one can take their clients. These get a reset then, and can connect again.
-fn give_up_lost(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
-    let serving: BTreeSet<_> =
-        backends.values().map(|it| &it.entry).filter(|it| it.accepts).map(|it| it.vni).collect();
-    backends.retain(|_, backend| backend.presence != Presence::Lost || !serving.contains(&backend.entry.vni));
+/// Removes the backends on lost nodes whose clients have waited long enough. These get a reset then, and can connect again.
+pub(super) fn give_up_lost(
+    service: &Service,
+    backends: &mut BTreeMap<EndpointId, Candidate<'_>>,
+    lost_for: &BTreeMap<IpAddr, Duration>,
+) {
+    if backends.values().all(|it| it.presence != Presence::Lost) {
+        return;
+    }
+    let serving = serving_networks(backends, |_| true);
+    let chosen = reset_after::of_service(service, backends.values().filter_map(|it| it.endpoint));
+    backends.retain(|_, backend| match (backend.presence, backend.entry.location) {
+        (Presence::Lost, BackendLocation::Remote { vtep, .. }) => {
+            // A node that is not in the list has just come back, and its facts follow in a moment.
+            let silence = lost_for.get(&vtep).copied().unwrap_or_default();
+            if serving.contains(&backend.entry.vni) {
+                silence < chosen
+            } else {
+                silence < reset_after::LONGEST || !backend.is_unheard()
+            }
+        }
+        _ => true,
+    });
 }
 
-/// Adds the remote backends that are in the observed tables but not known yet, because the facts are incomplete.
+/// Keeps known clients from the ejected backends, too, where another one can take them.
+pub(super) fn eject(backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
+    if backends.values().any(|it| it.is_ejected) {
+        let serving = serving_networks(backends, |it| !it.is_ejected);
+        for backend in backends.values_mut().filter(|it| it.is_ejected && serving.contains(&it.entry.vni)) {
+            (backend.entry.accepts, backend.entry.vip_only) = (false, false);
+        }
+    }
+}
+
+/// The networks in which one of the chosen backends accepts new flows.
+fn serving_networks(
+    backends: &BTreeMap<EndpointId, Candidate<'_>>,
+    is_chosen: impl Fn(&Candidate<'_>) -> bool,
+) -> BTreeSet<Vni> {
+    backends.values().filter(|it| it.entry.accepts && is_chosen(it)).map(|it| it.entry.vni).collect()
+}
+
+/// Adds the remote backends that are in the observed tables but not known yet, because the facts are incomplete or their
+/// node is out of reach.
 /// Backends that users have removed or fully drained in the meantime are left out, those that constraints shut out, and those of
 /// VTEPs without a `presence`.
 pub(super) fn keep_observed_backends(
@@ -184,10 +225,18 @@ pub(super) fn keep_observed_backends(
                 continue;
             }
             let (is_active, is_published) = (drain_state == DrainState::Active, !entry.vip_only);
-            let accepts = entry.accepts && is_active;
+            let accepts = entry.accepts && is_active && presence != Presence::Lost;
             let entry =
                 BackendEntry { service: *slot, accepts, vip_only: accepts && !is_published, ..*entry };
-            let kept = Candidate { entry, endpoint: None, is_active, is_published, node: None, presence };
+            let kept = Candidate {
+                entry,
+                endpoint: None,
+                is_active,
+                is_published,
+                node: None,
+                presence,
+                is_ejected: false,
+            };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);
         }
     }

@@ -143,7 +143,7 @@ impl ServiceBuilder<'_> {
     }
 
     /// The best of the backends that may get flows at all. One on a node that does not answer is the last choice, and among
-    /// equals, the presence of their nodes decides, and then the service's preference.
+    /// equals, those that are not ejected come first. Then the presence of their nodes decides, and then the service's preference.
     fn fittest<T: Ord>(&self, fitness: impl Fn(&Candidate<'_>) -> (Fitness, T)) -> MaglevBackends {
         let least = match self.service.options.unavailable {
             Unavailable::ServeAnyway => Fitness::Unhealthy,
@@ -151,7 +151,7 @@ impl ServiceBuilder<'_> {
         };
         let rank = |backend: &Candidate<'_>| {
             let fitness = Some(fitness(backend)).filter(|(fitness, _)| *fitness >= least)?;
-            Some((backend.presence.answers(), fitness, backend.presence))
+            Some((backend.presence.answers(), fitness, !backend.is_ejected, backend.presence))
         };
         let best = self.backends.values().filter_map(rank).max();
         let fittest = self.backends.iter().filter(|(_, backend)| best.is_some() && rank(backend) == best);

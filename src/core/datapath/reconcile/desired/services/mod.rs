@@ -49,6 +49,8 @@ pub struct ObservedHost<'a> {
     /// The peers whose packets arrive here also if they have a foreign source address, by their VTEPs. Their backends
     /// can reply to clients directly.
     pub direct: &'a BTreeSet<IpAddr>,
+    /// For how long each lost peer has not answered, by its VTEP.
+    pub lost_for: &'a BTreeMap<IpAddr, Duration>,
     /// How far the peers are, where a service asks for that.
     pub round_trips: &'a RoundTrips,
     /// The time since the Unix epoch.
@@ -88,11 +90,18 @@ pub fn services(
         SlotAllocator::observed(observed.services.iter().map(|(slot, entry)| (*slot, entry.service)));
     let reachable = reachable_services(intent, &local_networks, &mut service_slots, &mut desired.shortages);
     let mut backends = backends::known_backends(&reachable, host, intent, view, attachments, found);
-    let kept = view.vteps_to_keep();
-    if !complete || !kept.is_empty() {
-        let presence =
-            |vtep: &IpAddr| if complete { kept.get(vtep).copied() } else { Some(Presence::Present) };
+    let (kept, gone) = (view.vteps_to_keep(), view.vteps_out_of_reach());
+    if !complete || !kept.is_empty() || !gone.is_empty() {
+        let presence = |vtep: &IpAddr| match kept.get(vtep) {
+            _ if !complete => Some(Presence::Present),
+            None => gone.contains(vtep).then_some(Presence::Lost),
+            kept => kept.copied(),
+        };
         backends::keep_observed_backends(&mut backends, &reachable, intent, view, found, presence);
+    }
+    for (id, of_service) in &mut backends {
+        backends::give_up_lost(reachable[id].1, of_service, found.lost_for);
+        backends::eject(of_service);
     }
     let used_slots =
         observed.backends.iter().map(|(slot, entry)| (*slot, (entry.endpoint, entry.generation)));

@@ -47,6 +47,7 @@ pub(in crate::datapath::reconcile) fn desired(
         addresses: &addresses,
         tables: observed,
         direct: &direct,
+        lost_for: &world.lost_for,
         round_trips: &world.round_trips,
         now: world.now,
     };

@@ -1,5 +1,7 @@
 //! Who gets clients when a node fails, shuts down or loses its agent.
 
+use std::time::Duration;
+
 use overlay_api::model::HealthState;
 
 use super::containers::{numbers, set_health, tcp_backends};
@@ -69,4 +71,40 @@ fn a_restarted_agent_keeps_the_backends_of_a_node_that_answers_but_sends_no_fact
         world.view.set_presence(node_id(2), presence);
         assert_eq!(after(&world, &before).backends.len(), backends, "{presence:?}");
     }
+}
+
+/// The number of backends in the tables after node 2 has been out of reach for so many seconds.
+fn after_silence(world: &mut World, seconds: u64) -> usize {
+    let (before, view) = (after(world, &ServiceTables::default()), world.view.clone());
+    world.view = view.only(&[world.me]);
+    world.view.add_departed(node_id(2), crate::fixtures::fact(2, 1500));
+    world.lost_for = [(IpAddr::from([192, 0, 2, 2]), Duration::from_secs(seconds))].into();
+    let tables = after(world, &before);
+    assert!(tables.backends.values().all(|it| !it.accepts || it.endpoint.as_bytes()[0] != 12));
+    world.view = view;
+    tables.backends.len()
+}
+
+#[test]
+fn flows_wait_for_a_node_out_of_reach_as_long_as_that_can_help() {
+    let mut world = world();
+    assert_eq!(after_silence(&mut world, 6), 1);
+    service_mut(&mut world, 1).labels.insert("overlay.reset-after".to_owned(), "1m".to_owned());
+    assert_eq!([59, 60].map(|seconds| after_silence(&mut world, seconds)), [2, 1]);
+    world.attachments.values_mut().for_each(|it| it.endpoint.service = None);
+    assert_eq!([899, 900].map(|seconds| after_silence(&mut world, seconds)), [1, 0]);
+}
+
+#[test]
+fn an_ejected_backend_keeps_its_flows_and_gets_new_ones_only_if_no_other_can() {
+    let mut world = world();
+    let eject = |world: &mut World, node, backend| {
+        let ejected = [EndpointId::from_bytes([backend; 16])].into();
+        let fact = crate::cluster::facts::NodeFact { ejected, ..crate::fixtures::fact(node, 1500) };
+        world.view.node_view_mut(node_id(node)).fact = Some(fact);
+    };
+    eject(&mut world, 2, 12);
+    assert_eq!((chosen(&world), kept(&world)), (vec![11], vec![11, 12]));
+    eject(&mut world, 1, 11);
+    assert_eq!(chosen(&world), [11, 12]);
 }

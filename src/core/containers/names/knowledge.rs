@@ -1,0 +1,200 @@
+//! All that a node needs to answer its containers' queries, and the updates by which another process keeps a copy of it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::DockerContainers;
+use crate::cluster::facts::{NodeFact, NodeView, Presence, Report, View};
+use crate::cluster::intent::Intent;
+use crate::cluster::reachability::RoundTrips;
+
+/// What one node knows about names at one moment.
+#[derive(Debug, Clone)]
+pub struct Knowledge {
+    /// The node.
+    pub me: NodeId,
+    /// The address of its host.
+    pub host: IpAddr,
+    /// The intent.
+    pub intent: Arc<Intent>,
+    /// The facts.
+    pub view: Arc<View>,
+    /// Whether the node has just started, and may not know the names on other nodes yet.
+    pub lacks_facts: bool,
+    /// Its endpoints.
+    pub attachments: Arc<BTreeMap<EndpointId, Attachment>>,
+    /// Its Docker's containers.
+    pub docker: Arc<DockerContainers>,
+    /// How far the other nodes are.
+    pub round_trips: Arc<RoundTrips>,
+}
+
+/// What has changed of a node's knowledge. It has no keys, and no endpoints of networks that the node has no part in.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Update {
+    me: NodeId,
+    host: IpAddr,
+    intent: Option<Intent>,
+    attachments: Option<Vec<Attachment>>,
+    docker: Option<DockerContainers>,
+    round_trips: Option<RoundTrips>,
+    nodes: Vec<NodeNames>,
+    /// The nodes that are not simply present.
+    doubts: Vec<(NodeId, Presence)>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct NodeNames {
+    node: NodeId,
+    endpoints: Vec<Endpoint>,
+    ejected: BTreeSet<EndpointId>,
+}
+
+impl Knowledge {
+    /// The update for somebody who has `before`, unless nothing has changed.
+    pub fn update_since(&self, before: Option<&Self>) -> Option<Update> {
+        fn changed<'a, T>(now: &'a Arc<T>, before: Option<&Arc<T>>) -> Option<&'a T> {
+            before.is_none_or(|before| !Arc::ptr_eq(before, now)).then_some(&**now)
+        }
+        let networks = self.networks();
+        let mut nodes = self.view.changed_nodes(&before.map(|it| Arc::clone(&it.view)).unwrap_or_default());
+        if before.is_some_and(|before| before.networks() != networks) {
+            nodes.extend(self.view.node_views().map(|(node, _)| node));
+        }
+        let names = |node| NodeNames {
+            node,
+            endpoints: self
+                .view
+                .endpoints_of(node)
+                .filter(|it| networks.contains(&it.network))
+                .map(names_of)
+                .collect(),
+            ejected: self.view.node(node).map(|fact| fact.ejected.clone()).unwrap_or_default(),
+        };
+        let without_keys = |Intent { nodes, networks, services, .. }: &Intent| Intent {
+            nodes: nodes.clone(),
+            networks: networks.clone(),
+            services: services.clone(),
+            ..Intent::default()
+        };
+        let presences = self.view.node_views().map(|(node, _)| (node, self.view.presence(node)));
+        let attachments = changed(&self.attachments, before.map(|it| &it.attachments));
+        let update = Update {
+            me: self.me,
+            host: self.host,
+            intent: changed(&self.intent, before.map(|it| &it.intent)).map(without_keys),
+            attachments: attachments.map(|all| all.values().cloned().collect()),
+            docker: changed(&self.docker, before.map(|it| &it.docker)).cloned(),
+            round_trips: before
+                .is_none_or(|it| it.round_trips != self.round_trips)
+                .then(|| (*self.round_trips).clone()),
+            nodes: BTreeSet::from_iter(nodes).into_iter().map(names).collect(),
+            doubts: presences.filter(|(_, presence)| *presence != Presence::Present).collect(),
+        };
+        let is_empty = update.intent.is_none()
+            && update.attachments.is_none()
+            && update.docker.is_none()
+            && update.round_trips.is_none()
+            && before.is_some_and(|it| Arc::ptr_eq(&it.view, &self.view) && it.host == self.host);
+        (!is_empty).then_some(update)
+    }
+
+    fn networks(&self) -> BTreeSet<NetworkId> {
+        self.attachments.values().map(|it| it.endpoint.network).collect()
+    }
+}
+
+impl Update {
+    /// The knowledge of somebody who had `before`.
+    pub fn apply(self, before: Option<Knowledge>) -> Knowledge {
+        let Self { me, host, intent, attachments, docker, round_trips, nodes, doubts } = self;
+        let had = before
+            .map(|it| (it.intent, it.view, it.attachments, it.docker, it.round_trips))
+            .unwrap_or_default();
+        let mut view = Arc::unwrap_or_clone(had.1);
+        for NodeNames { node, endpoints, ejected } in nodes {
+            let (underlay_mtu, version, unreached, shuts_down, private) = Default::default();
+            let report = Report::default();
+            let fact = NodeFact {
+                vtep: host,
+                underlay_mtu,
+                version,
+                unreached,
+                shuts_down,
+                private,
+                ejected,
+                report,
+            };
+            let endpoints = endpoints.into_iter().map(|endpoint| (endpoint.id, endpoint)).collect();
+            *view.node_view_mut(node) = NodeView { fact: Some(fact), endpoints, ..NodeView::default() };
+        }
+        let present = Vec::from_iter(view.node_views().map(|(node, _)| (node, Presence::Present)));
+        present.into_iter().chain(doubts).for_each(|(node, presence)| view.set_presence(node, presence));
+        let by_id = |all: Vec<Attachment>| Arc::new(all.into_iter().map(|it| (it.endpoint.id, it)).collect());
+        Knowledge {
+            me,
+            host,
+            intent: intent.map_or(had.0, Arc::new),
+            view: Arc::new(view),
+            lacks_facts: false,
+            attachments: attachments.map_or(had.2, by_id),
+            docker: docker.map_or(had.3, Arc::new),
+            round_trips: round_trips.map_or(had.4, Arc::new),
+        }
+    }
+}
+
+/// An endpoint without its container's labels, which are large and have no bearing on names.
+fn names_of(endpoint: &Endpoint) -> Endpoint {
+    let mut endpoint = endpoint.clone();
+    endpoint.container_info.iter_mut().for_each(|info| info.labels.clear());
+    endpoint
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::codec;
+    use crate::containers::names::{Asker, Directory};
+    use crate::fixtures::{World, attachment, node_id};
+
+    #[test]
+    fn a_copy_that_follows_the_updates_has_the_same_names() {
+        let mut world = World::new();
+        let network = world.network("mynet");
+        let (own, other) = (attachment(1, &network, [10, 1, 0, 1]), attachment(2, &network, [10, 1, 0, 2]));
+        let (mut before, mut copy): (Option<Knowledge>, _) = (None, None);
+        let mut resolves = |world: &World| {
+            let now = Knowledge {
+                me: world.me,
+                host: [192, 0, 2, 1].into(),
+                intent: Arc::new(world.intent.clone()),
+                view: Arc::new(world.view.clone()),
+                lacks_facts: false,
+                attachments: Arc::new(world.attachments.clone()),
+                docker: Arc::default(),
+                round_trips: Arc::default(),
+            };
+            let bytes = codec::encode(&now.update_since(before.as_ref()).unwrap()).unwrap();
+            let updated = codec::decode::<Update>(&bytes).unwrap().apply(copy.take());
+            let Knowledge { intent, view, .. } = &*copy.insert(updated);
+            assert!(now.update_since(Some(&now)).is_none() && intent.cluster.is_none());
+            before = Some(now);
+            let mut directory = Directory::default();
+            directory.update(intent, view, world.me, &Arc::default());
+            directory
+                .addresses(&Asker::new(world.me, &[&own.endpoint], intent), other.endpoint.name.as_str())
+                .is_some()
+        };
+        world.add_remote(2, other.clone());
+        assert!(!resolves(&world), "the node has no part in this network yet");
+        world.add_local(own.clone());
+        assert!(resolves(&world));
+        world.view.node_view_mut(node_id(2)).endpoints.clear();
+        assert!(!resolves(&world));
+    }
+}

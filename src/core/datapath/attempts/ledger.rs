@@ -1,0 +1,328 @@
+//! Takes the data path's readings, and keeps the figures and the record of each target.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use overlay_api::Outcomes;
+use overlay_api::model::{Attachment, EndpointId, Protocol};
+
+use super::ejection::Ejection;
+use super::harm::MEMORY;
+use super::{Answers, Attempt, Fate, Harm, Reading, Spot, Subject, Target, Way};
+use crate::cluster::intent::Intent;
+use crate::datapath::flows::Backend;
+use crate::datapath::traffic::Traffic;
+
+/// The number of targets that are remembered of one subject, and of the clients outside that are known to hear answers.
+const MAX_TARGETS: usize = 128;
+const MAX_HEARING: usize = 4096;
+/// An endpoint that fails at more targets which have never answered is a scanner.
+const SCANNER: usize = 20;
+/// Fewer clients outside that never hear an answer may have a fault of their own.
+const WITNESSES: usize = 3;
+/// How long it is remembered that a target has answered.
+const ANSWER_MEMORY: Duration = Duration::from_hours(1);
+
+type Attachments = BTreeMap<EndpointId, Attachment>;
+
+/// What has become of the attempts on one node.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    figures: BTreeMap<(Subject, Way), Outcomes>,
+    drops: BTreeMap<(EndpointId, &'static str), u64>,
+    records: BTreeMap<Subject, BTreeMap<Target, Record>>,
+    /// When each client outside has last completed a handshake.
+    hearing: BTreeMap<IpAddr, Duration>,
+    /// When anything outside has last answered an endpoint.
+    outside_answered: Option<Duration>,
+    ejections: BTreeMap<EndpointId, Ejection>,
+}
+
+#[derive(Debug, Default)]
+struct Record {
+    answered: Option<Duration>,
+    /// Whether the endpoint listens on the port, once somebody has looked.
+    listens: Option<bool>,
+    harm: Option<Harm>,
+}
+
+/// Lasting harm that is not the client's own doing.
+#[derive(Debug, Clone)]
+pub struct Suffering {
+    /// Whose attempts fail.
+    pub subject: Subject,
+    /// At which target.
+    pub target: Target,
+    /// How.
+    pub harm: Harm,
+    /// Whether the subject is a backend that is ejected for it.
+    pub is_ejected: bool,
+    /// Whether other targets outside have answered meanwhile.
+    pub outside_answers: bool,
+    /// The reasons for which the data path has dropped packets of the subject.
+    pub drops: Vec<(&'static str, u64)>,
+}
+
+impl Ledger {
+    /// Takes a reading of the node with these endpoints.
+    pub fn record(&mut self, reading: &Reading, intent: &Intent, attachments: &Attachments, now: Duration) {
+        let subjects = subjects(reading, intent, attachments);
+        for (spot, reason, packets) in &reading.drops {
+            if let Some(Subject::Endpoint(id)) = subjects.get(spot) {
+                *self.drops.entry((*id, reason)).or_default() += packets;
+            }
+        }
+        let mut weights = BTreeMap::new();
+        for (spot, way, Answers { answered, micros, refused }) in &reading.answers {
+            let Some(subject) = subjects.get(spot) else { continue };
+            let figures = self.figures.entry((*subject, *way)).or_default();
+            (figures.answered, figures.refused) = (figures.answered + answered, figures.refused + refused);
+            figures.answer_micros += micros;
+            figures.attempts += answered + refused;
+            weights.insert((*spot, *way), (answered + refused, 0));
+        }
+        for attempt in reading.attempts.iter().filter(|it| it.fate != Fate::Unanswered) {
+            weights.entry((attempt.spot, attempt.way)).and_modify(|(_, samples)| *samples += 1);
+        }
+        for attempt in &reading.attempts {
+            let Some(subject) = subjects.get(&attempt.spot).copied() else { continue };
+            let mut weight = 1;
+            if attempt.fate == Fate::Unanswered {
+                let figures = self.figures.entry((subject, attempt.way)).or_default();
+                figures.attempts += 1;
+                figures.unanswered += u64::from(!attempt.is_abandoned());
+            } else if let Some((all, samples)) = weights.get(&(attempt.spot, attempt.way)) {
+                weight = (all / samples).max(1);
+            }
+            if is_of_real_client(attempt, intent) {
+                self.add(subject, attempt, weight, now);
+            }
+        }
+        self.judge(intent, attachments, now);
+    }
+
+    fn add(&mut self, subject: Subject, attempt: &Attempt, weight: u64, now: Duration) {
+        let target = attempt.target();
+        let records = self.records.entry(subject).or_default();
+        if records.len() >= MAX_TARGETS && !records.contains_key(&target) {
+            let least = records.iter().min_by_key(|(_, record)| record.worth()).map(|(target, _)| *target);
+            records.retain(|target, _| Some(*target) != least);
+        }
+        let record = records.entry(target).or_default();
+        if !attempt.is_good() {
+            record.harm.get_or_insert_with(|| Harm::new(*attempt));
+        }
+        record.harm.iter_mut().for_each(|harm| harm.add(attempt, weight, now));
+        if let Subject::Endpoint(id) = subject
+            && let Some(ejection) = self.ejections.get_mut(&id).filter(|it| it.target == target)
+        {
+            ejection.add(attempt.is_good(), now);
+        }
+        if attempt.fate != Fate::Answered {
+            return;
+        }
+        record.answered = Some(now);
+        if attempt.way == Way::Outside {
+            self.outside_answered = Some(now);
+        } else if attempt.way == Way::Ingress {
+            if self.hearing.len() >= MAX_HEARING {
+                self.hearing.pop_last();
+            }
+            self.hearing.insert(attempt.client, now);
+        }
+    }
+
+    fn judge(&mut self, intent: &Intent, attachments: &Attachments, now: Duration) {
+        let exists = |subject: &Subject| match subject {
+            Subject::Endpoint(id) => attachments.contains_key(id),
+            Subject::Service(id) => intent.services.contains_key(id),
+        };
+        self.figures.retain(|(subject, _), _| exists(subject));
+        self.drops.retain(|(id, _), _| attachments.contains_key(id));
+        self.records.retain(|subject, records| exists(subject) && !records.is_empty());
+        self.hearing.retain(|_, at| now.saturating_sub(*at) < MEMORY);
+        let over = self.ejections.extract_if(.., |id, it| it.is_over(now) || !attachments.contains_key(id));
+        for (id, target) in over.map(|(id, ejection)| (id, ejection.target)).collect::<Vec<_>>() {
+            self.forget(Subject::Endpoint(id), target);
+        }
+        for (subject, records) in &mut self.records {
+            records.retain(|_, record| record.judge(now));
+            let Subject::Endpoint(id) = subject else { continue };
+            let is_backend = attachments.get(id).is_some_and(|it| it.endpoint.service.is_some());
+            let served =
+                records.iter().filter(|(target, it)| is_backend && target.way.is_served() && it.is_served());
+            for (target, harm) in served.filter_map(|(target, it)| Some((*target, it.lasting()?))) {
+                if harm.is_grave() {
+                    self.ejections.entry(*id).or_insert_with(|| Ejection::new(target, harm.clone(), now));
+                }
+            }
+        }
+    }
+
+    /// Forgets the harm at a target, because it has ended.
+    pub fn forget(&mut self, subject: Subject, target: Target) {
+        if let Some(record) = self.records.get_mut(&subject).and_then(|records| records.get_mut(&target)) {
+            record.harm = None;
+        }
+        self.ejections.retain(|id, it| Subject::Endpoint(*id) != subject || it.target != target);
+    }
+
+    /// The endpoints whose failures count only if they listen on the port. [`Ledger::set_listeners`] takes the answer.
+    pub fn unexamined(&self) -> BTreeSet<EndpointId> {
+        let is_open = |(target, record): (&Target, &Record)| {
+            target.way.is_served()
+                && record.lasting().is_some()
+                && !record.is_served()
+                && record.listens.is_none()
+        };
+        let subjects = self.records.iter().filter(|(_, records)| records.iter().any(is_open));
+        subjects
+            .filter_map(|(subject, _)| if let Subject::Endpoint(id) = subject { Some(*id) } else { None })
+            .collect()
+    }
+
+    /// Takes the TCP ports on which an endpoint listens.
+    pub fn set_listeners(&mut self, endpoint: EndpointId, ports: &BTreeSet<u16>) {
+        for (target, record) in self.records.get_mut(&Subject::Endpoint(endpoint)).into_iter().flatten() {
+            record.listens = Some(ports.contains(&target.port));
+        }
+    }
+
+    /// The endpoints that should get no new clients now.
+    pub fn ejected(&self, now: Duration) -> impl Iterator<Item = EndpointId> {
+        self.ejections.iter().filter(move |(_, ejection)| ejection.is_in_force(now)).map(|(id, _)| *id)
+    }
+
+    /// All lasting harm.
+    pub fn sufferings(&self, now: Duration) -> Vec<Suffering> {
+        let mut all = BTreeMap::new();
+        for (id, Ejection { target, harm, .. }) in &self.ejections {
+            all.insert((Subject::Endpoint(*id), *target), harm);
+        }
+        for (subject, records) in &self.records {
+            let unknown =
+                records.iter().filter(|(target, it)| target.way.is_of_client() && it.answered.is_none());
+            let scans = unknown.count() > SCANNER;
+            for (target, record) in records {
+                let harm = record.lasting().filter(|harm| self.counts(*target, record, harm, scans));
+                all.extend(harm.map(|harm| ((*subject, *target), harm)));
+            }
+        }
+        let suffering = |((subject, target), harm): ((Subject, Target), &Harm)| {
+            let is_its = |id: &EndpointId| Subject::Endpoint(*id) == subject;
+            let drops = self.drops.iter().filter(|((id, _), _)| is_its(id));
+            Suffering {
+                subject,
+                target,
+                harm: harm.clone(),
+                is_ejected: target.way.is_served() && self.ejected(now).any(|id| is_its(&id)),
+                outside_answers: self.outside_answered > harm.since,
+                drops: drops.map(|((_, reason), packets)| (*reason, *packets)).collect(),
+            }
+        };
+        all.into_iter().map(suffering).collect()
+    }
+
+    /// Whether clients had reason to expect an answer. Nobody has promised one on each port, or from each address.
+    fn counts(&self, target: Target, record: &Record, harm: &Harm, scans: bool) -> bool {
+        let fate = harm.latest.fate;
+        match target.way {
+            Way::Served | Way::Published => record.is_served(),
+            Way::Ingress => {
+                fate == Fate::Refused
+                    || harm.clients.len() >= WITNESSES
+                    || harm.clients.iter().any(|client| self.hearing.contains_key(client))
+            }
+            _ if record.answered.is_some() => true,
+            _ if scans => false,
+            Way::Inside => fate != Fate::Refused,
+            Way::Outside => fate != Fate::Refused && self.outside_answered <= harm.since,
+        }
+    }
+
+    /// Adds the figures to a node's counters.
+    pub fn add_figures(&self, traffic: &mut Traffic, intent: &Intent, attachments: &Attachments) {
+        let service_of = |id| intent.service_named(&attachments.get(id)?.endpoint.service.as_ref()?.service);
+        for ((subject, way), outcomes) in &self.figures {
+            match (subject, way) {
+                (Subject::Service(id), _) => *traffic.of_node.ingress.entry(*id).or_default() += *outcomes,
+                (_, Way::Outside) => traffic.of_node.outside += *outcomes,
+                (Subject::Endpoint(id), Way::Served | Way::Published)
+                    if let Some(service) = service_of(id) =>
+                {
+                    *traffic.served.entry(Backend { service: service.id, endpoint: *id }).or_default() +=
+                        *outcomes;
+                }
+                _ => {}
+            }
+        }
+        for ((id, reason), packets) in &self.drops {
+            let Some(attachment) = attachments.get(id) else { continue };
+            let of_endpoint = traffic.of_node.drops.entry(attachment.endpoint.name.to_string()).or_default();
+            *of_endpoint.entry((*reason).to_owned()).or_default() += packets;
+        }
+    }
+}
+
+impl Record {
+    fn lasting(&self) -> Option<&Harm> {
+        self.harm.as_ref().filter(|harm| harm.since.is_some())
+    }
+
+    /// Whether a program serves the port, or has done so.
+    fn is_served(&self) -> bool {
+        self.answered.is_some() || self.listens == Some(true)
+    }
+
+    /// The record with the least worth makes room for a new one.
+    fn worth(&self) -> (bool, Option<Duration>, Option<Duration>) {
+        let harm = self.harm.as_ref();
+        (harm.is_some_and(|harm| harm.failed() > 2), self.answered, harm.map(|harm| harm.latest.at))
+    }
+
+    /// Returns whether anything is left to remember.
+    fn judge(&mut self, now: Duration) -> bool {
+        self.harm.take_if(|harm| !harm.judge(now));
+        self.answered.take_if(|at| now.saturating_sub(*at) > ANSWER_MEMORY && self.harm.is_none());
+        // A program may open its port at any time.
+        self.listens.take_if(|listens| self.harm.is_none() || !*listens && now.as_secs().is_multiple_of(10));
+        self.harm.is_some() || self.answered.is_some()
+    }
+}
+
+/// Whether the attempt shows what a real client has seen. Anybody can send any SYN to a published port, and a backend has no way
+/// to answer some of them.
+fn is_of_real_client(attempt: &Attempt, intent: &Intent) -> bool {
+    let client = attempt.client;
+    let is_impossible = || {
+        let is_special = match client {
+            IpAddr::V4(address) => matches!(address.octets()[0], 0 | 127 | 224..),
+            IpAddr::V6(address) => !matches!(address.segments()[0], 0x2000..0x4000 | 0xfc00..0xfe00),
+        };
+        is_special || intent.networks.values().any(|network| network.subnet_of(client).is_some())
+    };
+    let is_forged =
+        attempt.way == Way::Published && !attempt.is_good() && !attempt.is_repeated && is_impossible();
+    !(attempt.is_crafted || attempt.is_abandoned() || is_forged)
+}
+
+fn subjects(reading: &Reading, intent: &Intent, attachments: &Attachments) -> BTreeMap<Spot, Subject> {
+    let spots = reading.attempts.iter().map(|it| it.spot).chain(reading.answers.iter().map(|it| it.0));
+    let spots: BTreeSet<Spot> = spots.chain(reading.drops.iter().map(|it| it.0)).collect();
+    let mut subjects = BTreeMap::new();
+    for Attachment { endpoint, .. } in attachments.values().filter(|_| !spots.is_empty()) {
+        let network = intent.networks.get(&endpoint.network);
+        let spot = network.map(|network| Spot::Endpoint(network.vni.get(), endpoint.mac.bytes()));
+        subjects.extend(spot.map(|spot| (spot, Subject::Endpoint(endpoint.id))));
+    }
+    for service in intent.services.values().filter(|_| !spots.is_empty()) {
+        for ports in
+            service.publish.iter().filter(|it| it.protocol() == Protocol::Tcp).map(|it| it.published())
+        {
+            let asked = spots.range(Spot::Port(ports.first())..=Spot::Port(ports.last()));
+            subjects.extend(asked.map(|spot| (*spot, Subject::Service(service.id))));
+        }
+    }
+    subjects
+}

@@ -1,0 +1,154 @@
+//! What becomes of attempts to open a TCP connection, as one node's data path has seen them.
+//!
+//! | module | does |
+//! |---|---|
+//! | `ledger` | takes the readings, and keeps the figures and the record of each target |
+//! | `harm` | decides when failures are lasting harm, and when that is over |
+//! | `ejection` | decides for how long a backend gets no new clients |
+//!
+//! All times count from the host's boot.
+
+mod ejection;
+mod harm;
+mod ledger;
+#[cfg(test)]
+mod tests;
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use overlay_api::model::{EndpointId, ServiceId};
+
+pub use self::harm::Harm;
+pub use self::ledger::{Ledger, Suffering};
+
+/// Where an attempt is seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Way {
+    /// It enters an endpoint, from another one.
+    Served,
+    /// It enters an endpoint, from a client of a published port or from the host.
+    Published,
+    /// It leaves an endpoint, for another one or for a virtual address.
+    Inside,
+    /// It leaves an endpoint, for the host or the outside.
+    Outside,
+    /// It arrives at a published port.
+    Ingress,
+}
+
+/// The place of an attempt, as the data path knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Spot {
+    /// The endpoint with this VNI and MAC address.
+    Endpoint(u32, [u8; 6]),
+    /// This published port.
+    Port(u16),
+}
+
+/// Whose attempts they are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// An endpoint on this node, as client or as server.
+    Endpoint(EndpointId),
+    /// A service whose published port this node is asked for.
+    Service(ServiceId),
+}
+
+/// What a subject asks, or is asked for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Target {
+    /// The way.
+    pub way: Way,
+    /// The server's address, if the subject is the client.
+    pub address: Option<IpAddr>,
+    /// The server's port.
+    pub port: u16,
+}
+
+/// How an attempt has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// It was accepted.
+    Answered,
+    /// It was reset.
+    Refused,
+    /// Nothing came back.
+    Unanswered,
+    /// The answer has entered the client's namespace, and the client has asked again.
+    Ignored,
+}
+
+/// One attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Attempt {
+    /// Where it was seen.
+    pub spot: Spot,
+    /// In which direction.
+    pub way: Way,
+    /// The client.
+    pub client: IpAddr,
+    /// What the client has asked.
+    pub server: SocketAddr,
+    /// The backend that this node has selected.
+    pub backend: Option<EndpointId>,
+    /// How it has ended.
+    pub fate: Fate,
+    /// Whether the client has repeated its SYN.
+    pub is_repeated: bool,
+    /// Whether the SYN is unlike those of operating systems.
+    pub is_crafted: bool,
+    /// When it has ended.
+    pub at: Duration,
+}
+
+/// The attempts at one spot that got an answer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Answers {
+    /// Those that were accepted.
+    pub answered: u64,
+    /// The time that these took together, in microseconds.
+    pub micros: u64,
+    /// Those that were reset.
+    pub refused: u64,
+}
+
+/// What the data path has seen since the reading before.
+#[derive(Debug, Clone, Default)]
+pub struct Reading {
+    /// The attempts that have ended, the earliest first. Of those with an answer, it may be only a sample.
+    pub attempts: Vec<Attempt>,
+    /// The numbers of all with an answer.
+    pub answers: Vec<(Spot, Way, Answers)>,
+    /// The dropped packets of endpoints, by reason.
+    pub drops: Vec<(Spot, &'static str, u64)>,
+}
+
+impl Way {
+    /// Whether the subject is the server.
+    pub const fn is_served(self) -> bool {
+        matches!(self, Self::Served | Self::Published)
+    }
+
+    /// Whether the subject is the client.
+    pub const fn is_of_client(self) -> bool {
+        matches!(self, Self::Inside | Self::Outside)
+    }
+}
+
+impl Attempt {
+    const fn target(&self) -> Target {
+        let address = if self.way.is_of_client() { Some(self.server.ip()) } else { None };
+        Target { way: self.way, address, port: self.server.port() }
+    }
+
+    /// Whether the client has had its answer at once.
+    fn is_good(&self) -> bool {
+        self.fate == Fate::Answered && !self.is_repeated
+    }
+
+    /// Whether nothing shows that anybody has waited for the answer.
+    fn is_abandoned(&self) -> bool {
+        self.way == Way::Ingress && self.fate == Fate::Unanswered && (!self.is_repeated || self.is_crafted)
+    }
+}

@@ -1,0 +1,152 @@
+use super::*;
+use crate::datapath::traffic::Traffic;
+use crate::fixtures::{World, attachment, bare_service, membership, publish};
+
+const BACKEND: EndpointId = EndpointId::from_bytes([11; 16]);
+
+struct Node {
+    world: World,
+    ledger: Ledger,
+    now: Duration,
+}
+
+impl Node {
+    fn new() -> Self {
+        let mut world = World::new();
+        let network = world.network("mynet");
+        let mut service = bare_service(1, &[&network]);
+        service.publish.push(publish("8080", 80));
+        world.intent.services.insert(service.id, service);
+        let mut backend = attachment(11, &network, [10, 1, 0, 11]);
+        backend.endpoint.service = membership(1, 1);
+        world.add_local(backend);
+        Self { world, ledger: Ledger::default(), now: Duration::from_secs(100) }
+    }
+
+    fn attempt(&self, way: Way, fate: Fate) -> Attempt {
+        let mac = self.world.attachments[&BACKEND].endpoint.mac.bytes();
+        let (spot, port) = match way {
+            Way::Ingress => (Spot::Port(8080), 8080),
+            _ => (Spot::Endpoint(self.world.network("mynet").vni.get(), mac), 80),
+        };
+        let (client, server) = ([198, 51, 100, 7].into(), ([203, 0, 113, 1], port).into());
+        let is_repeated = fate == Fate::Unanswered;
+        Attempt {
+            spot,
+            way,
+            client,
+            server,
+            backend: None,
+            fate,
+            is_repeated,
+            is_crafted: false,
+            at: self.now,
+        }
+    }
+
+    /// Lets so many seconds pass, each with these attempts.
+    fn run(&mut self, seconds: u64, attempts: &[Attempt]) {
+        for _ in 0..seconds {
+            self.now += Duration::from_secs(1);
+            let count = |it: &Attempt| {
+                let [answered, refused] =
+                    [Fate::Answered, Fate::Refused].map(|fate| (it.fate == fate).into());
+                (it.spot, it.way, Answers { answered, micros: 10 * answered, refused })
+            };
+            let reading = Reading {
+                attempts: attempts.iter().map(|it| Attempt { at: self.now, ..*it }).collect(),
+                answers: attempts.iter().map(count).collect(),
+                drops: Vec::new(),
+            };
+            self.ledger.record(&reading, &self.world.intent, &self.world.attachments, self.now);
+        }
+    }
+
+    /// Whether there is lasting harm, and whether the backend is ejected.
+    fn verdict(&self) -> (bool, bool) {
+        (!self.ledger.sufferings(self.now).is_empty(), self.ledger.ejected(self.now).next().is_some())
+    }
+}
+
+#[test]
+fn a_backend_that_leaves_clients_unanswered_is_ejected_for_ever_longer_until_it_answers() {
+    let mut node = Node::new();
+    let [good, bad] = [Fate::Answered, Fate::Unanswered].map(|fate| node.attempt(Way::Published, fate));
+    node.run(3, &[good]);
+    node.run(4, &[bad, bad]);
+    assert_eq!(node.verdict(), (false, false));
+    node.run(2, &[bad]);
+    assert_eq!(node.verdict(), (true, true));
+    node.run(15, &[]);
+    assert_eq!(node.verdict(), (true, false));
+    node.run(2, &[bad]);
+    node.run(29, &[]);
+    assert_eq!(node.verdict(), (true, true));
+    node.run(5, &[good]);
+    assert_eq!(node.verdict(), (false, false));
+    let mut traffic = Traffic::default();
+    node.ledger.add_figures(&mut traffic, &node.world.intent, &node.world.attachments);
+    let figures = traffic.served.values().next().unwrap();
+    assert_eq!(
+        (figures.attempts, figures.answered, figures.unanswered, figures.mean_micros()),
+        (20, 8, 12, Some(10))
+    );
+}
+
+#[test]
+fn failures_on_a_port_that_has_never_answered_count_only_if_a_program_listens() {
+    for listens in [false, true] {
+        let mut node = Node::new();
+        node.run(7, &[node.attempt(Way::Served, Fate::Unanswered)]);
+        assert_eq!((node.verdict(), node.ledger.unexamined().len()), ((false, false), 1));
+        node.ledger.set_listeners(BACKEND, &[if listens { 80 } else { 81 }].into());
+        node.run(1, &[]);
+        assert_eq!(node.verdict(), (listens, listens));
+    }
+}
+
+#[test]
+fn some_failures_are_harm_without_an_ejection_and_rare_ones_are_none() {
+    for (good_ones, is_harm) in [(3, true), (12, false)] {
+        let mut node = Node::new();
+        let mut attempts = vec![node.attempt(Way::Served, Fate::Answered); good_ones];
+        attempts.insert(0, node.attempt(Way::Served, Fate::Refused));
+        node.run(20, &attempts);
+        assert_eq!(node.verdict(), (is_harm, false));
+        node.run(31, &[]);
+        assert_eq!(node.verdict(), (false, false));
+    }
+}
+
+#[test]
+fn scanners_floods_and_clients_that_vanish_do_no_harm() {
+    let mut node = Node::new();
+    let [served, asked] = [Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Unanswered));
+    let mut attempts = vec![
+        Attempt { is_crafted: true, ..served },
+        Attempt { client: [127, 0, 0, 9].into(), is_repeated: false, ..served },
+        Attempt { client: [10, 1, 0, 99].into(), is_repeated: false, ..served },
+        Attempt { is_repeated: false, ..asked },
+        Attempt { is_crafted: true, ..asked },
+        Attempt { client: [198, 51, 100, 8].into(), ..asked },
+    ];
+    let scan = node.attempt(Way::Inside, Fate::Unanswered);
+    attempts.extend((1..200).map(|port| Attempt { server: (scan.server.ip(), port).into(), ..scan }));
+    node.run(1, &[Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Answered)));
+    node.run(20, &attempts);
+    assert_eq!(node.verdict(), (false, false));
+    node.run(1, &[asked]);
+    assert_eq!(node.verdict(), (true, false), "this client has heard answers before");
+}
+
+#[test]
+fn an_address_outside_that_has_never_answered_counts_only_if_no_other_does() {
+    let mut node = Node::new();
+    let dead = node.attempt(Way::Outside, Fate::Unanswered);
+    node.run(7, &[dead]);
+    assert_eq!(node.verdict(), (true, false));
+    let other =
+        Attempt { server: ([203, 0, 113, 2], 80).into(), ..node.attempt(Way::Outside, Fate::Answered) };
+    node.run(1, &[dead, other]);
+    assert_eq!(node.verdict(), (false, false));
+}

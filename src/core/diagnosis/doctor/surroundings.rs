@@ -1,0 +1,122 @@
+//! What others do to a host: its way out, its address, the programs on its devices, and what the agent has had to repair.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use overlay_api::model::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::kinds::FindingKind;
+use super::symptoms::{shown_by, symptom};
+use super::text::list;
+use crate::cluster::facts::Symptom;
+
+/// A repair repeats if it was needed so often within this time. That is over once it has not been needed for a while.
+const REPEATS: usize = 4;
+const WITHIN: Duration = Duration::from_mins(5);
+const QUIET: Duration = Duration::from_secs(30);
+
+/// Why a host's packets to an address go nowhere.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DeadEnd {
+    /// It has no route.
+    NoRoute,
+    /// The router with this address does not answer ARP or Neighbour Discovery.
+    Router(IpAddr),
+}
+
+/// What a node has observed around it. The default is nothing wrong.
+#[derive(Debug, Clone, Default)]
+pub struct Surroundings {
+    /// The dead ends of the default routes that the host needs, for IPv4 and for IPv6.
+    pub dead_ends: [Option<DeadEnd>; 2],
+    /// The nodes for whose address several machines answer, with that address and the MAC addresses.
+    pub conflicts: Vec<(NodeId, IpAddr, Vec<String>)>,
+    /// The programs of others that get packets first, if a path is silent. Each is described with its device.
+    pub foreign_programs: Vec<String>,
+    /// What the agent has put back, each with the ages of the latest repairs, the oldest first.
+    pub repairs: Vec<(String, Vec<Duration>)>,
+}
+
+impl DeadEnd {
+    /// The cause and the cure, for users.
+    pub fn explain(self) -> (String, &'static str) {
+        match self {
+            Self::NoRoute => (
+                "the host has no route to the outside".to_owned(),
+                "put the default route back: `ip route` shows the routes, and the network manager's log says where it went",
+            ),
+            Self::Router(router) => (
+                format!("the host's router {router} does not answer"),
+                "check the router and the link to it, or correct the default route; `ip neigh` shows the router's state",
+            ),
+        }
+    }
+}
+
+impl Surroundings {
+    pub(super) fn symptoms(&self) -> impl Iterator<Item = Symptom> {
+        self.dead_ends().chain(self.conflicts()).chain(self.foreign_programs()).chain(self.repairs())
+    }
+
+    fn dead_ends(&self) -> impl Iterator<Item = Symptom> {
+        self.dead_ends.iter().zip(["IPv4", "IPv6"]).filter_map(|(dead_end, family)| {
+            let ((cause, hint), kind) = ((*dead_end)?.explain(), FindingKind::NoWayOut);
+            let affected = format!("containers reach nothing outside by {family}, and clients there get no replies from this host");
+            Some(Symptom { severity: kind.severity_unless(family == "IPv6"), ..symptom(kind, [&cause, &affected, hint]) })
+        })
+    }
+
+    fn conflicts(&self) -> impl Iterator<Item = Symptom> {
+        self.conflicts.iter().map(|(node, address, machines)| {
+            let texts = [
+                &format!("several machines answer for the node's address {address}"),
+                "all traffic to that node, whenever it goes to the other machine",
+                "give the other machine another address; `ip link` on the node shows which MAC address is its own",
+            ];
+            let evidence = vec![format!("{} answer", list(machines))];
+            Symptom { evidence, towards: vec![*node], ..symptom(FindingKind::AddressConflict, texts) }
+        })
+    }
+
+    fn foreign_programs(&self) -> Option<Symptom> {
+        let texts = [
+            "packets of other nodes do not arrive, and another BPF program gets them first",
+            "traffic between the containers there and other hosts",
+            "let that program pass packets on, or remove it; `bpftool net` lists it. If it is harmless, a firewall blocks the data port",
+        ];
+        shown_by(self.foreign_programs.iter().cloned(), symptom(FindingKind::ForeignProgram, texts))
+    }
+
+    fn repairs(&self) -> impl Iterator<Item = Symptom> {
+        self.repairs.iter().filter_map(|(what, ages)| {
+            let recent = Vec::from_iter(ages.iter().copied().filter(|age| *age < WITHIN));
+            let (first, last) = (*recent.first()?, *recent.last()?);
+            let usual_pause = (first - last) / u32::try_from(recent.len()).ok()?;
+            let texts = [
+                &format!("another program keeps changing {what}"),
+                "traffic stops each time, until the agent has put it back",
+                "find that program, such as a timer, a network manager or a tool for hardening, and make it leave this alone",
+            ];
+            let evidence = format!("the agent has put it back {} times in {} s", recent.len(), first.as_secs());
+            let repeats = recent.len() >= REPEATS && last < QUIET.max(3 * usual_pause);
+            shown_by(repeats.then_some(evidence), symptom(FindingKind::RepairRepeats, texts))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repair_is_a_finding_while_it_keeps_repeating() {
+        let repeats = |ages: &[u64]| {
+            let repairs =
+                vec![("a setting".to_owned(), ages.iter().copied().map(Duration::from_secs).collect())];
+            Surroundings { repairs, ..Surroundings::default() }.symptoms().count() == 1
+        };
+        assert!(repeats(&[9, 7, 5, 3]) && repeats(&[240, 180, 120, 60]));
+        assert!(!repeats(&[7, 5, 3]) && !repeats(&[400, 7, 5, 3]) && !repeats(&[49, 47, 45, 43]));
+    }
+}
