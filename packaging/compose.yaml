@@ -1,5 +1,5 @@
-# Runs the agent of one host: `docker compose up --detach`. The same command replaces it after `docker load` of a new image.
-# Traffic goes on meanwhile.
+# Runs the agent of one host: `docker compose up --detach`. After `docker load` of a new image, replace the service
+# overlayd first, and then the other one. Traffic and DNS go on meanwhile.
 name: overlay
 
 services:
@@ -28,4 +28,19 @@ services:
       # The socket on which proxies find the containers of all hosts.
       - /run/overlay-docker:/run/overlay-docker
       # The configuration file, if there is one.
+      - /etc/overlay:/etc/overlay:ro
+
+  # Answers the containers' DNS queries while the agent is away.
+  dns:
+    image: overlayd
+    container_name: overlayd-dns
+    command: [dns-standby]
+    restart: always
+    network_mode: host
+    pid: host
+    cap_drop: [ALL]
+    cap_add: [DAC_READ_SEARCH, SYS_ADMIN, SYS_NICE, SYS_PTRACE]
+    security_opt: [apparmor=unconfined]
+    volumes:
+      - /run/overlay:/run/overlay:ro
       - /etc/overlay:/etc/overlay:ro

@@ -54,3 +54,40 @@ spec:
         # The configuration file, if there is one.
         - { name: config, hostPath: { path: /etc/overlay, type: DirectoryOrCreate } }
         - { name: join, secret: { secretName: overlay-join, optional: true, defaultMode: 0400 } }
+---
+# Answers the containers' DNS queries while the agent is away. Update it only after the agent's rollout has ended.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: overlayd-dns
+  namespace: kube-system
+  labels:
+    app: overlayd-dns
+spec:
+  selector:
+    matchLabels:
+      app: overlayd-dns
+  template:
+    metadata:
+      labels:
+        app: overlayd-dns
+    spec:
+      hostNetwork: true
+      hostPID: true
+      dnsPolicy: Default
+      priorityClassName: system-node-critical
+      tolerations:
+        - operator: Exists
+      containers:
+        - name: dns
+          image: overlayd
+          imagePullPolicy: IfNotPresent
+          args: [dns-standby]
+          securityContext:
+            privileged: true
+          volumeMounts:
+            - { name: socket, mountPath: /run/overlay, readOnly: true }
+            - { name: config, mountPath: /etc/overlay, readOnly: true }
+      volumes:
+        - { name: socket, hostPath: { path: /run/overlay, type: DirectoryOrCreate } }
+        - { name: config, hostPath: { path: /etc/overlay, type: DirectoryOrCreate } }

@@ -41,6 +41,7 @@ fi
 %preun
 if [ "$1" = 0 ]; then
     systemctl --quiet disable --now %{started} overlayd-shutdown.service || :
+    systemctl stop overlayd-dns.service || :
     # Nobody could stop the data path later. The node's state stays. rpm may run this script in a network namespace of its own.
     systemd-run --quiet --wait --collect /usr/bin/overlayd cleanup --keep-state ||
         echo "overlayd: parts of the data path are left; a reboot removes them" >&2

@@ -178,10 +178,11 @@ fn refusal(status: StatusCode, ApiError { error, hint, .. }: ApiError) -> anyhow
 
 /// The agent of this host.
 #[derive(Clone)]
-pub(crate) struct Agent(Server);
+pub struct Agent(Server);
 
 impl Agent {
-    pub(crate) fn new(socket: &Path) -> Self {
+    /// A client of the agent at this socket.
+    pub fn new(socket: &Path) -> Self {
         let hint = "start it with `systemctl start overlayd`";
         Self(Server {
             socket: Arc::new(socket.to_owned()),
@@ -214,7 +215,10 @@ impl Agent {
     }
 
     /// Sends a request. While the agent is not there or not ready, it tries again.
-    async fn call<T: DeserializeOwned, InAgent>(&self, call: Call<Json<T, InAgent>>) -> Result<T> {
+    ///
+    /// # Errors
+    /// The agent refuses, or does not answer within ten seconds.
+    pub async fn call<T: DeserializeOwned, InAgent>(&self, call: Call<Json<T, InAgent>>) -> Result<T> {
         let mut status = None;
         let ask_for_status = async {
             sleep(TIMEOUT - STATUS_TIME).await;

@@ -63,11 +63,11 @@ use serde_json::{Value, json};
 use tokio::net::UnixListener;
 use tracing::{info, warn};
 
-use api::{Agent, Dockerd, is_transient};
+use api::{Dockerd, is_transient};
 use driver::Driver;
 use follower::Follower;
 
-pub use api::{is_installed, status};
+pub use api::{Agent, is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, inspect, running_containers};
 pub use removal::containers_in;

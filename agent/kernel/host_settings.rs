@@ -6,6 +6,9 @@
 use std::fs;
 
 use anyhow::{Context as _, Result};
+use nix::net::if_::if_nametoindex;
+
+use crate::repairs;
 
 /// Lets the data path look up the host's routes to clients. The kernel answers only for a device that forwards packets, and
 /// without an endpoint, the VXLAN device may be none.
@@ -42,7 +45,9 @@ pub fn first_ephemeral_port() -> Option<u16> {
 /// A device that is gone, or a kernel without IPv6, needs no setting.
 fn keep(family: &str, device: &str, name: &str, value: &str) -> Result<()> {
     let path = format!("/proc/sys/net/{family}/conf/{device}/{name}");
-    if fs::read_to_string(&path).is_ok_and(|now| now.trim() != value) {
+    let (Ok(now), Ok(index)) = (fs::read_to_string(&path), if_nametoindex(device)) else { return Ok(()) };
+    repairs::check(format!("the setting net.{family}.conf.{device}.{name}"), index, now.trim() == value);
+    if now.trim() != value {
         fs::write(&path, value).with_context(|| format!("writing {path}"))?;
     }
     Ok(())

@@ -15,6 +15,8 @@ pub mod netns;
 pub mod ports;
 pub mod preflight;
 pub mod process;
+pub mod repairs;
+mod solicitation;
 pub mod tap;
 pub mod wireguard;
 

@@ -1,9 +1,11 @@
 //! The gateway device: a persistent TAP device. Its packets go to the agent.
 
-use std::io;
-use std::os::fd::AsRawFd as _;
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
 
 use anyhow::{Context as _, Result};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use overlay_api::text::Hinted;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -19,8 +21,8 @@ nix::ioctl_write_int!(
 /// The removal of the device shows as an error, and not as something to read.
 const FRAME_OR_REMOVAL: Interest = Interest::READABLE.add(Interest::ERROR);
 
-/// The agent's end of a TAP device.
-pub struct Tap(AsyncFd<Iface>);
+/// The agent's end of a TAP device. Several processes may share it, and each frame goes to one of them.
+pub struct Tap(AsyncFd<File>);
 
 /// Creates a TAP device that stays when the agent ends.
 ///
@@ -52,8 +54,29 @@ impl Tap {
     pub fn open(name: &str) -> Result<Self> {
         let device = attach(name)?;
         device.set_non_blocking().context("making its reads non-blocking")?;
-        // SAFETY: `Iface` owns the descriptor, and neither closes nor replaces it while it lives.
-        Ok(Self(unsafe { AsyncFd::register_with_interest(device, FRAME_OR_REMOVAL) }?))
+        // SAFETY: `device` keeps the descriptor open until this function returns.
+        Ok(Self::shared(unsafe { BorrowedFd::borrow_raw(device.as_raw_fd()) }.try_clone_to_owned()?)?)
+    }
+
+    /// Uses the descriptor of another `Tap`.
+    ///
+    /// # Errors
+    /// The runtime cannot watch it.
+    pub fn shared(descriptor: OwnedFd) -> io::Result<Self> {
+        // SAFETY: `File` owns the descriptor, and neither closes nor replaces it while it lives.
+        Ok(Self(unsafe { AsyncFd::register_with_interest(File::from(descriptor), FRAME_OR_REMOVAL) }?))
+    }
+
+    /// Waits until a frame is there, and leaves it there. The removal of the device also ends the wait.
+    pub async fn has_frame(&self) {
+        let is_ready = |device: &File| match poll(
+            &mut [PollFd::new(device.as_fd(), PollFlags::POLLIN)],
+            PollTimeout::ZERO,
+        )? {
+            0 => Err(io::ErrorKind::WouldBlock.into()),
+            _ => Ok(()),
+        };
+        drop(self.0.async_io(FRAME_OR_REMOVAL, is_ready).await);
     }
 
     /// Waits for a frame, and returns its length.
@@ -61,13 +84,19 @@ impl Tap {
     /// # Errors
     /// The device was removed.
     pub async fn receive(&self, frame: &mut [u8]) -> io::Result<usize> {
-        self.0.async_io(FRAME_OR_REMOVAL, |device| device.recv(frame)).await
+        self.0.async_io(FRAME_OR_REMOVAL, |mut device| device.read(frame)).await
     }
 
     /// Sends a frame. The kernel takes it at once or drops it, as any network does.
     pub fn send(&self, frame: &[u8]) {
-        if let Err(error) = self.0.get_ref().send(frame) {
+        if let Err(error) = self.0.get_ref().write(frame) {
             tracing::debug!(%error, "cannot send a frame to an endpoint");
         }
+    }
+}
+
+impl AsFd for Tap {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }

@@ -13,7 +13,7 @@ use overlay_core::config::Config;
 use overlayd_cluster::peers::{TRAFFIC, blocking_route, examination_route};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::{listen, version};
-use overlayd_kernel::bpf::{self, DataPath, Observer};
+use overlayd_kernel::bpf::{self, DataPath};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::preflight;
 use overlayd_kernel::process::heap;
@@ -24,12 +24,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::info;
 
 use crate::containers::deployments;
-use crate::containers::gateway::Gateway;
+use crate::containers::gateway::{Gateway, standby};
 use crate::containers::{attached, catalog, health_check, neighbours, network_users};
 use crate::datapath::encryption::{self, Readiness};
 use crate::datapath::events::{self, Events};
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::Reconciler;
+use crate::diagnosis::connections::Connections;
 use crate::diagnosis::doctor::{self, Examiner};
 use crate::diagnosis::trace;
 use crate::eventloop::{EventLoop, flow_growth};
@@ -74,6 +75,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let flows = bpf::set_aside_other_size(&config.bpf_dir, &flow_table_sizes)?;
     let mut data_path = DataPath::open(&config.bpf_dir, flows).context("cannot open the data path")?;
     let observer = data_path.observer();
+    let connections = Connections::new(Arc::clone(&observer));
     let packet_events = Events::new(data_path.packet_events()?);
     let is_running = !data_path.links()?.is_empty();
     let load = async {
@@ -87,7 +89,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         .merge(readiness.routes())
         .merge(network_users::routes(store.clone()))
         .merge(examination_route(Arc::clone(&examine)))
-        .merge(traffic_route(Arc::clone(&observer)));
+        .merge(traffic_route(Arc::clone(&connections)));
     let start_member =
         async { anyhow::Ok(Member::start(&config, &store, Vec::new(), peer_routes.clone()).await?) };
     // While the programs of an earlier run still work, the membership starts at the same time as the kernel verifies
@@ -107,6 +109,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
 
+    let standby_port = standby::Port::open(&config);
     let api =
         LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?.with_dashboard(dashboard);
     let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
@@ -117,23 +120,30 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         store.clone(),
         state.clone(),
         requests.clone(),
-        Arc::clone(&observer),
+        (Arc::clone(&connections), Arc::clone(&packet_events)),
         probes,
         mark,
     );
     tokio::spawn(examiner.run(questions));
-    tokio::spawn(flow_growth::watch(
-        Arc::clone(&observer),
-        *flow_table_sizes.end(),
-        config.idle,
-        requests.clone(),
-    ));
+    tokio::spawn(Arc::clone(&connections).follow(state.clone(), requests.clone()));
+    tokio::spawn(flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()));
     encryption::start(&readiness, (&config, &store), state.clone(), probes_in_clear, mark);
     events::start(&packet_events, state.clone());
     let containers = neighbours::watch(state.clone());
-    tokio::spawn(
-        Gateway::new(&config, state.clone(), containers, requests.clone(), Arc::clone(&packet_events))?.run(),
-    );
+    let (stop, stopped) = watch::channel(false);
+    let stop_requested = || {
+        let mut stopped = stopped.clone();
+        async move { drop(stopped.wait_for(|stop| *stop).await) }
+    };
+    let gateway = Gateway::new(
+        &config,
+        standby_port.clone(),
+        state.clone(),
+        containers,
+        requests.clone(),
+        Arc::clone(&packet_events),
+    )?;
+    let gateway = tokio::spawn(gateway.run(stop_requested()));
     tokio::spawn(attached::follow(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
@@ -145,8 +155,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // Without systemd, nobody waits for it.
     sd_notify::notify(&[NotifyState::Ready])?;
 
-    let (stop, mut stopped) = watch::channel(false);
-    let stop_requested = async move { drop(stopped.wait_for(|stop| *stop).await) };
     let (end, ended) = oneshot::channel();
     let events = tokio::spawn(events.run(queue, kernel_events, ended));
     let mut api = tokio::spawn(api.serve(
@@ -154,8 +162,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         store,
         state,
         requests,
-        (observer, Arc::clone(&packet_events), readiness),
-        stop_requested,
+        (connections, Arc::clone(&packet_events), readiness),
+        stop_requested(),
     ));
     wait_for_signal().await?;
     info!("stopping; the data path stays");
@@ -167,12 +175,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     }
     // The event loop ends last, because it answers the running requests.
     drop(end);
-    events.await.context("the event loop panicked")
+    events.await.context("the event loop panicked")?;
+    gateway.await.context("the gateway panicked")
 }
 
 /// The route on which other nodes read the data path's counters for services.
-fn traffic_route(observer: Arc<Observer>) -> Router {
-    blocking_route(TRAFFIC, StatusCode::INTERNAL_SERVER_ERROR, move || observer.traffic())
+fn traffic_route(connections: Arc<Connections>) -> Router {
+    blocking_route(TRAFFIC, StatusCode::INTERNAL_SERVER_ERROR, move || connections.traffic())
 }
 
 /// Prints each problem that keeps the agent from starting, and returns the last one as the error.
@@ -187,7 +196,10 @@ async fn preflight_checks(config: &Config) -> anyhow::Result<()> {
 
 /// Raises the limit of open files to the hard limit: a manager has a connection from every other node, and the data
 /// path keeps its links open.
-fn raise_file_limit() -> anyhow::Result<()> {
+///
+/// # Errors
+/// The kernel refuses.
+pub fn raise_file_limit() -> anyhow::Result<()> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).context("cannot read the limit of open files")?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).context("cannot raise the limit of open files")
 }

@@ -33,6 +33,15 @@ struct Cli {
 enum Command {
     /// Run Docker's network driver "overlayd". It talks to the agent, and Docker needs it also while the agent is stopped.
     DockerPlugin,
+    /// Answer the containers' DNS queries while the agent restarts, hangs or is stopped.
+    ///
+    /// It gets the names and its settings from the agent, and needs only the agent's socket. An agent that finds no standby starts
+    /// one, but that one ends with the agent's container or systemd unit.
+    DnsStandby {
+        /// An agent has started it.
+        #[arg(long, hide = true)]
+        spawned: bool,
+    },
     /// Remove all devices, BPF programs, maps and state of the agent from this host. Stop the agent first.
     ///
     /// Files that the agent has not made stay, and are listed.
@@ -161,6 +170,12 @@ fn start(cli: Cli) -> anyhow::Result<()> {
             runtime()?.block_on(overlayd::agent::run(config))
         }
         Some(Command::DockerPlugin) => runtime()?.block_on(overlayd_docker::run(&config)),
+        Some(Command::DnsStandby { spawned }) => {
+            overlayd::agent::raise_file_limit()?;
+            drop(overlayd::agent::raise_priority());
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(overlayd::containers::gateway::standby::run(config, spawned))
+        }
         Some(Command::Cleanup { keep_state }) => {
             runtime()?.block_on(overlayd::cleanup::run(&config, keep_state))
         }

@@ -247,7 +247,8 @@ fn service_stats_names_the_nodes_whose_counters_are_missing() {
 #[test]
 fn service_stats_watch_ends_if_the_connection_breaks() {
     let stats = || http(200, r#"{"services":[],"missing":[],"down":[]}"#);
-    let outcome = run("service stats --watch --interval 0", vec![stats(), stats(), stats(), String::new()]);
+    let responses = (0..3).flat_map(|_| [stats(), http(200, "{}")]).chain([String::new()]);
+    let outcome = run("service stats --watch --interval 0", responses.collect());
     assert!(matches!(outcome.result, Err(Error::Truncated { .. })), "{:?}", outcome.result);
     assert_eq!(outcome.stdout.matches("PACKETS/S").count(), 2, "{}", outcome.stdout);
 }

@@ -52,6 +52,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         unreached: Default::default(),
         shuts_down: false,
         private: Vec::new(),
+        ejected: Default::default(),
         report: Default::default(),
     }
 }

@@ -72,6 +72,8 @@ pub enum Key {
     Recall,
     /// For how long this manager has known of each removed node.
     RemovedFor,
+    /// The findings and changes of the last day, for the dashboard.
+    Journal,
 }
 
 impl Key {
@@ -95,6 +97,7 @@ impl Key {
             Self::Home => "home",
             Self::Leftovers => "leftovers",
             Self::Recall => "recall",
+            Self::Journal => "journal",
         }
     }
 }

@@ -15,8 +15,9 @@ use super::pod;
 /// the kernel returns whole buckets only.
 const BATCH_SIZE: u32 = 4096;
 
-/// The commands `BPF_MAP_LOOKUP_BATCH` and `BPF_MAP_UPDATE_BATCH` of bpf(2).
+/// The commands `BPF_MAP_LOOKUP_BATCH`, `BPF_MAP_LOOKUP_AND_DELETE_BATCH` and `BPF_MAP_UPDATE_BATCH` of bpf(2).
 const LOOKUP_BATCH: libc::c_long = 24;
+const TAKE_BATCH: libc::c_long = 25;
 const UPDATE_BATCH: libc::c_long = 26;
 
 /// The attributes of these commands in `union bpf_attr` (linux/bpf.h).
@@ -53,7 +54,27 @@ pub(super) fn for_each_entry<K: Pod + Default, V: Pod + Default>(
 }
 
 /// The same with the bytes of keys and values, and also for an array. A per-CPU map has the values of all CPUs in one.
-pub(super) fn for_each_raw_entry(
+pub(super) fn for_each_raw_entry(map: &MapData, visit: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
+    for_each_of_batches(LOOKUP_BATCH, map, visit)
+}
+
+/// Empties a per-CPU hash map, and returns each key with the values of all CPUs.
+pub(super) fn take_per_cpu<K: Pod + Default, V: Pod + Default>(map: &MapData) -> Result<Vec<(K, Vec<V>)>> {
+    fn read<T: Pod + Default>(bytes: &[u8]) -> T {
+        let mut value = T::default();
+        pod::bytes_mut(&mut value).copy_from_slice(bytes);
+        value
+    }
+    let mut entries = Vec::new();
+    for_each_of_batches(TAKE_BATCH, map, |key, values| {
+        entries.push((read(key), values.chunks(size_of::<V>()).map(read).collect()));
+        Ok(())
+    })?;
+    Ok(entries)
+}
+
+fn for_each_of_batches(
+    command: libc::c_long,
     map: &MapData,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
 ) -> Result<()> {
@@ -61,7 +82,8 @@ pub(super) fn for_each_raw_entry(
     let [mut keys, mut values] = [key_size, value_size].map(|size| vec![0; size * BATCH_SIZE as usize]);
     let mut cursor = None;
     loop {
-        let (count, next) = read_batch(map, cursor, &mut keys, &mut values).context("reading a batch")?;
+        let (count, next) =
+            read_batch(command, map, cursor, &mut keys, &mut values).context("reading a batch")?;
         let entries = keys.chunks(key_size).zip(values.chunks(value_size));
         entries.take(count).try_for_each(|(key, value)| visit(key, value))?;
         if next.is_none() {
@@ -136,6 +158,7 @@ unsafe fn call(command: libc::c_long, attributes: &mut Attributes) -> io::Result
 
 /// Reads the entries after `cursor`. Returns their number, and the next cursor if there are more entries.
 fn read_batch(
+    command: libc::c_long,
     map: &MapData,
     cursor: Option<u32>,
     keys: &mut [u8],
@@ -152,7 +175,7 @@ fn read_batch(
         ..Attributes::default()
     };
     // SAFETY: the kernel writes at most `count` keys and values of the map's sizes, for which the only caller has made room.
-    match unsafe { call(LOOKUP_BATCH, &mut attributes) } {
+    match unsafe { call(command, &mut attributes) } {
         Ok(()) => Ok((attributes.count as usize, Some(next))),
         // These are the last entries.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((attributes.count as usize, None)),

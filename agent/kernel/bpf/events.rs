@@ -11,6 +11,7 @@ use overlay_abi::events::map::{EVENTS, EVENTS_LOST, EVENTS_SIZE, WATCH};
 use overlay_abi::events::{self as abi, PacketSummary, Watch, kind, origin};
 use overlay_abi::{Address, DropReason, HOST_MAC, program, vni_of_gateway};
 use overlay_core::diagnosis::events::{Fate, Headers, Origin, PacketEvent};
+use overlay_core::services::lb::{BackendSlot, Slot as _};
 
 use super::{pod, tables};
 use crate::clock;
@@ -30,6 +31,9 @@ pub struct PacketKinds {
     /// Packets from and to the ports of probes.
     pub probes: bool,
 }
+
+/// The port of a probe for a published port, and the backend that must get it.
+pub type Steering = (u16, BackendSlot);
 
 /// An event, and the kinds that it is of.
 #[derive(Debug, Clone)]
@@ -72,11 +76,17 @@ impl PacketEvents {
     ///
     /// # Errors
     /// The map cannot be written.
-    pub fn ask_for(&mut self, PacketKinds { drops, flows, probes }: PacketKinds) -> Result<()> {
+    pub fn ask_for(
+        &mut self,
+        PacketKinds { drops, flows, probes }: PacketKinds,
+        steering: Option<Steering>,
+    ) -> Result<()> {
         let bit = |is_set, bit| if is_set { bit } else { 0 };
         let kinds = bit(drops, kind::DROP) | bit(flows, kind::FLOW) | bit(probes, kind::PROBE);
         let until = u32::try_from(clock::since_boot().as_secs())? + LEASE;
-        self.watch.set(0, Watch { kinds, until }, 0).context("telling the BPF programs what to report")
+        let (steered_port, slot) = steering.map_or((0, 0), |(port, slot)| (port, slot.get()));
+        let watch = Watch { kinds, until, steered_port, steered_to: slot.try_into()? };
+        self.watch.set(0, watch, 0).context("telling the BPF programs what to report")
     }
 
     /// Takes the reports that wait, but no more than the ring buffer holds: a flood refills it as fast as it is read.

@@ -27,7 +27,7 @@ const SECOND: u16 = 2;
 /// A program that is attached as a filter.
 pub(super) struct Filter {
     /// The name of the filter.
-    name: String,
+    pub(super) name: String,
     /// The id of its program.
     pub(super) program: u32,
 }
@@ -100,7 +100,8 @@ fn place(program: Program) -> (u16, TcHandle) {
     (priority, TcHandle::new(0, number))
 }
 
-fn list(ifname: &str, direction: TcAttachType) -> Result<Vec<Filter>> {
+/// Lists all filters with a program, in the order in which they run.
+pub(super) fn list(ifname: &str, direction: TcAttachType) -> Result<Vec<Filter>> {
     /// The parents of the filters for incoming and for outgoing packets, see `tc-bpf(8)`.
     const INGRESS: u32 = 0xffff_fff2;
     const EGRESS: u32 = 0xffff_fff3;

@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context as _, Result};
 use aya::programs::links::FdLink;
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
-use aya::programs::{LinkOrder, ProgramInfo, SchedClassifier, TcAttachType};
+use aya::programs::{LinkOrder, ProgramId, ProgramInfo, SchedClassifier, TcAttachType};
 use nix::net::if_::if_nametoindex;
 use overlay_core::datapath::reconcile::tables::Program;
 
@@ -100,11 +100,24 @@ impl DataPath {
         if self.replace(program, ifname)? && self.attached(program, ifname)? {
             return Ok(());
         }
-        // It must see the headers that tc_ethernet adds.
-        let is_second = matches!(program, Program::TcClient | Program::TcUnderlay)
-            && self.pin(Program::TcEthernet, ifname).exists();
-        let order = if is_second { LinkOrder::last() } else { LinkOrder::first() };
         self.detach(program, ifname)?;
+        self.attach_first(program, ifname, direction)
+    }
+
+    /// Makes a link that runs before the programs of others.
+    pub(super) fn attach_first(
+        &mut self,
+        program: Program,
+        ifname: &str,
+        direction: TcAttachType,
+    ) -> Result<()> {
+        // These must see the headers that tc_ethernet adds.
+        let is_second = matches!(program, Program::TcClient | Program::TcUnderlay);
+        let order = match self.running_ids(Program::TcEthernet, ifname)?.first().filter(|_| is_second) {
+            // SAFETY: the id only goes to the kernel, which checks it.
+            Some(id) => LinkOrder::after_program_id(unsafe { ProgramId::new(*id) }),
+            None => LinkOrder::first(),
+        };
         let classifier = self.classifier(program)?;
         let id = classifier.attach_with_options(ifname, direction, TcAttachOptions::TcxOrder(order))?;
         // aya's object would detach the program when it is dropped.
@@ -144,7 +157,7 @@ impl DataPath {
 }
 
 /// The direction at which a tc program is attached; `None` for XDP.
-const fn direction(program: Program) -> Option<TcAttachType> {
+pub(super) const fn direction(program: Program) -> Option<TcAttachType> {
     match program {
         Program::TcEndpoint
         | Program::TcUnderlay

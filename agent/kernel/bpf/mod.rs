@@ -19,6 +19,7 @@ mod mmap;
 mod next_hops;
 mod object;
 mod observer;
+mod order;
 mod pins;
 mod pod;
 mod sizes;
@@ -41,12 +42,13 @@ use overlay_core::services::lb::{BackendSlot, Region};
 
 pub use bpffs::{ensure_bpffs, remove};
 pub use echo::{EchoClient, Probes};
-pub use events::{PacketEvents, PacketKinds, Reported};
+pub use events::{PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
 pub use handover::set_aside_other_size;
 pub use next_hops::NextHops;
 use object::load;
 pub use observer::{MapUsage, Observer};
+pub use order::foreign_programs;
 pub use sizes::{flow_table_sizes, next_flow_table_size};
 use xdp_sent::XdpSent;
 
@@ -247,11 +249,13 @@ impl DataPath {
         self.xdp_sent.losses(&self.ebpf)
     }
 
-    /// Pins the maps again whose pin is missing or leads to another map, and returns their names.
+    /// Mounts the bpffs again if it is gone, pins the maps again whose pin is missing or leads to another map, and returns their
+    /// names.
     ///
     /// # Errors
     /// The kernel refuses a pin.
     pub fn repair_pins(&mut self) -> Result<Vec<String>> {
+        ensure_bpffs(&self.dir)?;
         let map_pins = bpffs::map_pins(&self.dir, self.version);
         for path in [&map_pins, &self.link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;

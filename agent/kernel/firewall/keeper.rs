@@ -16,11 +16,10 @@ use super::own_table::OwnTable;
 use super::source_ports::{SourcePortTable, SourcePorts};
 use super::{Egress, Outcome, legacy, ruleset, tunnel};
 
-/// The interval at which the thread asks whether nftables has changed. It waits for one without a change, because scripts build a
-/// firewall rule by rule.
+/// The interval at which the thread asks whether nftables or the settings for forwarding have changed. It waits for one without a
+/// change of nftables, because scripts build a firewall rule by rule.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The interval for what costs more or changes rarely: iptables-legacy, the settings for forwarding, and failed attempts. No change
-/// waits longer.
+/// The interval for what costs more or changes rarely: iptables-legacy, and failed attempts. No change waits longer.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// On a host whose rules change all the time, the thread works for one part in so many between those intervals.
 const SHARE_OF_TIME: u32 = 50;
@@ -146,11 +145,11 @@ impl Keeper {
             self.seen.nftables = self.generation.read();
         }
         let Some((wanted, version)) = &self.done else { return is_resync };
-        let has_changed = *wanted != request.wanted || *version != self.seen;
+        let has_changed = *wanted != request.wanted
+            || *version != self.seen
+            || wanted.egress.is_some() && self.own_table.has_lost_settings();
         if is_resync {
-            has_changed
-                || version.nftables.is_none()
-                || wanted.egress.is_some() && self.own_table.has_lost_settings()
+            has_changed || version.nftables.is_none()
         } else {
             has_changed && self.seen == before && self.credit.0 > POLL_INTERVAL
         }

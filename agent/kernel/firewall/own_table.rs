@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::features::{self, CONNECTION_COUNT, Feature, RATE};
 use super::{nfnetlink, nft};
+use crate::repairs;
 
 /// The node-local addresses.
 pub(super) const INSIDE: [IpNet; 2] = [
@@ -75,6 +76,7 @@ impl OwnTable {
         let is_new = self.applied.is_none() && rules.is_none();
         let others = devices.iter().filter(|device| is_new && **device != access.device).cloned().collect();
         let to_enable = self.close(&others);
+        self.report_repairs(rules.as_ref(), &to_enable);
         if to_enable.contains(&FORWARD6) {
             self.raised.extend(devices_with_accept_ra("1")?);
         }
@@ -90,6 +92,20 @@ impl OwnTable {
             fs::write(setting, "1").with_context(|| format!("writing {setting}"))?;
         }
         Ok(())
+    }
+
+    fn report_repairs(&self, rules: Option<&String>, to_enable: &[&str]) {
+        let Some((_, applied)) = &self.applied else { return };
+        if applied.as_ref() != rules {
+            repairs::report(format!("the nftables table inet {TABLE}"));
+        }
+        let lowered = self.lowered().into_iter().map(|device| format!("{DEVICES6}/{device}/accept_ra"));
+        for path in to_enable.iter().map(ToString::to_string).chain(lowered) {
+            repairs::report(format!(
+                "the setting {}",
+                path.trim_start_matches("/proc/sys/").replace('/', ".")
+            ));
+        }
     }
 
     fn write(&mut self, access: &HostAccess) -> Result<()> {

@@ -7,6 +7,7 @@ use overlay_core::datapath::firewall::{Family, Route};
 use super::iptables::{self, Backend, Listing};
 use super::table::{Table, TableOwner};
 use super::{Egress, firewalld, legacy, nftables, own_table};
+use crate::repairs;
 
 /// Accepts endpoints' packets before each catch-all. What still drops them is added to `problems`.
 ///
@@ -35,6 +36,10 @@ pub(super) fn accept(Egress { access, outside }: &Egress, problems: &mut Vec<Hin
         let mut places = Vec::new();
         if table.is_writable() {
             places = table.rules.places(&routes);
+            if !places.is_empty() {
+                // Rules that only move follow those of others, which is no repair.
+                repairs::check(table.own_rules(), 0, !table.rules.has_own_rules_at(&[]));
+            }
             if let Err(error) = table.write(device, &places) {
                 places.clear();
                 result = result.and(Err(error));

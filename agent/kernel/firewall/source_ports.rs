@@ -10,6 +10,7 @@ use overlay_abi::OWN_REPLY_PRIORITY;
 use overlay_core::datapath::reconcile::host_access::PortClash;
 
 use super::{nfnetlink, nft};
+use crate::repairs;
 
 const TABLE: &str = "overlay_ports";
 /// The counter of the connections that got another port.
@@ -39,6 +40,9 @@ impl SourcePortTable {
             return remove();
         }
         if self.0 != Some((wanted.clone(), nft::table(TABLE)?)) {
+            if self.0.as_ref().is_some_and(|(applied, _)| applied == wanted) {
+                repairs::report(format!("the nftables table inet {TABLE}"));
+            }
             nft::apply(&rules(wanted))?;
             self.0 = Some((wanted.clone(), nft::table(TABLE)?));
         }

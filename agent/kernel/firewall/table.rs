@@ -79,6 +79,11 @@ impl Table {
         )
     }
 
+    /// Names the agent's rules in it.
+    pub(super) fn own_rules(&self) -> String {
+        format!("Overlay's rules in {}", self.name())
+    }
+
     pub(super) fn name(&self) -> String {
         match &self.source {
             TableOwner::Iptables(program) => program.to_string(),

@@ -1,11 +1,13 @@
 //! Keeps the tables of others from dropping VXLAN that comes out of the tunnel, and names the rules that do so all the same.
 
 use anyhow::Result;
+use nix::net::if_::if_nametoindex;
 use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::{Blocker, TunnelInput, iptables, nftables};
 
 use super::table::{Table, TableOwner};
 use super::{firewalld, ruleset};
+use crate::repairs;
 
 /// Makes the rules for the tunnel `device` accept `wanted`, or removes them. What still drops the packets is added to `problems`.
 ///
@@ -32,7 +34,11 @@ pub(super) fn keep(device: &str, wanted: Option<&TunnelInput>, problems: &mut Ve
     let mut result = in_zone.map(drop);
     for table in &tables {
         if table.is_writable() {
-            match table.change(&table.rules.tunnel_change(device, wanted_of(table))) {
+            let change = table.rules.tunnel_change(device, wanted_of(table));
+            if let (Some(_), Ok(index)) = (wanted, if_nametoindex(device)) {
+                repairs::check(format!("{} for the tunnel", table.own_rules()), index, change.is_empty());
+            }
+            match table.change(&change) {
                 Ok(()) => continue,
                 Err(error) => result = result.and(Err(error)),
             }

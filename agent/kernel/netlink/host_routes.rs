@@ -9,6 +9,7 @@ use overlay_abi::{HOST_MAC, node_local};
 use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 
 use super::{Netlink, is_errno, to_io_error};
+use crate::repairs;
 
 /// The prefixes of the node-local addresses, with their lengths.
 const PREFIXES: [(IpAddr, u8); 2] = [
@@ -29,6 +30,9 @@ impl Netlink {
         // `tc_host` knows the endpoints' MAC addresses, so the host need not ask for them.
         let message = LinkUnspec::new_with_index(index).address(HOST_MAC.to_vec()).arp(false).build();
         self.set(message).await.with_context(|| format!("setting the MAC address of {device}"))?;
+        let route = self.route_to(Ipv4Addr::new(node_local::V4_PREFIX, 0, 0, 1).into()).await.ok().flatten();
+        let is_intact = route.is_some_and(|route| route.attributes.contains(&RouteAttribute::Oif(index)));
+        repairs::check("the host's routes to its containers".to_owned(), index, is_intact);
         for (prefix, length) in PREFIXES {
             match self.add_host_route(index, prefix, length, mtu).await {
                 // The host has no IPv6.

@@ -18,6 +18,7 @@
 //! | `subnet_markers` | the routes that keep Docker's bridges off the networks' subnets |
 //! | `default_routes` | adds endpoints' default routes |
 //! | `routes` | asks for routes, source addresses and local addresses |
+//! | `neighbours` | finds out whether a router answers, and whether several machines answer for an address |
 //! | `interfaces` | keeps the devices and addresses that were last read, and finds the underlay |
 //! | `monitor` | reports changes of devices and addresses |
 
@@ -30,6 +31,7 @@ mod gateway;
 mod host_routes;
 mod interfaces;
 mod monitor;
+mod neighbours;
 mod routes;
 mod rules;
 mod subnet_markers;
@@ -59,7 +61,7 @@ pub(super) use device::Device;
 use exchange::Exchange;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
-pub use routes::RoutedDevices;
+pub use routes::{OUTSIDE, RoutedDevices};
 pub use tunnel_routes::TunnelRoutes;
 
 /// A netlink client in one network namespace. It stays in that namespace.

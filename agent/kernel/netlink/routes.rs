@@ -17,7 +17,7 @@ use super::{Interfaces, Netlink, to_io_error};
 
 /// Addresses that only a default route leads to. Nothing is sent to them: they serve to ask the kernel for its default
 /// route.
-const OUTSIDE: [IpAddr; 2] = [
+pub const OUTSIDE: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(1, 0, 0, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2606, 0x4700, 0x4700, 0, 0, 0, 0, 0x1001)),
 ];
@@ -150,7 +150,7 @@ impl Netlink {
         Ok(addresses)
     }
 
-    async fn route_to(&self, target: IpAddr) -> Result<Option<RouteMessage>> {
+    pub(super) async fn route_to(&self, target: IpAddr) -> Result<Option<RouteMessage>> {
         let length = if target.is_ipv4() { 32 } else { 128 };
         let query = RouteMessageBuilder::<IpAddr>::new().destination_prefix(target, length)?.build();
         Ok(self.handle.route().get(query).execute().try_next().await.map_err(to_io_error)?)

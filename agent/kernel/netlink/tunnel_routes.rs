@@ -40,12 +40,12 @@ pub struct TunnelRoutes {
 }
 
 impl Netlink {
-    /// Makes the rules and the table as wanted, or removes them.
+    /// Makes the rules and the table as wanted, or removes them. Returns whether any was missing.
     ///
     /// # Errors
     /// The kernel refuses.
-    pub async fn set_tunnel_routes(&self, data_port: u16, wanted: Option<&TunnelRoutes>) -> Result<()> {
-        let table = FIRST_TABLE + u32::from(data_port);
+    pub async fn set_tunnel_routes(&self, data_port: u16, wanted: Option<&TunnelRoutes>) -> Result<bool> {
+        let (table, mut was_missing) = (FIRST_TABLE + u32::from(data_port), false);
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let wanted = wanted.filter(|wanted| wanted.source.is_ipv4() == (family == AddressFamily::Inet));
             let routes = wanted.map(|wanted| wanted.routes(table)).transpose()?.unwrap_or_default();
@@ -56,6 +56,7 @@ impl Netlink {
             for route in routes.iter().filter(|route| !existing.iter().any(|it| is_route(it, route))) {
                 let request = self.handle.route().add(route.clone()).replace();
                 request.execute().await.map_err(to_io_error).context("adding a route")?;
+                was_missing = true;
             }
             for route in
                 existing.into_iter().filter(|it| !routes.iter().any(|route| place(it) == place(route)))
@@ -74,6 +75,7 @@ impl Netlink {
             for rule in rules.iter().filter(|rule| !existing.iter().any(|it| is_rule(it, rule))) {
                 let is_added = self.add_rule(rule.clone()).await.context("adding a rule")?;
                 anyhow::ensure!(is_added, "the kernel has no routing rules (CONFIG_IP_MULTIPLE_TABLES)");
+                was_missing = true;
             }
             for rule in existing.into_iter().filter(|it| !rules.iter().any(|rule| is_rule(it, rule))) {
                 self.handle
@@ -85,7 +87,7 @@ impl Netlink {
                     .context("removing a rule")?;
             }
         }
-        Ok(())
+        Ok(was_missing)
     }
 }
 

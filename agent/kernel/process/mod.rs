@@ -1,6 +1,7 @@
 //! The agent's own process: its timers, its memory, its supervisor, and the programs that it starts.
 
 pub mod alarm;
+pub mod descriptors;
 pub mod fd_store;
 pub mod heap;
 pub mod host_names;

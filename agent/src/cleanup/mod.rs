@@ -83,6 +83,9 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     }
     // The sockets may be in the state directory.
     report.socket(&config.socket, listen::remove_unused_socket(&config.socket));
+    if config.standby_path().exists() {
+        report.socket(&config.standby_path(), listen::remove_unused_socket(&config.standby_path()));
+    }
     report.socket(&config.docker_api_path(), catalog::socket::remove(config, keep_state));
     if !keep_state {
         match state_dir::remove(&config.state_dir).transpose() {

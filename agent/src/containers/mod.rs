@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`gateway`] | what comes from the gateway address of each network: DNS, and the checks of backends |
+//! | [`gateway`] | what comes from the gateway address of each network: DNS, also while the agent is away, and the checks of backends |
 //! | [`catalog`] | serves the read-only part of Docker's API for the whole cluster, to proxies |
 //! | `attached` | attaches containers that are not on the cluster's networks in Docker |
 //! | `deployments` | answers for clients that replace containers: which endpoints this node knows, and who has a lock |

@@ -21,6 +21,7 @@ fn the_reference_is_current() {
 
 fn findings() -> String {
     let subjects = [
+        ("What clients experience", Subject::Harm),
         ("Between nodes", Subject::Path),
         ("A node", Subject::Node),
         ("The managers", Subject::Managers),
@@ -65,6 +66,9 @@ A node with `node_down`, `agent_away` or `agent_frozen` mostly has no finding ab
 of them. Some other faults hide their effects on the same node or path:
 
 {}
+What clients experience becomes a part of a finding that can make their connections fail, on their node or the server's. It stands
+alone while its cause is unknown.
+
 These findings become a part of a finding that explains them, on their own nodes or on a manager. That finding is then an error:
 
 {}",
@@ -104,7 +108,7 @@ flows these two numbers can be about a minute old.
 
 ## The bound
 
-A node has at most 9,000 series, whatever the size of the cluster. A node in a small cluster has about 150. Only so many objects of
+A node has at most 10,000 series, whatever the size of the cluster. A node in a small cluster has about 150. Only so many objects of
 each kind get series, and `overlay_omitted_objects` counts the others.
 
 {}",

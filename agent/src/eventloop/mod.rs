@@ -74,6 +74,8 @@ pub enum Request {
     GrowFlowTable(u32, oneshot::Sender<bool>),
     /// The node has examined itself.
     Examined(Arc<Examinations>),
+    /// These local backends should get no new clients, and no others.
+    Ejected(BTreeSet<EndpointId>),
     /// Docker has started a container that a user has attached by hand.
     ContainerStarted {
         /// The container's id.
@@ -154,6 +156,8 @@ pub struct EventLoop {
     encryption: Encryption,
     shuts_down: bool,
     examined: Arc<Examinations>,
+    /// See [`Request::Ejected`].
+    ejected: BTreeSet<EndpointId>,
     state: watch::Sender<Arc<AgentState>>,
 }
 
@@ -197,6 +201,7 @@ impl EventLoop {
             encryption: Encryption::default(),
             shuts_down: false,
             examined: Arc::default(),
+            ejected: BTreeSet::new(),
             state,
         };
         // Readers need the membership even before the first pass is done.
@@ -286,6 +291,10 @@ impl EventLoop {
                     let _ = reply.send(self.reconciler.grow_flow_table(flows));
                 }
                 Request::Examined(examined) => self.set_examined(examined),
+                Request::Ejected(ejected) => {
+                    self.ejected = ejected;
+                    self.reconcile().await;
+                }
                 Request::Refresh(reply) => {
                     self.publish();
                     drop(reply.send(Ok(())));

@@ -187,6 +187,7 @@ impl EventLoop {
         let fact = NodeFact {
             shuts_down: self.shuts_down,
             private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
+            ejected: self.ejected.clone(),
             report: self.examined.history.announced(),
             ..node_fact(underlay, self.monitor.unreached_since())
         };

@@ -26,13 +26,13 @@ use overlayd_cluster::identity::Identity;
 use overlayd_cluster::listen;
 use overlayd_cluster::peers::Examine;
 use overlayd_cluster::store::{Key, Store};
-use overlayd_kernel::bpf::Observer;
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::datapath::encryption::Readiness;
 use crate::datapath::events::Events;
+use crate::diagnosis::connections::Connections;
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
 use crate::node::state::{AgentState, MemberHandle};
@@ -44,7 +44,7 @@ pub(crate) struct Context {
     store: Store,
     state: watch::Receiver<Arc<AgentState>>,
     requests: mpsc::Sender<Request>,
-    observer: Arc<Observer>,
+    connections: Arc<Connections>,
     examine: Examine,
     events: Arc<Events>,
     readiness: Arc<Readiness>,
@@ -153,7 +153,7 @@ impl LocalApi {
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
-        (observer, events, readiness): (Arc<Observer>, Arc<Events>, Arc<Readiness>),
+        (connections, events, readiness): (Arc<Connections>, Arc<Events>, Arc<Readiness>),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let (grant_lock, entering, first_join, stopping) = Default::default();
@@ -162,7 +162,7 @@ impl LocalApi {
             store,
             state,
             requests,
-            observer,
+            connections,
             examine: self.examine,
             events,
             readiness,
@@ -178,11 +178,12 @@ impl LocalApi {
         };
         tokio::spawn(cluster::first_join::run(context.clone()));
         let dashboard = diagnosis::dashboard::start(&context, self.dashboard);
-        let router = router::router(context).layer(axum::Extension(dashboard));
+        let router = router::router(context).layer(axum::Extension(Arc::clone(&dashboard)));
         axum::serve(self.listener, router.into_make_service_with_connect_info::<audit::Caller>())
             .with_graceful_shutdown(stop)
             .await
             .context("the local API failed")?;
+        dashboard.close().await;
         std::fs::remove_file(&self.socket).with_context(|| format!("cannot remove {}", self.socket.display()))
     }
 }

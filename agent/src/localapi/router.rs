@@ -101,6 +101,7 @@ fn routes(
         .route(CHANGE_LOCK, deployments::change_lock)
         .route(STATS, stats::all)
         .route(SERVICE_STATS, stats::one)
+        .route(CONNECTION_STATS, stats::connections)
         .route(DASHBOARD, dashboard::address)
         .route(CONNECT_TO_DASHBOARD, dashboard::connect)
         .route(CAPTURE, capture::stream)

@@ -1,6 +1,7 @@
 //! Reads the data that BPF programs write all the time: flows and counters. This runs in parallel to the reconciler,
 //! because it takes too long for the event loop.
 
+mod attempts;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{Array, HashMap, Map, MapData, MapError};
 use overlay_abi::DropReason;
+use overlay_abi::attempts::map::{ANSWERS, ATTEMPTS, ENDPOINT_DROPS};
 use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_REFUSED, SERVICE_DROPS, SERVICES,
 };
@@ -39,9 +41,12 @@ struct Maps {
     flow_shares: MapData,
     endpoints: MapData,
     services: MapData,
-    backends: MapData,
+    backends: Map,
     counters: Map,
     service_drops: Map,
+    attempts: MapData,
+    answers: MapData,
+    endpoint_drops: MapData,
     hash_maps: Vec<MapData>,
 }
 
@@ -55,9 +60,12 @@ impl Maps {
             flow_shares: data(FLOW_SHARES)?,
             endpoints: data(ENDPOINTS)?,
             services: data(SERVICES)?,
-            backends: data(BACKENDS)?,
+            backends: Map::Array(data(BACKENDS)?),
             counters: Map::PerCpuArray(data(COUNTERS)?),
             service_drops: Map::PerCpuHashMap(data(SERVICE_DROPS)?),
+            attempts: data(ATTEMPTS)?,
+            answers: data(ANSWERS)?,
+            endpoint_drops: data(ENDPOINT_DROPS)?,
             hash_maps: usage::hash_maps(ebpf)?,
         })
     }
@@ -147,7 +155,7 @@ impl Observer {
 
     fn backend_entries(&self) -> Result<BTreeMap<BackendSlot, BackendEntry>> {
         tables::elements(
-            &self.maps().backends,
+            tables::data(&self.maps().backends)?,
             BACKENDS,
             tables::is_backend,
             decode_slot,

@@ -49,7 +49,7 @@ pub(super) struct Client {
     /// See [`overlay_core::containers::names::DockerContainer::has_own_resolvers`].
     pub(super) has_own_resolvers: bool,
     /// Docker describes a container only after it has started it. Until then, its names, its links and its bridges are unknown.
-    is_introduced: bool,
+    pub(super) is_introduced: bool,
     usage: Arc<Usage>,
 }
 
@@ -76,6 +76,10 @@ impl Clients {
 
     pub(super) fn get(&self, id: ClientId) -> Option<&Client> {
         self.clients.get(&id)
+    }
+
+    pub(super) fn are_introduced(&self) -> bool {
+        self.clients.values().all(|client| client.is_introduced)
     }
 
     /// Lets one more query of the client wait, unless it has too many.

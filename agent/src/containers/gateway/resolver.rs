@@ -7,11 +7,13 @@ use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::Name;
 use overlay_abi::gateway_port;
 use overlay_api::model::NetnsRef;
+use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
-use overlay_core::containers::names::{Directory, DockerContainers};
+use overlay_core::containers::names::{Directory, DockerContainers, Knowledge};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use super::clients::{Client, ClientId, Clients, Permit};
 use super::counters::Outcome;
@@ -25,11 +27,33 @@ use crate::node::state::AgentState;
 pub(super) struct Resolver {
     zone: Zone,
     resolv_conf: PathBuf,
-    state: watch::Receiver<Arc<AgentState>>,
-    docker: watch::Receiver<Arc<DockerContainers>>,
-    events: Arc<Events>,
+    source: Source,
     /// The state of the last query. The next one brings it up to date.
     known: Mutex<(Directory, Clients)>,
+}
+
+/// The settings that bear on answers.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Settings {
+    zone: String,
+    ttl: u32,
+    resolv_conf: PathBuf,
+}
+
+/// Where the names come from.
+#[derive(Clone)]
+pub(super) enum Source {
+    Agent(Box<Live>),
+    /// The standby's copy.
+    Copy(watch::Receiver<Option<Knowledge>>),
+}
+
+/// What the agent knows.
+#[derive(Clone)]
+pub(super) struct Live {
+    pub(super) state: watch::Receiver<Arc<AgentState>>,
+    pub(super) docker: watch::Receiver<Arc<DockerContainers>>,
+    pub(super) events: Arc<Events>,
 }
 
 /// Where a query comes from.
@@ -46,6 +70,13 @@ pub(super) enum Answer {
     Now(Vec<u8>),
     /// [`Resolver::answer_later`] has to wait for it.
     Later(Permit),
+}
+
+/// The knowledge of one moment, with its indexes.
+struct Known<'a> {
+    knowledge: &'a Knowledge,
+    clients: &'a Clients,
+    directory: &'a Directory,
 }
 
 /// The next step towards a response.
@@ -65,30 +96,78 @@ struct Draft {
     lacks_facts: bool,
 }
 
+impl From<&Config> for Settings {
+    fn from(config: &Config) -> Self {
+        Self { zone: config.dns_zone.clone(), ttl: config.dns_ttl, resolv_conf: config.resolv_conf.clone() }
+    }
+}
+
+impl Live {
+    /// `None` while the node is in no cluster, or lacks its address.
+    pub(super) fn knowledge(&self) -> Option<Knowledge> {
+        let state = Arc::clone(&self.state.borrow());
+        let member = state.member.as_ref()?;
+        let facts = member.snapshot();
+        Some(Knowledge {
+            me: member.node,
+            host: state.local.underlay.as_ref()?.vtep,
+            intent: member.intent(),
+            view: Arc::clone(&facts.view),
+            lacks_facts: !facts.synced && !facts.settled,
+            attachments: Arc::clone(&state.attachments),
+            docker: Arc::clone(&self.docker.borrow()),
+            round_trips: Arc::clone(&state.local.reachability.round_trips),
+        })
+    }
+
+    /// Waits until the knowledge may have changed.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.state.changed() => {}
+            Ok(()) = self.docker.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
+
 impl Resolver {
     /// # Errors
     /// The configured zone is not a domain name.
-    pub(super) fn new(
-        config: &Config,
-        state: watch::Receiver<Arc<AgentState>>,
-        docker: watch::Receiver<Arc<DockerContainers>>,
-        events: Arc<Events>,
-    ) -> anyhow::Result<Self> {
-        let mut origin = Name::from_str_relaxed(&config.dns_zone)?;
+    pub(super) fn new(Settings { zone, ttl, resolv_conf }: Settings, source: Source) -> anyhow::Result<Self> {
+        let mut origin = Name::from_str_relaxed(zone)?;
         origin.set_fqdn(true);
-        Ok(Self {
-            zone: Zone { origin, ttl: config.dns_ttl },
-            resolv_conf: config.resolv_conf.clone(),
-            state,
-            docker,
-            events,
-            known: Mutex::new((Directory::default(), Clients::new())),
-        })
+        let known = Mutex::new((Directory::default(), Clients::new()));
+        Ok(Self { zone: Zone { origin, ttl }, resolv_conf, source, known })
+    }
+
+    pub(super) fn knowledge(&self) -> Option<Knowledge> {
+        match &self.source {
+            Source::Agent(live) => live.knowledge(),
+            Source::Copy(copy) => copy.borrow().clone(),
+        }
+    }
+
+    /// The intent, which is known before all else is.
+    pub(super) fn intent(&self) -> Option<Arc<Intent>> {
+        match &self.source {
+            Source::Agent(live) => Some(live.state.borrow().member.as_ref()?.intent()),
+            Source::Copy(copy) => Some(Arc::clone(&copy.borrow().as_ref()?.intent)),
+        }
+    }
+
+    /// Whether all that bears on the client's answers is known.
+    pub(super) fn knows(&self, client: ClientId) -> bool {
+        self.with_client(client, |client, _| Some(client.is_introduced)).unwrap_or(false)
+    }
+
+    /// Whether that is so for all clients.
+    pub(super) fn knows_all(&self) -> bool {
+        self.with_known(|known| Some(known.clients.are_introduced())).unwrap_or(false)
     }
 
     /// Lets the client open one more connection, unless it has too many.
     pub(super) fn admit_connection(&self, client: ClientId) -> Option<Permit> {
-        self.with_client(client, |client, _, _| client.admit_connection())
+        self.with_client(client, |client, _| client.admit_connection())
     }
 
     /// Returns `None` if the query gets no response. One query too many is lost like any datagram, and the client asks again.
@@ -98,7 +177,7 @@ impl Resolver {
                 self.finish(draft, None, origin, query).map(Answer::Now)
             }
             _ => self
-                .with_client(origin.client, |client, clients, _| clients.admit_query(client))
+                .with_client(origin.client, |client, known| known.clients.admit_query(client))
                 .map(Answer::Later)
                 .or_else(|| {
                     Outcome::Dropped.count();
@@ -114,15 +193,14 @@ impl Resolver {
         query: &[u8],
         _permit: Permit,
     ) -> Option<Vec<u8>> {
-        let (mut state, mut docker) = (self.state.clone(), self.docker.clone());
+        let mut source = self.source.clone();
         let draft = loop {
-            match self.step(origin, query)? {
-                Step::Respond(draft) => break draft,
-                Step::Wait(deadline) => tokio::select! {
-                    Ok(()) = state.changed() => {}
-                    Ok(()) = docker.changed() => {}
-                    () = sleep_until(deadline) => {}
-                },
+            match (self.step(origin, query)?, &mut source) {
+                (Step::Respond(draft), _) => break draft,
+                (Step::Wait(deadline), Source::Agent(live)) => {
+                    drop(timeout_at(deadline, live.changed()).await)
+                }
+                (Step::Wait(_), Source::Copy(_)) => return None,
             }
         };
         let mut reply = None;
@@ -144,19 +222,21 @@ impl Resolver {
         query: &[u8],
     ) -> Option<Vec<u8>> {
         let response = draft.finish(reply, origin.transport);
-        self.events.dns(|| report::describe(origin.client, query, response.as_deref()));
+        if let Source::Agent(live) = &self.source {
+            live.events.dns(|| report::describe(origin.client, query, response.as_deref()));
+        }
         response
     }
 
     fn step(&self, origin: Origin, query: &[u8]) -> Option<Step> {
-        let (host, lacks_facts) = {
-            let state = self.state.borrow();
-            let facts = state.member.as_ref()?.snapshot();
-            (state.local.underlay.as_ref()?.vtep, !facts.synced && !facts.settled)
-        };
-        self.with_client(origin.client, |client, _, directory| {
+        self.with_client(origin.client, |client, Known { knowledge, directory, .. }| {
+            let Knowledge { host, lacks_facts, .. } = **knowledge;
             let is_for_docker = origin.port == gateway_port::DOCKER_DNS;
-            if is_for_docker && let Some(deadline) = client.waits_until() {
+            // A copy would wait in vain.
+            if is_for_docker
+                && matches!(self.source, Source::Agent(_))
+                && let Some(deadline) = client.waits_until()
+            {
                 return Some(Step::Wait(deadline));
             }
             let asker = if is_for_docker { &client.asker_in_docker } else { &client.asker };
@@ -171,22 +251,21 @@ impl Resolver {
         })
     }
 
-    /// Brings what is known up to date, and passes it to `read` if the client exists.
-    fn with_client<T>(
-        &self,
-        id: ClientId,
-        read: impl FnOnce(&Client, &Clients, &Directory) -> Option<T>,
-    ) -> Option<T> {
+    /// Passes what is known to `read`, if the client exists.
+    fn with_client<T>(&self, id: ClientId, read: impl FnOnce(&Client, &Known<'_>) -> Option<T>) -> Option<T> {
+        self.with_known(|known| read(known.clients.get(id)?, known))
+    }
+
+    /// Brings the indexes up to date, and passes them to `read`.
+    fn with_known<T>(&self, read: impl FnOnce(&Known<'_>) -> Option<T>) -> Option<T> {
         // A panic may leave the state incomplete. The next update makes it complete again.
         let mut known = self.known.lock();
-        let (directory, clients) = &mut *known;
-        let (state, docker) = (Arc::clone(&self.state.borrow()), Arc::clone(&self.docker.borrow()));
-        let member = state.member.as_ref()?;
-        let intent = member.intent();
-        clients.update(member.node, &state.attachments, &intent, &docker);
-        directory.update(&intent, &member.snapshot().view, member.node, &clients.facts);
-        directory.round_trips = Arc::clone(&state.local.reachability.round_trips);
-        read(clients.get(id)?, clients, directory)
+        let ((directory, clients), knowledge) = (&mut *known, &self.knowledge()?);
+        let Knowledge { me, intent, view, attachments, docker, round_trips, .. } = knowledge;
+        clients.update(*me, attachments, intent, docker);
+        directory.update(intent, view, *me, &clients.facts);
+        directory.round_trips = Arc::clone(round_trips);
+        read(&Known { knowledge, clients, directory })
     }
 }
 

@@ -10,7 +10,7 @@ use overlay_api::model::NodeId;
 use overlay_api::{Event, EventKind};
 use overlay_core::diagnosis::events::{DnsQuery, Filter, History, PacketEvent};
 use overlay_core::diagnosis::trace::Probe;
-use overlayd_kernel::bpf::{PacketEvents, PacketKinds, Reported};
+use overlayd_kernel::bpf::{PacketEvents, PacketKinds, Reported, Steering};
 use overlayd_kernel::clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc, watch};
@@ -49,6 +49,8 @@ struct Inner {
     pending: Vec<(u64, Observed)>,
     lost: u64,
     history: History,
+    /// It holds while its probe is watched.
+    steering: Option<Steering>,
 }
 
 struct Reader {
@@ -82,7 +84,8 @@ impl Events {
     pub fn new(packets: PacketEvents) -> Arc<Self> {
         let (readers, sessions, probes, pending, lost) = Default::default();
         let history = History::new(clock::unix_ms());
-        let inner = Mutex::new(Inner { packets, readers, sessions, probes, pending, lost, history });
+        let inner =
+            Mutex::new(Inner { packets, readers, sessions, probes, pending, lost, history, steering: None });
         let (wants_dns, wake, state) = Default::default();
         Arc::new(Self { inner, wants_dns, wake, state })
     }
@@ -136,6 +139,11 @@ impl Events {
             .insert((asker, probe.port), WatchedProbe { probe, since: Instant::now(), events: Vec::new() });
         self.wake.notify_one();
         self.update_kinds(&mut inner)
+    }
+
+    /// Lets a probe that this node is about to watch go to a certain backend. That ends the steering of another one.
+    pub(crate) fn steer(&self, steering: Steering) {
+        self.lock().steering = Some(steering);
     }
 
     /// Returns the events of a probe, and stops to watch it.
@@ -221,7 +229,9 @@ impl Events {
             |kind| inner.readers.iter().any(|reader| reader.wants.traffic && reader.filter.wants(kind));
         self.wants_dns.store(wants(EventKind::Dns), Ordering::Relaxed);
         let (drops, flows) = (wants(EventKind::Drop), wants(EventKind::Flow));
-        inner.packets.ask_for(PacketKinds { drops, flows, probes: !inner.probes.is_empty() })
+        let steering =
+            inner.steering.filter(|(steered, _)| inner.probes.keys().any(|(_, port)| port == steered));
+        inner.packets.ask_for(PacketKinds { drops, flows, probes: !inner.probes.is_empty() }, steering)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

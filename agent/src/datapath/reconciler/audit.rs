@@ -7,7 +7,7 @@ use overlay_api::model::{EndpointId, ServiceId};
 use overlay_core::datapath::reconcile::desired::{DesiredLinks, DesiredServices};
 use overlay_core::datapath::reconcile::tables::ServiceAction;
 use overlay_core::services::lb::maglev;
-use tracing::warn;
+use overlayd_kernel::repairs;
 
 use super::{Pass, ReconcileInput, Reconciler};
 
@@ -45,7 +45,7 @@ impl Reconciler {
         let attachments = endpoints.iter().filter_map(|id| input.attachments.get(id));
         for spec in attachments.filter_map(|it| desired.veths.get(&it.host_ifname(&self.config.veth_prefix)))
         {
-            warn!(device = spec.host_ifname, "repairing an endpoint's interface");
+            repairs::report(format!("the interface behind {}", spec.host_ifname));
             pass.record(
                 &format!("repair the interface behind {}", spec.host_ifname),
                 self.netlink.restore_veth(spec).await,
@@ -63,7 +63,7 @@ impl Reconciler {
             }
             self.damaged_tables.insert(inputs.service);
             if matches!(audit, Audit::Repair(_)) {
-                warn!(service = %inputs.service.short(), "repairing a table of backends");
+                repairs::report(format!("the table of backends of the service {}", inputs.service.short()));
                 self.data_path.apply_service(&ServiceAction::WriteTable(table.region, entries))?;
             }
         }

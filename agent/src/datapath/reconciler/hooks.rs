@@ -9,6 +9,7 @@ use overlay_core::datapath::reconcile::links::{HostDevice, Links};
 use overlay_core::datapath::reconcile::mesh::{Busy, Mesh, XdpState};
 use overlay_core::datapath::reconcile::tables::Program;
 use overlayd_kernel::netlink::OverlayDevices;
+use overlayd_kernel::repairs;
 use tracing::{info, warn};
 
 use super::{Pass, ReconcileInput, Reconciler};
@@ -77,6 +78,19 @@ impl Reconciler {
         }
     }
 
+    /// Keeps an attached program ahead of those of others. Returns whether it is still attached.
+    fn keep_first(&mut self, program: Program, ifname: &str) -> bool {
+        match self.data_path.overtake(program, ifname) {
+            Ok(ahead) if ahead.is_empty() => {}
+            Ok(ahead) => repairs::report(format!(
+                "the order of the BPF programs on {ifname} ({} came first)",
+                ahead.join(", ")
+            )),
+            Err(_) => return self.data_path.attached(program, ifname).unwrap_or(false),
+        }
+        true
+    }
+
     /// Attaches and detaches programs. Returns whether some of an earlier agent may be left.
     ///
     /// A hook keeps the program of an earlier agent until the facts are complete: that program may read maps of another
@@ -129,7 +143,8 @@ impl Reconciler {
         if self.mesh.keeps_xdp(&self.config, xdp) {
             desired.extend(xdp_hook);
         }
-        let (known, mut hooks) = (self.hooks.take(), BTreeMap::new());
+        let (known, left, mut hooks) =
+            (self.hooks.take(), std::mem::take(&mut self.left.hooks), BTreeMap::new());
         let index_of = |ifname: &str| {
             let ours = observed.ifindexes.get(ifname).copied();
             ours.or_else(|| self.interfaces.as_ref()?.index_of(ifname))
@@ -138,8 +153,11 @@ impl Reconciler {
             desired.iter().map(|(_, ifname)| index_of(ifname).unwrap_or_default()).collect();
         let mut earlier_programs_run = false;
         for (hook @ (program, ifname), index) in desired.iter().zip(indexes) {
-            if index != 0 && known.as_ref().is_some_and(|known| known.get(hook) == Some(&index))
-                || self.data_path.attached(*program, ifname).unwrap_or(false)
+            if index != 0 && known.as_ref().is_some_and(|known| known.get(hook) == Some(&index)) {
+                hooks.insert(hook.clone(), index);
+                continue;
+            }
+            if self.data_path.attached(*program, ifname).unwrap_or(false) && self.keep_first(*program, ifname)
             {
                 hooks.insert(hook.clone(), index);
                 continue;
@@ -162,6 +180,9 @@ impl Reconciler {
                 continue;
             }
             if attached.is_ok() {
+                if left.get(hook) == Some(&index) {
+                    repairs::report(format!("the BPF programs on {ifname}"));
+                }
                 hooks.insert(hook.clone(), index);
             }
             earlier_programs_run |=

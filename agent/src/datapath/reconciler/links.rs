@@ -1,8 +1,10 @@
 //! The reconciler's step that creates, changes and removes devices.
 
+use overlay_core::datapath::reconcile::desired::DesiredLinks;
 use overlay_core::datapath::reconcile::links::LinkAction;
 use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::netlink::OverlayDevices;
+use overlayd_kernel::repairs;
 use tracing::info;
 
 use super::{Pass, ReconcileInput, Reconciler};
@@ -27,6 +29,8 @@ impl Reconciler {
         let waiting = desired.veths.iter().filter(|(_, spec)| spec.far_end.handover_ifname.is_some());
         self.far_ends.extend(waiting.map(|(name, spec)| (name.clone(), spec.far_end.clone())));
         self.audit_interfaces(input, &desired, pass).await;
+        let was_complete = self.left.links.take().is_some_and(|left| left == desired);
+        self.left.links = input.complete.then_some(desired);
         let (false, Some(interfaces)) = (actions.is_empty(), &mut self.interfaces) else {
             return Ok(observed);
         };
@@ -40,9 +44,21 @@ impl Reconciler {
                 let name = &spec.host_ifname;
                 self.repaired.extend(observed.links.veths.get(name).map(|veth| (name.clone(), veth.flaps)));
             }
+            if result.is_err() {
+                self.left.links = None;
+            } else if was_complete && self.left.links.as_ref().is_some_and(|it| is_repair(action, it)) {
+                repairs::report(format!("the device {}", action.device()));
+            }
             pass.record(action, result);
             self.netlink.update_named(interfaces, action.device()).await?;
         }
         interfaces.overlay_devices(&self.config)
     }
+}
+
+/// Whether a step that nothing new calls for undoes somebody's change. A container runtime may change what it is handed.
+fn is_repair(action: &LinkAction, desired: &DesiredLinks) -> bool {
+    let is_handed_over =
+        desired.veths.get(action.device()).is_some_and(|it| it.far_end.handover_ifname.is_some());
+    !is_handed_over && !matches!(action, LinkAction::Delete(_))
 }

@@ -97,6 +97,7 @@ pub struct Reconciler {
     /// The attached programs, with the name and index of the device.
     hooks: Option<BTreeMap<(Program, String), u32>>,
     resyncs: Resyncs,
+    left: Left,
     failures: BTreeMap<String, FailedAction>,
     mesh: Mesh,
     /// The index of an underlay device on which XDP does not work, and the reason.
@@ -114,6 +115,16 @@ pub struct Reconciler {
     /// What passes do in addition at the moment, and the services whose tables it has found changed.
     audit: Option<Audit>,
     damaged_tables: BTreeSet<ServiceId>,
+}
+
+/// The kernel as the passes have left it. What differs from this, others have changed.
+#[derive(Default)]
+struct Left {
+    /// The devices that were wanted, if all steps have succeeded.
+    links: Option<desired::DesiredLinks>,
+    tables: Option<Tables>,
+    services: Option<ServiceTables>,
+    hooks: BTreeMap<(Program, String), u32>,
 }
 
 impl Reconciler {
@@ -135,6 +146,7 @@ impl Reconciler {
             services,
             hooks,
             resyncs: Resyncs::default(),
+            left: Left::default(),
             failures,
             mesh,
             xdp_failure,
@@ -158,7 +170,9 @@ impl Reconciler {
     /// reports no such changes.
     pub fn forget(&mut self) {
         (self.to_nodes, self.local_addresses) = Default::default();
-        (self.tables, self.services, self.hooks) = Default::default();
+        self.left.tables = self.tables.take();
+        self.left.services = self.services.take();
+        self.left.hooks = self.hooks.take().unwrap_or_default();
         self.tunnel.forget();
     }
 

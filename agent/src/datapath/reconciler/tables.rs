@@ -10,17 +10,16 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
 use overlay_core::datapath::reconcile::tables::{Program, Tables};
 use overlay_core::datapath::reconcile::{desired, plan};
-use tracing::{debug, warn};
+use overlayd_kernel::{clock, repairs};
+use tracing::debug;
 
 use super::{Pass, ReconcileInput, Reconciler};
 
 impl Reconciler {
     /// Checks the maps' pins whenever the hooks are read again, which does not wait for the turn of large tables.
     pub(super) fn pins(&mut self) -> anyhow::Result<()> {
-        if self.is_resync() {
-            for pin in self.data_path.repair_pins()? {
-                warn!(pin, "a pinned map was removed; pinned again");
-            }
+        if self.is_resync() && !self.data_path.repair_pins()?.is_empty() {
+            repairs::report(format!("the pins or the mount of {}", self.config.bpf_dir.display()));
         }
         Ok(())
     }
@@ -35,6 +34,9 @@ impl Reconciler {
             Some(tables) => tables,
             None => {
                 let tables = self.data_path.observe().context("cannot read the data path's maps")?;
+                if self.left.tables.take().is_some_and(|left| left != tables) {
+                    repairs::report("the BPF maps of endpoints and peers");
+                }
                 self.planner.compare_all(&tables);
                 tables
             }
@@ -100,13 +102,20 @@ impl Reconciler {
             Some(services) => services,
             None => self.data_path.observe_services().context("cannot read the data path's maps")?,
         };
+        if self.left.services.take().is_some_and(|left| left != now) {
+            repairs::report("the BPF maps of services");
+        }
         let addresses = self.host_addresses().await?;
+        let lost = input.reachability.lost_since.iter();
+        let lost_for =
+            lost.map(|(vtep, since)| (*vtep, clock::since_boot().saturating_sub(*since))).collect();
         let host = input.host(&self.config, self.mark);
         let found = desired::ObservedHost {
             ifindexes,
             addresses: &addresses,
             tables: &now,
             direct: &input.reachability.direct,
+            lost_for: &lost_for,
             round_trips: &input.reachability.round_trips,
             now: input.now,
         };

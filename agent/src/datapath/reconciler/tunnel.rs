@@ -12,6 +12,7 @@ use overlay_core::cluster::reachability::SMALL_ECHO;
 use overlay_core::datapath::reconcile::links::{LinkAction, TunnelDevice, Underlay};
 use overlay_core::datapath::tunnel::{self, Peers, Shortcuts, Step};
 use overlayd_kernel::netlink::{OverlayDevices, TunnelRoutes};
+use overlayd_kernel::repairs;
 use overlayd_kernel::{clock, host_settings, wireguard};
 use tracing::{debug, info};
 
@@ -33,6 +34,8 @@ pub(super) struct Tunnel {
     completed: Option<(u32, Option<IpAddr>)>,
     /// The routes, if they are known.
     routes: Option<Option<TunnelRoutes>>,
+    /// The routes that were last set.
+    left_routes: Option<TunnelRoutes>,
 }
 
 impl Tunnel {
@@ -70,6 +73,10 @@ impl Reconciler {
         let name = self.config.tunnel_device.clone();
         let observed = self.interfaces().await?.tunnel(&name);
         let is_wanted = input.intent.encryption().has_tunnel();
+        let was_up = self.tunnel.state.as_ref().is_some_and(|state| state.device.up);
+        if is_wanted && was_up && observed.as_ref().is_none_or(|(device, _)| !device.up) {
+            repairs::report(format!("the device {name}"));
+        }
         match (is_wanted, &observed) {
             (true, None) => {
                 pass.record(
@@ -170,8 +177,12 @@ impl Reconciler {
         };
         if self.tunnel.routes.as_ref() != Some(&routes) {
             let result = self.netlink.set_tunnel_routes(self.config.data_port, routes.as_ref()).await;
+            if matches!(result, Ok(true)) && self.tunnel.left_routes == routes {
+                repairs::report("the routes and rules into the tunnel");
+            }
+            self.tunnel.left_routes = routes.clone().filter(|_| result.is_ok());
             self.tunnel.routes = result.is_ok().then_some(routes);
-            pass.record(&"route packets into the tunnel", result);
+            pass.record(&"route packets into the tunnel", result.map(drop));
         }
         Ok(())
     }
@@ -215,10 +226,17 @@ impl Reconciler {
         let is_current = read_from.take() == Some(index)
             && input.intent.encryption().step.is_none()
             && !shortcuts.is_trying();
-        let mut wireguard = match state.take().filter(|_| is_current) {
-            Some(state) => state.wireguard,
+        let left = state.take().map(|state| state.wireguard);
+        let mut wireguard = match left.clone().filter(|_| is_current) {
+            Some(left) => left,
             None => Arc::new(wireguard::read(device)?),
         };
+        if left.is_some_and(|left| {
+            (left.secret, left.port) != (wireguard.secret, wireguard.port)
+                || left.peers.keys().any(|key| !wireguard.peers.contains_key(key))
+        }) {
+            repairs::report(format!("the key, the port or the peers of {}", device.name));
+        }
         let steps = if input.underlay.is_some() {
             let secret = input.tunnel_secret.context("this node has no key yet")?;
             let port = self.config.tunnel_port;

@@ -1,12 +1,13 @@
 //! The JSON that the page loads. It is no API: only the page of the same build reads it, as `page/types.js` describes it. Each
 //! field is chosen here, so that labels and other secrets stay out.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::Result;
 use overlay_api::model::{Network, NodeId, Service};
-use overlay_api::{ApiError, BackendRow, EncryptionState, EndpointRow, NodeRow};
+use overlay_api::{ApiError, BackendRow, EncryptionState, EndpointRow, NodeConnections, NodeRow};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic;
 use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
@@ -22,6 +23,9 @@ use crate::diagnosis::{doctor, metrics};
 use crate::error::internal;
 use crate::node::member::description::hostname;
 
+/// The most rows in each table of connections.
+const MAX_ROWS: usize = 200;
+
 /// What is made from the agent's state when a client asks for it.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Document {
@@ -32,6 +36,8 @@ pub(super) enum Document {
     Paths,
     /// All endpoints, for the search.
     Endpoints,
+    /// The findings and changes of the last day.
+    Journal,
 }
 
 impl Document {
@@ -47,6 +53,7 @@ impl Document {
             }
             Self::Paths => spawn_blocking(move || paths(&sources)),
             Self::Endpoints => spawn_blocking(move || endpoints(&sources)),
+            Self::Journal => spawn_blocking(move || Ok(serde_json::to_vec(&sources.journal.read())?)),
         };
         made.await.map_err(internal)?.map_err(internal)
     }
@@ -62,11 +69,14 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     let sums = survey.sums(clock::since_boot());
     let node = |row: &NodeRow| {
         json!({
-            "id": row.id, "name": row.hostname, "address": row.addr, "version": row.version, "status": row.status,
+            "id": row.id, "name": intent.unique_name(row.id), "address": row.addr, "version": row.version, "status": row.status,
             "availability": row.availability, "manager": row.manager.is_some(), "unknown": survey.current(row.id).err(),
             "nat": intent.nodes.get(&row.id).is_some_and(|node| node.nat().is_some()),
         })
     };
+    let counted =
+        nodes.iter().filter_map(|row| Some((row.id, &survey.current(row.id).ok()?.traffic.of_node)));
+    let connections = connections(&intent, counted);
     let nodes: Vec<_> = nodes.iter().map(node).collect();
     drop(survey);
     let mut networks: Vec<_> = intent.networks.values().collect();
@@ -77,7 +87,7 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     let service = |service: &Service| {
         let backend = |row| {
             let row: BackendRow = row;
-            backend(service, &row, snapshot.view.presence(row.node).doubt(), &sums)
+            backend(service, &row, snapshot.view.doubt(row.node, row.id), &sums)
         };
         let backends: Vec<_> =
             sources.views.backends(&intent, &rows, service).into_iter().map(backend).collect();
@@ -91,8 +101,30 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
         "nodes": nodes,
         "networks": networks.into_iter().map(|it| network(&intent, &rows, it)).collect::<Vec<_>>(),
         "services": services.into_iter().map(service).collect::<Vec<_>>(),
+        "connections": connections,
         "history": { "seconds": STEP.as_secs(), "steps": STEPS, "known": sums.steps },
     }))?)
+}
+
+/// The ways into and out of the nodes, and the endpoints with drops. Those with the most failures come first.
+fn connections<'a>(intent: &Intent, nodes: impl Iterator<Item = (NodeId, &'a NodeConnections)>) -> Value {
+    let (mut ways, mut drops) = (Vec::new(), Vec::new());
+    for (node, counted) in nodes {
+        let ingress =
+            counted.ingress.iter().filter_map(|(id, it)| Some((Some(&intent.services.get(id)?.name), it)));
+        let all = ingress.chain([(None, &counted.outside)]).filter(|(_, outcomes)| outcomes.attempts > 0);
+        ways.extend(all.map(|(service, outcomes)| (node, service, outcomes)));
+        drops.extend(counted.drops.iter().map(|(endpoint, reasons)| (node, endpoint, reasons)));
+    }
+    ways.sort_by_key(|(.., it)| Reverse((it.unanswered.saturating_add(it.refused), it.attempts)));
+    drops.sort_by_key(|(.., reasons)| Reverse(reasons.values().max()));
+    let ways = ways.iter().take(MAX_ROWS).map(|(node, service, outcomes)| {
+        json!({ "node": intent.unique_name(*node), "service": service, "outcomes": outcomes })
+    });
+    let drops = drops.iter().take(MAX_ROWS).map(|(node, endpoint, reasons)| {
+        json!({ "node": intent.unique_name(*node), "endpoint": endpoint, "reasons": reasons })
+    });
+    json!({ "ways": ways.collect::<Vec<_>>(), "drops": drops.collect::<Vec<_>>() })
 }
 
 fn network(intent: &Intent, rows: &[EndpointRow], network: &Network) -> Value {
@@ -130,21 +162,22 @@ fn backend(service: &Service, row: &BackendRow, standby: Option<&str>, sums: &Su
     json!({
         "name": row.name, "node": row.hostname, "addresses": addresses.collect::<Vec<_>>(), "weight": row.weight,
         "state": row.state, "health": row.health, "standby": standby, "open": open, "rate": rate,
-        "flows": counts.flows, "bytes": counts.bytes,
+        "flows": counts.flows, "bytes": counts.bytes, "outcomes": traffic::sum(&sums.traffic.served, service.id, row),
     })
 }
 
 /// The paths from each node to each node, in the order of `nodes`.
 #[derive(Serialize)]
-struct Matrix<'a> {
-    nodes: Vec<&'a str>,
+struct Matrix {
+    nodes: Vec<String>,
     /// A node that has not reported has no row.
     rows: Vec<Option<Vec<Option<Path>>>>,
 }
 
 fn paths(sources: &Sources) -> Result<Vec<u8>> {
     let intent = sources.member().map(|member| member.intent()).unwrap_or_default();
-    let mut nodes: Vec<_> = intent.nodes.values().map(|node| (node.hostname.as_str(), node.id)).collect();
+    let mut nodes: Vec<_> =
+        intent.nodes.values().map(|node| (intent.unique_name(node.id), node.id)).collect();
     nodes.sort_unstable();
     let (nodes, ids): (_, Vec<NodeId>) = nodes.into_iter().unzip();
     let survey = sources.survey();

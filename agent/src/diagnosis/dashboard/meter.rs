@@ -8,10 +8,10 @@ use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::dashboard::{History, NodeReport};
-use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::clock;
 use parking_lot::Mutex;
 
+use crate::diagnosis::connections::Connections;
 use crate::diagnosis::doctor;
 use crate::node::state::AgentState;
 
@@ -20,7 +20,7 @@ const COUNT_REUSE: u32 = 50;
 
 /// Reads the data path's counters, and remembers the last minutes.
 pub(super) struct Meter {
-    observer: Arc<Observer>,
+    connections: Arc<Connections>,
     idle: FlowTimeouts,
     history: Mutex<History>,
     /// The latest count, and until when it is used.
@@ -28,14 +28,14 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    pub(super) fn new(observer: Arc<Observer>, idle: FlowTimeouts) -> Self {
-        Self { observer, idle, history: Mutex::default(), flows: Mutex::default() }
+    pub(super) fn new(connections: Arc<Connections>, idle: FlowTimeouts) -> Self {
+        Self { connections, idle, history: Mutex::default(), flows: Mutex::default() }
     }
 
     /// Adds a step to the history.
     pub(super) fn record(&self, state: &AgentState) -> Result<()> {
         let has_services = state.member.as_ref().is_some_and(|member| !member.intent().services.is_empty());
-        let traffic = if has_services { self.observer.traffic()? } else { Traffic::default() };
+        let traffic = if has_services { self.connections.observer().traffic()? } else { Traffic::default() };
         self.history.lock().record(clock::since_boot(), traffic);
         Ok(())
     }
@@ -44,7 +44,7 @@ impl Meter {
     pub(super) fn report(&self, state: &AgentState) -> Result<NodeReport> {
         Ok(NodeReport {
             paths: doctor::paths(state).iter().map(|(node, row)| (*node, row.into())).collect(),
-            traffic: self.observer.traffic()?,
+            traffic: self.connections.traffic()?,
             open: self.flows()?.open.clone(),
             recent: self.history.lock().recent(clock::since_boot()),
         })
@@ -57,8 +57,9 @@ impl Meter {
         if let Some((_, count)) = latest.as_ref().filter(|(until, _)| start < *until) {
             return Ok(Arc::clone(count));
         }
-        let (backends, mut count) = (self.observer.backends()?, FlowCount::default());
-        self.observer.for_each_flow(|flow| count.add(&flow, &self.idle, &backends))?;
+        let observer = self.connections.observer();
+        let (backends, mut count) = (observer.backends()?, FlowCount::default());
+        observer.for_each_flow(|flow| count.add(&flow, &self.idle, &backends))?;
         let count = Arc::new(count);
         *latest = Some((start + start.elapsed() * COUNT_REUSE, Arc::clone(&count)));
         Ok(count)

@@ -10,12 +10,14 @@
 //! | `documents` | makes the JSON that the page loads |
 //! | `reading` | reads what the metrics show |
 //! | `meter` | measures this node's traffic |
+//! | `journal` | keeps the findings and changes of the last day |
 //! | `cache` | makes a document at most once a second |
 //! | `files` | has the files of the page |
 
 mod cache;
 mod documents;
 mod files;
+mod journal;
 mod meter;
 mod reading;
 mod sources;
@@ -63,7 +65,7 @@ const HEADERS: [(&str, &str); 4] = [
 /// The HTTP server.
 pub(crate) struct Server {
     sources: Arc<Sources>,
-    documents: [(&'static str, &'static str, Document, Cache); 4],
+    documents: [(&'static str, &'static str, Document, Cache); 5],
     acceptor: Acceptor,
 }
 
@@ -76,6 +78,7 @@ impl Server {
             ("/overview.json", JSON, Document::Overview, Cache::default()),
             ("/paths.json", JSON, Document::Paths, Cache::default()),
             ("/endpoints.json", JSON, Document::Endpoints, Cache::default()),
+            ("/journal.json", JSON, Document::Journal, Cache::default()),
         ];
         let acceptor = Acceptor::new("dashboard", Some(TIMEOUT));
         let server = Arc::new(Self { sources: sources.start(), documents, acceptor: acceptor.clone() });
@@ -86,6 +89,12 @@ impl Server {
             );
         }
         server
+    }
+
+    /// Stores what the next agent shows of this one's time.
+    pub(crate) async fn close(&self) {
+        let sources = Arc::clone(&self.sources);
+        drop(tokio::task::spawn_blocking(move || sources.journal.flush()).await);
     }
 
     /// Serves a connection that root or a member of the socket's group has made to the local API.

@@ -1,15 +1,18 @@
 //! Reads what the metrics show. It asks no other node, so a scrape of all nodes counts nothing twice.
 
+use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use overlay_abi::DropReason;
 use overlay_api::model::{Network, Node, Service};
 use overlay_api::{BackendRow, EncryptionState, EndpointRow, Majority, Status};
+use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::{self, Traffic};
 use overlayd_cluster::identity;
+use overlayd_kernel::repairs;
 
 use super::sources::Sources;
 use crate::containers::gateway::counters;
@@ -18,7 +21,8 @@ use crate::diagnosis::metrics::{BackendReading, Managers, Reading, ServiceReadin
 use crate::node::state::MemberHandle;
 
 pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
-    let Sources { config, observer, views, meter, .. } = sources;
+    let Sources { config, connections, views, meter, .. } = sources;
+    let observer = connections.observer();
     let (state, flows) = (sources.state(), meter.flows()?);
     // A counter that appears with its first packet would hide that packet from `rate()`.
     let mut drops: std::collections::BTreeMap<_, _> =
@@ -37,15 +41,18 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
         drops,
         dns: counters::read().collect(),
         maps: observer.usage(flows.live, config.max_flows)?,
+        repairs: repairs::count(),
         evicted_flows: observer.evicted_total()?,
         ..Reading::default()
     };
     let Some(member) = &state.member else { return Ok(reading) };
-    let (intent, rows, traffic) = (member.intent(), views.endpoints(member), observer.traffic()?);
+    let (intent, rows, traffic) = (member.intent(), views.endpoints(member), connections.traffic()?);
+    (reading.outside, reading.endpoint_drops) = (traffic.of_node.outside, traffic.of_node.drops.clone());
+    let view = Arc::clone(&member.snapshot().view);
     reading.services = intent
         .services
         .values()
-        .map(|it| service(it, views.backends(&intent, &rows, it), &traffic, &flows))
+        .map(|it| service(it, views.backends(&intent, &rows, it), &traffic, &flows, &view))
         .collect();
     reading.subnets = intent.networks.values().flat_map(|network| subnets(&intent, &rows, network)).collect();
     if let Some(tunnel) = &state.local.tunnel {
@@ -68,16 +75,20 @@ fn service(
     backends: Vec<BackendRow>,
     traffic: &Traffic,
     flows: &FlowCount,
+    view: &View,
 ) -> ServiceReading {
     let backend = |row: BackendRow| BackendReading {
         counts: traffic::sum(&traffic.backends, service.id, &row),
         open: traffic::open(&flows.open, service.id, &row),
+        outcomes: traffic::sum(&traffic.served, service.id, &row),
+        is_ejected: view.is_ejected(row.node, row.id),
         name: row.name.to_string(),
         node: row.hostname,
         state: row.state,
     };
     let backends = backends.into_iter().map(backend).collect();
-    ServiceReading { name: service.name.to_string(), backends, drops: traffic.drops_of(service.id) }
+    let ingress = traffic.of_node.ingress.get(&service.id).copied();
+    ServiceReading { name: service.name.to_string(), backends, ingress, drops: traffic.drops_of(service.id) }
 }
 
 /// How many addresses the endpoints and services have in each subnet of a network.

@@ -11,14 +11,16 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::dashboard::{STEP, Survey};
 use overlayd_cluster::store::Store;
-use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+use super::journal::JournalKeeper;
 use super::meter::Meter;
+use crate::datapath::events::Events;
+use crate::diagnosis::connections::Connections;
 use crate::node::state::{AgentState, MemberHandle};
 
 /// How long a document waits for the other nodes. Later answers get into the next one.
@@ -40,7 +42,8 @@ pub(crate) trait LocalViews: Send + Sync {
 pub(crate) struct Sources {
     pub(super) config: Arc<Config>,
     pub(super) store: Store,
-    pub(super) observer: Arc<Observer>,
+    pub(super) connections: Arc<Connections>,
+    pub(super) journal: JournalKeeper,
     pub(super) views: Box<dyn LocalViews>,
     pub(super) meter: Meter,
     state: watch::Receiver<Arc<AgentState>>,
@@ -52,11 +55,13 @@ impl Sources {
         config: Arc<Config>,
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
-        observer: Arc<Observer>,
+        connections: Arc<Connections>,
+        events: Arc<Events>,
         views: Box<dyn LocalViews>,
     ) -> Self {
-        let meter = Meter::new(Arc::clone(&observer), config.idle);
-        Self { config, store, observer, views, meter, state, survey: Mutex::default() }
+        let meter = Meter::new(Arc::clone(&connections), config.idle);
+        let journal = JournalKeeper::open(Arc::clone(&config), store.clone(), events);
+        Self { config, store, connections, journal, views, meter, state, survey: Mutex::default() }
     }
 
     /// Begins to keep the history, and to answer the dashboards of other nodes.
@@ -125,6 +130,7 @@ impl Sources {
             let sources = Arc::clone(&self);
             let recorded = spawn_blocking(move || {
                 sources.survey().expire(clock::since_boot());
+                sources.journal.update_if_due(&sources.state());
                 sources.meter.record(&sources.state())
             });
             if let Err(error) = recorded.await.map_err(anyhow::Error::new).flatten() {

@@ -10,14 +10,17 @@ use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::{Depth, FindingKind, History};
 use overlayd_cluster::peers::{Examine, ExamineRequest, Examined};
 use overlayd_cluster::store::Store;
-use overlayd_kernel::bpf::{EchoClient, Observer};
-use overlayd_kernel::clock;
+use overlayd_kernel::bpf::EchoClient;
+use overlayd_kernel::{clock, repairs};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
-use super::{agent, endpoints, paths};
+use super::surroundings::Lookout;
+use super::{agent, endpoints, harm, paths};
+use crate::datapath::events::Events;
 use crate::datapath::reconciler::Audit;
+use crate::diagnosis::connections::Connections;
 use crate::eventloop::Request;
 use crate::node::state::{AgentState, Examinations};
 
@@ -57,7 +60,10 @@ pub struct Examiner {
     requests: mpsc::Sender<Request>,
     config: Config,
     store: Store,
+    connections: Arc<Connections>,
+    events: Arc<Events>,
     host: Host,
+    lookout: Lookout,
     paths: paths::Prober,
     history: History,
     /// See [`known`], as of the last examination.
@@ -71,17 +77,21 @@ impl Examiner {
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
-        observer: Arc<Observer>,
+        (connections, events): (Arc<Connections>, Arc<Events>),
         echo: EchoClient,
         mark: u32,
     ) -> Self {
-        let (host, paths) = (Host::new(config, observer), paths::Prober::new(echo, mark, config.data_port));
+        let host = Host::new(config, Arc::clone(connections.observer()));
+        let paths = paths::Prober::new(echo, mark, config.data_port);
         Self {
             state,
             requests,
             config: config.clone(),
             store,
+            connections,
+            events,
             host,
+            lookout: Lookout::default(),
             paths,
             history: History::default(),
             known: (0, 0),
@@ -110,11 +120,14 @@ impl Examiner {
 
     /// Examines when that is due, or when the agent has itself noticed a change.
     async fn routine(&mut self) {
-        let is_uneasy = self.history.is_uneasy() || self.paths.has_suspects();
+        let has_repaired = !repairs::since(clock::since_boot().saturating_sub(INTERVAL)).is_empty();
+        let is_uneasy = self.history.is_uneasy() || self.paths.has_suspects() || has_repaired;
+        let mut harm = self.connections.watch_harm();
         let due = Instant::now() + if is_uneasy { UNEASY_INTERVAL } else { INTERVAL };
         sleep(MIN_INTERVAL).await;
         tokio::select! {
             () = sleep_until(due) => {}
+            Ok(()) = harm.changed() => {}
             Ok(_) = self.state.wait_for(|state| known(state) != self.known) => {}
         }
         self.examine(Depth::Routine).await;
@@ -128,13 +141,17 @@ impl Examiner {
             let is_due = depth == Depth::Thorough || has_differed;
             if is_due { ask_for_audit(&self.requests, Audit::Compare).await } else { Some(Vec::new()) }
         };
-        let (audited, mut host, endpoints, paths) = tokio::join!(
+        let sufferings = self.connections.sufferings();
+        let (audited, harm, surroundings, mut host, endpoints, paths) = tokio::join!(
             audit,
+            harm::observe(&self.connections, &self.events, &state, depth),
+            self.lookout.observe(&state, before, &sufferings, depth),
             self.host.observe(&state, before, depth),
             endpoints::observe(&self.config, &state, before, depth),
             self.paths.probe(&self.state, before, depth),
         );
         (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
+        (host.harm, host.surroundings) = (harm, surroundings);
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
             host.of_endpoints.extend(

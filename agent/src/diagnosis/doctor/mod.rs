@@ -6,6 +6,8 @@
 //! | `agent` | observes the agent |
 //! | `host` | observes the host |
 //! | `endpoints` | looks into the endpoints' network namespaces |
+//! | `surroundings` | observes what others do to the host |
+//! | `harm` | describes the connections that fail, and traces some |
 //! | `paths` | probes the paths to other nodes |
 //! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |
 //! | [`without_agent`] | asks them in the place of an agent that is stopped or frozen |
@@ -14,8 +16,10 @@ mod agent;
 mod answers;
 mod endpoints;
 mod examiner;
+mod harm;
 mod host;
 mod paths;
+mod surroundings;
 pub mod without_agent;
 
 use std::collections::BTreeMap;

@@ -72,10 +72,29 @@ metrics! {
     BACKEND_BYTES: Counter "backend_bytes" ["service", "backend", "backend_node"] of node,
         "Bytes that this node has forwarded to a backend", "Replies are not counted.";
 
+    BACKEND_EJECTED: Gauge "backend_ejected" ["service", "backend"] of node,
+        "Whether a backend on this node is ejected because it leaves clients unanswered";
+    BACKEND_ATTEMPTS: Counter "backend_attempts" ["service", "backend", "result"] of node,
+        "Attempts to open a TCP connection to a backend on this node",
+        "`result` is `answered` within two seconds, `refused`, `unanswered`, or `abandoned` by a client that has not waited.";
+    BACKEND_ANSWER_TIME: Counter "backend_answer_seconds" ["service", "backend"] of node,
+        "The time that the answered ones have taken together";
+    INGRESS_ATTEMPTS: Counter "ingress_attempts" ["service", "result"] of node,
+        "Attempts of clients to open a TCP connection to a published port of this node";
+    INGRESS_ANSWER_TIME: Counter "ingress_answer_seconds" ["service"] of node,
+        "The time that the answered ones have taken together", "It includes the round trip to the client.";
+    OUTSIDE_ATTEMPTS: Counter "outside_attempts" ["result"] of node,
+        "Attempts of this node's endpoints to open a TCP connection to the host or the outside";
+    OUTSIDE_ANSWER_TIME: Counter "outside_answer_seconds" [] of node, "The time that the answered ones have taken together";
+
     DROPPED: Counter "dropped_packets" ["reason"] of node, "Packets that this node has dropped",
         "`reason` is a [drop reason](drop-reasons.md).";
     SERVICE_DROPPED: Counter "service_dropped_packets" ["service", "reason"] of node,
         "Packets for a service that this node has dropped", "`overlay_dropped_packets_total` counts them, too.";
+    ENDPOINT_DROPPED: Counter "endpoint_dropped_packets" ["endpoint", "reason"] of node,
+        "Packets of an endpoint that this node has dropped", "`overlay_dropped_packets_total` counts them, too.";
+    REPAIRS: Counter "repairs" [] of node, "How often the agent has put back what another program had changed",
+        "Its log says what that was.";
     DNS_QUERIES: Counter "dns_queries" ["result"] of node, "DNS queries of this node's endpoints",
         "`result` is `answered` by the cluster, `forwarded`, `no_such_name`, `failed`, `refused` or `dropped`.";
 
@@ -125,5 +144,8 @@ bounds! {
     MAX_SERVICES: 500 "services", "by name";
     MAX_SERVICE_DROPS: 500 "service_drops", "by name; each pair of a service and a reason counts";
     MAX_BACKENDS: 1000 "backends", "the node's own, then those to which it has forwarded traffic";
+    MAX_BACKEND_ATTEMPTS: 100 "backend_attempts", "the node's own backends with the most failed attempts, then the busiest";
+    MAX_INGRESS_ATTEMPTS: 50 "ingress_attempts", "the services with the most failed attempts, then the busiest";
+    MAX_ENDPOINT_DROPS: 100 "endpoint_drops", "the most packets; each pair of an endpoint and a reason counts";
     MAX_SUBNETS: 250 "subnets", "the fullest";
 }

@@ -12,6 +12,7 @@ use super::declared::{self, Bound, Declaration};
 
 type Labels = Vec<(&'static str, String)>;
 type Gauge = gauge::Gauge<f64, AtomicU64>;
+type Seconds = Counter<f64, AtomicU64>;
 
 /// The families so far.
 pub(super) struct Families {
@@ -43,6 +44,10 @@ impl Families {
     }
 
     pub(super) fn counter<const N: usize>(&mut self, counter: &declared::Counter<N>) -> Labelled<Counter, N> {
+        register(&mut self.registry, &counter.0)
+    }
+
+    pub(super) fn seconds<const N: usize>(&mut self, counter: &declared::Counter<N>) -> Labelled<Seconds, N> {
         register(&mut self.registry, &counter.0)
     }
 
@@ -91,5 +96,11 @@ impl<const N: usize> Labelled<Gauge, N> {
 impl<const N: usize> Labelled<Counter, N> {
     pub(super) fn add(&self, values: [&str; N], count: u64) {
         self.family.get_or_create(&self.labels(values)).inc_by(count);
+    }
+}
+
+impl<const N: usize> Labelled<Seconds, N> {
+    pub(super) fn add_micros(&self, values: [&str; N], micros: u64) {
+        self.family.get_or_create(&self.labels(values)).inc_by(micros as f64 / 1e6);
     }
 }

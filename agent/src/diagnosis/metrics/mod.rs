@@ -1,6 +1,7 @@
 //! Turns one [`Reading`] of a node into Prometheus's text format. Each scrape starts from nothing, so a backend that is gone
 //! leaves no series behind. `declared` has the names, the labels and the bounds.
 
+mod connections;
 pub(super) mod declared;
 mod families;
 mod reading;
@@ -20,6 +21,7 @@ pub(crate) fn encode(reading: &Reading) -> Result<String, std::fmt::Error> {
     peers(&mut out, reading);
     services(&mut out, reading);
     backends(&mut out, reading);
+    connections::add(&mut out, reading);
     tables(&mut out, reading);
     if let Some(managers) = &reading.managers {
         self::managers(&mut out, managers);
@@ -36,6 +38,7 @@ fn node(out: &mut Families, reading: &Reading) {
     out.single(&declared::ENDPOINTS, reading.endpoints as f64);
     let drops = out.counter(&declared::DROPPED);
     reading.drops.iter().for_each(|(reason, packets)| drops.add([reason], *packets));
+    out.counter(&declared::REPAIRS).add([], reading.repairs);
     let dns = out.counter(&declared::DNS_QUERIES);
     reading.dns.iter().for_each(|(result, queries)| dns.add([result], *queries));
     let expiry = out.gauge(&declared::CERTIFICATE_EXPIRY);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use overlay_api::{BackendState, Counts, Finding, Majority, PathRow};
+use overlay_api::{BackendState, Counts, Finding, Majority, Outcomes, PathRow};
 use overlayd_kernel::bpf::MapUsage;
 
 #[derive(Default)]
@@ -24,6 +24,11 @@ pub(crate) struct Reading {
     pub(crate) subnets: Vec<SubnetReading>,
     /// The dropped packets by reason.
     pub(crate) drops: BTreeMap<String, u64>,
+    /// Those of endpoints, by their names.
+    pub(crate) endpoint_drops: BTreeMap<String, BTreeMap<String, u64>>,
+    /// The attempts of endpoints to reach the host and the outside.
+    pub(crate) outside: Outcomes,
+    pub(crate) repairs: u64,
     /// The DNS queries by result.
     pub(crate) dns: Vec<(&'static str, u64)>,
     pub(crate) maps: Vec<MapUsage>,
@@ -38,6 +43,8 @@ pub(crate) struct ServiceReading {
     pub(crate) name: String,
     /// The backends on all nodes, with the traffic that this node has forwarded.
     pub(crate) backends: Vec<BackendReading>,
+    /// The attempts at this node's published ports, if there were any.
+    pub(crate) ingress: Option<Outcomes>,
     /// The packets that this node has dropped, by reason.
     pub(crate) drops: BTreeMap<String, u64>,
 }
@@ -50,6 +57,9 @@ pub(crate) struct BackendReading {
     pub(crate) counts: Counts,
     /// The number of open connections.
     pub(crate) open: u64,
+    /// The attempts that have arrived at it, if it is on this node.
+    pub(crate) outcomes: Outcomes,
+    pub(crate) is_ejected: bool,
 }
 
 pub(crate) struct SubnetReading {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use overlay_abi::map::DROPS_SIZE;
-use overlay_api::{Finding, Place};
+use overlay_api::{Finding, Outcomes, Place};
 use overlayd_kernel::bpf::MapUsage;
 
 use super::*;
@@ -26,8 +26,22 @@ fn reading(size: usize) -> Reading {
     let (from, answers, round_trip_us, loss, mtu) = ("n5", Some(true), Some(250), Some(0.0), Some(1500));
     let service = |name| {
         let (node, state, counts) = (from.to_owned(), BackendState::Active, Counts::default());
-        let backends = vec![BackendReading { name: "a".to_owned(), node, state, counts, open: 0 }];
-        ServiceReading { name, backends, drops: [("no_backend".to_owned(), 1)].into() }
+        let outcomes = Outcomes::default();
+        let backends = vec![BackendReading {
+            name: "a".to_owned(),
+            node,
+            state,
+            counts,
+            open: 0,
+            outcomes,
+            is_ejected: false,
+        }];
+        ServiceReading {
+            name,
+            backends,
+            ingress: Some(outcomes),
+            drops: [("no_backend".to_owned(), 1)].into(),
+        }
     };
     let subnet =
         |network| SubnetReading { network, net: "10.0.0.0/24".parse().unwrap(), used: 1, size: 253.0 };
@@ -41,6 +55,7 @@ fn reading(size: usize) -> Reading {
         handshakes: names("n").map(|to| (to, 1)).collect(),
         subnets: names("network").map(subnet).collect(),
         drops: (0..=DROPS_SIZE).map(|reason| (reason.to_string(), 0)).collect(),
+        endpoint_drops: names("endpoint").map(|name| (name, [("spoofed".to_owned(), 1)].into())).collect(),
         dns: counters::read().collect(),
         maps: overlay_abi::map::ALL.map(|name| MapUsage { name, entries: 1, capacity: 2 }).into(),
         managers: Some(Managers {
@@ -65,9 +80,9 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
 
 #[test]
 fn a_node_has_no_more_series_than_the_reference_states() {
-    assert!(reference::metrics().contains("at most 9,000 series"));
+    assert!(reference::metrics().contains("at most 10,000 series"));
     let series = series(&reading(3000));
-    assert!(series.len() <= 9000, "{}", series.len());
+    assert!(series.len() <= 10_000, "{}", series.len());
     assert!(series.contains(&r#"overlay_omitted_objects{node="n5",kind="backends"} 2000.0"#.to_owned()));
 }
 

@@ -18,9 +18,10 @@ use overlay_api::model::NodeId;
 use overlay_api::{ApiError, Trace, TraceQuery};
 use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
+use overlay_core::services::lb::BackendSlot;
 use overlayd_cluster::peers::MAX_CONCURRENT;
 
-use self::questions::{Collect, Inspect, LookUp, SendProbe, Watch};
+use self::questions::{Collect, Inspect, LookUp, SendProbe, Watch, WayOut};
 use crate::datapath::events::Events;
 use crate::datapath::events::question::{Question, ask, route};
 use crate::error::not_member;
@@ -28,11 +29,18 @@ use crate::node::state::{AgentState, MemberHandle};
 
 /// The routes on which this node takes part in the traces of others.
 pub(crate) fn routes(events: &Arc<Events>) -> Router {
-    let routes = [route::<Inspect>, route::<LookUp>, route::<Watch>, route::<SendProbe>, route::<Collect>];
+    let routes = [
+        route::<Inspect>,
+        route::<LookUp>,
+        route::<Watch>,
+        route::<SendProbe>,
+        route::<Collect>,
+        route::<WayOut>,
+    ];
     routes.into_iter().fold(Router::new(), |all, route| all.merge(route(events)))
 }
 
-/// Traces a packet.
+/// Traces a packet. If it is for a published port of this node, `backend` may choose who gets it.
 ///
 /// # Errors
 /// The query is invalid. A packet that does not arrive is no error.
@@ -40,6 +48,7 @@ pub(crate) async fn run(
     events: &Arc<Events>,
     state: &AgentState,
     query: &TraceQuery,
+    backend: Option<BackendSlot>,
 ) -> Result<Trace, ApiError> {
     let member = state.member.as_ref().ok_or_else(not_member)?;
     let target: Target = query.to.parse()?;
@@ -63,11 +72,17 @@ pub(crate) async fn run(
         }
     }
     let plan = report.plan(&target, address, rand::random())?;
+    if let Some(backend) = backend {
+        events.steer((plan.probe.port, backend));
+    }
     let (sent, sightings) = send_and_watch(events, member, &plan).await;
     let path = Path::follow(&roster, &plan, sent, &sightings);
     let questions =
         path.suspects().into_iter().map(|(node, endpoint)| (endpoint, node, Inspect { endpoint }));
     let inspections = ask_all(events, member, questions.collect()).await;
+    if let Some((node, address)) = report.way_out(&path) {
+        report.dead_end = ask(events, member, node, WayOut { address }).await.ok().flatten();
+    }
     Ok(report.conclude(&path, &inspections))
 }
 

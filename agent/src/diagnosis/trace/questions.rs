@@ -1,12 +1,13 @@
 //! What a trace asks of each node, in the order in which it does.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_abi::gateway_port;
 use overlay_api::model::{Attachment, EndpointId};
+use overlay_core::diagnosis::doctor::DeadEnd;
 use overlay_core::diagnosis::events::PacketEvent;
 use overlay_core::diagnosis::trace::{
     FIRST_PROBE_PORT, Inspection, Lookup, Probe, ProbeSource, Sent, visible_to,
@@ -145,6 +146,23 @@ impl Question for Collect {
     async fn answer(self, events: &Arc<Events>, asker: Asker) -> Result<Self::Answer> {
         let seen = events.collect_probe(asker.node.id, self.port)?;
         Ok(if asker.is_trusted { seen } else { visible_to(asker.node.addr, &seen) })
+    }
+}
+
+/// Can the host send to this address outside?
+#[derive(Serialize, Deserialize)]
+pub(super) struct WayOut {
+    pub(super) address: IpAddr,
+}
+
+impl Question for WayOut {
+    const PATH: &str = "/v1/trace/way-out";
+    const PRIVILEGE: Option<&str> = None;
+    type Answer = Option<DeadEnd>;
+
+    async fn answer(self, _: &Arc<Events>, _: Asker) -> Result<Self::Answer> {
+        let _permit = INSPECTIONS.acquire().await?;
+        Ok(Netlink::open()?.dead_end(self.address, true).await)
     }
 }
 

@@ -208,7 +208,7 @@ impl<'a> Rows<'a> {
     }
 
     fn row(&self, node: &Node) -> NodeRow {
-        let view = &self.snapshot.view;
+        let (view, name) = (&self.snapshot.view, self.intent.unique_name(node.id));
         NodeRow {
             id: node.id,
             hostname: node.hostname.clone(),
@@ -225,12 +225,7 @@ impl<'a> Rows<'a> {
             addr: node.addr,
             mtu: self.mtu(node),
             version: view.node(node.id).map_or(&node.version, |fact| &fact.version).clone(),
-            findings: self
-                .findings
-                .iter()
-                .filter(|it| it.place.nodes.contains(&node.hostname))
-                .cloned()
-                .collect(),
+            findings: self.findings.iter().filter(|it| it.place.nodes.contains(&name)).cloned().collect(),
         }
     }
 }

@@ -52,8 +52,11 @@ pub(crate) async fn connect(
 
 /// Begins to keep this node's history, and serves the clients of `listener`.
 pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Arc<Server> {
-    let Context { config, store, state, observer, .. } = context.clone();
-    Server::start(Sources::new(config, store, state, observer, Box::new(context.clone())), listener)
+    let Context { config, store, state, connections, events, .. } = context.clone();
+    Server::start(
+        Sources::new(config, store, state, connections, events, Box::new(context.clone())),
+        listener,
+    )
 }
 
 impl LocalViews for Context {

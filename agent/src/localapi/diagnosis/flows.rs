@@ -64,7 +64,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     context: &Context,
     work: impl FnOnce(&Observer) -> anyhow::Result<T> + Send + 'static,
 ) -> Result<T, ApiError> {
-    let observer = Arc::clone(&context.observer);
+    let observer = Arc::clone(context.connections.observer());
     tokio::task::spawn_blocking(move || work(&observer)).await.map_err(internal)?.map_err(internal)
 }
 

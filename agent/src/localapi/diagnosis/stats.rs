@@ -1,10 +1,13 @@
 //! Adds up the counters of services from all live nodes.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use overlay_abi::DropReason;
 use overlay_api::model::{Node, Service};
-use overlay_api::{ApiError, BackendStats, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode};
+use overlay_api::{
+    ApiError, BackendStats, ConnectionStats, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode,
+};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic::{self, Traffic};
 
@@ -28,14 +31,44 @@ pub(crate) async fn one(context: Context, reference: String) -> Result<Stats, Ap
     sum(&context, &member, &[service]).await
 }
 
+pub(crate) async fn connections(context: Context) -> Result<ConnectionStats, ApiError> {
+    let member = context.member()?;
+    let (intent, mut stats, mut sum) = (member.intent(), ConnectionStats::default(), Traffic::default());
+    for (node, answer) in ask(&context, &member, manage::other_nodes(&member).alive).await? {
+        let Ok(mut traffic) = answer else { continue };
+        traffic.of_node.hostname = intent.unique_name(node.id);
+        stats.nodes.push(std::mem::take(&mut traffic.of_node));
+        sum.add(traffic);
+    }
+    stats.nodes.sort_by(|one, other| one.hostname.cmp(&other.hostname));
+    let rows = endpoints::rows(&context, &member);
+    for service in intent.services.values() {
+        let backends = manage::backends(&intent, &rows, service).into_iter();
+        stats.backends.extend(backends.map(|row| (row.id, traffic::sum(&sum.served, service.id, &row))));
+    }
+    Ok(stats)
+}
+
+/// The counters of this node and of `others`.
+async fn ask(
+    context: &Context,
+    member: &MemberHandle,
+    others: Vec<Node>,
+) -> Result<Vec<(Node, Result<Traffic, String>)>, ApiError> {
+    let connections = Arc::clone(&context.connections);
+    let (own, mut answers) = tokio::join!(
+        flows::run_blocking(context, move |_| connections.traffic()),
+        member.peers.traffic(others)
+    );
+    let own = own?;
+    answers.extend(member.intent().nodes.get(&member.node).map(|node| (node.clone(), Ok(own))));
+    Ok(answers)
+}
+
 async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> Result<Stats, ApiError> {
     let manage::OtherNodes { alive, down } = manage::other_nodes(member);
-    let (own, answers) = tokio::join!(
-        flows::run_blocking(context, |observer| observer.traffic()),
-        member.peers.traffic(alive),
-    );
-    let (mut sum, mut missing) = (own?, Vec::new());
-    for (Node { hostname, .. }, answer) in answers {
+    let (mut sum, mut missing) = (Traffic::default(), Vec::new());
+    for (Node { hostname, .. }, answer) in ask(context, member, alive).await? {
         match answer {
             Ok(traffic) => sum.add(traffic),
             Err(cause) => missing.push(UnconfirmedNode { hostname, cause }),

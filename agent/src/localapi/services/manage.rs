@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use overlay_api::model::{
-    Endpoint, Health, HealthState, NetworkId, Node, NodeId, Preference, Publish, Service, ServiceId,
+    Endpoint, Health, HealthState, Labels, NetworkId, Node, NodeId, Preference, Publish, Service, ServiceId,
 };
 use overlay_api::{
     ApiError, BackendEndpoint, BackendHealth, BackendRow, BackendState, BackendUpdate, ConfirmRequest,
@@ -20,6 +20,7 @@ use overlay_core::containers::attach;
 use overlay_core::services::declared::Members;
 use overlay_core::services::declared::overruled;
 use overlay_core::services::preference::keep_preferred;
+use overlay_core::services::reset_after;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_kernel::clock;
 
@@ -48,6 +49,7 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ServiceRow>, ApiError> 
 
 pub(crate) async fn create(context: Context, request: ServiceCreateBody) -> Result<ServiceChanged, ApiError> {
     let request = ServiceCreate::try_from(request)?;
+    check_labels(&request.labels)?;
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let service = CreateService {
@@ -69,6 +71,7 @@ pub(crate) async fn update(
     request: ServiceUpdateBody,
 ) -> Result<ServiceChanged, ApiError> {
     let request = ServiceUpdate::try_from(request)?;
+    check_labels(&request.labels_add)?;
     let member = context.member()?;
     let service = consistency::find_latest(&member, |intent| intent.service(&reference).cloned()).await?;
     let id = service.id;
@@ -113,7 +116,7 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Servi
     let network_names = networks.map(|network| network.name.clone()).collect();
     let (mut backends, snapshot) = (backends(&intent, &rows, &service), member.snapshot());
     for row in backends.iter_mut().filter(|row| row.state == BackendState::Active) {
-        row.standby = snapshot.view.presence(row.node).doubt().map(str::to_owned);
+        row.standby = snapshot.view.doubt(row.node, row.id).map(str::to_owned);
     }
     mark_not_preferred(
         &mut backends,
@@ -210,6 +213,13 @@ pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
         member.intent().nodes.values().filter(|node| node.id != member.node).cloned().collect::<Vec<_>>();
     let (alive, down): (Vec<Node>, Vec<Node>) = others.into_iter().partition(|node| alive.contains(&node.id));
     OtherNodes { alive, down: down.into_iter().map(|node| node.hostname).collect() }
+}
+
+fn check_labels(labels: &Labels) -> Result<(), ApiError> {
+    reset_after::of_labels(labels).map(drop).map_err(|error| {
+        let error = ApiError::new(ErrorCode::Invalid, format!("the label {}: {error}", reset_after::LABEL));
+        error.hint("give a time such as 30s or 5m")
+    })
 }
 
 fn network_ids(intent: &Intent, references: &[String]) -> Result<Vec<NetworkId>, ApiError> {

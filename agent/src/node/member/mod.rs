@@ -4,7 +4,7 @@
 pub mod address;
 pub mod description;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -337,6 +337,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         unreached,
         shuts_down: false,
         private: Vec::new(),
+        ejected: BTreeSet::new(),
         report: Report::default(),
     }
 }

@@ -1,5 +1,6 @@
 //! `overlayctl service …`
 
+mod connections;
 pub(super) mod lists;
 mod options;
 pub(super) mod stats;
@@ -43,6 +44,9 @@ pub(crate) enum ServiceCommand {
     ///
     /// The numbers cover what clients sent. The node that selects the backend counts: the node that an outside client
     /// connects to, or the client endpoint's own node. It starts to count when it learns about the backend.
+    ///
+    /// The second table shows what has become of attempts to open TCP connections: at each backend, at each node's published
+    /// ports, and on each node's way to the outside. These count from the start of each agent.
     #[command(after_help = stats::STATS_EXAMPLES)]
     Stats(stats::StatsArgs),
     /// Show the details of services, as a JSON array
@@ -147,7 +151,7 @@ fn create(
             constraints: args.constraints.iter().cloned().collect(),
             ..ServiceOptions::default().with(args.options.change())
         },
-        labels: args.labels.iter().cloned().collect(),
+        labels: args.labels.iter().cloned().chain(args.options.labels()).collect(),
     };
     let find = || {
         let intent = objects(client)?;
@@ -226,7 +230,7 @@ fn update(
         options: args.options.change(),
         constraints_add: args.constraints_add.clone(),
         constraints_rm: args.constraints_rm.clone(),
-        labels_add: args.labels_add.iter().cloned().collect(),
+        labels_add: args.labels_add.iter().cloned().chain(args.options.labels()).collect(),
         labels_rm: args.labels_rm.clone(),
     };
     let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;

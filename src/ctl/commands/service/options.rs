@@ -7,6 +7,7 @@ use overlay_api::model::{
     Affinity, AllowFrom, EndpointMode, HealthCheck, Preference, ReturnPath, Seconds, ServiceOptionsChange,
     SourceIp, Unavailable,
 };
+use overlay_core::services::reset_after;
 
 use crate::parse::words;
 
@@ -41,6 +42,10 @@ pub(crate) struct OptionArgs {
     /// How long existing flows of a drained backend continue, by default 10s; then connections are reset
     #[arg(long, value_name = "TIME")]
     stop_grace_period: Option<Seconds>,
+    /// How long connections wait for a backend whose node does not answer, although other backends could take their clients; by
+    /// default 5s, at most 15m. Without another backend, they wait for 15m. It is stored as the label overlay.reset-after
+    #[arg(long, value_name = "TIME", value_parser = reset_after::parse)]
+    reset_after: Option<Seconds>,
     /// What happens to clients while no backend is healthy: the connection is refused (reject, the default), the packets
     /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
     #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
@@ -66,6 +71,11 @@ pub(crate) struct OptionArgs {
 }
 
 impl OptionArgs {
+    /// The options that are stored as labels.
+    pub(super) fn labels(&self) -> Option<(String, String)> {
+        self.reset_after.map(|time| (reset_after::LABEL.to_owned(), time.to_string()))
+    }
+
     pub(super) fn change(&self) -> ServiceOptionsChange {
         ServiceOptionsChange {
             endpoint_mode: self.endpoint_mode,

@@ -1,7 +1,6 @@
 //! `overlayctl service stats`
 
 use std::io::{self, Write};
-use std::mem;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -9,6 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Name, ServiceId};
 use overlay_api::{BackendStats, Counts, ServiceStats, Stats, routes};
 
+use super::connections::Connections;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Start, Whole};
@@ -61,21 +61,34 @@ pub(crate) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
+    let is_whole = args.service.is_none() && args.filters.is_empty();
+    let read = |progress: &mut dyn Write| {
+        let stats = request(client, args, progress)?;
+        let has_any = !stats.services.is_empty() || is_whole && args.shown.format == ListFormat::Table;
+        let connections = if has_any { Connections::request(client)? } else { Connections::default() };
+        Ok::<_, Error>((stats, connections, Instant::now()))
+    };
     let mut before = None;
     if args.watch.watch && args.shown.format == ListFormat::Table {
-        before = Some((request(client, args, &mut io::sink())?, Instant::now()));
+        before = Some(read(&mut io::sink())?);
         args.watch.pause();
     }
     args.watch.show(client, args.shown.format, Repeat::Always, out, progress, |out, progress| {
-        let (stats, now) = (request(client, args, progress)?, Instant::now());
-        let text = match (&mut before, args.shown.format) {
-            (_, ListFormat::Json) => json(&stats.services)?,
-            (None, _) => counters(&stats, args.shown),
-            (Some(before), _) => {
-                let (earlier, then) = mem::replace(before, (stats, now));
-                rates(&earlier, &before.0, now - then, args.shown)
+        let (stats, connections, now) = read(progress)?;
+        let attempts = |before| connections.tables(&stats.services, is_whole, before, args.shown);
+        let text = match (&before, args.shown.format) {
+            (_, ListFormat::Json) => {
+                json(&Vec::from_iter(stats.services.iter().map(|it| connections.json(it))))?
+            }
+            (None, _) => counters(&stats, args.shown) + &attempts(None),
+            (Some((earlier, its_connections, then)), _) => {
+                rates(earlier, &stats, now - *then, args.shown)
+                    + &attempts(Some((its_connections, now - *then)))
             }
         };
+        if let Some(before) = &mut before {
+            *before = (stats, connections, now);
+        }
         Ok(out.write_all(text.as_bytes())?)
     })
 }

@@ -51,4 +51,4 @@ function finding({ kind, severity, place, summary, evidence, seconds, affected, 
  * Findings have commands between backticks.
  * @type {(text: string) => import('./dom.js').Child[]}
  */
-const withCode = text => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html('code', {}, part) : part));
+export const withCode = text => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html('code', {}, part) : part));

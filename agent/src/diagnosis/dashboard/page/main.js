@@ -1,8 +1,10 @@
 // Loads the agent's documents again and again, and shows them. A page that nobody sees asks for nothing.
 
 import { cluster } from './cluster.js';
+import { connections } from './connections.js';
 import { show } from './dom.js';
 import { findings, verdict } from './findings.js';
+import { journal } from './journal.js';
 import { showPaths } from './paths.js';
 import { results } from './search.js';
 import { services } from './services.js';
@@ -22,6 +24,8 @@ let overview = null;
 let matrix = null;
 /** @type {import('./types.js').Endpoint[] | null} */
 let endpoints = null;
+/** @type {import('./types.js').Journal | null} */
+let lastDay = null;
 /**
  * When each document is to be loaded next.
  * @type {Record<string, number>}
@@ -38,6 +42,8 @@ function render() {
   show('cluster', cluster(overview, view));
   if (matrix) showPaths(matrix, overview.nodes, view);
   show('services', services(overview, view));
+  show('connections', connections(overview, view));
+  show('journal', lastDay ? journal(lastDay, view) : []);
 }
 
 /**
@@ -69,6 +75,7 @@ async function update() {
   // The findings do not wait for the larger documents.
   render();
   matrix = await load('paths.json', matrix);
+  lastDay = await load('journal.json', lastDay);
   await loadEndpoints();
   render();
 }

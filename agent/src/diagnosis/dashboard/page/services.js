@@ -1,5 +1,6 @@
 // The services with their plots and their backends. Those in trouble come first.
 
+import { OUTCOME_COLUMNS, outcomeCells } from './connections.js';
 import { html, svg } from './dom.js';
 import { byName, bytes, count, duration, label, plural } from './format.js';
 import { cell, heading, link, matches, note, number, shortened, state, table } from './widgets.js';
@@ -11,7 +12,7 @@ import { cell, heading, link, matches, note, number, shortened, state, table } f
 /** @typedef {import('./types.js').View} View */
 
 const COLUMNS = ['Backend', 'State', 'Node', 'Address', '#Weight', '#Open', '#New/s', '#Connections', '#Received/s', '#Received',
-  'Check'];
+  ...OUTCOME_COLUMNS, 'Check'];
 const ORDER = ['error', 'warning', 'ok', 'idle'];
 
 /** @type {(overview: import('./types.js').Overview, view: View) => import('./dom.js').Child[]} */
@@ -35,7 +36,7 @@ const isFound = (backend, view) => matches(view, [backend.name, backend.node, ..
 
 /** @type {(backend: Backend) => [Level, string]} */
 function stateOf({ state, standby }) {
-  if (state === 'active') return standby ? ['warning', 'Standby'] : ['ok', 'Active'];
+  if (state === 'active') return standby ? ['warning', standby.startsWith('ejected') ? 'Ejected' : 'Standby'] : ['ok', 'Active'];
   return [state === 'unhealthy' ? 'error' : 'idle', label(state)];
 }
 
@@ -89,8 +90,9 @@ const total = backends => html('tr', { class: 'total' }, html('td', { colspan: 5
 function numbers(backends) {
   /** @type {(value: (backend: Backend) => number) => number} */
   const sum = value => backends.reduce((sum, backend) => sum + value(backend), 0);
-  return [count(sum(it => it.open)), count(sum(it => it.rate[0])), count(sum(it => it.flows)), bytes(sum(it => it.rate[1])),
-    bytes(sum(it => it.bytes))].map(number);
+  const traffic = [count(sum(it => it.open)), count(sum(it => it.rate[0])), count(sum(it => it.flows)), bytes(sum(it => it.rate[1])),
+    bytes(sum(it => it.bytes))];
+  return [...traffic.map(number), ...outcomeCells(backends.map(it => it.outcomes))];
 }
 
 /**

@@ -9,6 +9,7 @@
  * @property {ClusterNode[]} nodes
  * @property {Network[]} networks
  * @property {Service[]} services
+ * @property {Connections} connections
  * @property {History} history
  *
  * @typedef {object} History
@@ -65,6 +66,17 @@
  * @property {Rate} rate
  * @property {number} flows
  * @property {number} bytes
+ * @property {Outcomes} outcomes
+ *
+ * @typedef {{attempts: number, answered: number, refused: number, unanswered: number, answer_micros: number}} Outcomes
+ *
+ * @typedef {object} Connections
+ * @property {{node: string, service: ?string, outcomes: Outcomes}[]} ways Without a service, it is the way out.
+ * @property {{node: string, endpoint: string, reasons: Record<string, number>}[]} drops
+ *
+ * @typedef {object} Journal The oldest entries come first. Times are in seconds since the Unix epoch.
+ * @property {{severity: 'warning' | 'error', summary: string, evidence: ?string, began: number, ended: ?number}[]} findings
+ * @property {[time: number, text: string][]} changes
  *
  * @typedef {[answers: ?boolean, microseconds: ?number, loss: ?number, mtu: ?number]} Path
  * @typedef {{nodes: string[], rows: ((Path | null)[] | null)[]}} Matrix

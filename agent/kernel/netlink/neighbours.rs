@@ -1,0 +1,108 @@
+//! Finds out who answers for an address on the host's links: whether a router does, and whether more than one machine does.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use anyhow::Result;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
+use netlink_sys::protocols::NETLINK_ROUTE;
+use overlay_api::model::MacAddr;
+use overlay_core::diagnosis::doctor::DeadEnd;
+use tokio::task::spawn_blocking;
+
+use super::exchange::Exchange;
+use super::{Netlink, OUTSIDE};
+use crate::solicitation::{Solicitation, own_macs};
+
+/// The first hop of a route.
+struct Hop {
+    device: u32,
+    /// `None` if the destination is on the link.
+    router: Option<IpAddr>,
+    source: Option<IpAddr>,
+}
+
+impl Netlink {
+    /// Why the host's packets to `target` go nowhere, if that is certain. The kernel takes most of a minute to notice that a
+    /// router is dead. Unless the caller has a suspicion, the router is asked only then.
+    pub async fn dead_end(&self, target: IpAddr, is_suspect: bool) -> Option<DeadEnd> {
+        let Ok(route) = self.route_to(target).await else { return Some(DeadEnd::NoRoute) };
+        let Hop { device, router, source } = Hop::of(&route?)?;
+        let router = router?;
+        let state = neighbour_state(device, router).unwrap_or(libc::NUD_NONE);
+        let is_in_doubt = is_suspect || state & (libc::NUD_FAILED | libc::NUD_INCOMPLETE) != 0;
+        if !is_in_doubt || state & (libc::NUD_PERMANENT | libc::NUD_NOARP) != 0 {
+            return None;
+        }
+        let answers = ask(Solicitation { device, source, target: router, enough: 1 }).await.ok()?;
+        answers.is_empty().then_some(DeadEnd::Router(router))
+    }
+
+    /// The MAC addresses of the machines that answer for a neighbour's address, if there are several.
+    pub async fn rivals_for_neighbour(&self, address: IpAddr) -> Option<Vec<MacAddr>> {
+        let hop = Hop::of(&self.route_to(address).await.ok()??).filter(|hop| hop.router.is_none())?;
+        let question = Solicitation { device: hop.device, source: hop.source, target: address, enough: 3 };
+        let answers = self.without_proxies(hop.device, ask(question).await.ok()?).await;
+        (answers.len() > 1).then(|| answers.into_iter().collect())
+    }
+
+    /// The MAC addresses of the other machines that answer for the host's own address on a device, if there are any.
+    pub async fn rivals_for_own(&self, address: IpAddr, device: u32) -> Option<Vec<MacAddr>> {
+        let question = Solicitation { device, source: None, target: address, enough: 3 };
+        let mut answers = self.without_proxies(device, ask(question).await.ok()?).await;
+        if !answers.is_empty() {
+            // A second card of this host may be on the same link.
+            answers = &answers - &own_macs().ok()?;
+        }
+        (!answers.is_empty()).then(|| answers.into_iter().collect())
+    }
+
+    /// Leaves out the routers, which in many clouds answer for each address.
+    async fn without_proxies(&self, device: u32, mut answers: BTreeSet<MacAddr>) -> BTreeSet<MacAddr> {
+        for target in OUTSIDE.into_iter().filter(|_| !answers.is_empty()).collect::<Vec<_>>() {
+            let hop = self.route_to(target).await.ok().flatten().and_then(|route| Hop::of(&route));
+            if let Some(Hop { router: Some(router), source, .. }) = hop.filter(|hop| hop.device == device) {
+                let routers = ask(Solicitation { device, source, target: router, enough: 1 }).await;
+                answers = &answers - &routers.unwrap_or_default();
+            }
+        }
+        answers
+    }
+}
+
+impl Hop {
+    fn of(route: &RouteMessage) -> Option<Self> {
+        let ip = |address: &RouteAddress| match address {
+            RouteAddress::Inet(address) => Some(IpAddr::from(*address)),
+            RouteAddress::Inet6(address) => Some((*address).into()),
+            _ => None,
+        };
+        let (mut device, mut router, mut source) = (None, None, None);
+        for attribute in &route.attributes {
+            match attribute {
+                RouteAttribute::Oif(index) => device = Some(*index),
+                RouteAttribute::Gateway(address) => router = ip(address),
+                RouteAttribute::PrefSource(address) => source = ip(address),
+                _ => {}
+            }
+        }
+        Some(Self { device: device.filter(|_| route.header.kind == RouteType::Unicast)?, router, source })
+    }
+}
+
+async fn ask(question: Solicitation) -> Result<BTreeSet<MacAddr>> {
+    spawn_blocking(move || question.send()).await?
+}
+
+/// The state of an entry in the kernel's table of neighbours: `struct ndmsg` with the attribute `NDA_DST`, see rtnetlink(7).
+fn neighbour_state(device: u32, address: IpAddr) -> Option<u16> {
+    let (family, address) = match address {
+        IpAddr::V4(address) => (libc::AF_INET, address.octets().to_vec()),
+        IpAddr::V6(address) => (libc::AF_INET6, address.octets().to_vec()),
+    };
+    let attribute = [4 + address.len() as u16, libc::NDA_DST].map(u16::to_ne_bytes).concat();
+    let request =
+        [&[family as u8, 0, 0, 0], &device.to_ne_bytes(), &[0; 4], &attribute[..], &address].concat();
+    let entry = Exchange::open(NETLINK_ROUTE).ok()?.get(libc::RTM_GETNEIGH, &request).ok()?;
+    Some(u16::from_ne_bytes(entry.body().get(8..10)?.try_into().ok()?))
+}

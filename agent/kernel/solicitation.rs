@@ -1,0 +1,123 @@
+//! Asks the machines on a link for an address, by ARP (RFC 826) or Neighbour Discovery (RFC 4861), and collects all answers. The
+//! kernel's table would keep only one. The functions block.
+
+use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use nix::ifaddrs::getifaddrs;
+use nix::net::if_::InterfaceFlags;
+use overlay_api::model::MacAddr;
+use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
+
+/// The question is sent so often, with this pause.
+const ATTEMPTS: usize = 3;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The start of an ARP packet for IPv4 over Ethernet, up to the second byte of its operation.
+const ARP: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
+const ARP_REQUEST: u8 = 1;
+const ARP_REPLY: u8 = 2;
+/// The types of ICMPv6, and of their options with a MAC address.
+const SOLICITATION: u8 = 135;
+const ADVERTISEMENT: u8 = 136;
+const SOURCE_MAC: u8 = 1;
+const TARGET_MAC: u8 = 2;
+
+/// The question who has an address.
+pub(crate) struct Solicitation {
+    /// The index of the device.
+    pub(crate) device: u32,
+    /// The sender's address for ARP. Without one, the question changes nobody's table (RFC 5227).
+    pub(crate) source: Option<IpAddr>,
+    pub(crate) target: IpAddr,
+    /// The number of answers after which no more are awaited.
+    pub(crate) enough: usize,
+}
+
+impl Solicitation {
+    /// Returns the MAC addresses in the answers.
+    ///
+    /// # Errors
+    /// The device is down, or has no such protocol.
+    pub(crate) fn send(&self) -> Result<BTreeSet<MacAddr>> {
+        let (_, own) = macs()?.find(|(index, _)| *index == self.device).context("the device has no ARP")?;
+        let (socket, to, question) = match self.target {
+            IpAddr::V4(target) => self.by_arp(own, target)?,
+            IpAddr::V6(target) => self.by_icmp(own, target)?,
+        };
+        let (mut answers, mut packet) = (BTreeSet::new(), [0; 256]);
+        for _ in 0..ATTEMPTS {
+            socket.send_to(&question, &to)?;
+            let start = Instant::now();
+            while let Some(left) = PAUSE.checked_sub(start.elapsed()).filter(|left| left.as_millis() > 0) {
+                socket.set_read_timeout(Some(left))?;
+                let Ok(length) = (&socket).read(&mut packet) else { continue };
+                answers.extend(answer(&packet[..length], self.target).and_then(|mac| MacAddr::new(mac).ok()));
+                if answers.len() >= self.enough {
+                    return Ok(answers);
+                }
+            }
+        }
+        Ok(answers)
+    }
+
+    fn by_arp(&self, own: [u8; 6], target: Ipv4Addr) -> Result<(Socket, SockAddr, Vec<u8>)> {
+        let protocol = (libc::ETH_P_ARP as u16).to_be();
+        let mut storage = SockAddrStorage::zeroed();
+        // SAFETY: the storage has room for an address of any family, and zeros are a valid one of this.
+        let link = unsafe { storage.view_as::<libc::sockaddr_ll>() };
+        (link.sll_family, link.sll_protocol) = (libc::AF_PACKET as u16, protocol);
+        (link.sll_ifindex, link.sll_halen, link.sll_addr) = (self.device.try_into()?, 6, [0xff; 8]);
+        // SAFETY: the storage holds an address of this length.
+        let everybody = unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_ll>().try_into()?) };
+        let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
+        socket.bind(&everybody)?;
+        let source = if let Some(IpAddr::V4(source)) = self.source { source } else { Ipv4Addr::UNSPECIFIED };
+        let request = [&ARP[..], &[ARP_REQUEST], &own, &source.octets(), &[0; 6], &target.octets()].concat();
+        Ok((socket, everybody, request))
+    }
+
+    /// The kernel adds the checksum (RFC 3542, section 3.1).
+    fn by_icmp(&self, own: [u8; 6], target: Ipv6Addr) -> Result<(Socket, SockAddr, Vec<u8>)> {
+        let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
+        socket.set_multicast_hops_v6(255)?;
+        socket.set_multicast_loop_v6(false)?;
+        let [.., high, low] = target.segments();
+        let group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high, low);
+        let request =
+            [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets(), &[SOURCE_MAC, 1], &own].concat();
+        Ok((socket, SocketAddrV6::new(group, 0, 0, self.device).into(), request))
+    }
+}
+
+/// The MAC address in a packet, if that is an answer for `target`.
+fn answer(packet: &[u8], target: IpAddr) -> Option<[u8; 6]> {
+    let mac = match target {
+        IpAddr::V4(target) => {
+            let (mac, rest) = packet.strip_prefix(&ARP)?.strip_prefix(&[ARP_REPLY])?.split_at_checked(6)?;
+            rest.starts_with(&target.octets()).then_some(mac)?
+        }
+        IpAddr::V6(target) => {
+            let body = packet.strip_prefix(&[ADVERTISEMENT])?.get(7..)?;
+            body.strip_prefix(&target.octets())?.strip_prefix(&[TARGET_MAC, 1])?
+        }
+    };
+    mac.first_chunk().copied()
+}
+
+/// The MAC addresses of the host's devices.
+pub(crate) fn own_macs() -> Result<BTreeSet<MacAddr>> {
+    Ok(macs()?.filter_map(|(_, mac)| MacAddr::new(mac).ok()).collect())
+}
+
+/// The indices and addresses of the devices that have ARP.
+fn macs() -> Result<impl Iterator<Item = (u32, [u8; 6])>> {
+    let devices = getifaddrs()?.filter(|it| !it.flags.contains(InterfaceFlags::IFF_NOARP));
+    Ok(devices.filter_map(|device| {
+        let link = *device.address?.as_link_addr().filter(|link| link.hatype() == libc::ARPHRD_ETHER)?;
+        Some((link.ifindex().try_into().ok()?, link.addr()?))
+    }))
+}

@@ -1,0 +1,73 @@
+//! Describes the lasting harm that clients have seen. A thorough examination also traces connections like theirs.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use overlay_api::Trace;
+use overlay_core::cluster::facts::Symptom;
+use overlay_core::diagnosis::doctor::{Complaint, Depth, Scene, is_cured};
+use overlayd_kernel::clock;
+use tokio::sync::Mutex;
+use tokio::time::{Duration, timeout};
+
+use crate::datapath::events::Events;
+use crate::diagnosis::connections::Connections;
+use crate::diagnosis::trace;
+use crate::node::state::AgentState;
+
+/// The number of traces in one examination, and the time that they may take.
+const MAX_TRACES: usize = 4;
+const TRACE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) async fn observe(
+    connections: &Connections,
+    events: &Arc<Events>,
+    state: &AgentState,
+    depth: Depth,
+) -> Vec<Symptom> {
+    let Some(member) = &state.member else { return Vec::new() };
+    let (intent, snapshot) = (member.intent(), member.snapshot());
+    let boot = clock::since_epoch().saturating_sub(clock::since_boot());
+    let scene = Scene {
+        me: member.node,
+        intent: &intent,
+        view: &snapshot.view,
+        attachments: &state.attachments,
+        boot,
+    };
+    let (sufferings, steering) = (connections.sufferings(), &Mutex::new(()));
+    let complaints = sufferings.iter().filter_map(|suffering| Some((suffering, scene.complaint(suffering)?)));
+    let mut symptoms = Vec::new();
+    for (number, (suffering, mut complaint)) in complaints.enumerate() {
+        symptoms.push(async move {
+            if depth == Depth::Thorough
+                && number < MAX_TRACES
+                && let Ok(Some(trace)) =
+                    timeout(TRACE_TIMEOUT, trace(connections, events, state, &complaint, steering)).await
+            {
+                if is_cured(suffering, &trace) {
+                    connections.forget(suffering);
+                    return None;
+                }
+                complaint.add_trace(&trace);
+            }
+            Some(complaint.symptom)
+        });
+    }
+    join_all(symptoms).await.into_iter().flatten().collect()
+}
+
+/// The data path steers one probe at a time, which is that of the holder of `steering`.
+async fn trace(
+    connections: &Connections,
+    events: &Arc<Events>,
+    state: &AgentState,
+    Complaint { trace, backend, .. }: &Complaint,
+    steering: &Mutex<()>,
+) -> Option<Trace> {
+    let (_turn, slot) = match backend {
+        Some(backend) => (Some(steering.lock().await), Some(connections.observer().slot_of(*backend).ok()??)),
+        None => (None, None),
+    };
+    trace::run(events, state, trace.as_ref()?, slot).await.ok()
+}

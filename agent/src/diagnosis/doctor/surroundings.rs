@@ -1,0 +1,86 @@
+//! Observes what others do to the host. Questions to its links cost a broadcast each, so a routine asks only with a suspicion.
+
+use futures_util::future::join_all;
+use overlay_api::model::{MacAddr, NodeId};
+use overlay_core::cluster::facts::{Path, Report};
+use overlay_core::cluster::reachability::Liveness;
+use overlay_core::datapath::attempts::{Suffering, Way};
+use overlay_core::diagnosis::doctor::{DeadEnd, Depth, FindingKind, Surroundings};
+use overlayd_kernel::netlink::{Netlink, OUTSIDE};
+use overlayd_kernel::{bpf, repairs};
+
+use crate::node::state::AgentState;
+
+/// The number of peers whose addresses are checked in one examination.
+const MAX_PEERS: usize = 4;
+
+/// Observes the host's surroundings.
+#[derive(Default)]
+pub(super) struct Lookout {
+    /// Whether the host has had a default route, for IPv4 and for IPv6. One that never had any may be meant to have none.
+    had_route: [bool; 2],
+}
+
+impl Lookout {
+    pub(super) async fn observe(
+        &mut self,
+        state: &AgentState,
+        before: &Report,
+        harm: &[Suffering],
+        depth: Depth,
+    ) -> Surroundings {
+        let mut found = Surroundings { repairs: repairs::ages(), ..Surroundings::default() };
+        let (Some(member), Some(underlay), Ok(netlink)) =
+            (&state.member, &state.local.underlay, Netlink::open())
+        else {
+            return found;
+        };
+        let (intent, netlink) = (member.intent(), &netlink);
+        let had = |kind: FindingKind| before.symptoms.iter().any(|symptom| kind.is(&symptom.kind));
+        let is_missed =
+            |(_, liveness): &(&NodeId, &Liveness)| matches!(liveness, Liveness::Silent | Liveness::Lost);
+        let silent =
+            Vec::from_iter(state.local.reachability.liveness.iter().filter(is_missed).map(|(node, _)| *node));
+        let faulty = before.paths.iter().filter(|path| Path::is_faulty(path) && !silent.contains(&path.to));
+        let suspects =
+            Vec::from_iter(silent.iter().copied().chain(faulty.map(|path| path.to)).take(MAX_PEERS));
+
+        let fails_outside = OUTSIDE.map(|family| {
+            let is_of_family = |it: &Suffering| it.harm.latest.client.is_ipv4() == family.is_ipv4();
+            harm.iter()
+                .any(|it| it.target.way != Way::Served && it.target.way != Way::Inside && is_of_family(it))
+        });
+        let dead_ends = join_all(OUTSIDE.into_iter().zip(fails_outside).map(|(target, fails)| {
+            netlink.dead_end(target, fails || depth == Depth::Thorough || had(FindingKind::NoWayOut))
+        }));
+        let conflict = |node: NodeId, address, machines: Vec<MacAddr>, own: Option<&str>| {
+            (node, address, machines.iter().map(ToString::to_string).chain(own.map(str::to_owned)).collect())
+        };
+        let own = async {
+            (depth == Depth::Thorough || !suspects.is_empty() || had(FindingKind::AddressConflict))
+                .then_some(())?;
+            let address = member.address.borrow().addresses.listen;
+            let rivals = netlink.rivals_for_own(address, underlay.ifindex).await?;
+            Some(conflict(member.node, address, rivals, Some("the node itself")))
+        };
+        let peers =
+            join_all(suspects.iter().filter_map(|node| intent.nodes.get(node)).map(|node| async move {
+                Some(conflict(node.id, node.addr, netlink.rivals_for_neighbour(node.addr).await?, None))
+            }));
+        let (dead_ends, own, peers) = tokio::join!(dead_ends, own, peers);
+
+        let is_open = |network| intent.networks.get(network).is_some_and(|it| !it.options.internal);
+        let needs_way_out = state.attachments.values().any(|it| is_open(&it.endpoint.network))
+            || intent.services.values().any(|service| !service.publish.is_empty());
+        for (family, dead_end) in dead_ends.into_iter().enumerate() {
+            self.had_route[family] |= dead_end != Some(DeadEnd::NoRoute);
+            found.dead_ends[family] =
+                dead_end.filter(|_| needs_way_out && (self.had_route[family] || fails_outside[family]));
+        }
+        found.conflicts = own.into_iter().chain(peers.into_iter().flatten()).collect();
+        if !silent.is_empty() {
+            found.foreign_programs = bpf::foreign_programs(&underlay.device);
+        }
+        found
+    }
+}
