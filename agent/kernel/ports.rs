@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::net::IpAddr;
+use std::io::{BufRead, BufReader, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use overlay_api::EndpointSockets;
 use overlay_api::model::{Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
 
-/// The states `TCP_ESTABLISHED` and `TCP_LISTEN`.
+/// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT` and `TCP_LISTEN`.
 const ESTABLISHED: u8 = 1;
+const SYN_SENT: u8 = 2;
 const LISTEN: u8 = 10;
 
 /// The process that uses a port.
@@ -76,6 +77,25 @@ pub fn open_ports() -> EndpointSockets {
     open
 }
 
+/// The TCP connections that have sent their SYN more than once, with their own addresses and their servers.
+pub fn stuck_connections() -> Vec<(IpAddr, SocketAddr)> {
+    let stuck = |line: String| {
+        let [_, local, remote, state, _, _, repeats, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        (u8::from_str_radix(state, 16) == Ok(SYN_SENT) && u32::from_str_radix(repeats, 16).ok()? > 0)
+            .then_some(())?;
+        Some((parse_socket(local)?.ip(), parse_socket(remote)?))
+    };
+    tables(Protocol::Tcp).flat_map(|table| table.lines().map_while(Result::ok)).filter_map(stuck).collect()
+}
+
+/// Whether the kernel has no port left for a socket that asks for none.
+pub fn are_exhausted() -> bool {
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+}
+
 /// Describes a process for people.
 pub fn describe_process(process: i32) -> String {
     match fs::read_to_string(format!("/proc/{process}/comm")) {
@@ -136,15 +156,20 @@ fn entries(table: impl BufRead) -> impl Iterator<Item = (u8, Socket)> {
         let [_, local, _, state, _, _, _, _, _, inode, ..] = fields[..] else {
             return None;
         };
-        let ((address, port), state) = (local.rsplit_once(':')?, u8::from_str_radix(state, 16).ok()?);
+        let (local, state) = (parse_socket(local)?, u8::from_str_radix(state, 16).ok()?);
         let socket = Socket {
-            address: parse_address(address)?,
-            port: u16::from_str_radix(port, 16).ok()?,
+            address: local.ip(),
+            port: local.port(),
             inode: inode.parse().ok()?,
             is_connected: state == ESTABLISHED,
         };
         Some((state, socket))
     })
+}
+
+fn parse_socket(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.rsplit_once(':')?;
+    Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// Parses an address as the kernel prints it: in words of 32 bits in the host's byte order. An IPv4-mapped IPv6 address

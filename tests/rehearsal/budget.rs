@@ -19,6 +19,7 @@ pub(crate) struct Budget {
     pub(crate) broken_connections: usize,
     pub(crate) ended_connections: usize,
     pub(crate) lost_rows: usize,
+    pub(crate) longest_write: Duration,
 }
 
 impl Budget {
@@ -33,6 +34,7 @@ impl Budget {
         broken_connections: 0,
         ended_connections: 0,
         lost_rows: 0,
+        longest_write: Duration::from_secs(1),
     };
 
     /// What servers cost that stop. They reset the connections that wait in their queues, and close their long ones. A SYN that
@@ -51,11 +53,12 @@ impl Budget {
     pub(crate) const DRAIN_RUNS_OUT: Self = Self { broken_connections: usize::MAX, ..Self::DRAINED };
 
     /// What a host costs that shuts down: its long connections, and the rows that need its database or its writer.
-    pub(crate) const REBOOT: Self =
-        Self { broken_connections: usize::MAX, lost_rows: usize::MAX, ..Self::NOTHING };
-
-    /// The writer on a host without an agent finds no names.
-    pub(crate) const NO_NAMES: Self = Self { lost_rows: usize::MAX, ..Self::NOTHING };
+    pub(crate) const REBOOT: Self = Self {
+        broken_connections: usize::MAX,
+        lost_rows: usize::MAX,
+        longest_write: Duration::MAX,
+        ..Self::NOTHING
+    };
 
     /// What a sudden failure costs besides: the requests that were under way, and repeated SYNs until the other nodes know.
     pub(crate) const FAILURE: Self = Self {
@@ -84,6 +87,7 @@ impl Budget {
         for (what, wait, allowed) in [
             ("longest wait", tally.longest_wait, self.longest_wait),
             ("longest wait at a stop", tally.longest_wait_at_stop, self.longest_wait_at_stop),
+            ("longest write", tally.longest_write, self.longest_write),
             ("outage", tally.outage.unwrap_or_default(), self.outage),
         ] {
             if wait > allowed {
@@ -134,6 +138,12 @@ mod tests {
     fn a_repeated_syn_is_a_loss() {
         let faults = faults(Budget::NOTHING, |tally| tally.longest_wait = Duration::from_millis(1020));
         assert_eq!(faults, ["longest wait: 1.02s, allowed 1s"]);
+    }
+
+    #[test]
+    fn a_stalled_look_up_is_a_loss() {
+        let faults = faults(Budget::NOTHING, |tally| tally.longest_write = Duration::from_secs(5));
+        assert_eq!(faults, ["longest write: 5.00s, allowed 1s"]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Finds out who answers for an address on the host's links: whether a router does, and whether more than one machine does.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::Result;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
@@ -10,8 +10,8 @@ use overlay_api::model::MacAddr;
 use overlay_core::diagnosis::doctor::DeadEnd;
 use tokio::task::spawn_blocking;
 
+use super::Netlink;
 use super::exchange::Exchange;
-use super::{Netlink, OUTSIDE};
 use crate::solicitation::{Solicitation, own_macs};
 
 /// The first hop of a route.
@@ -41,33 +41,42 @@ impl Netlink {
     /// The MAC addresses of the machines that answer for a neighbour's address, if there are several.
     pub async fn rivals_for_neighbour(&self, address: IpAddr) -> Option<Vec<MacAddr>> {
         let hop = Hop::of(&self.route_to(address).await.ok()??).filter(|hop| hop.router.is_none())?;
-        let question = Solicitation { device: hop.device, source: hop.source, target: address, enough: 3 };
-        let answers = self.without_proxies(hop.device, ask(question).await.ok()?).await;
+        let answers = holders(hop.device, hop.source, address, 2).await.ok()?;
         (answers.len() > 1).then(|| answers.into_iter().collect())
     }
 
     /// The MAC addresses of the other machines that answer for the host's own address on a device, if there are any.
-    pub async fn rivals_for_own(&self, address: IpAddr, device: u32) -> Option<Vec<MacAddr>> {
-        let question = Solicitation { device, source: None, target: address, enough: 3 };
-        let mut answers = self.without_proxies(device, ask(question).await.ok()?).await;
+    pub async fn rivals_for_own(address: IpAddr, device: u32) -> Option<Vec<MacAddr>> {
+        let mut answers = holders(device, None, address, 1).await.ok()?;
         if !answers.is_empty() {
             // A second card of this host may be on the same link.
             answers = &answers - &own_macs().ok()?;
         }
         (!answers.is_empty()).then(|| answers.into_iter().collect())
     }
+}
 
-    /// Leaves out the routers, which in many clouds answer for each address.
-    async fn without_proxies(&self, device: u32, mut answers: BTreeSet<MacAddr>) -> BTreeSet<MacAddr> {
-        for target in OUTSIDE.into_iter().filter(|_| !answers.is_empty()).collect::<Vec<_>>() {
-            let hop = self.route_to(target).await.ok().flatten().and_then(|route| Hop::of(&route));
-            if let Some(Hop { router: Some(router), source, .. }) = hop.filter(|hop| hop.device == device) {
-                let routers = ask(Solicitation { device, source, target: router, enough: 1 }).await;
-                answers = &answers - &routers.unwrap_or_default();
-            }
-        }
-        answers
+/// Who answers for an address. If these are `suspicious` many, it leaves out those that also answer for two addresses beside it,
+/// as the routers of many clouds do.
+async fn holders(
+    device: u32,
+    source: Option<IpAddr>,
+    address: IpAddr,
+    suspicious: usize,
+) -> Result<BTreeSet<MacAddr>> {
+    let ask_for = |flipped_bits: u8| {
+        let target = match address {
+            IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ u32::from(flipped_bits)).into(),
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() ^ u128::from(flipped_bits)).into(),
+        };
+        ask(Solicitation { device, source, target, enough: usize::MAX })
+    };
+    let answers = ask_for(0).await?;
+    if answers.len() < suspicious {
+        return Ok(answers);
     }
+    let (one, other) = tokio::try_join!(ask_for(3), ask_for(5))?;
+    Ok(&answers - &(&one & &other))
 }
 
 impl Hop {

@@ -19,6 +19,7 @@
 //! | [`probe_mesh`] | [`ProbeMesh`]: probes between all pairs of a set of endpoints |
 //! | [`Cable`] | a cable between two TAP or TUN devices, such as a VPN |
 //! | [`Tunnel`] | WireGuard for the nodes of an encrypted cluster |
+//! | [`ForeignProgram`] | another software's BPF program on a node |
 //! | [`Home`] | a router with NAT, and hosts behind it |
 //! | [`capture`] | packet captures by `tcpdump`, and a VXLAN parser |
 //! | [`socket`] | binding to a port that was just closed, and receiving despite signals |
@@ -40,6 +41,7 @@ mod evidence;
 pub mod external;
 pub mod firewall;
 pub mod firewalld;
+mod foreign_program;
 mod home;
 mod ipsec;
 mod kernel_release;
@@ -66,6 +68,7 @@ pub mod world;
 pub use cable::Cable;
 pub use capture::Capture;
 pub use external::ExternalNetwork;
+pub use foreign_program::ForeignProgram;
 pub use home::Home;
 pub use lab::{Lab, LabEndpoint, Topology};
 pub use machine::{Disk, Machine, System};

@@ -248,9 +248,12 @@ impl Machine {
         for program in ["overlayd", "overlayctl"] {
             self.copy(&folder.join(program), &format!("/usr/bin/{program}"))?;
         }
-        for file in
-            ["overlayd.service", "overlayd.overlayd-docker.service", "overlayd.overlayd-docker.socket"]
-        {
+        for file in [
+            "overlayd.service",
+            "overlayd-dns.service",
+            "overlayd.overlayd-docker.service",
+            "overlayd.overlayd-docker.socket",
+        ] {
             let unit = file.strip_prefix("overlayd.").filter(|unit| unit.contains('.')).unwrap_or(file);
             self.copy(
                 &binaries::workspace().join("packaging").join(file),

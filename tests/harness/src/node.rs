@@ -209,6 +209,28 @@ impl Node {
         Ok(())
     }
 
+    /// The process that answers DNS queries while the agent does not, if the agent has started one.
+    pub fn standby(&self) -> Option<Pid> {
+        crate::sweep::running_with(&format!("--socket\0{}\0", self.socket().display())).into_iter().find(
+            |pid| {
+                std::fs::read_to_string(format!("/proc/{pid}/cmdline"))
+                    .is_ok_and(|line| line.contains("dns-standby"))
+            },
+        )
+    }
+
+    /// Kills that process, as a reboot would.
+    ///
+    /// # Errors
+    /// It does not end.
+    pub fn kill_standby(&self) -> Result<()> {
+        eventually("the standby has ended", START_STOP_TIMEOUT, || {
+            let Some(pid) = self.standby() else { return Ok(()) };
+            kill(pid, Signal::SIGKILL)?;
+            Err(anyhow!("it runs"))
+        })
+    }
+
     /// Stops the agent by SIGTERM, as systemd does, and waits for its end.
     ///
     /// # Errors

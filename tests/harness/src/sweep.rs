@@ -62,7 +62,7 @@ pub(crate) fn remove_cgroup(cgroup: &Path) {
 
 /// Kills the processes that use a lab's folder, unmounts the file systems below it, and removes it.
 pub(crate) fn remove_folder(folder: &Path) {
-    for pid in running_from(folder) {
+    for pid in running_with(&format!("{}/", folder.display())) {
         let _ = kill(pid, Signal::SIGKILL);
     }
     for mount in mounts_under(folder) {
@@ -88,14 +88,13 @@ fn is_leftover(name: &str, prefix: &str) -> bool {
         .is_some_and(|pid| !Path::new(&format!("/proc/{pid}")).exists())
 }
 
-/// The processes, except this one, whose command line contains a path in the folder.
-fn running_from(folder: &Path) -> Vec<Pid> {
-    let inside = format!("{}/", folder.display());
+/// The processes, except this one, whose command line contains this text.
+pub(crate) fn running_with(text: &str) -> Vec<Pid> {
     names_in(Path::new("/proc"))
         .filter_map(|name| name.parse::<i32>().ok())
         .filter(|pid| *pid != std::process::id().cast_signed())
         .filter(|pid| {
-            std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(&inside))
+            std::fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.contains(text))
         })
         .map(Pid::from_raw)
         .collect()

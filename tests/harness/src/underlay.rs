@@ -26,7 +26,7 @@ pub(crate) const SECOND_BRIDGE: &str = "br1";
 pub(crate) const ROUTER_NUMBER: u8 = 254;
 
 /// The BPF programs for the switch's ports, built by `build.rs`.
-static PROGRAMS: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/overlay-switch"));
+pub(crate) static PROGRAMS: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/overlay-switch"));
 
 /// The underlay address of the node with this number. The ranges are reserved for documentation (RFC 5737 and RFC
 /// 3849), so they are not in use elsewhere.

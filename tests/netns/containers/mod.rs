@@ -7,5 +7,6 @@ pub(crate) mod forwarding_endpoints;
 pub(crate) mod names;
 pub(crate) mod names_after_restart;
 pub(crate) mod names_outside;
+pub(crate) mod names_without_agent;
 pub(crate) mod namespaces;
 pub(crate) mod podman;

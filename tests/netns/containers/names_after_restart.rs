@@ -1,4 +1,4 @@
-//! An agent that has just started knows only the names on its own node.
+//! An agent that has just started knows only the names on its own node, if no standby answers for it.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -22,6 +22,7 @@ fn a_restarted_agent_does_not_deny_the_names_of_other_nodes() {
         let (hasty, patient) = (client(Duration::from_millis(200))?, client(TIMEOUT)?);
         n2.stop()?;
         n1.stop()?;
+        n1.kill_standby()?;
         n1.start()?;
 
         // The agent answers in the order of the queries.

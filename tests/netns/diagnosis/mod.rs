@@ -3,4 +3,5 @@
 pub(crate) mod bug_reports;
 pub(crate) mod dashboard;
 pub(crate) mod doctor;
+mod outages;
 pub(crate) mod tracing;

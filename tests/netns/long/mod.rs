@@ -3,6 +3,7 @@
 mod absent_agents;
 mod ansible;
 mod churn;
+mod convergence;
 mod deploys;
 mod disruption;
 mod distance;

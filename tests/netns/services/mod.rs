@@ -1,5 +1,6 @@
 //! Services: who gets clients, on virtual addresses and published ports.
 
+pub(crate) mod blips;
 pub(crate) mod commands;
 pub(crate) mod flows;
 pub(crate) mod health;

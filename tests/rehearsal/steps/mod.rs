@@ -70,10 +70,11 @@ static COMPOSE: &[Step] = &[
 
 static HOSTS: &[Step] = &[
     step("reboot", &UPGRADED, Budget::REBOOT, maintenance::reboot_each),
-    step("agent-away", &UPGRADED, Budget::NO_NAMES, maintenance::agent_away),
+    step("agent-away", &UPGRADED, Budget::NOTHING, maintenance::agent_away),
     step("clone", &UPGRADED, Budget::NOTHING, maintenance::clone),
     step("restore", &UPGRADED, Budget::NOTHING, backup::restore),
     step("power-off", &UPGRADED, Budget::FAILURE, outage::power_off),
+    step("blip", &UPGRADED, Budget::FAILURE, outage::blip),
     step("blocked-port", &UPGRADED, Budget::FAILURE, outage::block_data_port),
 ];
 

@@ -3,10 +3,11 @@
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
-use overlay_harness::Machine;
+use anyhow::{Result, ensure};
+use overlay_harness::{Machine, eventually};
 
-use crate::stage::Stage;
+use crate::application::SHOP;
+use crate::stage::{Stage, TIMEOUT};
 use crate::{doctor, progress};
 
 /// Longer than clients wait.
@@ -24,6 +25,38 @@ pub(super) fn power_off(stage: &mut Stage) -> Result<()> {
     host.switch_on()?;
     stage.load.wait_for_host(host)?;
     stage.wait_until_whole()
+}
+
+/// Cuts the host of the only database off, while each other host has a session with it by its virtual address.
+pub(super) fn blip(stage: &mut Stage) -> Result<()> {
+    const BLIP: Duration = Duration::from_secs(15);
+    const SESSION: &str =
+        "(until [ -e /tmp/enough ]; do echo 'SELECT 1;'; sleep 0.5; done; echo 'SELECT 2;') |
+        psql --host database --no-align --tuples-only --set ON_ERROR_STOP=1 >/tmp/session 2>&1";
+    let ([host, others @ ..], node) = (&stage.hosts, &stage.lab.all_nodes()[0]);
+    let in_writer = |host: &Machine, flags: &str, script: &str| {
+        host.run(&format!("docker exec {flags} {}-writer-1 bash -c \"{script}\"", SHOP.name))
+    };
+    let expect_answer = |answer: &str| {
+        others.iter().try_for_each(|host| {
+            eventually("the session gets its answers", TIMEOUT, || {
+                let last = in_writer(host, "", "tail -n 1 /tmp/session")?;
+                ensure!(last.trim() == answer, "on {}: {last}", host.name());
+                Ok(())
+            })
+        })
+    };
+    others.iter().try_for_each(|host| in_writer(host, "--detach", SESSION).map(drop))?;
+    expect_answer("1")?;
+    progress(&format!("  cutting {} off for {BLIP:?}", host.name()));
+    stage.load.set_host_up(host, false)?;
+    stage.load.suffer(BLIP, || stage.lab.disconnect(node))?;
+    stage.lab.reconnect(node)?;
+    others.iter().try_for_each(|host| in_writer(host, "", "touch /tmp/enough").map(drop))?;
+    expect_answer("2")?;
+    progress("  the sessions with the database have gone on");
+    stage.wait_until_whole()?;
+    stage.load.set_host_up(host, true)
 }
 
 /// Lets the switch drop VXLAN from the second host to the third. Both go on getting clients.

@@ -198,7 +198,7 @@ impl Resolver {
             match (self.step(origin, query)?, &mut source) {
                 (Step::Respond(draft), _) => break draft,
                 (Step::Wait(deadline), Source::Agent(live)) => {
-                    drop(timeout_at(deadline, live.changed()).await)
+                    drop(timeout_at(deadline, live.changed()).await);
                 }
                 (Step::Wait(_), Source::Copy(_)) => return None,
             }

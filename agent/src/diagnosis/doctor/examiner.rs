@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
 use super::surroundings::Lookout;
-use super::{agent, endpoints, harm, paths};
+use super::{agent, endpoints, harm, paths, unsent};
 use crate::datapath::events::Events;
 use crate::datapath::reconciler::Audit;
 use crate::diagnosis::connections::Connections;
@@ -142,16 +142,17 @@ impl Examiner {
             if is_due { ask_for_audit(&self.requests, Audit::Compare).await } else { Some(Vec::new()) }
         };
         let sufferings = self.connections.sufferings();
-        let (audited, harm, surroundings, mut host, endpoints, paths) = tokio::join!(
+        let (audited, harm, unsent, surroundings, mut host, endpoints, paths) = tokio::join!(
             audit,
             harm::observe(&self.connections, &self.events, &state, depth),
+            unsent::observe(&self.events, &state, before, depth),
             self.lookout.observe(&state, before, &sufferings, depth),
             self.host.observe(&state, before, depth),
             endpoints::observe(&self.config, &state, before, depth),
             self.paths.probe(&self.state, before, depth),
         );
         (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
-        (host.harm, host.surroundings) = (harm, surroundings);
+        (host.harm, host.surroundings) = ([harm, unsent].concat(), surroundings);
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
             host.of_endpoints.extend(

@@ -8,6 +8,7 @@
 //! | `endpoints` | looks into the endpoints' network namespaces |
 //! | `surroundings` | observes what others do to the host |
 //! | `harm` | describes the connections that fail, and traces some |
+//! | `unsent` | looks for connections that never leave their container |
 //! | `paths` | probes the paths to other nodes |
 //! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |
 //! | [`without_agent`] | asks them in the place of an agent that is stopped or frozen |
@@ -20,6 +21,7 @@ mod harm;
 mod host;
 mod paths;
 mod surroundings;
+mod unsent;
 pub mod without_agent;
 
 use std::collections::BTreeMap;

@@ -60,7 +60,7 @@ impl Lookout {
             (depth == Depth::Thorough || !suspects.is_empty() || had(FindingKind::AddressConflict))
                 .then_some(())?;
             let address = member.address.borrow().addresses.listen;
-            let rivals = netlink.rivals_for_own(address, underlay.ifindex).await?;
+            let rivals = Netlink::rivals_for_own(address, underlay.ifindex).await?;
             Some(conflict(member.node, address, rivals, Some("the node itself")))
         };
         let peers =

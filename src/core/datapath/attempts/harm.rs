@@ -61,7 +61,8 @@ impl Harm {
             self.readings.push_back(Tally { at: now, ..Tally::default() });
         }
         let Some(tally) = self.readings.back_mut() else { return };
-        tally.attempts += weight;
+        // An ignored answer was counted when it came.
+        tally.attempts += if attempt.fate == Fate::Ignored { 0 } else { weight };
         if attempt.is_good() {
             self.good_in_a_row += weight;
             return;
@@ -101,7 +102,7 @@ impl Harm {
 
     /// The number of the recent attempts.
     pub fn attempts(&self) -> u64 {
-        self.readings.iter().map(|it| it.attempts).sum()
+        self.readings.iter().map(|it| it.attempts).sum::<u64>().max(self.failed())
     }
 
     /// The number of those that have failed, or had to be repeated.

@@ -24,6 +24,10 @@ const WITNESSES: usize = 3;
 /// How long it is remembered that a target has answered.
 const ANSWER_MEMORY: Duration = Duration::from_hours(1);
 
+/// The reasons for which packets of nearly every endpoint are dropped.
+const ROUTINE_DROPS: [&str; 4] =
+    ["announcement", "duplicate_probe", "multicast_listener", "router_solicitation"];
+
 type Attachments = BTreeMap<EndpointId, Attachment>;
 
 /// What has become of the attempts on one node.
@@ -68,7 +72,9 @@ impl Ledger {
     /// Takes a reading of the node with these endpoints.
     pub fn record(&mut self, reading: &Reading, intent: &Intent, attachments: &Attachments, now: Duration) {
         let subjects = subjects(reading, intent, attachments);
-        for (spot, reason, packets) in &reading.drops {
+        for (spot, reason, packets) in
+            reading.drops.iter().filter(|(_, reason, _)| !ROUTINE_DROPS.contains(reason))
+        {
             if let Some(Subject::Endpoint(id)) = subjects.get(spot) {
                 *self.drops.entry((*id, reason)).or_default() += packets;
             }

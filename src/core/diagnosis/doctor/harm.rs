@@ -72,7 +72,7 @@ impl<'a> Scene<'a> {
                 complaint.symptom.endpoints = vec![endpoint.name.to_string()];
                 let drops = suffering.drops.iter().filter(|(reason, _)| is_telling(reason));
                 let dropped = |(reason, count): &(_, u64)| {
-                    format!("{count} packets of {} were dropped: {reason}", endpoint.name)
+                    format!("packets of {} that were dropped so far: {count} ({reason})", endpoint.name)
                 };
                 complaint.symptom.evidence.extend(drops.map(dropped));
                 complaint
@@ -221,7 +221,7 @@ fn query(from: &impl ToString, to: SocketAddr) -> TraceQuery {
 
 /// Whether a drop for this reason can be why a connection fails. Most containers send some multicast.
 fn is_telling(reason: &str) -> bool {
-    !["multicast", "broadcast", "router_", "link_local"].iter().any(|harmless| reason.starts_with(harmless))
+    !["multicast", "broadcast", "router_advertisement", "link_local_source", "reset_held"].contains(&reason)
 }
 
 fn figures(harm: &Harm) -> String {

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `kinds` | declares each kind of finding: its code, its severity, its meaning, and what it hides |
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
-//! | `harm` | makes symptoms of the connections that fail |
+//! | `harm`, `unsent` | make symptoms of the connections that fail |
 //! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
 //! | `history` | dates symptoms, and chooses those that the node announces |
@@ -47,6 +47,7 @@ mod symptoms;
 #[cfg(test)]
 mod tests;
 mod text;
+mod unsent;
 mod versions;
 
 use std::cmp::Reverse;
@@ -68,6 +69,7 @@ pub use self::readiness::{FactsProgress, Progress};
 pub use self::surroundings::{DeadEnd, Surroundings};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;
+pub use self::unsent::Unsent;
 use overlay_api::Finding;
 use overlay_api::model::NodeId;
 

@@ -1,5 +1,6 @@
 //! What others do to a host: its way out, its address, the programs on its devices, and what the agent has had to repair.
 
+use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ impl DeadEnd {
         match self {
             Self::NoRoute => (
                 "the host has no route to the outside".to_owned(),
-                "put the default route back: `ip route` shows the routes, and the network manager's log says where it went",
+                "put the default route back, or remove the route or rule that blocks the way; `ip route` and `ip rule` show them",
             ),
             Self::Router(router) => (
                 format!("the host's router {router} does not answer"),
@@ -88,20 +89,29 @@ impl Surroundings {
         shown_by(self.foreign_programs.iter().cloned(), symptom(FindingKind::ForeignProgram, texts))
     }
 
-    fn repairs(&self) -> impl Iterator<Item = Symptom> {
-        self.repairs.iter().filter_map(|(what, ages)| {
+    /// One program often changes several things. The one that is changed most often names the symptom.
+    fn repairs(&self) -> Option<Symptom> {
+        let repeating = self.repairs.iter().filter_map(|(what, ages)| {
             let recent = Vec::from_iter(ages.iter().copied().filter(|age| *age < WITHIN));
             let (first, last) = (*recent.first()?, *recent.last()?);
             let usual_pause = (first - last) / u32::try_from(recent.len()).ok()?;
-            let texts = [
-                &format!("another program keeps changing {what}"),
-                "traffic stops each time, until the agent has put it back",
-                "find that program, such as a timer, a network manager or a tool for hardening, and make it leave this alone",
-            ];
-            let evidence = format!("the agent has put it back {} times in {} s", recent.len(), first.as_secs());
-            let repeats = recent.len() >= REPEATS && last < QUIET.max(3 * usual_pause);
-            shown_by(repeats.then_some(evidence), symptom(FindingKind::RepairRepeats, texts))
-        })
+            (recent.len() >= REPEATS && last < QUIET.max(3 * usual_pause)).then_some((
+                recent.len(),
+                first,
+                what,
+            ))
+        });
+        let mut repeating = Vec::from_iter(repeating);
+        repeating.sort_by_key(|(times, ..)| Reverse(*times));
+        let texts = [
+            &format!("another program keeps changing {}", repeating.first()?.2),
+            "traffic stops each time, until the agent has put it back",
+            "find that program, such as a timer, a network manager or a tool for hardening, and make it leave this alone",
+        ];
+        let evidence = |(times, first, what): &(usize, Duration, &String)| {
+            format!("the agent has put back {what} {times} times in {} s", first.as_secs())
+        };
+        shown_by(repeating.iter().map(evidence), symptom(FindingKind::RepairRepeats, texts))
     }
 }
 

@@ -109,7 +109,7 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             "publish" => service.publish = entry.each(port)?,
             "labels" => service.labels.extend(labels_of(&entry)?),
             "reset_after" => {
-                drop(service.labels.insert(reset_after::LABEL.to_owned(), entry.text()?.to_owned()))
+                drop(service.labels.insert(reset_after::LABEL.to_owned(), entry.text()?.to_owned()));
             }
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "prefer" => service.options.prefer = entry.parse()?,

@@ -13,7 +13,7 @@ use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
 use crate::steps::{TIMEOUT, create_network, wait_for_ping};
 
 /// Runs `doctor`, and returns its exit code and its result.
-fn examine(at: &Node) -> Result<(Option<i32>, Diagnosis)> {
+pub(super) fn examine(at: &Node) -> Result<(Option<i32>, Diagnosis)> {
     let output = at
         .netns()
         .run(|| at.ctl_output(&["doctor", "-o", "json", "--config", &at.config().to_string_lossy()]))?;

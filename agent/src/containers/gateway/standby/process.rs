@@ -181,7 +181,7 @@ impl Standby {
             match self.serve_beside(socket, tap, settings).await {
                 Ok(release) => return release,
                 Err(error) => {
-                    info!(cause = format!("{error:#}"), "the agent has gone; answering in its place")
+                    info!(cause = format!("{error:#}"), "the agent has gone; answering in its place");
                 }
             }
             self.serve_alone(sleep(CONNECT_INTERVAL)).await;
