@@ -10,9 +10,10 @@ use overlay_api::EndpointSockets;
 use overlay_api::model::{Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
 
-/// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT` and `TCP_LISTEN`.
+/// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
 const ESTABLISHED: u8 = 1;
 const SYN_SENT: u8 = 2;
+const TIME_WAIT: u8 = 6;
 const LISTEN: u8 = 10;
 
 /// The process that uses a port.
@@ -93,7 +94,28 @@ pub fn stuck_connections() -> Vec<(IpAddr, SocketAddr)> {
 
 /// Whether the kernel has no port left for a socket that asks for none.
 pub fn are_exhausted() -> bool {
-    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+    let is_in_use = |error: std::io::Error| error.kind() == ErrorKind::AddrInUse;
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).is_err_and(is_in_use)
+        || are_exhausted_towards_one_server().is_some()
+}
+
+/// TCP uses a port once for each server. Connections that have just ended count, unless the kernel reuses their ports.
+fn are_exhausted_towards_one_server() -> Option<()> {
+    let setting = |name| fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).ok();
+    let range = setting("ip_local_port_range")?;
+    let mut ends = range.split_whitespace().flat_map(str::parse::<u16>);
+    let (ports, reuses) = (ends.next()?..=ends.next()?, setting("tcp_tw_reuse")?.trim() == "1");
+    let mut by_server = BTreeMap::<SocketAddr, usize>::new();
+    for line in tables(Protocol::Tcp).flat_map(|table| table.lines().map_while(Result::ok)) {
+        if let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+            && parse_socket(local).is_some_and(|local| ports.contains(&local.port()))
+            && let Some(server) = parse_socket(remote).filter(|it| it.port() != 0 && !it.ip().is_loopback())
+            && !(reuses && u8::from_str_radix(state, 16) == Ok(TIME_WAIT))
+        {
+            *by_server.entry(server).or_default() += 1;
+        }
+    }
+    by_server.into_values().any(|count| count >= ports.len()).then_some(())
 }
 
 /// Describes a process for people.
@@ -219,6 +241,7 @@ mod tests {
     use overlay_api::model::{PortRange, PublishMode};
 
     use super::*;
+    use crate::testing::{in_own_netns, ip};
 
     const TABLE: &str = "\
   sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
@@ -243,6 +266,20 @@ mod tests {
         ];
         assert_eq!(found(Protocol::Tcp), listeners);
         assert_eq!(found(Protocol::Udp).len(), listeners.len() + 1);
+    }
+
+    #[test]
+    fn ports_are_exhausted_when_one_server_has_all() {
+        in_own_netns(async || {
+            ip("address add 192.0.2.1/32 dev lo");
+            let server = TcpListener::bind("192.0.2.1:80").unwrap();
+            fs::write("/proc/sys/net/ipv4/ip_local_port_range", "40000 40003").unwrap();
+            let connect = || std::net::TcpStream::connect(server.local_addr().unwrap());
+            let _three = [(); 3].map(|()| connect().unwrap());
+            assert!(!are_exhausted());
+            let _last = connect().unwrap();
+            assert!(connect().is_err() && are_exhausted());
+        });
     }
 
     #[test]

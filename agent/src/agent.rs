@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use axum::Router;
 use axum::http::StatusCode;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use overlay_api::model::Level;
 use overlay_core::config::Config;
 use overlayd_cluster::peers::{TRAFFIC, blocking_route, examination_route};
 use overlayd_cluster::store::{Key, Store};
@@ -21,7 +22,7 @@ use rustix::process::setpriority_process;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
-use tracing::info;
+use tracing::{info, warn};
 
 use crate::containers::deployments;
 use crate::containers::gateway::{Gateway, standby};
@@ -155,6 +156,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // Without systemd, nobody waits for it.
     sd_notify::notify(&[NotifyState::Ready])?;
 
+    let (bpf_dir, idle, last_state) = (config.bpf_dir.clone(), config.idle, state.clone());
     let (end, ended) = oneshot::channel();
     let events = tokio::spawn(events.run(queue, kernel_events, ended));
     let mut api = tokio::spawn(api.serve(
@@ -176,7 +178,14 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     // The event loop ends last, because it answers the running requests.
     drop(end);
     events.await.context("the event loop panicked")?;
-    gateway.await.context("the gateway panicked")
+    gateway.await.context("the gateway panicked")?;
+    // From the fifth level on, no node can go back to a release that needs this.
+    if last_state.borrow().member.as_ref().is_some_and(|member| member.intent().level() < Level::FIFTH)
+        && let Err(error) = bpf::leave_flows_for_earlier_release(&bpf_dir, &idle)
+    {
+        warn!(error = format!("{error:#}"), "if this node goes back to 0.1.0 now, its connections may break");
+    }
+    Ok(())
 }
 
 /// The route on which other nodes read the data path's counters for services.

@@ -14,6 +14,14 @@ use object::elf::SHT_STRTAB;
 /// The toolchains that may build the programs, as `scripts/setup` provides them, best first.
 const TOOLCHAINS: [&str; 2] = ["overlay-bpf", "nightly"];
 
+const FLAGS: &[&str] = &[
+    // The linker makes BTF from the debug info.
+    "-Cdebuginfo=2",
+    "-Clink-arg=--btf",
+    // With that expansion, the compiler fills and moves memory by calling functions that take one byte at a time.
+    "-Clink-arg=--disable-expand-memcpy-in-order",
+];
+
 /// Builds the package in `folder`, counted from the workspace's root. Its object is `OUT_DIR`/`package` then.
 ///
 /// # Errors
@@ -46,8 +54,7 @@ fn compile(toolchain: &str, package: &str, features: &[&str], target_dir: &Path)
         .args(["run", toolchain, "cargo", "build", "--quiet", "--release", "-Zbuild-std=core"])
         .args(["--target", target, "--package", package, "--features", &features.join(",")])
         .env("CARGO_TARGET_DIR", target_dir)
-        // The linker makes BTF from the debug info.
-        .env("CARGO_ENCODED_RUSTFLAGS", [&arch, "-Cdebuginfo=2", "-Clink-arg=--btf"].join("\x1f"))
+        .env("CARGO_ENCODED_RUSTFLAGS", [&[arch.as_str()], FLAGS].concat().join("\x1f"))
         // The linked toolchain is a stable release; this opens build-std to it.
         .env("RUSTC_BOOTSTRAP", "1")
         // These name programs of the toolchain that runs the build script.

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use aya::programs::{SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfLoader};
 use nix::net::if_::if_nametoindex;
+use overlay_api::model::MacAddr;
 use overlay_harness::Netns;
 use overlay_packet::{Address, ethernet, ip, vxlan};
 
@@ -29,8 +30,9 @@ pub(crate) struct FloorConfig {
 }
 
 impl FloorConfig {
-    /// The constants for node `index`, in whose network namespace this thread runs.
-    pub(crate) fn for_node(index: usize, [local_vtep, remote_vtep]: [Ipv4Addr; 2]) -> Result<Self> {
+    /// The constants for node `index` of these, in whose network namespace this thread runs.
+    pub(crate) fn for_node(index: usize, nodes: [&Netns; 2], vteps: [Ipv4Addr; 2]) -> Result<Self> {
+        let (local_vtep, remote_vtep) = (vteps[index], vteps[1 - index]);
         let header = |from, to| {
             let (source, destination) = (endpoint_mac(from), endpoint_mac(to));
             ethernet::Header::new(destination, source, ethernet::IPV4)
@@ -45,11 +47,18 @@ impl FloorConfig {
             // No length field can hold this length, so they are all 0.
             inner_length: 1 << 16,
         };
+        let next_hop = ethernet::Header::new(
+            underlay_mac(nodes[1 - index])?,
+            underlay_mac(nodes[index])?,
+            ethernet::IPV4,
+        );
+        let mut encap_headers = outer.v4(&header(index, 1 - index));
+        encap_headers[..ethernet::LEN / 2].copy_from_slice(&next_hop.words());
         Ok(Self {
             underlay: if_nametoindex(UNDERLAY)?,
             // A node without an endpoint delivers nothing.
             host_end: if_nametoindex(HOST_END).unwrap_or(0),
-            encap_headers: outer.v4(&header(index, 1 - index)),
+            encap_headers,
             delivery_header: header(1 - index, index).words(),
         })
     }
@@ -63,6 +72,11 @@ impl FloorConfig {
             .override_global("DELIVERY_HEADER", &self.delivery_header, true);
         loader
     }
+}
+
+fn underlay_mac(node: &Netns) -> Result<[u8; 6]> {
+    let shown: serde_json::Value = serde_json::from_str(&node.ip(&format!("-json link show {UNDERLAY}"))?)?;
+    Ok(shown[0]["address"].as_str().context("the underlay has no MAC address")?.parse::<MacAddr>()?.bytes())
 }
 
 /// A kind of device pair between an endpoint and its node.

@@ -118,7 +118,7 @@ struct Measurement {
 const ROUND_TRIP: Measurement = Measurement {
     name: "TCP request/response",
     unit: "us",
-    figures: &[("p50", Some(1.15)), ("p99", None)],
+    figures: &[("p50", Some(1.19)), ("p99", None)],
     run: |ends, effort| measure::tcp_round_trips(ends, effort.round_trips),
 };
 
@@ -137,8 +137,9 @@ const PACKETS: Measurement = Measurement {
 };
 
 /// Measurements with small packets, for which the maximum frame size does not matter.
-const SMALL: [Measurement; 3] = [
+const SMALL: [Measurement; 4] = [
     ROUND_TRIP,
+    Measurement { figures: &[("", Some(0.83))], ..CONNECTIONS },
     Measurement {
         name: "UDP request/response",
         unit: "us",

@@ -194,7 +194,7 @@ pub(crate) fn floor(
         device.connect(&nodes[index], &endpoints[index], index)?;
         nodes[index].run(|| {
             let config =
-                floor_programs::FloorConfig::for_node(index, [index, 1 - index].map(underlay_address))?;
+                floor_programs::FloorConfig::for_node(index, nodes.each_ref(), [0, 1].map(underlay_address))?;
             let mut programs = config.loader().load(floor_programs::PROGRAMS)?;
             (device.attach)(&mut programs)?;
             floor_programs::attach(&mut programs, &[("floor_receive", UNDERLAY)])?;

@@ -1,5 +1,6 @@
 //! What one more endpoint on another node costs a node that knows 1,000 of them, and one that knows 100,000. The benchmark takes
-//! each step that the agent takes, from the merge of the facts to the names. The entries go into real BPF maps.
+//! each step that the agent takes, from the merge of the facts to the names. The entries go into real BPF maps. It does the same for
+//! one more backend, among few services and among many.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hint::black_box;
@@ -11,19 +12,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::{
     Attachment, Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetnsId, NetnsRef, NetworkId,
-    NetworkOptions, Node, NodeId,
+    NetworkOptions, Node, NodeId, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 use overlay_core::cluster::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
 use overlay_core::cluster::intent::{
-    Block, Cluster, Command, CreateNetwork, GossipKeys, Intent, State, apply,
+    Batch, Block, Cluster, Command, CreateNetwork, CreateService, GossipKeys, Intent, State, apply,
 };
 use overlay_core::config::Config;
 use overlay_core::containers::names::Directory;
-use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost};
+use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex};
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
-use overlay_core::datapath::reconcile::plan::Planner;
+use overlay_core::datapath::reconcile::plan::{Planner, plan_services};
 use overlay_core::datapath::reconcile::scope;
-use overlay_core::datapath::reconcile::tables::Tables;
+use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables, Tables};
 use overlay_core::diagnosis::events::ClusterState;
 use overlay_harness::{Lab, Topology};
 use overlayd_kernel::bpf::{self, DataPath};
@@ -33,6 +34,9 @@ use crate::report::{median, progress};
 
 /// The numbers of nodes in the two clusters.
 const SIZES: [u32; 2] = [10, 1_000];
+/// The numbers of services in two further clusters, whose nodes have 10 backends for each of the most.
+const SERVICES: [u32; 2] = [10, 1_000];
+const NODES_WITH_SERVICES: u32 = 101;
 /// The number of endpoints on each node.
 const ENDPOINTS: u32 = 100;
 const NETWORKS: u32 = 10;
@@ -62,6 +66,8 @@ struct Agent {
     granted: GrantedView,
     planner: Planner,
     kernel: Tables,
+    services: ServiceTables,
+    index: ServiceIndex,
     data_path: DataPath,
     directory: Directory,
     local: Arc<NodeView>,
@@ -76,6 +82,7 @@ struct ReconcileBench {
     agent: Agent,
     /// The store of each node, which numbers its changes.
     owners: Vec<FactStore>,
+    services: u32,
     changes: Vec<Times>,
     /// The time of the first pass in milliseconds, and the memory that it has taken in MiB.
     first_pass: (f64, f64),
@@ -84,27 +91,14 @@ struct ReconcileBench {
 pub(crate) fn print() -> Result<()> {
     progress("making 100,000 endpoints");
     // Its nodes lend their folders for pins, and run no agents.
-    let lab = Lab::new(Topology::back_to_back())?;
-    let folders = lab.nodes::<2>().map(|node| node.bpf_dir());
+    let lab = Lab::new(Topology::of(4).without_capture())?;
+    let folders = lab.nodes::<4>().map(|node| node.bpf_dir());
+    let with_services = |n: usize| ReconcileBench::new(NODES_WITH_SERVICES, SERVICES[n], &folders[2 + n]);
+    compare("one more backend, among services", SERVICES, &mut [with_services(0)?, with_services(1)?])?;
     let mut benches =
-        [ReconcileBench::new(SIZES[0], &folders[0])?, ReconcileBench::new(SIZES[1], &folders[1])?];
-    for change in 0..CHANGES {
-        benches.iter_mut().try_for_each(|bench| bench.add_and_remove(change))?;
-    }
-    progress("");
-    let [small, large] = SIZES.map(|nodes| nodes * ENDPOINTS);
-    let title = format!("one more endpoint, {ENDPOINTS} a node, {NETWORKS} networks, median us");
-    println!("\n{title:<56}{small:>9}{large:>9}{:>8}", "ratio");
-    let row = |name: &str, [small, large]: [f64; 2]| {
-        println!("{name:<56}{small:>9.1}{large:>9.1}{:>8.2}", large / small);
-    };
-    let medians = |time: &dyn Fn(&Times) -> f64| {
-        benches.each_ref().map(|bench| median(&bench.changes.iter().map(time).collect::<Vec<_>>()))
-    };
-    for (step, name) in STEPS.into_iter().enumerate() {
-        row(name, medians(&|times| times[step]));
-    }
-    row("all steps (goal: a ratio of 2)", medians(&|times| times.iter().sum()));
+        [ReconcileBench::new(SIZES[0], 0, &folders[0])?, ReconcileBench::new(SIZES[1], 0, &folders[1])?];
+    let title = format!("one more endpoint, {ENDPOINTS} a node, {NETWORKS} networks");
+    compare(&title, SIZES.map(|nodes| nodes * ENDPOINTS), &mut benches)?;
     let mut median_of = |count, step: fn(&mut Agent) -> Result<()>| {
         let [small, large] = benches.each_mut().map(|bench| {
             let time = |_| {
@@ -123,17 +117,40 @@ pub(crate) fn print() -> Result<()> {
     Ok(())
 }
 
+/// Measures the changes in two clusters, and prints the times of the steps.
+fn compare(title: &str, [small, large]: [u32; 2], benches: &mut [ReconcileBench; 2]) -> Result<()> {
+    for change in 0..CHANGES {
+        benches.iter_mut().try_for_each(|bench| bench.add_and_remove(change))?;
+    }
+    progress("");
+    println!("\n{:<56}{small:>9}{large:>9}{:>8}", format!("{title}, median us"), "ratio");
+    let medians = |time: &dyn Fn(&Times) -> f64| {
+        benches.each_ref().map(|bench| median(&bench.changes.iter().map(time).collect::<Vec<_>>()))
+    };
+    for (step, name) in STEPS.into_iter().enumerate() {
+        row(name, medians(&|times| times[step]));
+    }
+    row("all steps (goal: a ratio of 2)", medians(&|times| times.iter().sum()));
+    Ok(())
+}
+
+fn row(name: &str, [small, large]: [f64; 2]) {
+    println!("{name:<56}{small:>9.1}{large:>9.1}{:>8.2}", large / small);
+}
+
 impl ReconcileBench {
-    fn new(nodes: u32, pins: &Path) -> Result<Self> {
+    fn new(nodes: u32, services: u32, pins: &Path) -> Result<Self> {
         let (mut store, mut owners) = (FactStore::new(node(0), 1), Vec::new());
         for number in 0..nodes {
             let mut owner = FactStore::new(node(number), 1);
-            store.merge(owner.announce(&fact(number), &endpoints(number)).context("the first facts")?);
+            store.merge(
+                owner.announce(&fact(number), &endpoints(number, services)).context("the first facts")?,
+            );
             owners.push(owner);
         }
-        store.announce(&fact(0), &endpoints(0));
+        store.announce(&fact(0), &endpoints(0, services));
         bpf::ensure_bpffs(pins)?;
-        let mut agent = Agent::new(intent(nodes)?, store, DataPath::open(pins, FLOWS)?);
+        let mut agent = Agent::new(intent(nodes, services)?, store, DataPath::open(pins, FLOWS)?);
         let (held, started) = (resident_megabytes(std::process::id())?, Instant::now());
         agent.whole_pass()?;
         let first_pass = (milliseconds(started), resident_megabytes(std::process::id())? - held);
@@ -141,16 +158,19 @@ impl ReconcileBench {
         agent.whole_pass()?;
         agent.granted.update(&agent.intent, &agent.vteps.update(&agent.intent, &agent.view));
         agent.directory.update(&agent.intent, &agent.view, node(0), &agent.local);
-        Ok(Self { agent, owners, changes: Vec::new(), first_pass })
+        Ok(Self { agent, owners, services, changes: Vec::new(), first_pass })
     }
 
     /// Measures the addition of an endpoint, and removes it again.
     fn add_and_remove(&mut self, change: u32) -> Result<()> {
         let number = 1 + change * 17 % (self.owners.len() as u32 - 1);
         let owner = &mut self.owners[number as usize];
-        let more = [endpoints(number), vec![endpoint(number, ENDPOINTS + change % NETWORKS)]].concat();
+        let (usual, mut new) =
+            (endpoints(number, self.services), endpoint(number, ENDPOINTS + change % NETWORKS));
+        new.service = membership(change % NETWORKS, self.services);
+        let more = [usual.clone(), vec![new]].concat();
         self.changes.push(self.agent.follow(owner.announce(&fact(number), &more).context("a change")?)?);
-        self.agent.follow(owner.announce(&fact(number), &endpoints(number)).context("a change")?).map(drop)
+        self.agent.follow(owner.announce(&fact(number), &usual).context("a change")?).map(drop)
     }
 }
 
@@ -179,7 +199,10 @@ impl Agent {
         let local = view.node_view(node(0)).cloned().unwrap_or_default();
         let (intent, view) = (Arc::new(intent), Arc::new(view));
         let (vteps, granted, planner, kernel, directory) = Default::default();
+        let services = ServiceTables::default();
         Self {
+            index: ServiceIndex::of(node(0), &intent, &view, &services),
+            services,
             intent,
             store,
             view,
@@ -215,6 +238,12 @@ impl Agent {
         self.planner.update_endpoints(&view, &nodes);
         let steps = self.write_tables()?;
         ensure!(steps == 3, "an endpoint is a MAC and two addresses, not {steps} entries");
+        let Self { intent, view: before, attachments, ifindexes, services, index, .. } = self;
+        let plan = on_host(&self.config, &self.underlay, ifindexes, services, |host, found| {
+            index.follow(host, intent, ([before, &view], &nodes), attachments, found)
+        });
+        let (desired, observed) = plan.context("a short pass for the services")?;
+        self.write_services(&plan_services(&desired, &observed))?;
         let planning = lap();
 
         self.directory.update(&self.intent, &view, node(0), &self.local);
@@ -222,30 +251,32 @@ impl Agent {
 
         let state = |view| ClusterState { intent: Arc::clone(&self.intent), view };
         let before = state(std::mem::replace(&mut self.view, Arc::clone(&view)));
-        ensure!(before.changes_to(&state(view), 0).len() == 1);
+        ensure!(!before.changes_to(&state(view), 0).is_empty());
         drop(before);
         Ok([merging, checking, planning, names, lap()])
     }
 
     /// Computes what a pass computes if more than endpoints has changed.
     fn whole_pass(&mut self) -> Result<()> {
-        let Self { intent, view, attachments, ifindexes, config, underlay, planner, .. } = self;
-        let (path_mtus, addresses, tables, direct, round_trips) = Default::default();
-        let host = Host { me: node(0), config, underlay: Some(underlay), path_mtus: &path_mtus, mark: 1 };
-        let found = ObservedHost {
-            lost_for: &BTreeMap::new(),
-            ifindexes,
-            addresses: &addresses,
-            tables: &tables,
-            direct: &direct,
-            round_trips: &round_trips,
-            now: Duration::ZERO,
-        };
-        black_box(view.peers_to_check(host.me, underlay.vtep, underlay.mtu));
-        black_box(desired::links(&host, intent, view, attachments));
-        black_box(desired::services(&host, intent, view, attachments, found, true));
-        planner.update(&host, intent, view, attachments, ifindexes);
-        self.write_tables().map(drop)
+        let Self { intent, view, attachments, ifindexes, config, underlay, planner, services, .. } = self;
+        let plan = on_host(config, underlay, ifindexes, services, |host, found| {
+            black_box(view.peers_to_check(host.me, underlay.vtep, underlay.mtu));
+            black_box(desired::links(host, intent, view, attachments));
+            planner.update(host, intent, view, attachments, ifindexes);
+            plan_services(&desired::services(host, intent, view, attachments, found, true), services)
+        });
+        self.write_tables()?;
+        self.write_services(&plan)?;
+        self.index = ServiceIndex::of(node(0), &self.intent, &self.view, &self.services);
+        Ok(())
+    }
+
+    fn write_services(&mut self, plan: &[ServiceAction]) -> Result<()> {
+        for action in plan {
+            self.data_path.apply_service(action)?;
+            self.services.apply(action);
+        }
+        Ok(())
     }
 
     /// Does what the agent does to find changes that others have made.
@@ -267,7 +298,24 @@ impl Agent {
     }
 }
 
-fn intent(nodes: u32) -> Result<Intent> {
+/// Calls `compute` with node 0.
+fn on_host<T>(
+    config: &Config,
+    underlay: &Underlay,
+    ifindexes: &BTreeMap<String, u32>,
+    tables: &ServiceTables,
+    compute: impl FnOnce(&Host<'_>, ObservedHost<'_>) -> T,
+) -> T {
+    let (path_mtus, addresses, direct, lost_for, round_trips) = Default::default();
+    let host = Host { me: node(0), config, underlay: Some(underlay), path_mtus: &path_mtus, mark: 1 };
+    let (addresses, direct, lost_for, round_trips) = (&addresses, &direct, &lost_for, &round_trips);
+    compute(
+        &host,
+        ObservedHost { ifindexes, addresses, tables, direct, lost_for, round_trips, now: Duration::ZERO },
+    )
+}
+
+fn intent(nodes: u32, services: u32) -> Result<Intent> {
     let mut state = State::default();
     apply(&mut state, &init_cluster())?;
     for number in 1..nodes {
@@ -285,7 +333,25 @@ fn intent(nodes: u32) -> Result<Intent> {
             grants.blocks.extend((0..nodes).map(block));
         }
     }
-    Ok(state.intent)
+    let put_services = (0..services).map(service).collect::<Result<_>>()?;
+    Ok(Batch { put_services, ..Batch::default() }.result(&state.intent).map_err(|(_, error)| error)?)
+}
+
+fn service(number: u32) -> Result<CreateService> {
+    Ok(CreateService {
+        id: ServiceId::from_bytes(pseudo_random_id(4, number)),
+        name: format!("service-{number}").parse()?,
+        networks: vec![network_id(number % NETWORKS)],
+        publish: vec![format!("{}:80", 20_000 + number).parse()?],
+        options: ServiceOptions::default(),
+        labels: Labels::new(),
+    })
+}
+
+/// The membership in the service with this number, if the cluster has so many.
+fn membership(number: u32, services: u32) -> Option<ServiceMembership> {
+    let name = format!("service-{number}").parse().ok().filter(|_| number < services)?;
+    Some(ServiceMembership::new(name, Weight::default()))
 }
 
 fn fact(number: u32) -> NodeFact {
@@ -301,8 +367,10 @@ fn fact(number: u32) -> NodeFact {
     }
 }
 
-fn endpoints(owner: u32) -> Vec<Endpoint> {
-    (0..ENDPOINTS).map(|number| endpoint(owner, number)).collect()
+fn endpoints(owner: u32, services: u32) -> Vec<Endpoint> {
+    let service =
+        |number| membership((owner * ENDPOINTS + number) % SERVICES[1], services).filter(|_| owner != 0);
+    (0..ENDPOINTS).map(|number| Endpoint { service: service(number), ..endpoint(owner, number) }).collect()
 }
 
 /// The command that creates the cluster with node 0.

@@ -4,6 +4,8 @@ use std::io::IsTerminal as _;
 
 /// The index of the path to which the others are compared.
 pub(crate) const BARE: usize = 0;
+/// The spread of a ratio that is printed, as a part of the ratio.
+const NOTABLE_SPREAD: f64 = 0.03;
 
 /// The results of all rounds of one measured value, by path.
 pub(crate) struct Row {
@@ -40,8 +42,22 @@ impl Row {
 
     /// The median of the ratios to [`BARE`] in the same round.
     pub(crate) fn ratio(&self, path: usize) -> f64 {
-        let rounds = self.rounds[path].iter().zip(&self.rounds[BARE]);
-        median(&rounds.map(|(value, bare)| value / bare).collect::<Vec<_>>())
+        median(&self.ratios(path))
+    }
+
+    fn ratios(&self, path: usize) -> Vec<f64> {
+        self.rounds[path].iter().zip(&self.rounds[BARE]).map(|(value, bare)| value / bare).collect()
+    }
+
+    /// Prints how far the middle half of the rounds' ratios reaches to each side, if that could hide a difference.
+    fn print_spread(&self) {
+        let spread = |path| (percentile(&self.ratios(path), 75) - percentile(&self.ratios(path), 25)) / 2.0;
+        let paths = 1..self.rounds.len();
+        if paths.clone().any(|path| spread(path) > NOTABLE_SPREAD * self.ratio(path)) {
+            print!("{:<48}", "  spread of the middle half");
+            paths.for_each(|path| print!("{:>10}", format!("±{:.2}", spread(path))));
+            println!();
+        }
     }
 
     pub(crate) fn print(&self) {
@@ -50,6 +66,7 @@ impl Row {
         print!("{title:<38}{:>10.2}", self.median(BARE));
         (1..self.rounds.len()).for_each(|path| print!("{:>10.2}", self.ratio(path)));
         println!("{:>7}", self.goal.map_or(String::new(), |goal| format!("{goal:.2}")));
+        self.print_spread();
     }
 }
 

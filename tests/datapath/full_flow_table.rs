@@ -67,7 +67,7 @@ fn evicted(services: &TestServices) -> BTreeMap<FlowUser, u64> {
     services.node.data_path.observer().evicted_flows().unwrap()
 }
 
-/// Many clients have connected at the same time, as after a failure. So their flows have places beside each other.
+/// Many clients have connected at the same time, as after a failure.
 #[test]
 fn a_flood_ends_no_connection() {
     let mut services = services(false);
@@ -104,7 +104,6 @@ fn an_endpoint_with_many_connections_ends_only_its_own() {
     assert!(evicted.keys().eq([&FlowUser::Endpoint(lab::vni(), lab::mac(1))]), "{evicted:?}");
 }
 
-/// A pool of connections has places beside each other, and the queue meets them each time it has gone round.
 #[test]
 fn short_connections_end_none_of_a_pool() {
     let mut services = services(false);
@@ -129,8 +128,11 @@ fn new_clients_of_a_table_full_of_connections_are_counted() {
     let observer = services.node.data_path.observer();
     let clients = |first: u16| (first..first + FLOWS as u16).map(|port| (client(false).0, port));
     // A packet in the middle of a connection stores its flows, too.
-    clients(20_000).for_each(|client| from_client(&mut services, client, ACK));
+    clients(20_000).take(FLOWS as usize / 2).for_each(|client| from_client(&mut services, client, ACK));
     assert_eq!(observer.refused_flows().unwrap(), 0);
+    // These take the spare places.
+    clients(25_000).chain(clients(30_000)).for_each(|client| from_client(&mut services, client, ACK));
+    let before = observer.refused_flows().unwrap();
     clients(40_000).for_each(|client| from_client(&mut services, client, SYN));
-    assert_eq!(observer.refused_flows().unwrap(), u64::from(FLOWS));
+    assert_eq!(observer.refused_flows().unwrap() - before, u64::from(FLOWS));
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 
 use aya::maps::{MapData, MapInfo};
+use overlay_abi::flow_table::entries_for;
 use overlay_abi::{ABI_VERSION, map};
 use overlay_api::model::{Affinity, MacAddr};
 use overlay_core::config::FlowTimeouts;
@@ -56,10 +57,9 @@ fn connect(services: &mut TestServices) {
 
 /// The kernel's own account of the maps that the programs use.
 #[test]
-fn an_idle_node_with_the_smallest_flow_table_has_less_than_16_mib() {
+fn an_idle_node_with_the_smallest_flow_table_has_less_than_18_mib() {
     let bpffs = Bpffs::new();
-    let data_path =
-        DataPath::open(&bpffs.dir(), map::MIN_FLOWS / 4 - map::FLOWS_RESERVE).unwrap().load().unwrap();
+    let data_path = DataPath::open(&bpffs.dir(), map::MIN_FLOWS / 4).unwrap().load().unwrap();
     let programs = [Program::TcEndpoint, Program::TcUnderlay, Program::TcGuard, Program::XdpUnderlay];
     let ids =
         programs.into_iter().flat_map(|program| data_path.info(program).unwrap().map_ids().unwrap().unwrap());
@@ -73,7 +73,7 @@ fn an_idle_node_with_the_smallest_flow_table_has_less_than_16_mib() {
         if is_per_cpu { 0 } else { bytes }
     };
     let total: u64 = std::collections::BTreeSet::from_iter(ids).into_iter().map(memory).sum();
-    assert!((MIB..16 * MIB).contains(&total), "{total} bytes");
+    assert!((MIB..18 * MIB).contains(&total), "{total} bytes");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_grown_flow_table_keeps_its_connections_and_its_size() {
     assert!(clients.chain([client(false)]).all(|client| reply(&mut services, client, ACK)));
     let dir = services.node.bpffs.dir();
     assert_eq!(bpf::set_aside_other_size(&dir, &(FLOWS..=16 * FLOWS)).unwrap(), 4 * FLOWS);
-    assert_eq!(room(&services.node.bpffs, map::FLOW_QUEUE), 4 * FLOWS);
+    assert_eq!(room(&services.node.bpffs, map::FLOW_ENTRIES), entries_for(4 * FLOWS));
     // A new table for these flows is as large as it may be.
     assert_eq!(bpf::set_aside_other_size(&dir, &(FLOWS..=2 * FLOWS)).unwrap(), 2 * FLOWS);
     assert!(services.node.bpffs.data_path().needs_handover());

@@ -15,7 +15,7 @@ use crate::node::{TestNode, vtep};
 const PROGRAMS: [Program; 4] =
     [Program::TcEndpoint, Program::TcUnderlay, Program::TcOverlay, Program::TcGuard];
 
-fn node_entry(v6: bool) -> NodeEntry {
+pub(crate) fn node_entry(v6: bool) -> NodeEntry {
     let idle = FlowTimeouts::default();
     NodeEntry {
         underlay_ifindex: 3,

@@ -10,8 +10,8 @@ use aya::TestRun as _;
 use aya::maps::{HashMap, Map, MapData};
 use aya::programs::TestRunOptions;
 use nix::time::{ClockId, clock_gettime};
-use overlay_abi::services::{Flow, FlowKey};
-use overlay_abi::{DropReason, map};
+use overlay_abi::DropReason;
+use overlay_abi::services::Flow;
 use overlay_api::model::{MacAddr, Vni};
 use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::reconcile::tables::{
@@ -242,13 +242,15 @@ impl TestNode {
 
     /// Changes the flow table so that each flow's latest packet seems to have come `seconds` ago.
     pub(crate) fn age_flows(&self, seconds: i64) {
-        let mut flows = self.open_map::<FlowKey, Flow>(map::FLOWS);
-        let all: Vec<_> = flows.iter().map(Result::unwrap).collect();
         // The programs use the same clock.
         let now = Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC_COARSE).unwrap());
-        for (key, flow) in all {
-            let seen = (now.as_nanos() as u64).wrapping_add_signed(-seconds * 1_000_000_000);
-            flows.insert(key, Flow { seen, ..flow }, 0).unwrap();
+        self.set_times_of_flows(|_| (now.as_nanos() as u64).wrapping_add_signed(-seconds * 1_000_000_000));
+    }
+
+    /// Changes the time of each flow's latest packet.
+    pub(crate) fn set_times_of_flows(&self, change: impl Fn(u64) -> u64) {
+        for (key, flow) in self.data_path.flows().unwrap() {
+            assert!(self.data_path.store_flow(key, Flow { seen: change(flow.seen), ..flow }).unwrap());
         }
     }
 

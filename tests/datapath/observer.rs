@@ -4,16 +4,16 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use aya::maps::{HashMap, Map, MapData};
-use overlay_abi::map;
 use overlay_abi::services::{Flow, FlowKey, scope};
 use overlay_core::datapath::flows::FlowEntry;
-use overlay_harness::pinned_maps;
+use overlay_core::datapath::reconcile::tables::TableAction;
 use overlayd_kernel::bpf::DataPath;
+use overlayd_kernel::clock;
 
+use crate::lifecycle::node_entry;
 use crate::netns::Bpffs;
 
-/// More flows than one batch read returns.
+/// More flows than the observer maps at once.
 const FLOW_COUNT: u16 = 10_000;
 
 fn key(port: u16) -> FlowKey {
@@ -24,10 +24,8 @@ fn key(port: u16) -> FlowKey {
 #[test]
 fn each_flow_is_listed_once_and_only_selected_flows_end() {
     let bpffs = Bpffs::new();
-    let data_path = DataPath::open(&bpffs.dir(), FLOW_COUNT.into()).unwrap();
-    let path = pinned_maps(&bpffs.dir()).join(map::FLOWS);
-    let flows = Map::HashMap(MapData::from_pin(path).unwrap());
-    let mut flows: HashMap<_, FlowKey, Flow> = HashMap::try_from(flows).unwrap();
+    let mut data_path = DataPath::open(&bpffs.dir(), 2 * u32::from(FLOW_COUNT)).unwrap().load().unwrap();
+    data_path.apply(&TableAction::PutNode(node_entry(false))).unwrap();
     let observer = data_path.observer();
     let listed_ports = || {
         let mut ports = Vec::new();
@@ -36,7 +34,8 @@ fn each_flow_is_listed_once_and_only_selected_flows_end() {
     };
     assert_eq!(listed_ports(), [0u16; 0]);
     for port in 0..FLOW_COUNT {
-        flows.insert(key(port), Flow::default(), 0).unwrap();
+        let flow = Flow { seen: clock::since_boot().as_nanos() as u64, ..Flow::default() };
+        assert!(data_path.store_flow(key(port), flow).unwrap());
     }
     let ports = listed_ports();
     assert_eq!(ports.len(), usize::from(FLOW_COUNT));

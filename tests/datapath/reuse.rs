@@ -22,5 +22,5 @@ fn reused_maps_are_empty() {
     assert_eq!(next.data_path.observe().unwrap(), Tables::default());
     assert_eq!(next.data_path.observe_services().unwrap(), ServiceTables::default());
     assert_eq!(flows(&next), 0);
-    assert_eq!(next.data_path.observer().flow_table().unwrap().next, 0);
+    assert_eq!(next.data_path.observer().flow_table().unwrap().stored, 0);
 }

@@ -13,7 +13,7 @@ use super::pod;
 
 /// The number of entries that one call asks for. It is far more than any bucket of the kernel's hash table has, because
 /// the kernel returns whole buckets only.
-const BATCH_SIZE: u32 = 4096;
+const BATCH_SIZE: u32 = 256;
 
 /// The commands `BPF_MAP_LOOKUP_BATCH`, `BPF_MAP_LOOKUP_AND_DELETE_BATCH` and `BPF_MAP_UPDATE_BATCH` of bpf(2).
 const LOOKUP_BATCH: libc::c_long = 24;
@@ -45,12 +45,7 @@ pub(super) fn for_each_entry<K: Pod + Default, V: Pod + Default>(
         (info.key_size() as usize, info.value_size() as usize) == (size_of::<K>(), size_of::<V>()),
         "the map's entries have another size"
     );
-    let (mut key, mut value) = (K::default(), V::default());
-    for_each_raw_entry(map, |raw_key, raw_value| {
-        pod::bytes_mut(&mut key).copy_from_slice(raw_key);
-        pod::bytes_mut(&mut value).copy_from_slice(raw_value);
-        visit(&key, &value)
-    })
+    for_each_raw_entry(map, |key, value| visit(&pod::read(key), &pod::read(value)))
 }
 
 /// The same with the bytes of keys and values, and also for an array. A per-CPU map has the values of all CPUs in one.
@@ -60,14 +55,9 @@ pub(super) fn for_each_raw_entry(map: &MapData, visit: impl FnMut(&[u8], &[u8]) 
 
 /// Empties a per-CPU hash map, and returns each key with the values of all CPUs.
 pub(super) fn take_per_cpu<K: Pod + Default, V: Pod + Default>(map: &MapData) -> Result<Vec<(K, Vec<V>)>> {
-    fn read<T: Pod + Default>(bytes: &[u8]) -> T {
-        let mut value = T::default();
-        pod::bytes_mut(&mut value).copy_from_slice(bytes);
-        value
-    }
     let mut entries = Vec::new();
     for_each_of_batches(TAKE_BATCH, map, |key, values| {
-        entries.push((read(key), values.chunks(size_of::<V>()).map(read).collect()));
+        entries.push((pod::read(key), values.chunks(size_of::<V>()).map(pod::read).collect()));
         Ok(())
     })?;
     Ok(entries)

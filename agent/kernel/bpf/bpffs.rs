@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
-use overlay_abi::{ABI_VERSION, SAME_LAYOUTS, map};
+use overlay_abi::{ABI_VERSION, map};
 use overlay_api::text::Hinted;
 use tracing::warn;
 
@@ -39,18 +39,12 @@ pub(super) fn map_pins(dir: &Path, abi: u32) -> PathBuf {
     dir.join(version_dir(abi)).join(MAPS)
 }
 
-/// Returns the version under which this agent pins its maps. Maps with the same layouts stay where an earlier release has made
-/// them, so an upgrade and the way back copy no flows.
-pub(super) fn own_version(dir: &Path) -> u32 {
-    let exists = |abi| map_pins(dir, abi).exists();
-    SAME_LAYOUTS.filter(|earlier| exists(*earlier) && !exists(ABI_VERSION)).unwrap_or(ABI_VERSION)
-}
-
-/// Gives the maps of a version one that no agent has, and returns it.
-pub(super) fn set_aside(dir: &Path, abi: u32) -> Result<u32> {
+/// Gives this version's maps a version that no agent has, and returns it.
+pub(super) fn set_aside(dir: &Path) -> Result<u32> {
     let folder = |abi| dir.join(version_dir(abi));
     let aside = (SET_ASIDE..u32::MAX).find(|aside| !folder(*aside).exists()).context("no name is free")?;
-    fs::rename(folder(abi), folder(aside)).with_context(|| format!("moving {}", folder(abi).display()))?;
+    let own = folder(ABI_VERSION);
+    fs::rename(&own, folder(aside)).with_context(|| format!("moving {}", own.display()))?;
     Ok(aside)
 }
 
@@ -134,10 +128,10 @@ pub fn remove(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Removes the pinned maps of all other ABI versions below `dir`, and returns the names of their directories.
-pub(super) fn remove_other_versions(dir: &Path, abi: u32) -> Result<Vec<String>> {
+pub(super) fn remove_other_versions(dir: &Path) -> Result<Vec<String>> {
     let mut removed = Vec::new();
     for other in versions(dir)? {
-        if other != abi && remove_version(dir, other)?.is_empty() {
+        if other != ABI_VERSION && remove_version(dir, other)?.is_empty() {
             removed.push(version_dir(other));
         }
     }
@@ -168,8 +162,9 @@ pub(super) fn remove_version(dir: &Path, abi: u32) -> Result<Vec<PathBuf>> {
     let is_other_release =
         abi != ABI_VERSION && [map::FDB, map::VTEPS].iter().all(|name| maps.join(name).exists());
     let is_capitals = |name: &str| name.bytes().all(|byte| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
-    let mut left =
-        remove_pins(&maps, |name| map::ALL.contains(&name) || is_other_release && is_capitals(name))?;
+    let mut left = remove_pins(&maps, |name| {
+        map::ALL.contains(&name) || name == map::FLOWS || is_other_release && is_capitals(name)
+    })?;
     left.extend(entries(folder)?.into_values().filter(|path| *path != maps));
     remove_if_empty(folder)?;
     Ok(left)

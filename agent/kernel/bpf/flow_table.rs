@@ -1,34 +1,109 @@
-//! The state of the flow table, and the flows that did not fit.
+//! The agent's side of the [flow table](overlay_abi::flow_table): it prepares the table, reads and deletes flows, and reads who has
+//! lost some. Only programs store flows.
 
 use std::collections::BTreeMap;
+use std::mem::offset_of;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, Map, MapData, MapInfo};
 use overlay_abi::LocalEndpoint;
-use overlay_abi::map::{FLOW_QUEUE, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_RESERVE};
-use overlay_abi::services::{FlowShare, FlowTable, share};
+use overlay_abi::flow_table::{FlowPlace, FlowShare, FlowTable, Stamp, flows_in};
+use overlay_abi::map::{FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE};
+use overlay_abi::services::{Flow, FlowKey, share};
 use overlay_api::model::{MacAddr, Vni};
 use overlay_core::datapath::flows::FlowUser;
 
 use super::encode::Encode as _;
-use super::{batch, mmap};
+use super::{batch, mmap, pod};
+
+/// How often an entry is read again while a program writes it.
+const MAX_READS: usize = 1000;
 
 /// Returns how many flows the table that is pinned in `maps` has room for, if there is one.
 pub(super) fn pinned_size(maps: &Path) -> Option<u32> {
-    Some(MapInfo::from_pin(maps.join(FLOWS)).ok()?.max_entries().saturating_sub(FLOWS_RESERVE))
+    Some(flows_in(MapInfo::from_pin(maps.join(FLOW_ENTRIES)).ok()?.max_entries()))
 }
 
-/// Lets the programs store new flows in the table that is pinned in `maps`, or keeps them from it.
+/// Lets the programs store new flows in the table that is pinned in `maps`, or keeps them from it. A new table gets its secret first.
 pub(super) fn admit_new_flows(maps: &Path, admit: bool) -> Result<()> {
-    let size = if admit { MapInfo::from_pin(maps.join(FLOW_QUEUE))?.max_entries().into() } else { 0 };
-    let mut array: Array<_, FlowTable> =
-        Array::try_from(Map::Array(MapData::from_pin(maps.join(FLOW_TABLE))?))?;
-    let table = array.get(&0, 0)?;
-    if table.size != size {
-        array.set(0, FlowTable { size, ..table }, 0)?;
+    let table = MapData::from_pin(maps.join(FLOW_TABLE))?;
+    if mmap::holds(&table, offset_of!(FlowTable, buckets), &[0; 4])? {
+        let flows = pinned_size(maps).with_context(|| format!("opening the BPF map {FLOW_ENTRIES}"))?;
+        Array::try_from(Map::Array(MapData::from_pin(maps.join(FLOW_TABLE))?))?.set(
+            0,
+            FlowTable::new(flows, rand::random()),
+            0,
+        )?;
     }
-    Ok(())
+    mmap::write(&table, offset_of!(FlowTable, admits), &u64::from(admit).to_ne_bytes())
+}
+
+/// A whole copy of a place that has a flow. The flow may have expired.
+pub(super) struct Entry<'a> {
+    bytes: &'a [u8],
+    stamp: Stamp,
+    present_stamp: &'a AtomicU64,
+}
+
+impl Entry<'_> {
+    /// The key and the flow, in this build's layout.
+    pub(super) fn read(&self) -> (FlowKey, Flow) {
+        self.read_with(pod::read, pod::read)
+    }
+
+    /// The same in any layout.
+    pub(super) fn read_with(
+        &self,
+        key: impl Fn(&[u8]) -> FlowKey,
+        flow: impl Fn(&[u8]) -> Flow,
+    ) -> (FlowKey, Flow) {
+        let mut flow = flow(&self.bytes[offset_of!(FlowPlace, flow)..]);
+        self.stamp.apply(&mut flow);
+        (key(&self.bytes[offset_of!(FlowPlace, key)..]), flow)
+    }
+
+    /// Deletes the flow. False if another deletion or an eviction came first.
+    pub(super) fn delete(&self) -> bool {
+        let deleted = |present| {
+            let present = Stamp(present);
+            (present.has_flow() && self.stamp.is_unchanged_in(present)).then_some(present.without_flow().0)
+        };
+        self.present_stamp.fetch_update(Ordering::SeqCst, Ordering::SeqCst, deleted).is_ok()
+    }
+}
+
+/// Calls `visit` for each flow in the map FLOW_ENTRIES. Flows that are stored or deleted meanwhile may be missed.
+pub(super) fn for_each_entry(
+    entries: &MapData,
+    mut visit: impl FnMut(Entry<'_>) -> Result<()>,
+) -> Result<()> {
+    let mut bytes = Vec::new();
+    mmap::for_each_element(entries, |words| match copy_whole(words, &mut bytes) {
+        Some(stamp) => visit(Entry { bytes: &bytes, stamp, present_stamp: &words[0] }),
+        None => Ok(()),
+    })
+    .with_context(|| format!("reading the BPF map {FLOW_ENTRIES}"))
+}
+
+/// Copies a place, and returns its stamp. `None` if it has no flow.
+fn copy_whole(place: &[AtomicU64], bytes: &mut Vec<u8>) -> Option<Stamp> {
+    for _ in 0..MAX_READS {
+        let stamp = Stamp(place[0].load(Ordering::Acquire));
+        if !stamp.has_flow() && !stamp.is_busy() {
+            break;
+        }
+        bytes.resize(size_of_val(place), 0);
+        for (to, word) in bytes.chunks_mut(8).zip(place) {
+            to.copy_from_slice(&word.load(Ordering::Relaxed).to_ne_bytes());
+        }
+        fence(Ordering::Acquire);
+        if stamp.is_unchanged_in(Stamp(place[0].load(Ordering::Relaxed))) {
+            return Some(stamp);
+        }
+    }
+    None
 }
 
 /// Returns how many flows were evicted while they were in use, by their users.

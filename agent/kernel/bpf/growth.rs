@@ -83,7 +83,7 @@ impl DataPath {
         object::load(&mut ebpf, program::CARRY_FLOW)?;
         flow_table::admit_new_flows(&next_pins(&staging), true)?;
         self.switch_to(ebpf, &staging)?;
-        self.handover = Handover::prepare(&self.dir, self.version, &self.ebpf)?;
+        self.handover = Handover::prepare(&self.dir, &self.ebpf)?;
         self.begin_handover(idle);
         let attached = self.attach_all(&hooks);
         self.finish_handover(idle);
@@ -108,10 +108,10 @@ impl DataPath {
 
     /// Makes the prepared object and its pins this agent's own. Returns the version under which the former pins are set aside.
     fn switch_to(&mut self, ebpf: Ebpf, staging: &Staging) -> Result<u32> {
-        let former = bpffs::set_aside(&self.dir, self.version)?;
+        let former = bpffs::set_aside(&self.dir)?;
         let own = self.dir.join(bpffs::version_dir(ABI_VERSION));
         fs::rename(staging.path().join(NEXT), &own).with_context(|| format!("creating {}", own.display()))?;
-        (self.ebpf, self.version) = (ebpf, ABI_VERSION);
+        self.ebpf = ebpf;
         self.xdp_sent.forget_tracepoints();
         self.observer.follow(&self.ebpf)?;
         Ok(former)

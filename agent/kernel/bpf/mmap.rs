@@ -8,7 +8,7 @@ use std::ffi::c_void;
 use std::io;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Pod;
@@ -25,6 +25,14 @@ const BLOCK: usize = 128;
 /// Reads the elements of an array by index, but may leave out those that are all zeros. Each has its value at the moment
 /// when it is read.
 pub(super) fn read<V: Pod>(array: &MapData) -> Result<BTreeMap<u32, V>> {
+    read_where(array, |_| true)
+}
+
+/// The same for the elements that are wanted.
+pub(super) fn read_where<V: Pod>(
+    array: &MapData,
+    is_wanted: impl Fn(&V) -> bool,
+) -> Result<BTreeMap<u32, V>> {
     const { assert!(size_of::<V>().is_multiple_of(8), "the kernel keeps elements at multiples of 8 bytes") };
     let info = array.info()?;
     ensure!(info.value_size() as usize == size_of::<V>(), "the array's elements have another size");
@@ -39,11 +47,30 @@ pub(super) fn read<V: Pod>(array: &MapData) -> Result<BTreeMap<u32, V>> {
         // for any `Pod`, and any bytes are a valid `Pod`. `zeros` has at least `size` bytes.
         unsafe {
             if libc::memcmp(first.add(block.start).as_ptr().cast(), zeros.as_ptr().cast(), size) != 0 {
-                elements.extend(block.map(|index| (index as u32, first.add(index).read_volatile())));
+                let all = block.map(|index| (index as u32, first.add(index).read_volatile()));
+                elements.extend(all.filter(|(_, element)| is_wanted(element)));
             }
         }
     }
     Ok(elements)
+}
+
+/// Calls `visit` with the words of each element, which programs may change at any time. Only a part of the array is mapped at once,
+/// because all of a mapping counts as the agent's memory.
+pub(super) fn for_each_element(
+    array: &MapData,
+    mut visit: impl FnMut(&[AtomicU64]) -> Result<()>,
+) -> Result<()> {
+    let info = array.info()?;
+    let (length, words) = (info.max_entries() as usize, (info.value_size() as usize).div_ceil(8));
+    for first in (0..length).step_by(ALIGNMENT / 8) {
+        let (offset, count) = (first * words * 8, (length - first).min(ALIGNMENT / 8) * words);
+        let mapping = Mapping::open(array, offset, count * 8, ProtFlags::PROT_READ | ProtFlags::PROT_WRITE)?;
+        // SAFETY: so many words stay mapped until `mapping` is dropped, and the start of a page is aligned for them.
+        let part = unsafe { std::slice::from_raw_parts(mapping.start.cast().as_ptr(), count) };
+        part.chunks(words).try_for_each(&mut visit)?;
+    }
+    Ok(())
 }
 
 /// Writes bytes at `offset`. A program that sees the agent's later writes to other maps also sees these bytes.

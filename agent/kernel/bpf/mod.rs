@@ -36,7 +36,7 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
-use overlay_abi::{DropReason, map, program};
+use overlay_abi::{ABI_VERSION, DropReason, map, program};
 use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
 use overlay_core::services::lb::{BackendSlot, Region};
 
@@ -44,7 +44,7 @@ pub use bpffs::{ensure_bpffs, remove};
 pub use echo::{EchoClient, Probes};
 pub use events::{PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
-pub use handover::set_aside_other_size;
+pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
 pub use next_hops::NextHops;
 use object::load;
 pub use observer::{MapUsage, Observer};
@@ -95,8 +95,6 @@ pub struct DataPath {
     handover: Handover,
     observer: Arc<Observer>,
     dir: PathBuf,
-    /// The version under which the maps are pinned.
-    version: u32,
     link_pins: PathBuf,
 }
 
@@ -108,16 +106,15 @@ impl DataPath {
     /// # Errors
     /// `dir` is not on a bpffs (see [`ensure_bpffs`]), or the kernel refuses a map.
     pub fn open(dir: &Path, flows: u32) -> Result<Self> {
-        let version = bpffs::own_version(dir);
-        let (map_pins, link_pins) = (bpffs::map_pins(dir, version), dir.join(bpffs::LINKS));
+        let (map_pins, link_pins) = (bpffs::map_pins(dir, ABI_VERSION), dir.join(bpffs::LINKS));
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
         let ebpf = object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?;
         flow_table::admit_new_flows(&map_pins, true)?;
-        let handover = Handover::prepare(dir, version, &ebpf)?;
+        let handover = Handover::prepare(dir, &ebpf)?;
         let (observer, xdp_sent) = (Arc::new(Observer::of(&ebpf)?), XdpSent::of(&ebpf)?);
-        Ok(Self { ebpf, xdp_sent, handover, observer, dir: dir.to_owned(), version, link_pins })
+        Ok(Self { ebpf, xdp_sent, handover, observer, dir: dir.to_owned(), link_pins })
     }
 
     /// Loads all programs. The kernel verifies them, which takes half a second of CPU time.
@@ -256,7 +253,7 @@ impl DataPath {
     /// The kernel refuses a pin.
     pub fn repair_pins(&mut self) -> Result<Vec<String>> {
         ensure_bpffs(&self.dir)?;
-        let map_pins = bpffs::map_pins(&self.dir, self.version);
+        let map_pins = bpffs::map_pins(&self.dir, ABI_VERSION);
         for path in [&map_pins, &self.link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
@@ -284,7 +281,7 @@ impl DataPath {
     /// The directories cannot be listed or removed.
     pub fn remove_other_versions(&mut self) -> Result<Vec<String>> {
         self.handover = Handover::default();
-        bpffs::remove_other_versions(&self.dir, self.version)
+        bpffs::remove_other_versions(&self.dir)
     }
 
     /// Returns the kernel's information about a loaded program.

@@ -11,3 +11,10 @@ pub(super) const fn bytes_mut<T: Pod>(value: &mut T) -> &mut [u8] {
     // SAFETY: as in `bytes`, and any bytes are a valid `Pod`.
     unsafe { std::slice::from_raw_parts_mut(std::ptr::from_mut(value).cast(), size_of::<T>()) }
 }
+
+/// The value at the start of `bytes`.
+pub(super) fn read<T: Pod + Default>(bytes: &[u8]) -> T {
+    let mut value = T::default();
+    bytes_mut(&mut value).copy_from_slice(&bytes[..size_of::<T>()]);
+    value
+}

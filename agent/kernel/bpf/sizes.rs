@@ -5,9 +5,10 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result};
 use nix::sys::sysinfo::sysinfo;
+use overlay_abi::flow_table::{buckets_for, entries_for};
 use overlay_abi::map::{
-    self, BACKENDS_SIZE, COUNTERS, FLOW_QUEUE, FLOW_SHARES, FLOW_SHARES_SIZE, FLOW_TABLE, FLOWS,
-    FLOWS_RESERVE, FRAGMENTS, FRAGMENTS_SIZE, Group, MIN_FLOWS,
+    self, BACKENDS_SIZE, COUNTERS, FLOW_BUCKETS, FLOW_ENTRIES, FLOW_SHARES, FLOW_SHARES_SIZE, FLOW_TABLE,
+    FRAGMENTS, FRAGMENTS_SIZE, Group, MIN_FLOWS,
 };
 
 use super::tables;
@@ -18,7 +19,7 @@ pub(super) type Sizes = Vec<(&'static str, u32)>;
 /// Maps begin with one part in so many of their full size.
 const FIRST_PART: u32 = 16;
 
-/// The host's memory for each flow, in bytes. A flow itself takes about 250.
+/// The host's memory for each flow, in bytes. A flow itself takes 165.
 const MEMORY_PER_FLOW: u64 = 16 * 1024;
 const MAX_FLOWS: u64 = 1 << 22;
 /// The most flows that a table has room for before it has grown.
@@ -58,8 +59,8 @@ pub(super) fn first(flows: u32) -> Result<Sizes> {
 /// The maps of a flow table with room for `flows`.
 pub(super) fn of_flow_table(flows: u32) -> Sizes {
     vec![
-        (FLOWS, flows + FLOWS_RESERVE),
-        (FLOW_QUEUE, flows),
+        (FLOW_ENTRIES, entries_for(flows)),
+        (FLOW_BUCKETS, buckets_for(flows)),
         (FLOW_TABLE, 1),
         (FLOW_SHARES, FLOW_SHARES_SIZE),
     ]
@@ -77,15 +78,14 @@ pub fn flow_table_sizes(max_flows: Option<u32>) -> Result<RangeInclusive<u32>> {
 }
 
 fn flows_for_memory(bytes: u64) -> Result<RangeInclusive<u32>> {
-    // The kernel makes room for a power of two.
     let most =
         u32::try_from((bytes / MEMORY_PER_FLOW).next_power_of_two().clamp(MIN_FLOWS.into(), MAX_FLOWS))?;
-    Ok((most / FLOW_GROWTH).min(MAX_FIRST_FLOWS) - FLOWS_RESERVE..=most - FLOWS_RESERVE)
+    Ok((most / FLOW_GROWTH).min(MAX_FIRST_FLOWS)..=most)
 }
 
 /// Returns the size that a flow table with room for `flows` grows to, unless that is beyond its largest.
 pub const fn next_flow_table_size(flows: u32) -> u32 {
-    (flows + FLOWS_RESERVE) * FLOW_GROWTH - FLOWS_RESERVE
+    flows * FLOW_GROWTH
 }
 
 #[cfg(test)]
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn the_flow_table_follows_the_memory() {
         let sizes = [1, 4, 24, 1024].map(|gib| flows_for_memory(gib << 30).unwrap());
-        assert_eq!(sizes, [12_288..=61_440, 61_440..=258_048, 126_976..=2_093_056, 126_976..=4_190_208]);
-        assert_eq!(next_flow_table_size(next_flow_table_size(126_976)), 2_093_056);
+        assert_eq!(sizes, [16_384..=65_536, 65_536..=262_144, 131_072..=2_097_152, 131_072..=4_194_304]);
+        assert_eq!(next_flow_table_size(next_flow_table_size(131_072)), 2_097_152);
     }
 }

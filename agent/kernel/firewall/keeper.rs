@@ -147,7 +147,7 @@ impl Keeper {
         let Some((wanted, version)) = &self.done else { return is_resync };
         let has_changed = *wanted != request.wanted
             || *version != self.seen
-            || wanted.egress.is_some() && self.own_table.has_lost_settings();
+            || wanted.egress.is_some() && self.own_table.has_lost_settings(is_resync);
         if is_resync {
             has_changed || version.nftables.is_none()
         } else {

@@ -39,17 +39,17 @@ async fn try_watch(
     loop {
         tokio::time::sleep(INTERVAL).await;
         let table = observer.flow_table()?;
-        if table.size >= u64::from(most) {
+        if table.size >= most {
             return Ok(());
         }
-        if table.next.abs_diff(counted_at) < table.size / RECOUNT_PART {
+        if table.stored.abs_diff(counted_at) < u64::from(table.size) / RECOUNT_PART {
             continue;
         }
         let observer = Arc::clone(observer);
         let needed = tokio::task::spawn_blocking(move || count_needed(&observer, &idle)).await??;
-        counted_at = table.next;
-        if needed >= table.size / 2 {
-            let flows = next_flow_table_size(table.size.try_into()?).min(most);
+        counted_at = table.stored;
+        if needed >= u64::from(table.size) / 2 {
+            let flows = next_flow_table_size(table.size).min(most);
             let (reply, grown) = oneshot::channel();
             if requests.send(Request::GrowFlowTable(flows, reply)).await.is_err() {
                 return Ok(());

@@ -1,6 +1,6 @@
 //! The agent's event loop. Each request, new intent, new facts, change in the kernel and timer tick leads to one pass
 //! of the reconciler. Then the loop announces this node's facts to the other nodes. The most frequent event in a large cluster,
-//! an endpoint that comes or goes on another node, needs only a short pass.
+//! an endpoint or a backend that changes on another node, needs only a short pass.
 
 mod endpoints;
 pub(crate) mod flow_growth;

@@ -166,8 +166,21 @@ impl EventLoop {
         let Some(nodes) = scope::only_endpoints(me, view, &snapshot.view) else { return false };
         let (changed, none) = (snapshot.view.only(&nodes), BTreeMap::new());
         let is_replaced = |it: &Attachment| attach::is_replaced(&it.endpoint, me, intent, &changed, &none);
+        let input = ReconcileInput {
+            me,
+            intent,
+            view: &snapshot.view,
+            complete: *settled,
+            attachments: self.attachments.present(),
+            underlay: self.underlay.as_ref(),
+            reachability: &self.monitor.report(),
+            // A short pass leaves the tunnel alone.
+            tunnel_secret: None,
+            is_booting: self.is_booting,
+            now: clock::since_epoch(),
+        };
         if self.attachments.missing().values().any(is_replaced)
-            || !self.reconciler.follow_endpoints(intent, &snapshot.view, *settled, &nodes)
+            || !self.reconciler.follow_endpoints(&input, view, &nodes)
         {
             return false;
         }

@@ -39,6 +39,7 @@ macro_rules! shared {
 pub mod attempts;
 mod drop_reason;
 pub mod events;
+pub mod flow_table;
 pub mod layout;
 mod pinned;
 pub mod services;
@@ -47,10 +48,7 @@ pub use drop_reason::DropReason;
 pub use overlay_packet::{Address, Mac};
 
 /// The version of these layouts. The directory of the pinned maps is named after it.
-pub const ABI_VERSION: u32 = 11 + cfg!(feature = "next-abi") as u32;
-
-/// An earlier version with the same layouts. Its agents expect every map to have its full size.
-pub const SAME_LAYOUTS: Option<u32> = if ABI_VERSION == 11 { Some(10) } else { None };
+pub const ABI_VERSION: u32 = 12 + cfg!(feature = "next-abi") as u32;
 
 /// The names of the programs, and where each is attached.
 pub mod program {
@@ -76,7 +74,7 @@ pub mod program {
     pub const XDP_ENTRY: &str = "xdp_entry";
     /// In the map [`crate::map::XDP_SLOT`].
     pub const XDP_UNDERLAY: &str = "xdp_underlay";
-    /// Attached nowhere. The agent runs it on a [`crate::services::CarriedFlow`], and it returns 1 if it has stored the flow.
+    /// Attached nowhere. The agent runs it on a [`crate::services::CarriedFlow`], and it returns 1 if it has stored or found the flow.
     pub const CARRY_FLOW: &str = "carry_flow";
     /// Attached nowhere. The agent runs it on a frame, and it returns 1 if the underlay device has received a copy.
     pub const SEND_PROBE: &str = "send_probe";

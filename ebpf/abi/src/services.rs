@@ -31,13 +31,13 @@ pub mod map {
         /// [`crate::VtepKey`] of each address of the host to the index of the VPN that replaces its default route, or 0 (`u32`).
         /// It is filled while a port is published.
         HOST_ADDRESSES;
-        /// [`super::FlowKey`] to [`super::Flow`].
-        FLOWS;
-        /// Array of [`super::FlowPlace`]: a ring buffer with the places of all flows, in the order in which they began.
-        FLOW_QUEUE;
-        /// Array of one [`super::FlowTable`].
+        /// Array of [`crate::flow_table::FlowPlace`].
+        FLOW_ENTRIES;
+        /// Array of [`crate::flow_table::FlowBucket`].
+        FLOW_BUCKETS;
+        /// Array of one [`crate::flow_table::FlowTable`].
         FLOW_TABLE;
-        /// Array of [`super::FlowShare`], indexed by [`super::FlowPlace::share`].
+        /// Array of [`crate::flow_table::FlowShare`], indexed by [`super::share::of_flow`].
         FLOW_SHARES;
         /// LRU hash map of [`super::FragmentKey`] to [`super::FragmentPorts`].
         FRAGMENTS;
@@ -48,6 +48,9 @@ pub mod map {
         /// Per-CPU hash map of [`super::ServiceDropKey`] to a number of packets (`u64`).
         SERVICE_DROPS.grows(Group::Services, SERVICE_DROPS_SIZE);
     }
+
+    /// Hash map of [`super::FlowKey`] to [`super::Flow`]: the flow table of the builds of 0.1.0. No program uses it.
+    pub const FLOWS: &str = "FLOWS";
 
     /// Array of one `u64`: the new flows that found no place in a full table. It is not pinned.
     pub const FLOWS_REFUSED: &str = "FLOWS_REFUSED";
@@ -72,8 +75,6 @@ pub mod map {
     pub const HOST_ADDRESSES_SIZE: u32 = 4096;
     /// Flows on a host with little memory. The agent makes the table larger on others.
     pub const MIN_FLOWS: u32 = 65_536;
-    /// Room in FLOWS for flows that programs store before they remove old ones.
-    pub const FLOWS_RESERVE: u32 = 4096;
     /// Users of the flow table.
     pub const FLOW_SHARES_SIZE: u32 = super::share::ENDPOINTS + super::share::ENDPOINT_COUNT;
     /// Packets of which a fragment was seen lately. The agent makes the map smaller with a small flow table.
@@ -321,32 +322,6 @@ shared! {
         padding: [u8; 2] = 42,
     }
 
-    /// The size and state of the flow table.
-    FlowTable: 24 {
-        /// How many flows it holds; while this is 0, programs store no new ones.
-        size: u64 = 0,
-        /// The next place in [`map::FLOW_QUEUE`], before it is reduced to the size.
-        next: u64 = 8,
-        /// The number of endpoints with flows.
-        endpoints: u64 = 16,
-    }
-
-    /// A place in the flow table. Its flow may have been deleted.
-    FlowPlace: 48 {
-        /// The flow's key. Its scope is 0 if the place was never used.
-        key: FlowKey = 0,
-        /// See [`Flow::endpoint`].
-        endpoint: u32 = 44,
-    }
-
-    /// What one user has of the flow table.
-    FlowShare: 16 {
-        /// The number of its places.
-        places: u64 = 0,
-        /// How many of its flows were evicted while they were in use.
-        evicted: u64 = 8,
-    }
-
     /// The fields that all fragments of a packet share.
     FragmentKey: 44 {
         /// Source address.
@@ -464,12 +439,14 @@ shared! {
     }
 }
 
-/// A flow from the maps of another version, as a frame for [`crate::program::CARRY_FLOW`].
+/// A frame for [`crate::program::CARRY_FLOW`].
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
 pub struct CarriedFlow {
     /// Zero. The kernel takes the start for an Ethernet header.
-    pub header: [u8; 20],
+    pub header: [u8; 16],
+    /// 1 to store the flow; 0 to get the one that has the key.
+    pub stores: u32,
     /// The flow's key.
     pub key: FlowKey,
     /// The flow.
@@ -507,14 +484,6 @@ impl Service {
     }
 }
 
-impl FlowPlace {
-    /// The index in [`map::FLOW_SHARES`] of the place's user.
-    #[inline(always)]
-    pub const fn share(&self) -> u32 {
-        share::of_flow(&self.key, self.endpoint)
-    }
-}
-
 impl FlowKey {
     /// The key of packets from one address and port to another.
     #[inline(always)]
@@ -525,6 +494,29 @@ impl FlowKey {
         (source, source_port): (Address, u16),
         (destination, destination_port): (Address, u16),
     ) -> Self {
+        let (source, destination) = (source.copy_by_words(), destination.copy_by_words());
         Self { source, destination, source_port, destination_port, vni, protocol, scope, padding: [0; 2] }
+    }
+
+    /// Compares two keys without a branch.
+    #[inline(always)]
+    pub const fn equals_by_words(&self, other: &Self) -> bool {
+        macro_rules! difference {
+            ($($n:literal)*) => { 0 $(| self.word($n) ^ other.word($n))* };
+        }
+        difference!(0 1 2 3 4 5 6 7 8 9 10) == 0
+    }
+
+    /// One of the key's 11 words, or 0 after them.
+    #[inline(always)]
+    pub const fn word(&self, n: usize) -> u32 {
+        match n {
+            0..4 => self.source.as_words()[n],
+            4..8 => self.destination.as_words()[n - 4],
+            8 => self.source_port as u32 | (self.destination_port as u32) << 16,
+            9 => self.vni,
+            10 => self.protocol as u32 | (self.scope as u32) << 8,
+            _ => 0,
+        }
     }
 }

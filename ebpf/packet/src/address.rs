@@ -59,7 +59,7 @@ impl Address {
 
     /// A view of the address as four 32-bit words, as the CPU reads them.
     #[inline(always)]
-    pub(crate) const fn as_words(&self) -> &[u32; 4] {
+    pub const fn as_words(&self) -> &[u32; 4] {
         // SAFETY: both types have 16 bytes, the address is aligned for words, and any bytes are a valid value.
         unsafe { &*core::ptr::from_ref(self).cast() }
     }

@@ -16,3 +16,53 @@ pub fn add(number: &mut u64, mut change: i64) -> u64 {
     }
     change as u64
 }
+
+/// Writes `new` if the number is `expected`. Returns what it was.
+#[inline(always)]
+pub fn compare_exchange(number: &mut u64, mut expected: u64, new: u64) -> u64 {
+    // SAFETY: as in `add`. The instruction always uses r0.
+    unsafe {
+        asm!(
+            "r0 = cmpxchg_64({number} + 0, r0, {new})",
+            number = in(reg) core::ptr::from_mut(number),
+            new = in(reg) new,
+            inout("r0") expected,
+            options(nostack),
+        );
+    }
+    expected
+}
+
+/// Reads a number exactly once.
+#[inline(always)]
+pub fn load(number: &u64) -> u64 {
+    // SAFETY: the reference is valid.
+    unsafe { core::ptr::read_volatile(number) }
+}
+
+/// Writes a number, which other CPUs see only after all earlier writes.
+#[inline(always)]
+pub fn release(number: &mut u64, value: u64) {
+    fence();
+    // SAFETY: the reference is valid.
+    unsafe { core::ptr::write_volatile(number, value) };
+}
+
+/// Keeps earlier reads before later reads, and all earlier accesses before later writes.
+///
+/// x86-64 does that by itself. BPF has no barrier before Linux 6.15, but an atomic instruction that returns a value is one.
+#[inline(always)]
+pub fn fence() {
+    if cfg!(bpf_target_arch = "x86_64") {
+        barrier();
+    } else {
+        add(&mut 0, 0);
+    }
+}
+
+/// Keeps the compiler from moving accesses to memory across it.
+#[inline(always)]
+pub fn barrier() {
+    // SAFETY: this does nothing.
+    unsafe { asm!("", options(nostack)) };
+}

@@ -1,7 +1,7 @@
 //! Programs for `make bench`, which are no part of the data path. Each restores its packet first, so that the kernel can run it
 //! any number of times with the same one.
 
-use aya_ebpf::bindings::{BPF_NOEXIST, xdp_action};
+use aya_ebpf::bindings::xdp_action;
 use aya_ebpf::helpers::{bpf_redirect, bpf_xdp_adjust_head, bpf_xdp_get_buff_len};
 use aya_ebpf::macros::{map, xdp};
 use aya_ebpf::maps::Array;
@@ -9,9 +9,10 @@ use aya_ebpf::programs::XdpContext;
 use overlay_abi::services::{Flow, FlowKey, scope};
 use overlay_packet::{Address, ethernet, vxlan};
 
+use crate::clock;
 use crate::hook::xdp_underlay;
 use crate::packet::xdp;
-use crate::{clock, maps};
+use crate::state::flow_table;
 
 /// The length of the smallest Ethernet frame, without its checksum.
 const LENGTH: i32 = 60;
@@ -20,8 +21,6 @@ const SOURCE_AT: usize = ethernet::LEN + 12;
 const PORTS_AT: usize = ethernet::LEN + 20;
 /// The number of flows from one client address.
 const PORTS: u32 = 1 << 15;
-/// The number of client addresses whose flows nearly fill the benchmark's table.
-const KEPT_CLIENTS: u8 = 7;
 
 /// The flows whose packets the programs get in turn.
 #[repr(C)]
@@ -73,9 +72,10 @@ pub fn measured_without_reports(ctx: XdpContext) -> u32 {
 pub fn measured_lookup(ctx: XdpContext) -> u32 {
     measured(&ctx, |ctx| {
         let send = || {
-            if let Some(flow) = maps::flow(&flow_key(ctx, 0)?) {
-                // SAFETY: the memory is the map's.
-                unsafe { (*flow).seen = clock::now() };
+            let now = clock::now();
+            if let Some(found) = flow_table::find(&flow_key(ctx)?, now) {
+                found.flow.seen = now;
+                found.save();
             }
             encapsulate(ctx)
         };
@@ -83,29 +83,23 @@ pub fn measured_lookup(ctx: XdpContext) -> u32 {
     })
 }
 
-/// The minimum for a new flow in a full table: it is looked up and stored, and the oldest one is deleted.
+/// The minimum for a new flow in a full table: it is stored in the place of an old one.
 #[xdp(frags)]
 pub fn measured_store(ctx: XdpContext) -> u32 {
     measured(&ctx, |ctx| {
         let send = || {
-            let key = flow_key(ctx, 0)?;
-            if maps::flow(&key).is_none() {
-                maps::write_flow(&key, &Flow::default(), BPF_NOEXIST);
-                maps::delete_flow(&flow_key(ctx, KEPT_CLIENTS)?);
-            }
+            flow_table::claim(&flow_key(ctx)?, &Flow { seen: clock::now(), ..Flow::default() });
             encapsulate(ctx)
         };
         send().unwrap_or(xdp_action::XDP_ABORTED)
     })
 }
 
-/// The key of the packet's flow, or of that with the same ports from an earlier client.
+/// The key of the packet's flow.
 #[inline(always)]
-fn flow_key(ctx: &XdpContext, earlier: u8) -> Option<FlowKey> {
+fn flow_key(ctx: &XdpContext) -> Option<FlowKey> {
     let (header, [from, to]) = (xdp::ip4(ctx, ethernet::LEN)?, xdp::ports(ctx, PORTS_AT)?);
-    let [a, b, client, d]: [u8; 4] = xdp::load(ctx, SOURCE_AT)?;
-    let source = Address::v4([a, b, client.wrapping_sub(earlier), d]);
-    Some(FlowKey::new(scope::INGRESS, 0, header.protocol, (source, from), (header.destination, to)))
+    Some(FlowKey::new(scope::INGRESS, 0, header.protocol, (header.source, from), (header.destination, to)))
 }
 
 #[inline(always)]

@@ -1,6 +1,6 @@
 //! The maps that are pinned, and so outlive the agent. Maps that only one module uses stand in that module.
 //!
-//! The agent writes all of them but these, which the programs write: the counters, ECHO_REPLIES, DIRECT_REPLIES, FLOWS,
+//! The agent writes all of them but these, which the programs write: the counters, ECHO_REPLIES, DIRECT_REPLIES,
 //! FRAGMENTS and AFFINITY.
 //!
 //! Hash maps are not preallocated. An update then replaces an entry as a whole and RCU frees the old one, so that a program
@@ -15,14 +15,12 @@ use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, PerCpuHashMap};
 use overlay_abi::layout::Field;
 use overlay_abi::map::{
     AFFINITY_SIZE, BACKENDS_SIZE, BOUND_PORTS_SIZE, CLIENTS_SIZE, DROPS_SIZE, ENDPOINTS_SIZE, FDB_SIZE,
-    FLOWS_RESERVE, FRAGMENTS_SIZE, HOST_ADDRESSES_SIZE, LAYOUT_SIZE, LOCAL_BACKENDS_SIZE, MAGLEV_SIZE,
-    MIN_FLOWS, NEIGHBOURS_SIZE, NETWORKS_SIZE, PORTS_SIZE, SERVICE_DROPS_SIZE, SERVICES_SIZE, VIPS_SIZE,
-    VTEPS_SIZE,
+    FRAGMENTS_SIZE, HOST_ADDRESSES_SIZE, LAYOUT_SIZE, LOCAL_BACKENDS_SIZE, MAGLEV_SIZE, NEIGHBOURS_SIZE,
+    NETWORKS_SIZE, PORTS_SIZE, SERVICE_DROPS_SIZE, SERVICES_SIZE, VIPS_SIZE, VTEPS_SIZE,
 };
 use overlay_abi::services::{
-    Affinity, AffinityKey, Backend, BoundPortKey, ClientKey, Counter, Flow, FlowKey, FragmentKey,
-    FragmentPorts, MaglevElement, Port, SLOTS_PER_ELEMENT, Service, ServiceDropKey, Table, Vip, node_flag,
-    port_index,
+    Affinity, AffinityKey, Backend, BoundPortKey, ClientKey, Counter, FragmentKey, FragmentPorts,
+    MaglevElement, Port, SLOTS_PER_ELEMENT, Service, ServiceDropKey, Table, Vip, node_flag, port_index,
 };
 use overlay_abi::{
     Address, Destination, DropReason, FdbKey, Idle, LocalEndpoint, Mac, Neighbour, NeighbourKey, Network,
@@ -63,8 +61,6 @@ static MAGLEV: Array<MaglevElement> = Array::pinned(MAGLEV_SIZE, BPF_F_MMAPABLE)
 static LOCAL_BACKENDS: HashMap<FdbKey, u32> = HashMap::pinned(LOCAL_BACKENDS_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static HOST_ADDRESSES: HashMap<VtepKey, u32> = HashMap::pinned(HOST_ADDRESSES_SIZE, BPF_F_NO_PREALLOC);
-#[map]
-static FLOWS: HashMap<FlowKey, Flow> = HashMap::pinned(MIN_FLOWS + FLOWS_RESERVE, BPF_F_NO_PREALLOC);
 #[map]
 static FRAGMENTS: LruHashMap<FragmentKey, FragmentPorts> = LruHashMap::pinned(FRAGMENTS_SIZE, 0);
 #[map]
@@ -217,24 +213,6 @@ pub fn vpn(address: &Address) -> Option<u32> {
     // SAFETY: the key consists of the address. On Linux 6.1, the stack has no room for a copy.
     let key = unsafe { &*core::ptr::from_ref(address).cast::<VtepKey>() };
     lookup!(HOST_ADDRESSES, key).copied().filter(|index| *index != 0)
-}
-
-/// A flow's entry. The kernel may give its memory to another flow at any time. So read each field once, and check it.
-#[inline(always)]
-pub fn flow(key: &FlowKey) -> Option<*mut Flow> {
-    FLOWS.get_ptr_mut(key)
-}
-
-/// Writes a flow's entry, with the flags of `bpf_map_update_elem`. Returns whether it did. A new flow also needs a place in
-/// FLOW_QUEUE.
-#[inline(always)]
-pub fn write_flow(key: &FlowKey, flow: &Flow, flags: u32) -> bool {
-    FLOWS.insert(key, flow, u64::from(flags)).is_ok()
-}
-
-#[inline(always)]
-pub fn delete_flow(key: &FlowKey) {
-    let _ = FLOWS.remove(key);
 }
 
 /// The ports of a fragmented packet.

@@ -61,7 +61,7 @@ impl ConfigError {
             Self::PortZero { key } => format!("give {key} a port, or leave the setting out"),
             Self::ZeroFlowTimeout { .. } => "give it at least 1 second, or leave the setting out".to_owned(),
             Self::MaxFlows { .. } => {
-                "a flow takes about 250 bytes; without max_flows, the host's memory decides".to_owned()
+                "a flow takes about 165 bytes; without max_flows, the host's memory decides".to_owned()
             }
             Self::SamePort { second, .. } => format!("give {second} another port"),
             Self::InterfaceName { key, .. } => format!("correct the name, or leave {key} out"),

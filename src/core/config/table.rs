@@ -100,7 +100,7 @@ settings_with_flags! {
         /// `info,overlayd::gossip=debug`. A filter that selects nothing is refused.
         log: String = "info".into(),
             flag("FILTER", "The log level: error, warn, info, debug, trace, or overlayd=debug and so on");
-        /// A fixed size for the flow table, from 1,024 to 16,777,216 flows. A connection has two flows of about 250 bytes each.
+        /// A fixed size for the flow table, from 1,024 to 16,777,216 flows. A connection has two flows of about 165 bytes each.
         max_flows: u32, default "the table grows to a [limit](limits.md) that depends on the memory";
         /// Has no effect, and causes a warning.
         egress_ports: PortRange;

@@ -219,7 +219,7 @@ fn max_flows_has_a_range() {
     }
     insta::assert_snapshot!(refused("max_flows = 1023"), @r"
     max_flows is 1023: it must be from 1024 to 16777216
-    hint: a flow takes about 250 bytes; without max_flows, the host's memory decides
+    hint: a flow takes about 165 bytes; without max_flows, the host's memory decides
     ");
 }
 

@@ -8,6 +8,7 @@
 //! | plain | namespaces in the same network, without any rules |
 //! | hosts | the hosts themselves |
 
+mod applications;
 mod chart;
 mod cluster;
 
@@ -51,13 +52,16 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     ];
     paths.extend(other.as_ref().map(|other| other.containers(beside::NAME, OVERLAY, "")).transpose()?);
 
-    compare::heading("between Docker containers", &paths, effort);
-    let mut rows = compare::measure_all(&MEASUREMENTS, "", &paths, effort)?;
+    let short = effort.with_short_rounds();
+    compare::heading("between Docker containers", &paths, &short);
+    let mut rows = compare::measure_all(&MEASUREMENTS, "", &paths, &short)?;
     paths::limit_frames_to_wire_size(&paths)?;
-    rows.extend(compare::measure_all(&ON_WIRE, "", &paths, effort)?);
+    rows.extend(compare::measure_all(&ON_WIRE, "", &paths, &short)?);
     if !effort.is_rough {
         draw(&rows, &binaries::workspace().join(CHART))?;
     }
+
+    applications::print(&paths, lab.folder(), effort)?;
 
     let mut networks =
         vec![("bridge", &cluster, BRIDGE), ("swarm", &cluster, SWARM), ("overlay", &cluster, OVERLAY)];

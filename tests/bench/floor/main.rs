@@ -14,7 +14,7 @@ use aya_ebpf::bindings::{
     __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L2_ETH, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4,
     BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO, TC_ACT_REDIRECT, TC_ACT_SHOT, TC_ACT_UNSPEC,
 };
-use aya_ebpf::helpers::{bpf_redirect_neigh, bpf_redirect_peer};
+use aya_ebpf::helpers::{bpf_redirect, bpf_redirect_peer};
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use overlay_packet::{checksum, ethernet, ip, vxlan};
@@ -104,9 +104,8 @@ fn is_vxlan(ctx: &TcContext) -> bool {
 
 #[inline(always)]
 fn send_to_underlay() -> i32 {
-    // SAFETY: the arguments are plain numbers and a null pointer, which means no parameters. The kernel finds the next
-    // hop by the packet's destination.
-    unsafe { bpf_redirect_neigh(UNDERLAY.load(), core::ptr::null_mut(), 0, 0) };
+    // SAFETY: all arguments are plain numbers.
+    unsafe { bpf_redirect(UNDERLAY.load(), 0) };
     TC_ACT_REDIRECT as i32
 }
 

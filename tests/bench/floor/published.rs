@@ -3,11 +3,12 @@
 
 use aya_ebpf::Global;
 use aya_ebpf::bindings::{BPF_F_MARK_MANGLED_0, BPF_F_PSEUDO_HDR, TC_ACT_SHOT, TC_ACT_UNSPEC};
+use aya_ebpf::helpers::bpf_redirect_neigh;
 use aya_ebpf::macros::classifier;
 use aya_ebpf::programs::TcContext;
 use overlay_packet::{ethernet, ip, transport};
 
-use crate::{decap, deliver, encap, is_ipv4, is_vxlan, read, send_to_underlay, skb};
+use crate::{UNDERLAY, decap, deliver, encap, is_ipv4, is_vxlan, read, send_to_underlay, skb};
 
 /// The addresses of the client, the ingress node and the backend, in network byte order.
 #[unsafe(no_mangle)]
@@ -35,14 +36,22 @@ pub fn floor_ingress(ctx: TcContext) -> i32 {
     if !is_ipv4(skb(&ctx)) {
         return TC_ACT_UNSPEC;
     }
-    let sent = if is_vxlan(&ctx) {
-        decap(&ctx) && replace_address(&ctx, DESTINATION, [FRONTEND.load(), CLIENT.load()])
-    } else if read(&ctx, TRANSPORT + 2) == Some(PUBLISHED_PORT.load()) {
-        replace_address(&ctx, SOURCE, [CLIENT.load(), FRONTEND.load()]) && encap(&ctx)
-    } else {
+    if is_vxlan(&ctx) {
+        let translated = decap(&ctx) && replace_address(&ctx, DESTINATION, [FRONTEND.load(), CLIENT.load()]);
+        return if translated { send_to_client() } else { TC_ACT_SHOT as i32 };
+    }
+    if read(&ctx, TRANSPORT + 2) != Some(PUBLISHED_PORT.load()) {
         return TC_ACT_UNSPEC;
-    };
+    }
+    let sent = replace_address(&ctx, SOURCE, [CLIENT.load(), FRONTEND.load()]) && encap(&ctx);
     if sent { send_to_underlay() } else { TC_ACT_SHOT as i32 }
+}
+
+#[inline(always)]
+fn send_to_client() -> i32 {
+    // SAFETY: the arguments are plain numbers and a null pointer, which means no parameters. The kernel finds the next
+    // hop by the packet's destination.
+    unsafe { bpf_redirect_neigh(UNDERLAY.load(), core::ptr::null_mut(), 0, 0) as i32 }
 }
 
 /// Runs at the backend's node. Delivers requests to the backend.

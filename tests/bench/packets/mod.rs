@@ -4,7 +4,6 @@
 mod tables;
 
 use anyhow::{Context as _, Result};
-use overlay_abi::map::FLOWS_RESERVE;
 
 use crate::report::percentile;
 use tables::{LoadedPrograms, PacketType, TableSize};
@@ -41,7 +40,7 @@ struct PacketSequence {
 
 const XDP_UNDERLAY: &str = "measured_underlay";
 /// The room for flows on a host with 4 GiB of memory.
-const FLOWS: u32 = (1 << 18) - FLOWS_RESERVE;
+const FLOWS: u32 = 1 << 18;
 const SMALL_TABLES: TableSize = TableSize { services: 1, backends: 1, flows: FLOWS };
 
 const fn known_flows(flows: u32) -> PacketSequence {
@@ -76,8 +75,8 @@ const CASES: [Case; 21] = [
     case("32,000 flows", SMALL_TABLES, known_flows(32_000), Some(2.0)),
     reference("32,000 flows, floor: one lookup", "measured_lookup", known_flows(32_000)),
     case("1,000,000 flows", LARGE_FLOW_TABLE, known_flows(1_000_000), None),
-    case("new UDP flow, which is stored", SMALL_TABLES, new_flows(PacketType::Udp), Some(4.0)),
-    reference("new UDP flow, floor: look up, store, delete", "measured_store", new_flows(PacketType::Udp)),
+    case("new UDP flow, which is stored", SMALL_TABLES, new_flows(PacketType::Udp), Some(3.1)),
+    reference("new UDP flow, floor: one store", "measured_store", new_flows(PacketType::Udp)),
     case("SYN, which stores no flow", SMALL_TABLES, new_flows(PacketType::Syn), Some(1.5)),
     reference("SYN, floor: one lookup", "measured_lookup", new_flows(PacketType::Syn)),
     case("packet for an unpublished port, passed", SMALL_TABLES, UNPUBLISHED, None),

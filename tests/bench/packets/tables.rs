@@ -10,9 +10,9 @@ use aya::{Ebpf, EbpfLoader, Pod, TestRun as _};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::time::ClockId;
+use overlay_abi::flow_table::{FlowTable, buckets_for, entries_for};
 use overlay_abi::services::{
-    Backend, FlowTable, MaglevElement, Port, SLOTS_PER_ELEMENT, Service, Table, node_flag, port_index,
-    service_flag,
+    Backend, MaglevElement, Port, SLOTS_PER_ELEMENT, Service, Table, node_flag, port_index, service_flag,
 };
 use overlay_abi::{Address, Idle, Node, VtepKey, map, program};
 
@@ -65,8 +65,8 @@ impl LoadedPrograms {
         let pins = bpffs()?;
         let mut loader = EbpfLoader::new();
         loader.default_map_pin_directory(pins);
-        loader.map_max_entries(map::FLOW_QUEUE, size.flows);
-        loader.map_max_entries(map::FLOWS, size.flows + map::FLOWS_RESERVE);
+        loader.map_max_entries(map::FLOW_ENTRIES, entries_for(size.flows));
+        loader.map_max_entries(map::FLOW_BUCKETS, buckets_for(size.flows));
         let mut ebpf = loader.load(PROGRAMS)?;
         for (name, program) in ebpf.programs_mut() {
             let name = name.to_owned();
@@ -135,7 +135,7 @@ impl LoadedPrograms {
             ..Node::default()
         };
         self.set(map::NODE, 0, node)?;
-        self.set(map::FLOW_TABLE, 0, FlowTable { size: size.flows.into(), ..FlowTable::default() })?;
+        self.set(map::FLOW_TABLE, 0, FlowTable::new(size.flows, rand::random()))?;
         let mut addresses: HashMap<_, VtepKey, u32> =
             HashMap::try_from(self.ebpf.map_mut(map::HOST_ADDRESSES).context("no map")?)?;
         addresses.insert(VtepKey { address: Address::v4(HOST_IP.octets()) }, 0, 0)?;

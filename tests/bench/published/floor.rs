@@ -29,7 +29,7 @@ pub(super) fn attach(lab: &Lab, client: &Netns, container: &Netns) -> Result<[Eb
     let ports = [PUBLISHED_PORT, BACKEND_PORT].map(u16::to_be);
     let attached = |index: usize, programs: &[(&str, &str)]| {
         nodes[index].netns().run(|| {
-            let config = FloorConfig::for_node(index, [vteps[index], vteps[1 - index]])?;
+            let config = FloorConfig::for_node(index, nodes.map(Node::netns), vteps)?;
             let mut loader = config.loader();
             for (name, address) in ["CLIENT", "FRONTEND", "BACKEND"].into_iter().zip(&addresses) {
                 loader.override_global(name, address, true);

@@ -4,10 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use aya::maps::{HashMap, MapData};
 use etherparse::TcpHeader;
-use overlay_abi::map;
-use overlay_abi::services::{Flow, FlowKey};
 use overlay_api::model::SourceIp;
 use overlay_core::datapath::reconcile::tables::{Program, ServiceAction};
 
@@ -107,12 +104,7 @@ impl IngressNode {
 
     /// Changes the flow table so that each flow's latest packet seems to have come `seconds` earlier.
     fn age_flows(&self, seconds: u64) {
-        let mut flows: HashMap<MapData, FlowKey, Flow> = self.services.node.open_map(map::FLOWS);
-        let entries: Vec<_> = flows.iter().map(Result::unwrap).collect();
-        for (key, flow) in entries {
-            let seen = flow.seen.wrapping_sub(seconds * 1_000_000_000);
-            flows.insert(key, Flow { seen, ..flow }, 0).unwrap();
-        }
+        self.services.node.set_times_of_flows(|seen| seen.wrapping_sub(seconds * 1_000_000_000));
     }
 
     /// Opens a connection, ends it, and opens another one with the same addresses and ports.

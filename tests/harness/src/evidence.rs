@@ -92,8 +92,10 @@ fn netns_state(netns: &Netns) -> String {
 /// The content of every pinned map, and a description of every pinned link and program.
 fn bpf_objects(node: &Node) -> String {
     let mut text = String::new();
-    // The flows' queue takes minutes to print, and the flows themselves are in another map.
-    for pin in node.pins().iter().filter(|pin| !pin.ends_with("FLOW_QUEUE")) {
+    // The flow table's arrays take minutes to print.
+    for pin in
+        node.pins().iter().filter(|pin| !pin.ends_with("FLOW_ENTRIES") && !pin.ends_with("FLOW_BUCKETS"))
+    {
         for what in [["map", "dump"], ["link", "show"], ["prog", "show"]] {
             // bpftool succeeds only with the subcommand that matches the type of the pinned object.
             if let Ok(decoded) = command::output(Command::new("bpftool").args(what).arg("pinned").arg(pin)) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use aya::maps::MapInfo;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use overlay_abi::flow_table::flows_in;
 use overlay_abi::map;
 use overlay_api::ServiceRow;
 use overlay_api::model::Protocol;
@@ -47,8 +48,8 @@ fn connections_survive_a_change_of_max_flows() {
 }
 
 pub(crate) fn flow_table_size(node: &Node) -> Result<u32> {
-    let queue = pinned_maps(&node.bpf_dir()).join(map::FLOW_QUEUE);
-    Ok(MapInfo::from_pin(queue)?.max_entries())
+    let entries = pinned_maps(&node.bpf_dir()).join(map::FLOW_ENTRIES);
+    Ok(flows_in(MapInfo::from_pin(entries)?.max_entries()))
 }
 
 pub(crate) fn set_max_flows(node: &Node, flows: u32) -> Result<()> {
@@ -145,9 +146,9 @@ pub(crate) fn connections_survive_events(
     Ok(())
 }
 
-fn wait_for_one_flow_table(node: &Node) -> Result<()> {
+pub(crate) fn wait_for_one_flow_table(node: &Node) -> Result<()> {
     eventually("the former maps are removed", 6 * TIMEOUT, || {
-        let tables: Vec<_> = node.pins().into_iter().filter(|pin| pin.ends_with(map::FLOWS)).collect();
+        let tables: Vec<_> = node.pins().into_iter().filter(|pin| pin.ends_with(map::FLOW_TABLE)).collect();
         ensure!(tables.len() == 1, "{tables:?}");
         Ok(())
     })

@@ -31,9 +31,10 @@ const ADDED_WITHIN: Duration = Duration::from_millis(100);
 const WITHDRAWN_WITHIN: Duration = Duration::from_secs(10);
 const RETURNED_WITHIN: Duration = Duration::from_secs(5);
 
+/// `OVERLAY_SIM_NODES` sets another size, to see how the costs grow.
 #[test]
 fn a_hundred_nodes() {
-    run(100);
+    run(std::env::var("OVERLAY_SIM_NODES").map_or(100, |size| size.parse().unwrap()));
 }
 
 // This needs an optimized build and takes a few minutes; `make sim` runs it.
@@ -48,6 +49,7 @@ fn run(size: usize) {
     let started = Instant::now();
     let mut world = loaded(size);
     println!("{size} nodes with {ENDPOINTS} endpoints each, {:.0} % loss", LOSS * 100.0);
+    println!("loaded in {:.1?}, with {:.2} GB of memory", started.elapsed(), memory());
 
     let before = world.bytes_sent;
     world.run_for(IDLE_TIME);

@@ -6,18 +6,18 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 use aya::maps::MapData;
-use aya::programs::TestRunOptions;
-use aya::{Ebpf, Pod, TestRun as _};
+use aya::{Ebpf, Pod};
+use overlay_abi::flow_table::{FlowTable, Stamp};
 use overlay_abi::layout::Described;
-use overlay_abi::map::{AFFINITY, BACKENDS, FLOWS, FRAGMENTS, LAYOUT};
+use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FLOWS, FRAGMENTS, LAYOUT};
 use overlay_abi::services::{
-    Affinity, AffinityKey, Backend, CarriedFlow, Flow, FlowKey, FlowTable, FragmentKey, FragmentPorts, state,
+    Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, state,
 };
 use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
 use super::layout::Layout;
-use super::{carry_program, releases};
+use super::{find_flow, hash_map, releases, store_flow};
 use crate::bpf::bpffs::SET_ASIDE;
 use crate::bpf::encode::decode_flow;
 use crate::bpf::{batch, flow_table, mmap, pod, tables};
@@ -53,6 +53,8 @@ impl FormerMaps {
     pub(super) fn admit_new_flows(&self, admit: bool) -> Result<()> {
         if self.layout.has_own::<FlowTable>() {
             flow_table::admit_new_flows(&self.folder, admit)
+        } else if self.layout.has(releases::FLOW_TABLE) {
+            hash_map::admit_new_flows(&self.folder, admit)
         } else {
             Ok(())
         }
@@ -84,21 +86,17 @@ impl FormerMaps {
     }
 
     /// Copies the flows that are new or have changed since the last call.
-    pub(super) fn copy_flows(&mut self, ebpf: &mut Ebpf, idle: &FlowTimeouts) -> Result<()> {
+    pub(super) fn copy_flows(&mut self, ebpf: &Ebpf, idle: &FlowTimeouts) -> Result<()> {
         let mut flows = self.changed_flows(idle)?;
         // In a table that is too small, later flows take the places of earlier ones.
         flows.sort_unstable_by_key(|(_, flow)| (flow.state == state::ESTABLISHED, flow.seen));
         let mut without_place = 0;
         for &(key, flow) in &flows {
-            let present = tables::hash_map::<FlowKey, Flow>(ebpf, FLOWS)?.get(&key, 0);
             // What the present programs have made of the flow since then stays.
-            if !present
-                .is_ok_and(|own| own.seen > flow.seen && !self.copied.contains_key(&digest(&key, &own)))
-            {
-                let frame = CarriedFlow { key, flow, ..CarriedFlow::default() };
-                let options =
-                    TestRunOptions { data_in: Some(pod::bytes(&frame)), ..TestRunOptions::default() };
-                without_place += usize::from(carry_program(ebpf)?.test_run(options)?.return_value == 0);
+            let is_later =
+                |own: Flow| own.seen >= flow.seen && !self.copied.contains_key(&digest(&key, &own));
+            if !find_flow(ebpf, key)?.is_some_and(is_later) {
+                without_place += usize::from(!store_flow(ebpf, key, flow)?);
             }
             self.copied.insert(digest(&key, &flow), flow.seen);
         }
@@ -115,7 +113,8 @@ impl FormerMaps {
 
     fn changed_flows(&self, idle: &FlowTimeouts) -> Result<Vec<(FlowKey, Flow)>> {
         let (mut flows, now) = (Vec::new(), clock::since_boot());
-        self.for_each(FLOWS, |mut key: FlowKey, mut flow: Flow| {
+        self.for_each_flow(|mut key, mut flow| {
+            flow.seen = Stamp::round(flow.seen);
             if self.version == 3 {
                 let Some(scope) = releases::scope_3(key.scope) else { return Ok(()) };
                 key.scope = scope;
@@ -157,6 +156,17 @@ impl FormerMaps {
         }
         let mut present = tables::hash_map(ebpf, FRAGMENTS)?;
         self.for_each(FRAGMENTS, |key: FragmentKey, ports: FragmentPorts| Ok(present.insert(key, ports, 0)?))
+    }
+
+    fn for_each_flow(&self, mut visit: impl FnMut(FlowKey, Flow) -> Result<()>) -> Result<()> {
+        if !self.folder.join(FLOW_ENTRIES).exists() {
+            return self.for_each(FLOWS, visit);
+        }
+        let (read_key, read_flow) = (self.layout.reader(), self.layout.reader());
+        flow_table::for_each_entry(&self.map(FLOW_ENTRIES)?, |entry| {
+            let (key, flow) = entry.read_with(&read_key, &read_flow);
+            visit(key, flow)
+        })
     }
 
     fn for_each<K: Described + Pod + Default, V: Described + Pod + Default>(

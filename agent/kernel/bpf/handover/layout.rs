@@ -3,10 +3,9 @@
 use anyhow::Result;
 use aya::Pod;
 use aya::maps::{Array, Map, MapData};
+use overlay_abi::flow_table::FlowTable;
 use overlay_abi::layout::{Described, Field};
-use overlay_abi::services::{
-    Affinity, AffinityKey, Backend, Flow, FlowKey, FlowTable, FragmentKey, FragmentPorts,
-};
+use overlay_abi::services::{Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts};
 
 use crate::bpf::pod;
 
@@ -68,7 +67,12 @@ impl Layout {
 
     /// Whether `T` is laid out as in this build.
     pub(super) fn has_own<T: Described>(&self) -> bool {
-        self.0.iter().filter(|field| field.parent == padded(T::NAME)).eq(&Self::of(&[describe::<T>()]).0)
+        self.has(describe::<T>())
+    }
+
+    /// Whether a struct has these fields.
+    pub(super) fn has(&self, wanted: Struct) -> bool {
+        self.0.iter().filter(|field| field.parent == padded(wanted.0)).eq(&Self::of(&[wanted]).0)
     }
 
     /// The field with the same name and size.

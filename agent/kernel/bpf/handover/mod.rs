@@ -11,22 +11,25 @@
 //! The former maps stay pinned until the end, so an agent that is killed leaves all that the next one needs.
 
 mod former;
+mod hash_map;
 mod layout;
 mod releases;
 
+use std::convert::identity;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use aya::Ebpf;
-use aya::maps::MapInfo;
-use aya::programs::SchedClassifier;
-use overlay_abi::{map, program};
+use aya::programs::{SchedClassifier, TestRunOptions};
+use aya::{Ebpf, TestRun as _};
+use overlay_abi::services::{CarriedFlow, Flow, FlowKey};
+use overlay_abi::{ABI_VERSION, map, program};
 use overlay_core::config::FlowTimeouts;
 use tracing::{info, warn};
 
-use super::{DataPath, bpffs, flow_table, tables};
+use super::{DataPath, bpffs, flow_table, pod, sizes, tables};
 use former::FormerMaps;
+pub use hash_map::leave_flows_for_earlier_release;
 use layout::Layout;
 
 /// Makes the maps that are pinned below `dir` former ones, unless their flow table has one of these sizes. Returns the size for a
@@ -35,21 +38,24 @@ use layout::Layout;
 /// # Errors
 /// The pins cannot be moved.
 pub fn set_aside_other_size(dir: &Path, sizes: &RangeInclusive<u32>) -> Result<u32> {
-    let own = bpffs::own_version(dir);
-    let size = |version| flow_table::pinned_size(&bpffs::map_pins(dir, version));
-    let places =
-        MapInfo::from_pin(bpffs::map_pins(dir, own).join(map::FLOW_QUEUE)).ok().map(|map| map.max_entries());
-    match (size(own), places) {
-        (None, None) => {}
-        (Some(flows), None) | (None, Some(flows)) if sizes.contains(&flows) => return Ok(flows),
-        (Some(flows), Some(places)) if flows == places && sizes.contains(&flows) => return Ok(flows),
+    let own = bpffs::map_pins(dir, ABI_VERSION);
+    // The maps of a flow table fit only each other.
+    let pinned = sizes::of_flow_table(0).into_iter().map(|(name, _)| own.join(name).exists());
+    match flow_table::pinned_size(&own) {
+        Some(flows) if sizes.contains(&flows) && pinned.clone().all(identity) => return Ok(flows),
+        None if !pinned.clone().any(identity) => {}
         _ => {
             info!("the flow table gets another size");
-            bpffs::set_aside(dir, own)?;
+            bpffs::set_aside(dir)?;
         }
     }
-    let former = bpffs::versions(dir)?.into_iter().filter_map(size).max().unwrap_or(0);
-    Ok(former.clamp(*sizes.start(), *sizes.end()))
+    let former = bpffs::versions(dir)?.into_iter().filter_map(|version| size(&bpffs::map_pins(dir, version)));
+    Ok(former.max().unwrap_or(0).clamp(*sizes.start(), *sizes.end()))
+}
+
+/// The size of the flow table in `maps`, of any version.
+fn size(maps: &Path) -> Option<u32> {
+    flow_table::pinned_size(maps).or_else(|| hash_map::pinned_size(maps))
 }
 
 /// The former maps whose programs may still run.
@@ -58,14 +64,15 @@ pub(super) struct Handover(Vec<FormerMaps>);
 
 impl Handover {
     /// Finds the former maps below `dir`, and describes the present ones for the agents to come.
-    pub(super) fn prepare(dir: &Path, own: u32, ebpf: &Ebpf) -> Result<Self> {
+    pub(super) fn prepare(dir: &Path, ebpf: &Ebpf) -> Result<Self> {
         Layout::own()
             .write(tables::duplicate(ebpf, map::LAYOUT)?)
             .context("writing to the BPF map LAYOUT")?;
+        hash_map::remove(&bpffs::map_pins(dir, ABI_VERSION))?;
         let mut handover = Self::default();
         for version in bpffs::versions(dir)? {
             let maps = bpffs::map_pins(dir, version);
-            if version != own && maps.join(map::FLOWS).exists() {
+            if version != ABI_VERSION && size(&maps).is_some() {
                 handover.0.extend(FormerMaps::open(maps, version).inspect_err(report).ok());
             }
         }
@@ -106,13 +113,56 @@ impl DataPath {
         handover.step(|former| former.copy_flows(ebpf, idle));
         handover.step(|former| former.copy_affinity(ebpf));
     }
+
+    /// Stores a flow, for tests. False if there is no place for it.
+    ///
+    /// # Errors
+    /// The programs are not [loaded](DataPath::load).
+    pub fn store_flow(&self, key: FlowKey, flow: Flow) -> Result<bool> {
+        store_flow(&self.ebpf, key, flow)
+    }
+
+    /// Returns a live flow as the programs find it, for tests.
+    ///
+    /// # Errors
+    /// As for [`DataPath::store_flow`].
+    pub fn find_flow(&self, key: FlowKey) -> Result<Option<Flow>> {
+        find_flow(&self.ebpf, key)
+    }
+
+    /// Returns all flows, also expired ones, for tests.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn flows(&self) -> Result<Vec<(FlowKey, Flow)>> {
+        let mut flows = Vec::new();
+        flow_table::for_each_entry(self.map_data(map::FLOW_ENTRIES)?, |entry| {
+            flows.push(entry.read());
+            Ok(())
+        })?;
+        Ok(flows)
+    }
 }
 
-fn carry_program(ebpf: &mut Ebpf) -> Result<&mut SchedClassifier> {
-    Ok(ebpf
-        .program_mut(program::CARRY_FLOW)
-        .context("the BPF object has no program carry_flow")?
-        .try_into()?)
+fn store_flow(ebpf: &Ebpf, key: FlowKey, flow: Flow) -> Result<bool> {
+    Ok(carry(ebpf, CarriedFlow { stores: 1, key, flow, ..CarriedFlow::default() })?.is_some())
+}
+
+fn find_flow(ebpf: &Ebpf, key: FlowKey) -> Result<Option<Flow>> {
+    carry(ebpf, CarriedFlow { key, ..CarriedFlow::default() })
+}
+
+/// Runs the program `carry_flow`, and returns the frame's flow if it has succeeded.
+fn carry(ebpf: &Ebpf, frame: CarriedFlow) -> Result<Option<Flow>> {
+    let program = ebpf.program(program::CARRY_FLOW).context("the BPF object has no program carry_flow")?;
+    let mut result = frame;
+    let (data_in, data_out) = (Some(pod::bytes(&frame)), Some(pod::bytes_mut(&mut result)));
+    let run = <&SchedClassifier>::try_from(program)?.test_run(TestRunOptions {
+        data_in,
+        data_out,
+        ..TestRunOptions::default()
+    })?;
+    Ok((run.return_value != 0).then_some(result.flow))
 }
 
 fn report(error: &anyhow::Error) {

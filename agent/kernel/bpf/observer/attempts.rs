@@ -29,8 +29,8 @@ impl Observer {
             batch::take_per_cpu::<Account, abi::Answers>(&maps.answers)?,
             batch::take_per_cpu::<EndpointDropKey, u64>(&maps.endpoint_drops)?,
         );
-        let mut attempts = Vec::from_iter(mmap::read::<abi::Attempt>(&maps.attempts)?.into_values());
-        attempts.retain(|attempt| attempt.way != 0 && ended.contains(&end_of(attempt)));
+        let has_ended = |attempt: &abi::Attempt| attempt.way != 0 && ended.contains(&end_of(attempt));
+        let mut attempts = Vec::from_iter(mmap::read_where(&maps.attempts, has_ended)?.into_values());
         attempts.sort_by_key(end_of);
         if attempts.is_empty() && answers.is_empty() && drops.is_empty() {
             return Ok(Reading::default());

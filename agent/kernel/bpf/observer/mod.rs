@@ -5,19 +5,19 @@ mod attempts;
 mod usage;
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
-use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use aya::Ebpf;
-use aya::maps::{Array, HashMap, Map, MapData, MapError};
+use aya::maps::{Array, Map, MapData};
 use overlay_abi::DropReason;
 use overlay_abi::attempts::map::{ANSWERS, ATTEMPTS, ENDPOINT_DROPS};
+use overlay_abi::flow_table::FlowTable;
 use overlay_abi::map::{
-    BACKENDS, COUNTERS, ENDPOINTS, FLOW_SHARES, FLOW_TABLE, FLOWS, FLOWS_REFUSED, SERVICE_DROPS, SERVICES,
+    BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, FLOWS_REFUSED, SERVICE_DROPS,
+    SERVICES,
 };
-use overlay_abi::services::{Counter, Flow, FlowKey, FlowTable};
+use overlay_abi::services::Counter;
 use overlay_api::Counts;
 use overlay_api::model::ServiceId;
 use overlay_core::datapath::flows::{Backend, BackendIndex, FlowEntry, FlowUser};
@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot};
-use super::{batch, flow_table, tables};
+use super::{flow_table, tables};
 use crate::clock;
 
 /// Reads flows and counters, and deletes flows. Its methods block, for up to a second.
@@ -54,7 +54,7 @@ impl Maps {
     fn of(ebpf: &Ebpf) -> Result<Self> {
         let data = |name| tables::duplicate(ebpf, name);
         Ok(Self {
-            flows: data(FLOWS)?,
+            flows: data(FLOW_ENTRIES)?,
             flow_table: Map::Array(data(FLOW_TABLE)?),
             flows_refused: Map::Array(data(FLOWS_REFUSED)?),
             flow_shares: data(FLOW_SHARES)?,
@@ -184,43 +184,25 @@ impl Observer {
     /// # Errors
     /// As for [`Observer::backends`].
     pub fn for_each_flow(&self, mut visit: impl FnMut(FlowEntry)) -> Result<()> {
-        self.for_each_entry(|_, flow| {
-            visit(flow);
-            Ok(())
-        })
+        self.for_each_entry(|_, flow| visit(flow))
     }
 
     /// Deletes the flows for which `is_selected` returns true, and returns their number. The next packet of a deleted
     /// flow starts a new flow.
     ///
     /// # Errors
-    /// As for [`Observer::backends`], or the kernel refuses to delete a flow. Other flows may be deleted already.
+    /// As for [`Observer::backends`]. Some flows may be deleted already.
     pub fn delete_flows(&self, mut is_selected: impl FnMut(&FlowEntry) -> bool) -> Result<usize> {
-        let fd = self.maps().flows.fd().as_fd().try_clone_to_owned()?;
-        let mut map: HashMap<_, FlowKey, Flow> = HashMap::try_from(Map::HashMap(MapData::from_fd(fd)?))?;
         let mut deleted = 0;
-        self.for_each_entry(|key, flow| {
-            if !is_selected(&flow) {
-                return Ok(());
-            }
-            match map.remove(key) {
-                Ok(()) => deleted += 1,
-                // Another deletion or an eviction came first.
-                Err(MapError::SyscallError(error)) if error.io_error.kind() == ErrorKind::NotFound => {}
-                Err(error) => {
-                    return Err(error).with_context(|| format!("removing from the BPF map {FLOWS}"));
-                }
-            }
-            Ok(())
-        })?;
+        self.for_each_entry(|entry, flow| deleted += usize::from(is_selected(&flow) && entry.delete()))?;
         Ok(deleted)
     }
 
-    fn for_each_entry(&self, mut visit: impl FnMut(&FlowKey, FlowEntry) -> Result<()>) -> Result<()> {
+    fn for_each_entry(&self, mut visit: impl FnMut(&flow_table::Entry<'_>, FlowEntry)) -> Result<()> {
         let now = clock::since_boot();
-        batch::for_each_entry(&self.maps().flows, |key: &FlowKey, flow: &Flow| {
-            visit(key, decode_flow(key, flow, now)?)
+        flow_table::for_each_entry(&self.maps().flows, |entry| {
+            let (key, flow) = entry.read();
+            decode_flow(&key, &flow, now).map(|flow| visit(&entry, flow))
         })
-        .with_context(|| format!("reading the BPF map {FLOWS}"))
     }
 }

@@ -3,8 +3,8 @@
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::MapData;
+use overlay_abi::flow_table::FlowShare;
 use overlay_abi::map::{self, BACKENDS, BACKENDS_SIZE, FLOWS, SERVICES, SERVICES_SIZE};
-use overlay_abi::services::FlowShare;
 
 use super::Observer;
 use crate::bpf::{batch, flow_table_sizes, mmap, tables};

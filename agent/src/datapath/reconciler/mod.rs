@@ -36,6 +36,7 @@ use tracing::warn;
 
 pub use self::audit::Audit;
 use overlayd_kernel::bpf::DataPath;
+use overlayd_kernel::clock;
 use overlayd_kernel::firewall::Firewall;
 use overlayd_kernel::netlink::{Interfaces, Netlink};
 
@@ -71,6 +72,11 @@ impl<'a> ReconcileInput<'a> {
         self.underlay.is_none() && self.intent.cluster.is_some()
     }
 
+    fn lost_for(&self) -> BTreeMap<IpAddr, Duration> {
+        let lost = self.reachability.lost_since.iter();
+        lost.map(|(vtep, since)| (*vtep, clock::since_boot().saturating_sub(*since))).collect()
+    }
+
     const fn host(&self, config: &'a Config, mark: u32) -> desired::Host<'a> {
         let path_mtus = &self.reachability.path_mtus;
         desired::Host { me: self.me, config, underlay: self.underlay, path_mtus, mark }
@@ -96,6 +102,8 @@ pub struct Reconciler {
     services: Option<ServiceTables>,
     /// The attached programs, with the name and index of the device.
     hooks: Option<BTreeMap<(Program, String), u32>>,
+    /// For short passes, if the last whole pass has completed the service tables. With it come the devices' indexes.
+    service_index: Option<(desired::ServiceIndex, BTreeMap<String, u32>)>,
     resyncs: Resyncs,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
@@ -145,6 +153,7 @@ impl Reconciler {
             tables,
             services,
             hooks,
+            service_index: None,
             resyncs: Resyncs::default(),
             left: Left::default(),
             failures,
@@ -211,6 +220,7 @@ impl Reconciler {
     /// Runs one pass and returns whether the tables are complete. Steps that failed are in [`Reconciler::failures`]
     /// afterwards.
     pub async fn run(&mut self, input: &ReconcileInput<'_>) -> bool {
+        self.service_index = None;
         let mut pass = Pass { previous: std::mem::take(&mut self.failures), current: BTreeMap::new() };
         let complete = self.run_steps(input, &mut pass).await.unwrap_or_else(|error| {
             pass.record_failure("read the kernel's state", &error);

@@ -8,9 +8,9 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
-use overlay_core::datapath::reconcile::tables::{Program, Tables};
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, Tables};
 use overlay_core::datapath::reconcile::{desired, plan};
-use overlayd_kernel::{clock, repairs};
+use overlayd_kernel::repairs;
 use tracing::debug;
 
 use super::{Pass, ReconcileInput, Reconciler};
@@ -48,21 +48,62 @@ impl Reconciler {
         Ok(input.complete && is_written)
     }
 
-    /// Runs a short pass, which writes only the entries of these nodes' endpoints. Nothing else may have changed since the
-    /// last pass; see [`overlay_core::datapath::reconcile::scope`]. Returns false if a whole pass is needed all the same.
-    pub fn follow_endpoints(
-        &mut self,
-        intent: &Intent,
-        view: &View,
-        complete: bool,
-        nodes: &[NodeId],
-    ) -> bool {
+    /// Runs a short pass, which writes only the entries of these nodes' endpoints, and of the services that they are backends of.
+    /// Nothing else may have changed since the view `before` of the last pass; see [`overlay_core::datapath::reconcile::scope`].
+    /// Returns false if a whole pass is needed all the same.
+    pub fn follow_endpoints(&mut self, input: &ReconcileInput<'_>, before: &View, nodes: &[NodeId]) -> bool {
         let Some(mut observed) = self.tables.take_if(|_| self.failures.is_empty()) else { return false };
         let mut pass = Pass::default();
-        self.planner.update_endpoints(view, nodes);
-        let is_written = self.write_tables(&mut observed, intent, view, complete, &mut pass);
+        self.planner.update_endpoints(input.view, nodes);
+        let is_written =
+            self.write_tables(&mut observed, input.intent, input.view, input.complete, &mut pass)
+                && self.follow_backends(input, before, nodes, &mut pass).is_some();
         (self.tables, self.failures) = (Some(observed), pass.current);
         is_written
+    }
+
+    fn follow_backends(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        before: &View,
+        nodes: &[NodeId],
+        pass: &mut Pass,
+    ) -> Option<()> {
+        let (mut index, ifindexes) = self.service_index.take()?;
+        let found = desired::ObservedHost {
+            ifindexes: &ifindexes,
+            addresses: &BTreeMap::new(),
+            tables: self.services.as_ref()?,
+            direct: &input.reachability.direct,
+            lost_for: &input.lost_for(),
+            round_trips: &input.reachability.round_trips,
+            now: input.now,
+        };
+        let (host, change) = (input.host(&self.config, self.mark), ([before, input.view], nodes));
+        let (desired, observed) = index.follow(&host, input.intent, change, input.attachments, found)?;
+        let mut all = self.services.take()?;
+        let is_written = self.write_services(plan::plan_services(&desired, &observed), &mut all, pass);
+        self.services = Some(all);
+        is_written.then(|| self.service_index = Some((index, ifindexes)))
+    }
+
+    /// Returns whether all steps have succeeded. Later entries refer to earlier ones, so the first failure ends the step, and the next
+    /// pass continues.
+    fn write_services(
+        &mut self,
+        plan: Vec<ServiceAction>,
+        observed: &mut ServiceTables,
+        pass: &mut Pass,
+    ) -> bool {
+        for action in plan {
+            debug!(%action, "service");
+            if let Err(error) = self.data_path.apply_service(&action) {
+                pass.record_failure(&action, &error);
+                return false;
+            }
+            observed.apply(&action);
+        }
+        true
     }
 
     /// Returns whether all steps have succeeded.
@@ -90,8 +131,7 @@ impl Reconciler {
         is_written
     }
 
-    /// Writes the service tables. Later entries refer to earlier ones, so the first failure ends the step, and the next
-    /// pass continues.
+    /// Writes the service tables.
     pub(super) async fn services(
         &mut self,
         input: &ReconcileInput<'_>,
@@ -106,16 +146,13 @@ impl Reconciler {
             repairs::report("the BPF maps of services");
         }
         let addresses = self.host_addresses().await?;
-        let lost = input.reachability.lost_since.iter();
-        let lost_for =
-            lost.map(|(vtep, since)| (*vtep, clock::since_boot().saturating_sub(*since))).collect();
         let host = input.host(&self.config, self.mark);
         let found = desired::ObservedHost {
             ifindexes,
             addresses: &addresses,
             tables: &now,
             direct: &input.reachability.direct,
-            lost_for: &lost_for,
+            lost_for: &input.lost_for(),
             round_trips: &input.reachability.round_trips,
             now: input.now,
         };
@@ -132,16 +169,10 @@ impl Reconciler {
                 pass.record(&format!("load {program}"), self.data_path.load_program(program));
             }
         }
-        let mut complete = true;
-        for action in plan::plan_services(&desired, &now) {
-            debug!(%action, "service");
-            let result = self.data_path.apply_service(&action);
-            complete = result.is_ok();
-            pass.record(&action, result);
-            if !complete {
-                break;
-            }
-            now.apply(&action);
+        let complete = self.write_services(plan::plan_services(&desired, &now), &mut now, pass);
+        if complete && input.complete && desired.shortages.is_empty() {
+            self.service_index =
+                Some((desired::ServiceIndex::of(input.me, intent, view, &now), ifindexes.clone()));
         }
         self.services = Some(now);
         if complete {

@@ -12,9 +12,8 @@ use overlay_packet::{ethernet, ip, vxlan};
 use crate::packet::transport::Transport;
 use crate::packet::xdp::{self, OldEnd, PlainIp};
 use crate::service::select;
-use crate::state::events;
-use crate::state::flow;
 use crate::state::next_hop::{self, ClientNextHop, XDP_RENEWAL_INTERVAL};
+use crate::state::{events, flow, flow_table};
 use crate::{clock, maps};
 
 /// The offset of the outer IP header.
@@ -58,7 +57,7 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     let node = maps::node().filter(|node| !node.refuses_clear())?;
     let reply = read::<V4>(ctx, node, room)?;
     let now = reply.transport.now;
-    let flow = flow::find(&reply.key, now)?;
+    let flow = flow_table::find(&reply.key, now)?;
     let (client, port) = (flow.address.copy_by_words(), flow.port);
     let udp = reply.key.protocol == ip::protocol::UDP;
     // tc drops what would look like VXLAN.

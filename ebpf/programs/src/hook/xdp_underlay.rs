@@ -76,7 +76,7 @@ fn send_to_backend4(ctx: &XdpContext) -> xdp_action::Type {
 
 #[inline(never)]
 fn send_to_backend6(ctx: &XdpContext) -> xdp_action::Type {
-    read6(ctx).and_then(|packet| send_to_backend(ctx, &packet)).unwrap_or(xdp_action::XDP_PASS)
+    read6(ctx).as_ref().and_then(|packet| send_to_backend(ctx, packet)).unwrap_or(xdp_action::XDP_PASS)
 }
 
 #[inline(always)]
@@ -96,7 +96,7 @@ fn send_to_backend(ctx: &XdpContext, packet: &ClientPacket) -> Option<xdp_action
     if !xdp::move_start(ctx, -(room as i32)) {
         return None;
     }
-    if snat_port != 0 && !translate(ctx, packet, snat_port, room) {
+    if snat_port != 0 && !(owns_port(packet, snat_port) && translate(ctx, packet, snat_port, room)) {
         xdp::move_start(ctx, room as i32);
         return None;
     }
@@ -126,7 +126,8 @@ fn read4(ctx: &XdpContext) -> Option<ClientPacket> {
     read(ctx, xdp::ip4(ctx, IP_AT)?, IP_AT + ip::V4_LEN, ethernet::IPV4)
 }
 
-#[inline(always)]
+/// Not inlined, so that its copies of the addresses do not stay on the stack.
+#[inline(never)]
 fn read6(ctx: &XdpContext) -> Option<ClientPacket> {
     read(ctx, xdp::ip6(ctx, IP_AT)?, IP_AT + ip::V6_LEN, ethernet::IPV6)
 }
@@ -137,9 +138,7 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize, ethertype: u16) 
         return None;
     }
     let [from, to] = xdp::ports(ctx, transport_at)?;
-    // tc drops the packets of clients that may not use the port, and counts them.
-    let port = select::published(header.protocol, &(header.destination, to))
-        .filter(|port| select::is_allowed(port, &header.source))?;
+    let port = select::published(header.protocol, &(header.destination.copy_by_words(), to))?;
     let flags = xdp::flags(ctx, transport_at, header.protocol)?;
     let ends = ((header.source, from), (header.destination, to));
     let key = FlowKey::new(scope::INGRESS, 0, header.protocol, ends.0, ends.1);
@@ -150,6 +149,10 @@ fn read(ctx: &XdpContext, header: PlainIp, transport_at: usize, ethertype: u16) 
 /// The backend that the flow already has, or a new one.
 #[inline(always)]
 fn select_backend(packet: &ClientPacket) -> Option<Selected> {
+    // tc drops the packets of clients that may not use the port, and counts them.
+    if !select::is_allowed(packet.port, &packet.key.source) {
+        return None;
+    }
     let transport = packet.transport();
     let snat = select::has_snat(packet.port);
     let (slot, snat_port) = match select::known_backend(&packet.key, &transport, packet.port, snat) {
@@ -170,8 +173,7 @@ impl ClientPacket {
     }
 }
 
-/// Puts this node's address and `port` in the client's place, in the frame that begins after `room` bytes. False if another
-/// client has that port by now; the packet is unchanged then, and tc finds another port.
+/// Puts this node's address and `port` in the client's place, in the frame that begins after `room` bytes.
 ///
 /// Not inlined, so that its data is on the stack only with SNAT.
 #[inline(never)]
@@ -179,24 +181,20 @@ fn translate(ctx: &XdpContext, packet: &ClientPacket, port: u16, room: usize) ->
     let key = &packet.key;
     let (v4, udp) = (packet.ethertype == ethernet::IPV4, key.protocol == ip::protocol::UDP);
     let client = OldEnd { is_destination: false, address: &key.source, port: key.source_port };
-    (port == key.source_port || track_reply_flow(packet, port))
-        && xdp::rewrite(ctx, room + ethernet::LEN, (v4, udp), client, &key.destination, port)
+    xdp::rewrite(ctx, room + ethernet::LEN, (v4, udp), client, &key.destination, port)
 }
 
-/// Updates the flow of the replies to `port`, if it is this client's. For a client that kept its own port, the lookup of the backend
-/// has done so.
-#[inline(always)]
-fn track_reply_flow(packet: &ClientPacket, port: u16) -> bool {
+/// Updates the flow of the replies to `port`. False if another client has that port by now; tc finds another one then.
+#[inline(never)]
+fn owns_port(packet: &ClientPacket, port: u16) -> bool {
     let key = &packet.key;
-    let asked = (key.destination, key.destination_port);
-    let reply = FlowKey::new(scope::SNAT_REPLY, 0, key.protocol, asked, (key.destination, port));
-    match flow::find(&reply, packet.now) {
-        Some(flow) if flow.port == key.source_port && flow.address == key.source => {
-            flow::track(flow, &packet.transport());
-            true
-        }
-        _ => false,
+    // The lookup of the backend has updated the flow.
+    if port == key.source_port {
+        return true;
     }
+    let Some(flow) = select::find_snat_reply(key, port, packet.now) else { return false };
+    flow::track(flow, &packet.transport());
+    true
 }
 
 /// Writes the outer headers and a new inner Ethernet header into the room in front of the packet.

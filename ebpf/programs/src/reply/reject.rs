@@ -97,7 +97,7 @@ pub fn too_big_for_service(ctx: &TcContext, packet: &PacketContext, mtu: u16) ->
 }
 
 /// Tells the sender which size fits, in bytes. A packet that may be fragmented is dropped instead.
-#[inline(never)]
+#[inline(always)]
 pub fn too_big(
     ctx: &TcContext,
     addresses: &ReplyAddresses,

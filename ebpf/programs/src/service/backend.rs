@@ -13,7 +13,8 @@ use crate::packet::skb::{Outcome, Verdict};
 use crate::packet::transport::{Part, Transport};
 use crate::packet::{global, mss, rewrite};
 use crate::reply::gateway;
-use crate::state::{flow, flow_table, fragment};
+use crate::state::flow_table::{self, Found};
+use crate::state::{flow, fragment};
 use crate::tunnel::encap::{self, Passage};
 use crate::tunnel::route_out;
 
@@ -132,12 +133,13 @@ fn find_flow(packet: &mut PacketContext, backend: &Backend, scope: u8, port: u16
     packet.shares_port = false;
     packet.key = FlowKey::new(scope, backend.vni, packet.transport.protocol, (own, port), packet.source());
     let asked = packet.destination();
-    match flow::find(&packet.key, packet.transport.now) {
+    match flow_table::find(&packet.key, packet.transport.now) {
         Some(flow) if is_of_connection(flow, &asked, 0) && !flow::is_reopened(flow, &packet.transport) => {
-            continue_flow(flow, &packet.transport, &packet.ingress, &packet.via);
+            continue_flow(packet, flow, &packet.via);
         }
         other
-            if scope == scope::REPLY && (other.as_deref().is_some_and(is_open) || has_other_port(packet)) =>
+            if scope == scope::REPLY
+                && (other.as_ref().is_some_and(|flow| is_open(flow)) || has_other_port(packet)) =>
         {
             packet.shares_port = true;
         }
@@ -159,15 +161,13 @@ fn store_unless_taken(packet: &PacketContext) -> bool {
     if flow_table::claim(&packet.key, &packet.flow) {
         return true;
     }
-    let is_of_another = |flow: &mut Flow| {
-        is_open(flow) && !is_of_connection(flow, &(packet.flow.address, packet.flow.port), 0)
-    };
-    if packet.key.scope == scope::REPLY
-        && flow::find(&packet.key, packet.transport.now).is_some_and(is_of_another)
-    {
+    let Some(taken) = flow_table::find(&packet.key, packet.transport.now) else { return true };
+    let is_of_another =
+        is_open(taken) && !is_of_connection(taken, &(packet.flow.address, packet.flow.port), 0);
+    if packet.key.scope == scope::REPLY && is_of_another {
         return false;
     }
-    flow_table::overwrite(&packet.key, &packet.flow);
+    flow_table::put(&packet.key, &packet.flow);
     true
 }
 
@@ -200,10 +200,19 @@ fn is_open(flow: &Flow) -> bool {
 }
 
 /// Whether the packet continues a connection that got another port, because the client had used its own for two.
-#[inline(never)]
+#[inline(always)]
 fn has_other_port(packet: &PacketContext) -> bool {
-    packet.transport.flags & tcp::SYN == 0
-        && flow::find(&same_port_key(packet), packet.transport.now).is_some()
+    packet.transport.flags & tcp::SYN == 0 && find_same_port(packet).is_some()
+}
+
+#[inline(always)]
+fn find_same_port(packet: &PacketContext) -> Option<&'static mut Found> {
+    /// Not inlined, so that its copies of the addresses do not stay on the stack.
+    #[inline(never)]
+    fn key(packet: &PacketContext) -> Option<&'static FlowKey> {
+        flow_table::keep(same_port_key(packet))
+    }
+    flow_table::find(key(packet)?, packet.transport.now)
 }
 
 /// The key of the port that a client got because it had used its own for two connections.
@@ -240,9 +249,9 @@ fn find_other_port(packet: &mut PacketContext) -> Result<(), DropReason> {
 }
 
 /// The port that the client has got for this connection, or 0.
-#[inline(never)]
+#[inline(always)]
 fn known_port(packet: &PacketContext) -> u16 {
-    match flow::find(&same_port_key(packet), packet.transport.now) {
+    match find_same_port(packet) {
         Some(flow) if !flow::is_reopened(flow, &packet.transport) => {
             flow::track(flow, &packet.transport);
             flow.port
@@ -256,13 +265,13 @@ fn known_port(packet: &PacketContext) -> u16 {
 #[inline(always)]
 fn store_with_port(packet: &mut PacketContext, port: u16) -> bool {
     (packet.snat_port, packet.key.destination_port) = (port, port);
-    match flow::find(&packet.key, packet.transport.now) {
+    match flow_table::find(&packet.key, packet.transport.now) {
         Some(flow) if is_of_connection(flow, &packet.destination(), packet.flow.client_port) => {
-            continue_flow(flow, &packet.transport, &packet.ingress, &packet.flow.via);
+            continue_flow(packet, flow, &packet.flow.via);
             true
         }
         Some(_) => false,
-        None => flow_table::replace(&packet.key, &packet.flow),
+        None => flow_table::claim(&packet.key, &packet.flow),
     }
 }
 
@@ -272,25 +281,25 @@ fn claim_port(packet: &mut PacketContext) -> Result<(), DropReason> {
     let first = flow::quick_hash(&packet.key);
     for n in 0..PORT_TRIES {
         packet.key.destination_port = (first + n * PORT_STEP) as u16 | 1 << 15;
-        if flow::find(&packet.key, packet.transport.now).is_none()
-            && flow_table::replace(&packet.key, &packet.flow)
-        {
+        if flow_table::claim(&packet.key, &packet.flow) {
             return Ok(());
         }
     }
     Err(DropReason::NoPort)
 }
 
-/// Updates the flow of the replies for another packet of the client. `via` is the VTEP through which `ingress` wants them, if any.
+/// Updates the flow of the replies for another packet of the client. `via` is the VTEP through which the ingress node wants them, if
+/// any.
 #[inline(always)]
-fn continue_flow(flow: &mut Flow, transport: &Transport, ingress: &Address, via: &Address) {
-    if is_repeated_syn(flow, transport) {
-        // The client has got no reply on the direct way. From now on, its replies take the other one.
-        flow.via = ingress.copy_by_words();
-    } else if !via.is_none() {
-        flow.via = via.copy_by_words();
+fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) {
+    // Such a client has got no reply on the direct way. From now on, its replies take the other one.
+    let is_repeated = is_repeated_syn(found, &packet.transport);
+    flow::track(found, &packet.transport);
+    let via = if is_repeated { &packet.ingress } else { via };
+    if (is_repeated || !via.is_none()) && found.via != *via {
+        found.flow.via = via.copy_by_words();
+        flow_table::put(&packet.key, found);
     }
-    flow::track(flow, transport);
 }
 
 /// Whether the client opens its connection again, although the backend has had time to reply.
@@ -331,7 +340,7 @@ fn reverse(
         packet.source(),
         packet.destination(),
     );
-    let Some(flow) = flow::find(&packet.key, packet.transport.now) else { return Ok(false) };
+    let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return Ok(false) };
     if flow::hold_reset(flow, &packet.transport) {
         return Err(DropReason::ResetHeld);
     }

@@ -13,7 +13,7 @@ use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::reject;
-use crate::state::{attempts, flow, fragment};
+use crate::state::{attempts, flow, flow_table, fragment};
 use crate::tunnel::encap;
 
 /// Handles a packet from a client outside, or from a process or an endpoint of this host. It passes if it is not for a published
@@ -162,7 +162,7 @@ pub fn reject_without_backend(
     if slot != BACKEND_GONE {
         return reject::service_packet(ctx, packet, service, DropReason::NoBackend);
     }
-    maps::delete_flow(&packet.key);
+    flow_table::delete(&packet.key);
     if packet.key.scope == scope::INGRESS {
         select::delete_snat_entry(&packet.key, packet.transport.now);
     }

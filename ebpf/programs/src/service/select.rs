@@ -14,7 +14,8 @@ use overlay_packet::transport::tcp;
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
-use crate::state::{affinity, attempts, events, flow, flow_table, handshake};
+use crate::state::flow_table::{self, Found};
+use crate::state::{affinity, attempts, events, flow, handshake};
 
 /// In place of a slot: the flow's backend is gone. No backend has this slot, so XDP leaves the packet to tc, which rejects it.
 pub const BACKEND_GONE: u32 = u32::MAX;
@@ -48,7 +49,7 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
     if snat && let slot @ 1.. = known_by_snat_entry(key, transport, snat) {
         return (slot, key.source_port);
     }
-    if let Some(flow) = flow::find(key, transport.now) {
+    if let Some(flow) = flow_table::find_expecting(key, transport.now, !transport.opens()) {
         let snat_port = flow.port;
         if !flow::is_reopened(flow, transport)
             && let slot @ 1.. = backend_of(key, flow, transport)
@@ -56,7 +57,7 @@ pub fn known_backend(key: &FlowKey, transport: &Transport, port: &Port, snat: bo
             return (slot, snat_port);
         }
         // A new flow replaces this one. Its SYN stores nothing, so the packets after the SYN would still find the old entry.
-        maps::delete_flow(key);
+        flow.delete();
     }
     if snat || never_had_snat(port) {
         return (0, 0);
@@ -69,25 +70,20 @@ fn never_had_snat(port: &Port) -> bool {
     maps::service(port.service).is_some_and(|service| service.flags & service_flag::NEVER_SNAT != 0)
 }
 
-/// The key of the replies to a client that kept its own port.
+/// The flow of the replies to the port that SNAT has given to a client, unless another client has that port by now.
 #[inline(always)]
-fn snat_reply_key(key: &FlowKey) -> FlowKey {
+pub fn find_snat_reply(key: &FlowKey, port: u16, now: u64) -> Option<&'static mut Found> {
     let asked = (key.destination, key.destination_port);
-    FlowKey::new(scope::SNAT_REPLY, 0, key.protocol, asked, (key.destination, key.source_port))
-}
-
-/// Whether the entry is this client's, and not that of an earlier client with the same port.
-#[inline(always)]
-fn is_of_client(flow: &Flow, key: &FlowKey) -> bool {
-    flow.port == key.source_port && flow.address == key.source
+    let reply =
+        flow_table::keep(FlowKey::new(scope::SNAT_REPLY, 0, key.protocol, asked, (key.destination, port)))?;
+    flow_table::find(reply, now).filter(|flow| flow.port == key.source_port && flow.address == key.source)
 }
 
 /// The slot of the backend of a flow with SNAT that kept its client's port, as [`known_backend`] has it. If a new connection
 /// replaces that flow, its entry is deleted, unless the new one gets SNAT as well and will overwrite it.
 #[inline(never)]
 fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 {
-    let reply = snat_reply_key(key);
-    let Some(flow) = flow::find(&reply, transport.now).filter(|flow| is_of_client(flow, key)) else {
+    let Some(flow) = find_snat_reply(key, key.source_port, transport.now) else {
         return 0;
     };
     if !flow::is_reopened(flow, transport)
@@ -96,7 +92,7 @@ fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 
         return slot;
     }
     if !snat {
-        maps::delete_flow(&reply);
+        flow.delete();
     }
     0
 }
@@ -104,15 +100,14 @@ fn known_by_snat_entry(key: &FlowKey, transport: &Transport, snat: bool) -> u32 
 /// Deletes the SNAT entry of a flow that kept its client's port.
 #[inline(never)]
 pub fn delete_snat_entry(key: &FlowKey, now: u64) {
-    let reply = snat_reply_key(key);
-    if flow::find(&reply, now).is_some_and(|flow| is_of_client(flow, key)) {
-        maps::delete_flow(&reply);
+    if let Some(flow) = find_snat_reply(key, key.source_port, now) {
+        flow.delete();
     }
 }
 
 /// The slot of the flow's backend, which gets another packet; 0 if a new backend may be selected, or [`BACKEND_GONE`].
 #[inline(always)]
-fn backend_of(key: &FlowKey, flow: &mut Flow, transport: &Transport) -> u32 {
+fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport) -> u32 {
     let (slot, generation) = (flow.backend, flow.generation);
     match maps::backend(slot) {
         Some(backend)
@@ -205,14 +200,27 @@ fn client(key: &FlowKey, port: &Port) -> AffinityKey {
 }
 
 /// Stores the backend of a new flow.
-#[inline(never)]
+#[inline(always)]
 fn store(key: &FlowKey, transport: &Transport, port: &Port, slot: u32, snat: bool) {
-    let Some(backend) = maps::backend(slot) else { return };
-    affinity::store(&client(key, port), slot, backend.generation);
-    if !snat {
-        flow_table::put(key, &flow::new(transport, (slot, backend.generation), (Address::NONE, 0)));
+    store_affinity(key, port, slot);
+    if !snat && let Some(flow) = new_flow(transport, slot) {
+        flow_table::put(key, flow);
         maps::count_flow(slot);
     }
+}
+
+#[inline(never)]
+fn store_affinity(key: &FlowKey, port: &Port, slot: u32) {
+    if let Some(backend) = maps::backend(slot) {
+        affinity::store(&client(key, port), slot, backend.generation);
+    }
+}
+
+#[inline(never)]
+fn new_flow(transport: &Transport, slot: u32) -> Option<&'static Flow> {
+    let (backend, flow) = (maps::backend(slot)?, flow_table::draft()?);
+    *flow = flow::new(transport, (slot, backend.generation), (Address::NONE, 0));
+    Some(flow)
 }
 
 /// Whether a reply that `peer` sent in the network `vni` comes from the flow's backend.
@@ -246,7 +254,7 @@ pub fn is_reply_of_backend(packet: &mut PacketContext, vni: u32, peer: &Address)
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::INGRESS, 0, protocol, packet.destination(), packet.source());
     let mac = packet.headers.ethernet.source;
-    if let Some(flow) = flow::find(&packet.key, packet.transport.now) {
+    if let Some(flow) = flow_table::find(&packet.key, packet.transport.now) {
         return is_from_backend(flow, vni, peer, mac);
     }
     let Some(port) = published(protocol, &packet.source()) else { return false };

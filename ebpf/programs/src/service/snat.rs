@@ -5,7 +5,7 @@
 //! equal has thus been through SNAT, and the backend's node sends the reply back to the ingress node.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::services::{Backend, Flow, FlowKey, scope};
+use overlay_abi::services::{Backend, FlowKey, scope};
 use overlay_abi::{Address, DropReason};
 
 use super::{loopback, select};
@@ -13,6 +13,7 @@ use crate::maps;
 use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::rewrite;
 use crate::state::flow;
+use crate::state::flow_table::{self, Found};
 use crate::state::nat::{self, Ports, Translated, Translation};
 use crate::tunnel::route_out;
 
@@ -101,15 +102,15 @@ fn reverse_for_local_backend(packet: &mut PacketContext) -> bool {
 
 /// The flow that the packet is a reply of.
 #[inline(always)]
-fn find_flow(packet: &mut PacketContext) -> Option<&'static mut Flow> {
+fn find_flow(packet: &mut PacketContext) -> Option<&'static mut Found> {
     let protocol = packet.transport.protocol;
     packet.key = FlowKey::new(scope::SNAT_REPLY, 0, protocol, packet.source(), packet.destination());
-    flow::find(&packet.key, packet.transport.now)
+    flow_table::find(&packet.key, packet.transport.now)
 }
 
 /// Fills in the change back to the client, and updates the flow.
 #[inline(always)]
-fn reverse(packet: &mut PacketContext, flow: &mut Flow) {
+fn reverse(packet: &mut PacketContext, flow: &mut Found) {
     packet.change = Change { end: End::Destination, address: flow.address.copy_by_words(), port: flow.port };
     flow::track(flow, &packet.transport);
 }

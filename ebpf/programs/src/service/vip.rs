@@ -103,7 +103,7 @@ fn find_backend(packet: &mut PacketContext, vni: u32, vip: &Vip) -> u32 {
 /// The slot of the backend that the packet's flow already has.
 #[inline(always)]
 fn known_backend(packet: &mut PacketContext, vip: &Vip) -> u32 {
-    let Some(flow) = flow::find(&packet.key, packet.transport.now) else { return 0 };
+    let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return 0 };
     if flow::is_reopened(flow, &packet.transport) {
         return 0;
     }
@@ -154,7 +154,7 @@ fn send_to_backend(
 fn store_reply_to_itself(packet: &mut PacketContext, vni: u32) {
     let ((own, from), (vip, to)) = (packet.source(), packet.destination());
     packet.key = FlowKey::new(scope::VIP, vni, packet.transport.protocol, (own, to), (vip, from));
-    match flow::find(&packet.key, packet.transport.now) {
+    match flow_table::find(&packet.key, packet.transport.now) {
         Some(flow) if flow.backend == packet.flow.backend && flow.generation == packet.flow.generation => {
             flow::track(flow, &packet.transport);
         }
@@ -183,10 +183,10 @@ pub fn reverse(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Result<
 fn prepare_reverse(packet: &mut PacketContext, vni: u32) -> Result<bool, DropReason> {
     packet.key =
         FlowKey::new(scope::VIP_REPLY, vni, packet.transport.protocol, packet.source(), packet.destination());
-    let Some(flow) = flow::find(&packet.key, packet.transport.now) else { return Ok(false) };
+    let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return Ok(false) };
     // The endpoint now talks to the backend directly, from the port of a connection that has ended.
     if flow::is_reopened(flow, &packet.transport) {
-        maps::delete_flow(&packet.key);
+        flow.delete();
         return Ok(false);
     }
     if flow::hold_reset(flow, &packet.transport) {

@@ -7,7 +7,7 @@
 use aya_ebpf::bindings::{__sk_buff, BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, PerCpuHashMap};
+use aya_ebpf::maps::{Array, PerCpuArray, PerCpuHashMap};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::map::{ACCOUNTS_SIZE, ATTEMPTS_SIZE, PART_BITS};
 use overlay_abi::attempts::{Account, Answers, Attempt, EndpointDropKey, Ends, PATIENCE, Way, mark, state};
@@ -38,6 +38,10 @@ static ANSWERS: PerCpuHashMap<Account, Answers> =
 #[map]
 static ENDPOINT_DROPS: PerCpuHashMap<EndpointDropKey, u64> =
     PerCpuHashMap::with_max_entries(ACCOUNTS_SIZE, BPF_F_NO_PREALLOC);
+
+/// For each CPU, since the stack has no room: the ends of the present packet.
+#[map]
+static ENDS: PerCpuArray<Ends> = PerCpuArray::with_max_entries(1, 0);
 
 /// Which segments [`note_segment`] notes, as bits beside the number of the way.
 const IS_V4: u32 = 1 << 8;
@@ -90,7 +94,8 @@ fn read_segment(ctx: &TcContext, at: u32, how: u32, backend: u32) -> Result<(), 
     }
     let (client_port, server_port) =
         if is_syn { (source_port, destination_port) } else { (destination_port, source_port) };
-    let mut ends = Ends { client: Address::NONE, server: Address::NONE, client_port, server_port, at };
+    let Some(ends) = present_ends() else { return Ok(()) };
+    (ends.client_port, ends.server_port, ends.at) = (client_port, server_port, at);
     // Both addresses end the IP header, the source first.
     let length = if v4 { 4 } else { 16 };
     let (source, destination) = (start - 2 * length, start - length);
@@ -99,11 +104,11 @@ fn read_segment(ctx: &TcContext, at: u32, how: u32, backend: u32) -> Result<(), 
     // SAFETY: the helper only reads the clock.
     let now = unsafe { bpf_ktime_get_ns() };
     if is_syn {
-        open(&ends, way, (load(ctx, start + tcp::SEQUENCE_AT)?, header_length), backend, now);
+        open(ends, way, (load(ctx, start + tcp::SEQUENCE_AT)?, header_length), backend, now);
     } else {
         // What enters an endpoint answers what has left it, and the other way round.
         let asked = if Way::part(way) == Way::part(Way::Served as u8) { Way::Inside } else { Way::Served };
-        answer(&ends, asked, if flags & tcp::RST != 0 { state::REFUSED } else { state::ANSWERED }, now);
+        answer(ends, asked, if flags & tcp::RST != 0 { state::REFUSED } else { state::ANSWERED }, now);
     }
     Ok(())
 }
@@ -129,8 +134,8 @@ fn load_address(ctx: &TcContext, offset: usize, v4: bool, to: &mut Address) -> R
 #[inline(never)]
 pub extern "C" fn client_asks(key: *const FlowKey, sequence: u32, header_length: u32, backend: u32) -> u32 {
     // SAFETY: the caller passes a reference. The verifier demands the check for null.
-    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
-    open(&ends_of(key), Way::Ingress as u8, (sequence, header_length as u8), backend, clock::now());
+    let Some(ends) = unsafe { key.as_ref() }.and_then(ends_of) else { return 0 };
+    open(ends, Way::Ingress as u8, (sequence, header_length as u8), backend, clock::now());
     1
 }
 
@@ -139,20 +144,24 @@ pub extern "C" fn client_asks(key: *const FlowKey, sequence: u32, header_length:
 #[inline(never)]
 pub extern "C" fn client_knows(key: *const FlowKey, state: u32) -> u32 {
     // SAFETY: as in `client_asks`.
-    let Some(key) = (unsafe { key.as_ref() }) else { return 0 };
-    answer(&ends_of(key), Way::Ingress, state as u8, clock::now());
+    let Some(ends) = unsafe { key.as_ref() }.and_then(ends_of) else { return 0 };
+    answer(ends, Way::Ingress, state as u8, clock::now());
     1
 }
 
 #[inline(always)]
-fn ends_of(key: &FlowKey) -> Ends {
-    Ends {
-        client: key.source.copy_by_words(),
-        server: key.destination.copy_by_words(),
-        client_port: key.source_port,
-        server_port: key.destination_port,
-        at: key.destination_port.into(),
-    }
+fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
+    let ends = present_ends()?;
+    (ends.client, ends.server) = (key.source.copy_by_words(), key.destination.copy_by_words());
+    (ends.client_port, ends.server_port) = (key.source_port, key.destination_port);
+    ends.at = key.destination_port.into();
+    Some(ends)
+}
+
+#[inline(always)]
+fn present_ends() -> Option<&'static mut Ends> {
+    // SAFETY: no other program runs on this CPU until this one ends.
+    ENDS.get_ptr_mut(0).map(|ends| unsafe { &mut *ends })
 }
 
 #[inline(always)]

@@ -1,46 +1,13 @@
-//! Flows: their idle timeouts, and the states of TCP connections (RFC 9293, section 3.3.2), as far as one can tell from one
-//! direction.
+//! Flows: the states of TCP connections (RFC 9293, section 3.3.2), as far as one can tell from one direction.
 
-use core::mem::offset_of;
-
+use overlay_abi::Address;
 use overlay_abi::services::{Backend, Flow, FlowKey, Service, state};
-use overlay_abi::{Address, Idle};
 use overlay_packet::ip;
 use overlay_packet::transport::{self, client_hash, flow_hash, tcp};
 
+use super::flow_table::Found;
 use crate::clock::{SECOND, since};
-use crate::maps;
 use crate::packet::transport::{Part, Transport};
-
-/// How long a flow in this state lives without a packet.
-#[inline(always)]
-fn idle_timeout(protocol: u8, state: u8) -> u64 {
-    let field = match (protocol, state) {
-        (ip::protocol::TCP, state::SYN) => offset_of!(Idle, syn),
-        (ip::protocol::TCP, state::ESTABLISHED) => offset_of!(Idle, established),
-        (ip::protocol::TCP, state::FIN) => offset_of!(Idle, fin),
-        (ip::protocol::TCP, _) => offset_of!(Idle, rst),
-        (_, state::ESTABLISHED) => offset_of!(Idle, stream),
-        _ => offset_of!(Idle, single),
-    };
-    SECOND * u64::from(maps::idle_timeout(field).unwrap_or(0))
-}
-
-/// The flow with this key, unless it has expired. The kernel may give its memory to another flow at any time, so read each
-/// field once.
-#[inline(always)]
-pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Flow> {
-    let flow = maps::flow(key)?;
-    // SAFETY: the memory is the map's and stays until the program ends. Any bytes are a valid flow.
-    let flow = unsafe { &mut *flow };
-    is_live(key, flow, now).then_some(flow)
-}
-
-/// Whether the flow has not expired.
-#[inline(always)]
-pub fn is_live(key: &FlowKey, flow: &Flow, now: u64) -> bool {
-    since(flow.seen, now) < idle_timeout(key.protocol, flow.state)
-}
 
 /// Whether the packet opens a new connection between the ports of one that has ended.
 #[inline(always)]
@@ -57,18 +24,20 @@ pub fn is_retry_for_another(backend: &Backend, transport: &Transport) -> bool {
 /// Whether to drop a backend's reply, because it refuses the connection. A program that is told to stop closes its socket before
 /// any node can know. Its client repeats the SYN after a second, and by then the tables lead to another backend.
 #[inline(always)]
-pub fn hold_reset(replies: &mut Flow, transport: &Transport) -> bool {
+pub fn hold_reset(replies: &mut Found, transport: &Transport) -> bool {
     let is_held =
         transport.flags & tcp::RST != 0 && replies.state == state::SYN && replies.resets_to_hold > 0;
     if is_held {
-        replies.resets_to_hold -= 1;
+        replies.flow.resets_to_hold -= 1;
+        replies.save();
     }
     is_held
 }
 
 /// Updates a flow for another packet. An ICMP error changes nothing, since it does not show how the connection is.
 #[inline(always)]
-pub fn track(flow: &mut Flow, transport: &Transport) {
+pub fn track(found: &mut Found, transport: &Transport) {
+    let flow = &mut found.flow;
     if transport.part == Part::Quoted {
         return;
     }
@@ -82,6 +51,7 @@ pub fn track(flow: &mut Flow, transport: &Transport) {
     }
     flow.state = next_state(flow.state, transport);
     flow.seen = transport.now;
+    found.save();
 }
 
 /// A flow whose first packet, or the first that this node sees, is this one. NAT changes its packets to `address` and `port`.

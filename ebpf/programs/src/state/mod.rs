@@ -3,7 +3,7 @@
 //! | module | remembers |
 //! |---|---|
 //! | `flow` | flows, and how far each connection is |
-//! | `flow_table` | the flows' entries, and who may keep how many |
+//! | `flow_table` | where each flow is, and who may keep how many |
 //! | `fragment` | the ports of fragmented packets |
 //! | `handshake` | the backends of connections that have no flow yet |
 //! | `affinity` | the backend of each client with session affinity |

@@ -1,6 +1,6 @@
 //! Source NAT: replaces a flow's source address by one of this node's, and finds a free port for it.
 //!
-//! There is no list of ports in use. A port is taken if FLOWS has an entry for the replies to it, so the two can never
+//! There is no list of ports in use. A port is taken if the flow table has an entry for the replies to it, so the two can never
 //! disagree. The port is free again when that entry has expired or was evicted.
 
 use core::ffi::c_void;
@@ -10,11 +10,10 @@ use overlay_abi::Address;
 use overlay_abi::services::{Flow, FlowKey, state};
 use overlay_packet::transport::flow_hash;
 
-use super::{flow, flow_table};
+use super::flow;
+use super::flow_table::{self, Found};
 use crate::clock::{SECOND, since};
-use crate::maps;
 use crate::packet::context::{self, Change, End, PacketContext};
-use crate::packet::transport::Transport;
 
 /// How many ports are tried. With nine of ten ports taken, 8 % of new flows find none among the tries before [`FIRST_EVICTING`].
 const TRIES: u32 = 24;
@@ -105,7 +104,7 @@ fn store_flow(packet: &mut PacketContext, by: &Translation, port: u16) {
 #[inline(never)]
 fn delete_flow(packet: &mut PacketContext, by: &Translation) {
     packet.key = key(packet, by);
-    maps::delete_flow(&packet.key);
+    flow_table::delete(&packet.key);
 }
 
 /// Takes a port for the flow of replies that [`prepare_reply_flow`] has filled in, and completes its key. `preferred` is tried
@@ -168,20 +167,17 @@ unsafe extern "C" fn try_port(n: u32, search: *mut Search<'_>) -> i64 {
 extern "C" fn claim_port(packet: *mut PacketContext, port: u16, evict: bool) -> bool {
     let Some(packet) = context::of_caller(packet) else { return false };
     packet.key.destination_port = port;
-    let Some(taken) = maps::flow(&packet.key) else {
-        return flow_table::claim(&packet.key, &packet.flow);
-    };
-    // SAFETY: the memory is the map's and stays until the program ends. Any bytes are a valid flow.
-    let taken = unsafe { &mut *taken };
-    if has_same_end(taken, &packet.flow) {
-        renew(taken, &packet.flow, &packet.transport);
-        return true;
-    }
     let now = packet.transport.now;
-    if flow::is_live(&packet.key, taken, now) && !(evict && may_be_evicted(taken, now)) {
-        return false;
+    match flow_table::find(&packet.key, now) {
+        Some(taken) if has_same_end(taken, &packet.flow) => {
+            renew(packet, taken);
+            return true;
+        }
+        Some(taken) if evict && may_be_evicted(taken, now) => taken.delete(),
+        Some(_) => return false,
+        None => {}
     }
-    flow_table::replace(&packet.key, &packet.flow)
+    flow_table::claim(&packet.key, &packet.flow)
 }
 
 /// Whether a connection loses its port when ports are short.
@@ -202,7 +198,11 @@ fn has_same_end(taken: &Flow, wanted: &Flow) -> bool {
 
 /// Updates the flow for another packet. By now, it may have another backend or device.
 #[inline(always)]
-fn renew(taken: &mut Flow, wanted: &Flow, transport: &Transport) {
-    (taken.backend, taken.generation) = (wanted.backend, wanted.generation);
-    flow::track(taken, transport);
+fn renew(packet: &PacketContext, taken: &mut Found) {
+    flow::track(taken, &packet.transport);
+    let backend = (packet.flow.backend, packet.flow.generation);
+    if (taken.backend, taken.generation) != backend {
+        (taken.flow.backend, taken.flow.generation) = backend;
+        flow_table::put(&packet.key, taken);
+    }
 }

@@ -3,6 +3,7 @@
 use overlay_api::model::{Labels, Name, NetworkId, NetworkOptions, ServiceId};
 use serde::{Deserialize, Serialize};
 
+use super::taken::Taken;
 use super::{CreateNetwork, CreateService, Intent, IntentError, networks, services};
 
 /// The arguments of [`super::Command::Batch`]. Only the result must be valid: two services can swap their ports, and a
@@ -72,8 +73,9 @@ impl Batch {
             let part = || BatchPart::NewNetwork(request.name.clone());
             networks::create(&mut intent, request).map_err(|error| (part(), Box::new(error)))?;
         }
+        let mut taken = Taken::of(&intent);
         for request in &self.put_services {
-            services::put(&mut intent, request)
+            services::put(&mut intent, &mut taken, request)
                 .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
         let is_changed = intent.networks != before.networks || intent.services != before.services;

@@ -237,11 +237,21 @@ impl Grants {
     }
 
     /// Finds a free virtual address in `subnet`: an address that is in no block and not in `vips`. The search goes
-    /// downwards from the start of the first block, and then from the subnet's end.
-    pub(super) fn free_vip(&self, subnet: &Subnet, vips: &BTreeSet<IpAddr>) -> Option<IpAddr> {
+    /// downwards from the start of the first block, and then from the subnet's end. It continues `after` an earlier result.
+    pub(super) fn free_vip(
+        &self,
+        subnet: &Subnet,
+        vips: &BTreeSet<IpAddr>,
+        after: Option<IpAddr>,
+    ) -> Option<IpAddr> {
         let (start, first_block, end) = bounds(subnet);
-        self.find_vip_downwards(subnet, vips, start, first_block)
-            .or_else(|| self.find_vip_downwards(subnet, vips, first_block, end))
+        let (lower, upper) = match after.map(number) {
+            None => (first_block, end),
+            Some(after) if after < first_block => (after, end),
+            Some(after) => (start, after),
+        };
+        self.find_vip_downwards(subnet, vips, start, lower)
+            .or_else(|| self.find_vip_downwards(subnet, vips, first_block, upper))
     }
 
     fn find_vip_downwards(

@@ -9,6 +9,7 @@
 //! | `command` | the commands and their arguments |
 //! | `apply`, `members`, `networks`, `services`, `trust` | the execution of the commands |
 //! | `batch` | several changes in one command |
+//! | `taken` | an index of the services' names, ports and virtual addresses |
 //! | `subnets` | the subnets of networks, and whether they overlap |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
 //! | `constraints` | which nodes may take part in a network or a service |
@@ -40,6 +41,7 @@ mod recovery;
 mod services;
 mod state;
 mod subnets;
+mod taken;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};

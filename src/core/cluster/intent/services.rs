@@ -8,19 +8,30 @@ use overlay_api::model::{
 };
 
 use super::error::service::PortUse;
-use super::{CreateService, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
+use super::taken::{Taken, ports_of_node};
+use super::{CreateService, Grants, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
 
 /// The largest number of ports and ranges that a service can publish. There is a limit because each is compared with
 /// every other.
 pub(crate) const MAX_PUBLISHED: usize = 100;
 
 pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
+    create_beside(intent, &mut Taken::of(intent), request)
+}
+
+fn create_beside(
+    intent: &mut Intent,
+    taken: &mut Taken,
+    request: &CreateService,
+) -> Result<Reply, IntentError> {
     if let Some(service) = intent.services.get(&request.id) {
         // Ids are random, so this is the same command again: the proposer did not get the first reply and retried.
         return Ok(Reply::Service(service.clone()));
     }
     let has_same_name = |other: &&Service| other.name.as_str().eq_ignore_ascii_case(request.name.as_str());
-    if let Some(other) = intent.services.values().find(has_same_name) {
+    if taken.has_name(&request.name)
+        && let Some(other) = intent.services.values().find(has_same_name)
+    {
         return Err(ServiceError::ServiceExists { name: other.name.clone() }.into());
     }
     let service = Service {
@@ -33,12 +44,16 @@ pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Rep
         drained: BTreeMap::new(),
         labels: request.labels.clone(),
     };
-    check_and_store(intent, service)
+    check_and_store(intent, taken, service)
 }
 
 /// Creates a service, or replaces the settings of the one that has its id.
-pub(super) fn put(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
-    let Some(before) = intent.services.get(&request.id) else { return create(intent, request) };
+pub(super) fn put(
+    intent: &mut Intent,
+    taken: &mut Taken,
+    request: &CreateService,
+) -> Result<Reply, IntentError> {
+    let Some(before) = intent.services.get(&request.id) else { return create_beside(intent, taken, request) };
     let service = Service {
         networks: deduplicated(&request.networks),
         publish: request.publish.clone(),
@@ -46,7 +61,7 @@ pub(super) fn put(intent: &mut Intent, request: &CreateService) -> Result<Reply,
         labels: request.labels.clone(),
         ..before.clone()
     };
-    check_and_store(intent, service)
+    check_and_store(intent, taken, service)
 }
 
 pub(super) fn update(
@@ -68,7 +83,7 @@ pub(super) fn update(
     service.options.constraints.extend(change.constraints_add.iter().cloned());
     service.labels.retain(|key, _| !change.labels_rm.contains(key));
     service.labels.extend(change.labels_add.clone());
-    check_and_store(intent, service)
+    check_and_store(intent, &mut Taken::of(intent), service)
 }
 
 pub(super) fn remove(intent: &mut Intent, id: ServiceId) -> Result<Reply, IntentError> {
@@ -109,7 +124,7 @@ pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Repl
             && intent.block_of(*network, *address).is_none()
             && intent.service_with_vip(*network, *address).is_none()
     });
-    check_and_store(intent, service)
+    check_and_store(intent, &mut Taken::of(intent), service)
 }
 
 /// Checks that no service publishes a port that the node's agent uses. The service would receive the agent's packets.
@@ -138,7 +153,11 @@ impl Intent {
 }
 
 /// Checks a new or changed service, assigns its missing virtual addresses, and stores it.
-fn check_and_store(intent: &mut Intent, mut service: Service) -> Result<Reply, IntentError> {
+fn check_and_store(
+    intent: &mut Intent,
+    taken: &mut Taken,
+    mut service: Service,
+) -> Result<Reply, IntentError> {
     if service.networks.is_empty() {
         return Err(ServiceError::NoNetwork { service: service.name }.into());
     }
@@ -158,8 +177,9 @@ fn check_and_store(intent: &mut Intent, mut service: Service) -> Result<Reply, I
         return Err(ServiceError::TooManyPorts { count, max: MAX_PUBLISHED }.into());
     }
     constraints::check_count(&service.options.constraints)?;
-    check_ports(intent, &service)?;
-    service.vips = vips(intent, &service)?;
+    check_ports(intent, taken, &service)?;
+    service.vips = vips(intent, taken, &service)?;
+    taken.store(intent.services.get(&service.id), &service);
     if intent.services.get(&service.id) != Some(&service) {
         intent.services.insert(service.id, service.clone());
         intent.version += 1;
@@ -185,12 +205,15 @@ fn remove_published(service: &mut Service, protocol: Protocol, ports: PortRange)
     Ok(())
 }
 
-fn check_ports(intent: &Intent, service: &Service) -> Result<(), ServiceError> {
+fn check_ports(intent: &Intent, taken: &Taken, service: &Service) -> Result<(), ServiceError> {
     let others = || intent.services.values().filter(|other| other.id != service.id);
     for (index, publish) in service.publish.iter().enumerate() {
         let protocol = publish.protocol();
         if let Some(port) = service.publish[..index].iter().find_map(|other| publish.shared_port(other)) {
             return Err(ServiceError::PortTwice { protocol, port });
+        }
+        if !taken.may_have(publish) {
+            continue;
         }
         for other in others() {
             if let Some(port) = other.publish.iter().find_map(|theirs| publish.shared_port(theirs)) {
@@ -209,34 +232,28 @@ fn check_ports(intent: &Intent, service: &Service) -> Result<(), ServiceError> {
 
 /// The first port of the node's agent that `publish` contains, and its purpose.
 fn port_of_node(node: &Node, publish: &Publish) -> Option<(Protocol, u16, PortUse)> {
-    [
-        (Protocol::Udp, node.data_port, PortUse::Data),
-        (Protocol::Udp, node.gossip_port, PortUse::Gossip),
-        (Protocol::Tcp, node.gossip_port, PortUse::Gossip),
-        (Protocol::Tcp, node.api_port, PortUse::Api),
-    ]
-    .into_iter()
-    .chain(node.tunnel.as_ref().map(|tunnel| (Protocol::Udp, tunnel.port, PortUse::Tunnel)))
-    .find(|(protocol, port, _)| publish.protocol() == *protocol && publish.published().contains(*port))
+    ports_of_node(node)
+        .find(|(protocol, port, _)| publish.protocol() == *protocol && publish.published().contains(*port))
 }
 
 /// Chooses the service's virtual addresses, one in each subnet of its networks. Existing addresses stay.
-fn vips(intent: &Intent, service: &Service) -> Result<Vec<Vip>, ServiceError> {
+fn vips(intent: &Intent, taken: &mut Taken, service: &Service) -> Result<Vec<Vip>, ServiceError> {
     let mut vips = Vec::new();
     if service.options.endpoint_mode == EndpointMode::Dnsrr {
         return Ok(vips);
     }
     for network in service.networks.iter().filter_map(|id| intent.networks.get(id)) {
-        let taken = intent.vips_in(network.id);
-        let grants = intent.grants.get(&network.id).cloned().unwrap_or_default();
+        let no_grants = Grants::default();
+        let grants = intent.grants.get(&network.id).unwrap_or(&no_grants);
         for subnet in &network.subnets {
             let kept = service.vips_in(network.id).find(|address| subnet.net.contains(address));
-            let address =
-                kept.or_else(|| grants.free_vip(subnet, &taken)).ok_or_else(|| ServiceError::NoVipLeft {
+            let address = kept.or_else(|| taken.free_vip(network.id, subnet, grants)).ok_or_else(|| {
+                ServiceError::NoVipLeft {
                     subnet: subnet.net,
                     network: network.name.clone(),
                     service: service.name.clone(),
-                })?;
+                }
+            })?;
             vips.push(Vip { network: network.id, address });
         }
     }

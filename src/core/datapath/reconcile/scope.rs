@@ -8,14 +8,12 @@ use crate::cluster::facts::View;
 /// So many entries are read from the kernel and compared for each resync, on average. That takes some milliseconds.
 const ENTRIES_PER_RESYNC: usize = 5_000;
 
-/// Returns the other nodes whose endpoints have changed since the view `before`, if that concerns nothing but the FDB and the
-/// neighbour table of the node `me`. Returns `None` if a node itself or a backend has changed.
+/// Returns the nodes other than `me` whose endpoints have changed since the view `before`. `None` if a node itself has changed.
 pub fn only_endpoints(me: NodeId, before: &View, view: &View) -> Option<Vec<NodeId>> {
     let mut nodes = view.only_endpoints_changed(before)?;
     // A node takes its own endpoints from its attachments.
     nodes.retain(|node| *node != me);
-    let backends = |view, node| View::endpoints_of(view, node).filter(|endpoint| endpoint.service.is_some());
-    nodes.iter().all(|node| backends(before, *node).eq(backends(view, *node))).then_some(nodes)
+    Some(nodes)
 }
 
 /// Counts the periodic resyncs, so that a node with large tables reads them less often, and costs as little at rest as others.

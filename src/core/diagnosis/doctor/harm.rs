@@ -132,7 +132,7 @@ impl<'a> Scene<'a> {
                 "the answers arrive in the client: look at its firewall, its routes and its rp_filter"
             }
             Fate::Refused if vip.is_some() && server.is_none() => {
-                "start a backend; `overlayctl service ps` shows why none takes clients"
+                "if a backend's node is down, bring that back first; otherwise `overlayctl service ps` shows why none takes clients"
             }
             _ if target.way == Way::Outside => {
                 "try the same from the host; if that fails too, look at the server, the router and the firewalls on the way"
@@ -163,7 +163,9 @@ impl<'a> Scene<'a> {
         let (text, hint) = match harm.latest.fate {
             Fate::Refused => (
                 format!("the clients of port {port} find no backend of {name}"),
-                format!("start one; `overlayctl service ps {name}` shows why none takes clients"),
+                format!(
+                    "if a backend's node is down, bring that back first; otherwise `overlayctl service ps {name}` shows why none takes clients"
+                ),
             ),
             _ => (
                 format!("clients of {name} on port {port} miss the answer"),

@@ -201,7 +201,7 @@ kinds! {
             "Connections arrive in a container, which leaves them unanswered or refuses them. A backend is ejected for that.";
         ConnectionsFail = "connections_fail", Error, "A container's connections to another one, or to a virtual address, fail.";
         ConnectionsUnsent = "connections_unsent", Error,
-            "A container's connections do not leave it: its firewall or its routes stop them, or it has no ports left.";
+            "A container's connections do not leave it: its firewall or its VPN swallows them, or it has no ports left.";
         PublishedPortFails = "published_port_fails", Error, "Clients of a published port get no answer, or find no backend.";
         OutsideUnanswered = "outside_unanswered", Error, "A container's connections to the host or the outside fail.",
             mild if "other addresses there answer, or the server refuses them";

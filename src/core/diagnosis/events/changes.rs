@@ -229,6 +229,20 @@ impl Changes<'_> {
             for (_, old, new) in pairs(&old.endpoints, &new.endpoints) {
                 self.endpoint(*node, old, new, why_gone);
             }
+            self.ejections(*node, old, new);
+        }
+    }
+
+    fn ejections(&mut self, node: NodeId, old: &NodeView, new: &NodeView) {
+        let (Some(before), Some(now)) = (&old.fact, &new.fact) else { return };
+        for backend in
+            before.ejected.symmetric_difference(&now.ejected).filter_map(|id| new.endpoints.get(id))
+        {
+            let what = match now.ejected.contains(&backend.id) {
+                true => "is ejected: it has left clients unanswered",
+                false => "is no longer ejected",
+            };
+            self.add_for_endpoint(node, backend, what);
         }
     }
 

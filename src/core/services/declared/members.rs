@@ -15,8 +15,16 @@ pub struct Members<'a> {
 impl<'a> Members<'a> {
     /// Sorts all endpoints of the cluster. Those that constraints shut out are no members.
     pub fn of(intent: &'a Intent, endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>) -> Self {
-        let constraints =
-            intent.services.values().map(|service| (&service.name, &service.options.constraints));
+        Self::of_services(intent, intent.services.values(), endpoints)
+    }
+
+    /// The same for questions about these services alone.
+    pub fn of_services(
+        intent: &'a Intent,
+        services: impl Iterator<Item = &'a Service>,
+        endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>,
+    ) -> Self {
+        let constraints = services.map(|service| (&service.name, &service.options.constraints));
         let constrained: BTreeMap<_, _> = constraints.filter(|(_, it)| !it.is_empty()).collect();
         let mut by_service: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (node, endpoint) in endpoints {

@@ -5,11 +5,13 @@
 //! [`slots`] and [`regions`] belong to one node. An object keeps its slot or region as long as it exists, also when the
 //! agent restarts.
 
+mod free;
 mod hash;
 pub mod maglev;
 pub mod regions;
 pub mod slots;
 
+pub use free::FreeRanges;
 pub use maglev::{MaglevBackend, MaglevBackends};
 pub use regions::{MaglevTable, Region, TableAllocator};
 pub use slots::{BackendSlot, Generation, ServiceSlot, Slot, SlotAllocator, id_of_port};

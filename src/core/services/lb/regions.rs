@@ -6,6 +6,9 @@
 //! not allocated in that plan.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+
+use super::FreeRanges;
 
 /// A range of consecutive array elements. It has at least one element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,6 +41,16 @@ impl Region {
     pub const fn end(self) -> u32 {
         self.offset + self.size
     }
+
+    /// Returns the indexes of the elements.
+    pub const fn range(self) -> Range<u32> {
+        self.offset..self.end()
+    }
+
+    /// The parts of the array that are free beside these tables.
+    pub fn free_beside(used: impl IntoIterator<Item = MaglevTable>) -> FreeRanges {
+        FreeRanges::new(0..Self::CAPACITY, used.into_iter().map(|table| table.region.range()))
+    }
 }
 
 /// A Maglev table in the array.
@@ -50,23 +63,20 @@ pub struct MaglevTable {
 }
 
 /// Allocates regions for Maglev tables.
-#[derive(Debug, Clone, Default)]
-pub struct TableAllocator {
+#[derive(Debug)]
+pub struct TableAllocator<'a> {
     tables: BTreeMap<u64, MaglevTable>,
-    /// The regions in use, by offset.
-    used: BTreeMap<u32, Region>,
+    free: &'a mut FreeRanges,
 }
 
-impl TableAllocator {
-    /// Starts with the tables that are in the array.
-    pub fn observed(found: impl IntoIterator<Item = MaglevTable>) -> Self {
-        let mut allocator = Self::default();
+impl<'a> TableAllocator<'a> {
+    /// Starts with tables that are in the array.
+    pub fn observed(found: impl IntoIterator<Item = MaglevTable>, free: &'a mut FreeRanges) -> Self {
+        let mut tables = BTreeMap::new();
         for table in found {
-            allocator.tables.entry(table.digest).or_insert(table);
-            let region = allocator.used.entry(table.region.offset).or_insert(table.region);
-            *region = table.region.max(*region);
+            tables.entry(table.digest).or_insert(table);
         }
-        allocator
+        Self { tables, free }
     }
 
     /// Returns the existing table with this digest, or allocates the first free region of this size. Returns `None` if
@@ -75,21 +85,9 @@ impl TableAllocator {
         if let Some(table) = self.tables.get(&digest) {
             return Some(*table);
         }
-        let table = MaglevTable { region: self.first_free(size)?, digest };
-        self.used.insert(table.region.offset, table.region);
+        let table = MaglevTable { region: Region::new(self.free.take(size)?, size)?, digest };
         self.tables.insert(digest, table);
         Some(table)
-    }
-
-    fn first_free(&self, size: u32) -> Option<Region> {
-        let mut start = 0;
-        for region in self.used.values() {
-            if region.offset.saturating_sub(start) >= size {
-                break;
-            }
-            start = region.end().max(start);
-        }
-        Region::new(start, size)
     }
 }
 
@@ -103,7 +101,9 @@ mod tests {
 
     #[test]
     fn existing_tables_keep_their_region_and_new_ones_get_the_first_free_one() {
-        let mut regions = TableAllocator::observed([table(10, 10, 1), table(25, 10, 2), table(30, 10, 3)]);
+        let found = [table(10, 10, 1), table(25, 10, 2), table(30, 10, 3)];
+        let mut free = Region::free_beside(found);
+        let mut regions = TableAllocator::observed(found, &mut free);
         assert_eq!(regions.allocate(2, 10), Some(table(25, 10, 2)));
         assert_eq!(regions.allocate(4, 5), Some(table(0, 5, 4)));
         assert_eq!(regions.allocate(5, 6), Some(table(40, 6, 5)));
@@ -115,7 +115,9 @@ mod tests {
 
     #[test]
     fn allocation_fails_when_the_array_is_full() {
-        let mut regions = TableAllocator::observed([table(1, Region::CAPACITY - 2, 1)]);
+        let found = [table(1, Region::CAPACITY - 2, 1)];
+        let mut free = Region::free_beside(found);
+        let mut regions = TableAllocator::observed(found, &mut free);
         assert_eq!(regions.allocate(2, 2), None);
         assert_eq!(regions.allocate(3, 1), Some(table(0, 1, 3)));
         assert_eq!(regions.allocate(4, 1), Some(table(Region::CAPACITY - 1, 1, 4)));

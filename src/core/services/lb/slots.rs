@@ -4,11 +4,13 @@
 //! slot that was in use when a plan was made is not allocated in that plan. Once it has been emptied, the next plan can
 //! use it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::ops::Range;
 
 use overlay_api::model::{EndpointId, Publish, ServiceId};
 
+use super::FreeRanges;
 use super::hash::{HashDomain, hash};
 
 /// An index of an array whose first index is 1.
@@ -21,6 +23,16 @@ pub trait Slot: Copy + Ord {
 
     /// Returns the slot's number.
     fn get(self) -> u32;
+
+    /// The slots that are free beside these.
+    fn free_beside(used: impl IntoIterator<Item = Self>) -> FreeRanges {
+        FreeRanges::new(1..Self::MAX + 1, used.into_iter().map(Self::range))
+    }
+
+    /// The slot as a part of its array.
+    fn range(self) -> Range<u32> {
+        self.get()..self.get() + 1
+    }
 }
 
 macro_rules! slot {
@@ -92,23 +104,20 @@ pub fn id_of_port(service: ServiceId, port: &Publish) -> ServiceId {
 }
 
 /// Allocates slots for keys.
-#[derive(Debug, Clone)]
-pub struct SlotAllocator<S, K> {
+#[derive(Debug)]
+pub struct SlotAllocator<'a, S, K> {
     slots: BTreeMap<K, S>,
-    used: BTreeSet<S>,
-    /// All slots below this one are in use.
-    next: u32,
+    free: &'a mut FreeRanges,
 }
 
-impl<S: Slot, K: Ord> SlotAllocator<S, K> {
-    /// Starts with the slots that are in use. If two slots have the same key, the key keeps the first one.
-    pub fn observed(found: impl IntoIterator<Item = (S, K)>) -> Self {
-        let mut allocator = Self { slots: BTreeMap::new(), used: BTreeSet::new(), next: 1 };
+impl<'a, S: Slot, K: Ord> SlotAllocator<'a, S, K> {
+    /// Starts with slots that are in use. If two slots have the same key, the key keeps the first one.
+    pub fn observed(found: impl IntoIterator<Item = (S, K)>, free: &'a mut FreeRanges) -> Self {
+        let mut slots = BTreeMap::new();
         for (slot, key) in found {
-            allocator.used.insert(slot);
-            allocator.slots.entry(key).or_insert(slot);
+            slots.entry(key).or_insert(slot);
         }
-        allocator
+        Self { slots, free }
     }
 
     /// Returns the slot of `key`, or allocates the first free one. Returns `None` if there is none.
@@ -116,9 +125,7 @@ impl<S: Slot, K: Ord> SlotAllocator<S, K> {
         if let Some(slot) = self.slots.get(&key) {
             return Some(*slot);
         }
-        let slot = (self.next..).map_while(S::new).find(|slot| !self.used.contains(slot))?;
-        self.next = slot.get() + 1;
-        self.used.insert(slot);
+        let slot = S::new(self.free.take(1)?)?;
         self.slots.insert(key, slot);
         Some(slot)
     }
@@ -131,7 +138,9 @@ mod tests {
     #[test]
     fn existing_keys_keep_their_slot_and_new_ones_get_the_first_free_one() {
         let slot = |number| ServiceSlot::new(number).unwrap();
-        let mut slots = SlotAllocator::observed([(slot(1), "gone"), (slot(3), "here"), (slot(4), "here")]);
+        let found = [(slot(1), "gone"), (slot(3), "here"), (slot(4), "here")];
+        let mut free = Slot::free_beside(found.map(|(slot, _)| slot));
+        let mut slots = SlotAllocator::observed(found, &mut free);
         assert_eq!(
             ["new", "here", "newer", "new"].map(|key| slots.allocate(key).unwrap().get()),
             [2, 3, 5, 2]
@@ -140,7 +149,8 @@ mod tests {
 
     #[test]
     fn allocation_fails_when_all_slots_are_used() {
-        let mut slots = SlotAllocator::<ServiceSlot, u32>::observed([]);
+        let mut free = ServiceSlot::free_beside([]);
+        let mut slots = SlotAllocator::<ServiceSlot, u32>::observed([], &mut free);
         assert!((1..=ServiceSlot::MAX).all(|key| slots.allocate(key).is_some()));
         assert_eq!(slots.allocate(0), None);
         assert_eq!(slots.allocate(1), ServiceSlot::new(1));

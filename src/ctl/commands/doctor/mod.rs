@@ -80,7 +80,7 @@ fn without_agent(client: &Client, args: &DoctorArgs, error: Error) -> Result<Dia
             if client.session().is_some() { &hostname } else { "this host" }
         ),
         evidence: vec![error.to_string()],
-        affected: "the containers here find no names and get no checks, and no container can start"
+        affected: "the containers here find no new names and get no checks, and no container can start"
             .to_owned(),
         hint: error.hint().unwrap_or_default(),
         ..kind.finding(Place { nodes: vec![hostname], ..Place::default() })

@@ -89,9 +89,11 @@ fn check_under_faults<const N: usize>(lab: &Lab, managers: [&Node; N], faults: u
 /// Attaches endpoints on all nodes in turn until `stop` is set, so the managers must allocate address blocks all the
 /// time. An attach fails while its node's manager is down.
 fn attach_until_stopped(lab: &Lab, nodes: &[&Node], stop: &AtomicBool) -> Result<()> {
-    let mut attached = 0;
+    let (mut attached, mut tries_after_stop) = (0, 0);
     for number in 0.. {
-        if stop.load(Ordering::Relaxed) {
+        // On a busy machine, few attaches fit between the faults. Afterwards, all must succeed.
+        tries_after_stop += usize::from(stop.load(Ordering::Relaxed));
+        if tries_after_stop > 0 && attached > nodes.len() || tries_after_stop > 3 * nodes.len() {
             break;
         }
         let node = nodes[number % nodes.len()];

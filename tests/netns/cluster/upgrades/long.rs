@@ -1,18 +1,26 @@
 //! Running clusters of earlier releases are upgraded. These tests build those releases from git.
 
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::ensure;
 use overlay_api::NodeRow;
+use overlay_api::model::Protocol;
+use overlay_harness::client::Conversation;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
     EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, Tunnel, binaries, command, eventually,
     release,
 };
+use serde_json::Value;
 
 use super::agreed_state;
-use crate::services::mesh::{TARGET_PORT, targets, wait_for_backends};
-use crate::steps::{attach_each, create_network, wait_for_ping};
+use crate::datapath::handover::{connections_survive, wait_for_one_flow_table};
+use crate::services::mesh::{
+    Hook, TARGET_PORT, attach_backend, cluster_with_client, targets, wait_for_backends,
+};
+use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 
 #[test]
 fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
@@ -22,6 +30,53 @@ fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
 #[test]
 fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("98b5dfd");
+}
+
+/// Its flow table is a hash map, and today's is not.
+#[test]
+fn connections_survive_an_upgrade_from_0b44f1c() {
+    Lab::run(Hook::Xdp.three_nodes(), |lab| {
+        let (old, new) = (release("0b44f1c")?.join("overlayd"), binaries::overlayd()?);
+        lab.all_nodes().iter().for_each(|node| node.install(old.clone()));
+        let upgrade = |node: &Node| {
+            node.install(new.clone());
+            Ok(())
+        };
+        connections_survive(lab, &[&upgrade])
+    });
+}
+
+/// With SNAT, the flows alone know the client.
+#[test]
+fn a_node_that_goes_back_to_0b44f1c_keeps_its_flows() {
+    Lab::run(Hook::Tc.three_nodes(), |lab| {
+        let [n1, n2, _] = lab.nodes();
+        let (old, new) = (release("0b44f1c")?.join("overlayd"), binaries::overlayd()?);
+        lab.all_nodes().iter().for_each(|node| node.install(old.clone()));
+        let external = cluster_with_client(lab)?;
+        let change_to = |program: &PathBuf| {
+            n1.stop()?;
+            n1.install(program.clone());
+            n1.start()?;
+            n1.wait_ready(READY_TIMEOUT)?;
+            wait_for_one_flow_table(n1)
+        };
+        n1.ctl(&["service", "create", "web", "--network", "blue", "-p", "8080:80", "--source-ip", "snat"])?;
+        change_to(&new)?;
+        let _backend = attach_backend(lab, n2, "web", "web1", "1")?;
+        let target = SocketAddr::new(n1.addr(), 8080);
+        let open = || external.client().run(|| Conversation::open(Protocol::Tcp, target, TIMEOUT));
+        let mut connection = eventually("the service answers", TIMEOUT, open)?;
+        connection.ask(b"before")?;
+        let established = || {
+            let flows: Vec<Value> = n1.ctl_json(&["flow", "ls"])?;
+            anyhow::Ok(flows.iter().filter(|flow| flow["state"] == "established").count())
+        };
+        ensure!(established()? == 1);
+        change_to(&old)?;
+        ensure!(established()? == 1, "the flow is lost");
+        connection.ask(b"after").map(drop)
+    });
 }
 
 fn upgrade_and_take_back(former: &str) {

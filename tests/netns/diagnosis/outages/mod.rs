@@ -38,6 +38,8 @@ fn a_backend_that_leaves_clients_unanswered_is_ejected_named_and_counted() {
         )?;
         ensure!(finding.place.service.as_deref() == Some("web") && finding.seconds.is_some(), "{finding:#?}");
         site.wait_until_well()?;
+        let changes = n1.ctl(&["monitor", "--since", "1h", "--endpoint", "web1"])?;
+        ensure!(changes.contains("is ejected"), "{changes}");
 
         let [stats]: [Value; 1] = n1.ctl_json(&["service", "stats", "web"])?;
         let id = stats["backends"]

@@ -327,3 +327,27 @@ fn services_and_nodes_are_found_by_name_and_by_id_prefix() {
     assert!(matches!(intent.node("0"), Err(IntentError::AmbiguousNode { .. })));
     assert!(matches!(intent.node("host"), Err(IntentError::NodeNotFound { .. })));
 }
+
+/// The addresses run through both halves of the subnet, and some become free in the middle of the batch.
+#[test]
+fn a_batch_gives_the_addresses_that_single_commands_give() {
+    let mut singly = cluster_with_two_networks();
+    let name = |n: u8| format!("s{n}");
+    let request = |n| create_service(n, &name(n), &[1], &[publish(&(8000 + u16::from(n)).to_string(), 80)]);
+    (1..=5).for_each(|n| drop(service(&mut singly, request(n)).unwrap()));
+    let without_vip = ServiceOptions { endpoint_mode: EndpointMode::Dnsrr, ..ServiceOptions::default() };
+    let mut put_services: Vec<_> = (6..=200).map(request).collect();
+    put_services.insert(150, CreateService { options: without_vip, publish: Vec::new(), ..request(3) });
+    let batch = |put_services| Command::Batch(Batch { put_services, ..Batch::default() });
+    let mut together = singly.clone();
+    apply(&mut together, &batch(put_services.clone())).unwrap();
+    for request in put_services {
+        apply(&mut singly, &batch(vec![request])).unwrap();
+    }
+    assert_eq!(together.services, singly.services);
+
+    let new = |n, name, port| create_service(n, name, &[2], &[publish(port, 80)]);
+    for second in [new(202, "NEW", "9001"), new(202, "other", "8999-9000")] {
+        assert!(apply(&mut together, &batch(vec![new(201, "new", "9000"), second])).is_err());
+    }
+}

@@ -7,7 +7,7 @@ mod services;
 mod tables;
 
 pub use links::{DesiredLinks, links};
-pub use services::{DesiredServices, MaglevInputs, ObservedHost, Shortage, services};
+pub use services::{DesiredServices, MaglevInputs, ObservedHost, ServiceIndex, Shortage, services};
 pub use tables::DesiredTables;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 use super::{Change, change, claims, tables, two_networks};
 use crate::config::Config;
-use crate::datapath::reconcile::desired::{self, DesiredTables, Host, ObservedHost};
+use crate::datapath::reconcile::desired::{self, DesiredTables, Host};
 use crate::datapath::reconcile::plan::{Planner, plan_tables};
 use crate::datapath::reconcile::scope;
-use crate::datapath::reconcile::tables::{ServiceTables, Tables};
+use crate::datapath::reconcile::tables::Tables;
 use crate::fixtures::{World, bare_service, node_id};
 
 /// What happens before a pass.
@@ -64,15 +64,10 @@ proptest! {
                     planner.compare_all(&kernel);
                 }
             }
-            let World { me, intent, view, attachments, round_trips, now, .. } = &world;
+            let World { me, intent, view, attachments, .. } = &world;
             let host = Host { me: *me, config: &config, underlay: Some(&underlay), path_mtus: &BTreeMap::new(), mark: 7 };
             let ifindexes = attachments.values().map(|here| here.host_ifname("ovl")).zip(100..).collect();
-            let (addresses, direct, tables) = (&BTreeMap::new(), &Default::default(), &ServiceTables::default());
-            let found = ObservedHost { ifindexes: &ifindexes, addresses, tables, direct, lost_for: &BTreeMap::new(), round_trips, now: *now };
-            let rest = (
-                desired::links(&host, intent, view, attachments),
-                desired::services(&host, intent, view, attachments, found, true),
-            );
+            let rest = desired::links(&host, intent, view, attachments);
 
             let short = scope::only_endpoints(*me, &before.1, view).filter(|_| is_remote && before.0 == *intent);
             match short.zip(last_pass.replace(rest.clone())) {
@@ -94,7 +89,7 @@ proptest! {
 }
 
 #[test]
-fn only_an_endpoint_that_is_no_backend_gets_a_short_pass() {
+fn only_endpoints_get_a_short_pass() {
     let (mut world, mut underlay) = two_networks();
     let mut scope_of = |change: Option<Change>| {
         let before = world.view.clone();
@@ -108,5 +103,5 @@ fn only_an_endpoint_that_is_no_backend_gets_a_short_pass() {
     assert_eq!(scope_of(Some(Change::Remote(2, 2, vec![one]))), None, "a new node");
     assert_eq!(scope_of(Some(Change::Remote(2, 2, vec![one, two]))), Some(vec![node_id(2)]));
     assert_eq!(scope_of(Some(Change::Remote(2, 3, vec![one, two]))), None, "another VTEP");
-    assert_eq!(scope_of(None), None, "a backend");
+    assert_eq!(scope_of(None), Some(vec![node_id(2)]), "a backend");
 }

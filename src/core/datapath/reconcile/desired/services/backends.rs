@@ -72,13 +72,14 @@ impl Candidate<'_> {
 /// The services that this node needs, with their slots.
 pub(super) type ReachableServices<'a> = BTreeMap<ServiceId, (ServiceSlot, &'a Service)>;
 
-/// Returns the known backends that have flows: local ones that have a device, and those of the peers.
+/// Returns the known backends that have flows: local ones that have a device, and those of `remote` that are on peers.
 pub(super) fn known_backends<'a>(
     services: &ReachableServices<'_>,
     host: &Host<'_>,
     intent: &Intent,
-    view: &'a View,
+    view: &View,
     attachments: &'a BTreeMap<EndpointId, Attachment>,
+    remote: &[(NodeId, &'a Endpoint)],
     found: ObservedHost<'_>,
 ) -> Backends<'a> {
     let by_name: BTreeMap<&Name, (ServiceSlot, &Service)> =
@@ -141,7 +142,7 @@ pub(super) fn known_backends<'a>(
     let vteps = vteps(host, view, &peers);
     // Clients know this node by another address than the one that their packets arrive with.
     let is_translated = host.underlay.is_some_and(|own| own.advertised != own.vtep);
-    for (owner, endpoint) in view.backends() {
+    for &(owner, endpoint) in remote {
         if let Some(peer) = peers.get(&owner)
             && let Some(entry) = vteps.get(&peer.vtep)
         {

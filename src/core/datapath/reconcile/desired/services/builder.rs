@@ -20,21 +20,21 @@ use crate::services::lb::{
 };
 use crate::services::preference::keep_preferred;
 
-pub(super) struct ServiceBuilder<'a> {
+pub(super) struct ServiceBuilder<'a, 'room> {
     pub(super) service: &'a Service,
     pub(super) slot: ServiceSlot,
     pub(super) backends: &'a BTreeMap<BackendSlot, Candidate<'a>>,
     pub(super) me: NodeId,
     pub(super) round_trips: &'a RoundTrips,
-    pub(super) slots: &'a mut SlotAllocator<ServiceSlot, ServiceId>,
-    pub(super) regions: &'a mut TableAllocator,
+    pub(super) slots: &'a mut SlotAllocator<'room, ServiceSlot, ServiceId>,
+    pub(super) regions: &'a mut TableAllocator<'room>,
     pub(super) desired: &'a mut DesiredServices,
 }
 
 /// The backends for IPv4 clients, and those for IPv6 clients.
 type ByFamily = [MaglevBackends; 2];
 
-impl ServiceBuilder<'_> {
+impl ServiceBuilder<'_, '_> {
     /// Adds the service, and those of its ports that are `open`.
     pub(super) fn add_service(&mut self, open: &[Publish]) {
         let ServiceOptions { affinity, source_ip, unavailable, .. } = self.service.options;

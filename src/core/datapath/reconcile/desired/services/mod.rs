@@ -3,15 +3,20 @@
 mod backends;
 mod builder;
 mod host_ports;
+mod index;
 mod shortage;
 
+pub use index::ServiceIndex;
 pub use shortage::Shortage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, EndpointId, MacAddr, NetworkId, Publish, PublishMode, ServiceId, Vni};
+use overlay_api::model::{
+    Attachment, Endpoint, EndpointId, MacAddr, NetworkId, NodeId, Publish, PublishMode, Service, ServiceId,
+    Vni,
+};
 
 use self::builder::ServiceBuilder;
 use super::Host;
@@ -23,7 +28,8 @@ use crate::datapath::reconcile::tables::{
 };
 use crate::services::declared::Members;
 use crate::services::lb::{
-    BackendSlot, MaglevBackends, MaglevTable, ServiceSlot, SlotAllocator, TableAllocator,
+    BackendSlot, FreeRanges, MaglevBackends, MaglevTable, Region, ServiceSlot, Slot, SlotAllocator,
+    TableAllocator,
 };
 
 /// The service tables that a node should have.
@@ -83,15 +89,64 @@ pub fn services(
     let with_host_ports = host_ports::added(host.me, intent, view, attachments);
     let (intent, attachments) =
         with_host_ports.as_ref().map_or((intent, attachments), |(intent, attachments)| (intent, attachments));
+    let remote = view.backends().filter(|(node, _)| *node != host.me).collect();
+    let part =
+        Part { services: intent.services.values().collect(), remote, room: &mut Room::beside(found.tables) };
+    let mut desired = of_part(host, intent, view, attachments, found, complete, part);
+    desired.limit_ports_and_clients();
+    desired.open_ports_on(found.addresses);
+    desired.tables.lookups = lookups(host, &desired.tables, found.tables);
+    desired
+}
+
+/// Some of the services.
+struct Part<'a> {
+    /// In the order of their ids.
+    services: Vec<&'a Service>,
+    /// The endpoints on other nodes that name one of them.
+    remote: Vec<(NodeId, &'a Endpoint)>,
+    room: &'a mut Room,
+}
+
+/// What is free in the data path's arrays.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Room {
+    services: FreeRanges,
+    backends: FreeRanges,
+    maglev: FreeRanges,
+}
+
+impl Room {
+    fn beside(tables: &ServiceTables) -> Self {
+        Self {
+            services: Slot::free_beside(tables.services.keys().copied()),
+            backends: Slot::free_beside(tables.backends.keys().copied()),
+            maglev: Region::free_beside(tables.maglev()),
+        }
+    }
+}
+
+/// Returns the entries of some services. `found` need not have those of the others.
+fn of_part(
+    host: &Host<'_>,
+    intent: &Intent,
+    view: &View,
+    attachments: &BTreeMap<EndpointId, Attachment>,
+    found: ObservedHost<'_>,
+    complete: bool,
+    Part { services, remote, room }: Part<'_>,
+) -> DesiredServices {
     let observed = found.tables;
     let mut desired = DesiredServices::default();
     let local_networks = attachments.values().map(|attachment| attachment.endpoint.network).collect();
-    let mut service_slots =
-        SlotAllocator::observed(observed.services.iter().map(|(slot, entry)| (*slot, entry.service)));
-    let reachable = reachable_services(intent, &local_networks, &mut service_slots, &mut desired.shortages);
-    let mut backends = backends::known_backends(&reachable, host, intent, view, attachments, found);
+    let used_slots = observed.services.iter().map(|(slot, entry)| (*slot, entry.service));
+    let mut service_slots = SlotAllocator::observed(used_slots, &mut room.services);
+    let reachable =
+        reachable_services(&services, &local_networks, &mut service_slots, &mut desired.shortages);
+    let mut backends = backends::known_backends(&reachable, host, intent, view, attachments, &remote, found);
     let (kept, gone) = (view.vteps_to_keep(), view.vteps_out_of_reach());
-    if !complete || !kept.is_empty() || !gone.is_empty() {
+    let is_in_doubt = |backend: &BackendEntry| matches!(backend.location, BackendLocation::Remote { vtep, .. } if kept.contains_key(&vtep) || gone.contains(&vtep));
+    if !complete || observed.backends.values().any(is_in_doubt) {
         let presence = |vtep: &IpAddr| match kept.get(vtep) {
             _ if !complete => Some(Presence::Present),
             None => gone.contains(vtep).then_some(Presence::Lost),
@@ -105,9 +160,10 @@ pub fn services(
     }
     let used_slots =
         observed.backends.iter().map(|(slot, entry)| (*slot, (entry.endpoint, entry.generation)));
-    let mut slots = SlotAllocator::observed(used_slots);
-    let mut regions = TableAllocator::observed(observed.maglev());
-    let members = Members::of(intent, view.backends_with(host.me, attachments));
+    let mut slots = SlotAllocator::observed(used_slots, &mut room.backends);
+    let mut regions = TableAllocator::observed(observed.maglev(), &mut room.maglev);
+    let local = attachments.values().map(|attachment| (host.me, &attachment.endpoint));
+    let members = Members::of_services(intent, services.into_iter(), local.chain(remote));
     for (id, (slot, service)) in reachable {
         let entries = backends.remove(&id).unwrap_or_default();
         let mut by_slot = BTreeMap::new();
@@ -144,9 +200,6 @@ pub fn services(
         desired.tables.backends.extend(by_slot.into_iter().map(|(slot, backend)| (slot, backend.entry)));
     }
     desired.tables.local_backends = local_backends(&desired.tables.backends);
-    desired.limit_ports_and_clients();
-    desired.open_ports_on(found.addresses);
-    desired.tables.lookups = lookups(host, &desired.tables, observed);
     desired
 }
 
@@ -211,13 +264,13 @@ const fn is_reachable(address: IpAddr) -> bool {
 
 /// Returns the services that clients can reach through this node, with their slots.
 fn reachable_services<'a>(
-    intent: &'a Intent,
+    services: &[&'a Service],
     local_networks: &BTreeSet<NetworkId>,
-    slots: &mut SlotAllocator<ServiceSlot, ServiceId>,
+    slots: &mut SlotAllocator<'_, ServiceSlot, ServiceId>,
     shortages: &mut BTreeSet<Shortage>,
 ) -> backends::ReachableServices<'a> {
     let mut reachable = BTreeMap::new();
-    for service in intent.services.values() {
+    for &service in services {
         let is_used_here = service.networks.iter().any(|network| local_networks.contains(network))
             && !(service.vips.is_empty() && service.publish.is_empty());
         if is_used_here || service.publish.iter().any(|port| port.mode() == PublishMode::Ingress) {

@@ -2,6 +2,7 @@
 
 mod events;
 mod garbage;
+mod index;
 
 use std::collections::{BTreeMap, BTreeSet};
 

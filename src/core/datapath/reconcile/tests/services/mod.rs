@@ -32,6 +32,17 @@ pub(in crate::datapath::reconcile) fn desired(
     observed: &ServiceTables,
     complete: bool,
 ) -> DesiredServices {
+    on_host(world, observed, |host, found| {
+        services(host, &world.intent, &world.view, &world.attachments, found, complete)
+    })
+}
+
+/// Calls `compute` with this node, which has the `observed` tables.
+pub(in crate::datapath::reconcile) fn on_host<T>(
+    world: &World,
+    observed: &ServiceTables,
+    compute: impl FnOnce(&Host<'_>, ObservedHost<'_>) -> T,
+) -> T {
     let config = Config::default();
     let [.., me] = *world.me.as_bytes();
     let vtep = IpAddr::from([192, 0, 2, me]);
@@ -51,7 +62,7 @@ pub(in crate::datapath::reconcile) fn desired(
         round_trips: &world.round_trips,
         now: world.now,
     };
-    services(&host, &world.intent, &world.view, &world.attachments, found, complete)
+    compute(&host, found)
 }
 
 /// The service tables after a complete plan was applied.

@@ -1,0 +1,237 @@
+//! Finds flows. Another CPU may give a flow's place to a new one at any moment. So callers get a copy that is known to be whole, and
+//! their changes reach the table only while the place still has that flow.
+
+use core::mem::offset_of;
+use core::ops::Deref;
+
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::PerCpuArray;
+use overlay_abi::Idle;
+use overlay_abi::flow_table::{FlowPlace, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
+use overlay_abi::services::{Flow, FlowKey, state};
+use overlay_packet::ip;
+
+use super::arrays;
+use crate::clock::{SECOND, since};
+use crate::{atomic, maps};
+
+/// The steps of a lookup: one for each bucket and each entry with the same tag. The rest wait for a program that writes the entry.
+const MAX_STEPS: u32 = 40;
+/// How often a change is tried while other CPUs change the same flow.
+pub const MAX_ATTEMPTS: u32 = 4;
+
+/// Results of [`look_up_flow`].
+pub const MISSING: u32 = 0;
+pub const PRESENT: u32 = 1;
+pub const UNDECIDED: u32 = 2;
+
+/// A copy of a flow, and how far the search for it has come.
+#[repr(C)]
+pub struct Found {
+    pub flow: Flow,
+    /// The stamp that the place had.
+    pub(super) stamp: Stamp,
+    pub(super) hash: u64,
+    /// The ways of the present probe that have another key, as [`arrays::ways_with`] has them.
+    others: u64,
+    pub(super) probe: u32,
+    pub(super) place: u32,
+    /// Room for [`keep`].
+    key: FlowKey,
+}
+
+/// For each CPU, since the stack has no room: the result of [`find`], and the search of a program that stores a flow.
+#[map]
+static FOUND: PerCpuArray<Found> = PerCpuArray::with_max_entries(2, 0);
+
+#[inline(always)]
+fn of_this_cpu(index: u32) -> Option<&'static mut Found> {
+    // SAFETY: no other program runs on this CPU until this one ends.
+    FOUND.get_ptr_mut(index).map(|found| unsafe { &mut *found })
+}
+
+/// Room for a search that leaves the result of [`find`] as it is.
+#[inline(always)]
+pub fn second_search() -> Option<&'static mut Found> {
+    of_this_cpu(1)
+}
+
+/// Room for a flow that is about to be stored. It is that of the result of [`find`].
+#[inline(always)]
+pub fn draft() -> Option<&'static mut Flow> {
+    of_this_cpu(0).map(|found| &mut found.flow)
+}
+
+/// Keeps a key until the next call, for a caller whose stack has no room for it.
+#[inline(always)]
+pub fn keep(key: FlowKey) -> Option<&'static FlowKey> {
+    let room = &mut of_this_cpu(1)?.key;
+    // An assignment of the whole key would copy through the stack.
+    (room.source, room.destination) = (key.source.copy_by_words(), key.destination.copy_by_words());
+    (room.source_port, room.destination_port, room.vni) = (key.source_port, key.destination_port, key.vni);
+    (room.protocol, room.scope) = (key.protocol, key.scope);
+    Some(room)
+}
+
+/// The flow with this key, unless it has expired. The next call, or [`delete`], overwrites the copy.
+#[inline(always)]
+pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Found> {
+    find_expecting(key, now, true)
+}
+
+/// The same for a caller that knows whether the flow is likely to be there.
+#[inline(always)]
+pub fn find_expecting(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'static mut Found> {
+    let found = of_this_cpu(0)?;
+    (look_up_flow(key, found, is_likely) == PRESENT && is_live(key.protocol, found.stamp, now))
+        .then_some(found)
+}
+
+#[inline(always)]
+pub fn delete(key: &FlowKey) {
+    if let Some(found) = of_this_cpu(0)
+        && look_up_flow(key, found, true) == PRESENT
+    {
+        found.delete();
+    }
+}
+
+impl Found {
+    /// Moves the search to a place. What is read of it holds only if its stamp stays the same.
+    #[inline(always)]
+    pub(super) fn visit(&mut self, index: u32) -> Option<&'static mut FlowPlace> {
+        self.place = index;
+        let place = arrays::place(index)?;
+        self.stamp = Stamp(atomic::load(&place.stamp.0));
+        atomic::fence();
+        Some(place)
+    }
+
+    /// Locks the place for writing. False if its stamp has changed, or another program writes it.
+    #[inline(always)]
+    pub(super) fn lock(&self, place: &mut FlowPlace) -> bool {
+        let Stamp(expected) = self.stamp;
+        !self.stamp.is_busy()
+            && atomic::compare_exchange(&mut place.stamp.0, expected, self.stamp.next().0) == expected
+    }
+
+    /// Writes the copy's time, state and held resets to the table. Other fields change only by [`super::put`].
+    #[inline(always)]
+    pub fn save(&mut self) {
+        let stamp = self.stamp.with(&self.flow);
+        if stamp != self.stamp {
+            change_stamp(self, stamp.0);
+        }
+    }
+
+    #[inline(always)]
+    pub fn delete(&mut self) {
+        change_stamp(self, self.stamp.without_flow().0);
+    }
+}
+
+impl Deref for Found {
+    type Target = Flow;
+
+    #[inline(always)]
+    fn deref(&self) -> &Flow {
+        &self.flow
+    }
+}
+
+/// Whether a place with this stamp has a flow that has not expired.
+#[inline(always)]
+pub fn is_live(protocol: u8, stamp: Stamp, now: u64) -> bool {
+    stamp.has_flow() && since(stamp.seen(), now) < idle_timeout(protocol, stamp.state())
+}
+
+/// How long a flow in this state lives without a packet.
+#[inline(always)]
+fn idle_timeout(protocol: u8, state: u8) -> u64 {
+    let field = match (protocol, state) {
+        (ip::protocol::TCP, state::SYN) => offset_of!(Idle, syn),
+        (ip::protocol::TCP, state::ESTABLISHED) => offset_of!(Idle, established),
+        (ip::protocol::TCP, state::FIN) => offset_of!(Idle, fin),
+        (ip::protocol::TCP, _) => offset_of!(Idle, rst),
+        (_, state::ESTABLISHED) => offset_of!(Idle, stream),
+        _ => offset_of!(Idle, single),
+    };
+    SECOND * u64::from(maps::idle_timeout(field).unwrap_or(0))
+}
+
+/// Searches the place with this key. Its flow may have expired, or be deleted.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
+    let Some(table) = arrays::table() else { return UNDECIDED };
+    (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
+    if prefetches
+        && let Some(place) = arrays::place(table.bucket(found.hash, 0) * WAYS + preferred_way(found.hash))
+    {
+        atomic::load(&place.hash);
+        atomic::load(&place.flow.seen);
+    }
+    for _ in 0..MAX_STEPS {
+        // Otherwise the compiler keeps the key's words on the stack.
+        atomic::barrier();
+        match step(table, key, found) {
+            UNDECIDED => {}
+            result => return result,
+        }
+    }
+    UNDECIDED
+}
+
+/// Reads the next entry that may have the key, or moves on to the next probe.
+#[inline(always)]
+fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
+    let index = table.bucket(found.hash, found.probe);
+    let Some(bucket) = arrays::bucket(index) else { return MISSING };
+    let ways = arrays::ways_with(bucket, tag(found.hash)) & !found.others;
+    if ways == 0 {
+        (found.probe, found.others) = (found.probe + 1, 0);
+        return if bucket.overflow == 0 || found.probe == PROBES { MISSING } else { UNDECIDED };
+    }
+    let (way, bit) = arrays::first(ways);
+    found.others |= bit;
+    let Some(place) = found.visit(index * WAYS + way) else { return MISSING };
+    if !place.key.equals_by_words(key) {
+        return UNDECIDED;
+    }
+    // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
+    unsafe { core::ptr::copy_nonoverlapping(&raw const place.flow, &raw mut found.flow, 1) };
+    atomic::fence();
+    if !found.stamp.is_unchanged_in(Stamp(atomic::load(&place.stamp.0))) {
+        found.others = 0;
+        return UNDECIDED;
+    }
+    found.stamp.apply(&mut found.flow);
+    PRESENT
+}
+
+/// Gives the flow another stamp, unless it is gone. If another CPU has changed it meanwhile, only a new state is worth another try.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn change_stamp(found: *mut Found, stamp: u64) -> bool {
+    // SAFETY: as in `look_up_flow`.
+    let Some(found) = (unsafe { found.as_mut() }) else { return false };
+    let Some(place) = arrays::place(found.place) else { return false };
+    let (stamp, mut expected) = (Stamp(stamp), found.stamp);
+    for _ in 0..MAX_ATTEMPTS {
+        let present = Stamp(atomic::compare_exchange(&mut place.stamp.0, expected.0, stamp.0));
+        if present == expected {
+            found.stamp = stamp;
+            return true;
+        }
+        if stamp.differs_only_in_time(found.stamp)
+            || !expected.is_unchanged_in(present)
+            || !present.has_flow()
+        {
+            break;
+        }
+        expected = present;
+    }
+    false
+}

@@ -1,0 +1,18 @@
+//! The flow table. [`overlay_abi::flow_table`] has its layout.
+//!
+//! | module | does |
+//! |---|---|
+//! | `lookup` | finds a flow, and gives the caller a copy |
+//! | `store` | stores a flow |
+//! | `eviction` | chooses the place of a new flow, and knows who may keep how many |
+//! | `arrays` | owns the maps |
+//!
+//! Lookups take no lock. The functions that the verifier would otherwise follow for each call are [global](crate::packet::global).
+
+mod arrays;
+mod eviction;
+mod lookup;
+mod store;
+
+pub use lookup::{Found, delete, draft, find, find_expecting, keep};
+pub use store::{claim, put};

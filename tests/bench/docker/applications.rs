@@ -1,0 +1,121 @@
+//! What users run: nginx with wrk, Redis with its benchmark, and PostgreSQL with pgbench. The host's programs run in the paths'
+//! network namespaces, all on one core, as in [`crate::measure`].
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use overlay_harness::{Netns, command, eventually};
+
+use crate::measure::ClientServer;
+use crate::paths::NetworkPath;
+use crate::{Effort, Measurement, compare};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+const MEASUREMENTS: [Measurement; 4] = [
+    measurement("nginx, wrk, keep-alive", |ends, _| wrk(ends, "keep-alive")),
+    measurement("nginx, wrk, new connections", |ends, _| wrk(ends, "close")),
+    measurement("Redis, GET", |ends, _| redis_benchmark(ends)),
+    measurement("pgbench, SELECT", |ends, _| pgbench(ends)),
+];
+
+const fn measurement(name: &'static str, run: fn(&ClientServer, &Effort) -> Result<Vec<f64>>) -> Measurement {
+    Measurement { name, unit: "1/s", figures: &[("", None)], run }
+}
+
+pub(super) fn print(paths: &[NetworkPath], folder: &Path, effort: &Effort) -> Result<()> {
+    let mut servers = Vec::new();
+    for (number, path) in paths.iter().enumerate() {
+        let folder = folder.join(format!("applications{number}"));
+        servers.extend(
+            start_servers(&path.ends, &folder).with_context(|| format!("on the {} path", path.name))?,
+        );
+    }
+    compare::heading("applications, with frames of 1,500 bytes", paths, effort);
+    compare::measure_all(&MEASUREMENTS, "", paths, effort).map(drop)
+}
+
+fn wrk(ends: &ClientServer, connection: &str) -> Result<Vec<f64>> {
+    let line =
+        format!("wrk -t1 -c8 -d1s -H 'Connection: {connection}' http://{}:8080/", ends.server_address.ip());
+    number_after(&run(&ends.client, &line)?, "Requests/sec:")
+}
+
+fn redis_benchmark(ends: &ClientServer) -> Result<Vec<f64>> {
+    let line = format!("redis-benchmark -h {} -c 8 -n 40000 -t get --csv", ends.server_address.ip());
+    number_after(&run(&ends.client, &line)?.replace(['"', ','], " "), "GET")
+}
+
+fn pgbench(ends: &ClientServer) -> Result<Vec<f64>> {
+    let line =
+        format!("pgbench -h {} -U bench -n -S -M prepared -c 4 -T 1 postgres", ends.server_address.ip());
+    number_after(&run(&ends.client, &line)?, "tps =")
+}
+
+fn number_after(output: &str, label: &str) -> Result<Vec<f64>> {
+    let number = || output.split_once(label)?.1.split_whitespace().next()?.parse().ok();
+    Ok(vec![number().with_context(|| format!("no number follows {label:?} in:\n{output}"))?])
+}
+
+fn start_servers(ends: &ClientServer, folder: &Path) -> Result<[Server; 3]> {
+    fs::create_dir(folder)?;
+    fs::set_permissions(folder, fs::Permissions::from_mode(0o777))?;
+    let (address, folder, postgres) = (ends.server_address.ip(), folder.display(), postgres_programs()?);
+    let nginx = format!(
+        "daemon off; master_process off; pid {folder}/pid; events {{}}
+        http {{ access_log off; server {{ listen 8080; return 200 {}; }} }}",
+        "x".repeat(1000)
+    );
+    fs::write(format!("{folder}/nginx.conf"), nginx)?;
+    // PostgreSQL refuses to run as root.
+    let postgres = format!("setpriv --reuid nobody --regid nogroup --clear-groups {}", postgres.display());
+    command::output(&mut on_first_core(&format!("{postgres}/initdb --no-sync -U bench -D {folder}/db")))?;
+    fs::write(format!("{folder}/db/pg_hba.conf"), "host all all all trust\n")?;
+    let start = |line: String| {
+        ends.server.start(on_first_core(&line).stdout(Stdio::null()).stderr(Stdio::null())).map(Server)
+    };
+    let servers = [
+        start(format!("nginx -e stderr -c {folder}/nginx.conf"))?,
+        start(format!("redis-server --protected-mode no --save '' --dir {folder}"))?,
+        start(format!("{postgres}/postgres -D {folder}/db -h '*' -k '' -F"))?,
+    ];
+    let fill = format!("pgbench -h {address} -U bench -i -q postgres");
+    eventually("PostgreSQL answers", TIMEOUT, || run(&ends.client, &fill))?;
+    Ok(servers)
+}
+
+/// Debian keeps the server's programs outside of the `PATH`.
+fn postgres_programs() -> Result<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let mut folders = versions.map(|version| version.path().join("bin"));
+    folders
+        .find(|folder| folder.join("initdb").exists())
+        .context("PostgreSQL is missing; hint: run `scripts/setup bench`")
+}
+
+fn run(netns: &Netns, line: &str) -> Result<String> {
+    netns.output(&mut on_first_core(line))
+}
+
+fn on_first_core(line: &str) -> Command {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(format!("exec taskset --cpu-list 0 {line}")).current_dir("/");
+    shell
+}
+
+/// Dropping it stops the server.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        // PostgreSQL ends its sessions and frees its shared memory on this signal.
+        let _ = kill(Pid::from_raw(self.0.id().cast_signed()), Signal::SIGINT);
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,116 @@
+//! The flow table does what a plain map does, also while all CPUs use it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Barrier;
+
+use overlay_abi::Address;
+use overlay_abi::services::{Flow, FlowKey, scope, state};
+use overlayd_kernel::bpf::DataPath;
+use overlayd_kernel::clock;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::netns::FLOWS;
+use crate::node::TestNode;
+
+const TCP: u8 = 6;
+const THREADS: u32 = 4;
+
+fn key(n: u32) -> FlowKey {
+    let end = |bits, port| (IpAddr::from(Ipv4Addr::from_bits(bits)).into(), port);
+    FlowKey::new(scope::INGRESS, 0, TCP, end(0xc612_0000 + n, n as u16), end(0xc000_0201, 80))
+}
+
+fn number(key: &FlowKey) -> u32 {
+    u32::from_be_bytes(key.source.v4_octets()) - 0xc612_0000
+}
+
+/// Each of its words tells whose flow it is, and which version of it.
+fn flow(n: u32, version: u32, state: u8) -> Flow {
+    let address = Address::from_words([n, version, n ^ version, !n]);
+    let seen = clock::since_boot().as_nanos() as u64;
+    Flow { seen, state, address, via: address, generation: version, client_port: n as u16, ..Flow::default() }
+}
+
+/// The version of a flow, which must be whole.
+fn version(n: u32, found: Flow) -> u32 {
+    assert_eq!(found, Flow { seen: found.seen, ..flow(n, found.generation, found.state) });
+    found.generation
+}
+
+fn listed(data_path: &DataPath) -> BTreeMap<u32, u32> {
+    let flows = data_path.flows().unwrap();
+    let by_key: BTreeMap<_, _> =
+        flows.iter().map(|(key, flow)| (number(key), version(number(key), *flow))).collect();
+    assert_eq!(by_key.len(), flows.len(), "a key has two places");
+    by_key
+}
+
+/// Connections fill three quarters of the table, and attempts take the other places again and again.
+#[test]
+fn connections_are_found_as_in_a_plain_map() {
+    let node = TestNode::new(false);
+    let (data_path, mut model, mut random) = (&node.data_path, BTreeMap::new(), StdRng::seed_from_u64(1));
+    let connections = FLOWS * 3 / 4;
+    for step in 0..40 * FLOWS {
+        let n = random.random_range(0..connections);
+        match random.random_range(0..1000) {
+            0 => {
+                let is_chosen = |n: u32| n % 7 == step % 7;
+                let observer = data_path.observer();
+                observer.delete_flows(|flow| is_chosen(flow.from.port().into())).unwrap();
+                model.retain(|n, _| !is_chosen(*n));
+            }
+            1..200 => {
+                assert!(data_path.store_flow(key(n), flow(n, step, state::ESTABLISHED)).unwrap());
+                model.insert(n, step);
+            }
+            200..600 => {
+                let n = connections + step;
+                assert!(data_path.store_flow(key(n), flow(n, step, state::SYN)).unwrap());
+            }
+            _ => {
+                let found = data_path.find_flow(key(n)).unwrap().map(|found| version(n, found));
+                assert_eq!(found.as_ref(), model.get(&n), "step {step}");
+            }
+        }
+    }
+    let mut listed = listed(data_path);
+    listed.retain(|n, _| *n < connections);
+    assert_eq!(listed, model);
+}
+
+/// All threads store the same new keys at the same time, so that they meet at the same locks and places.
+#[test]
+fn no_cpu_sees_a_part_of_a_flow_or_loses_a_connection() {
+    let node = TestNode::new(false);
+    let (data_path, connections, start) = (&node.data_path, FLOWS / 2, &Barrier::new(THREADS as usize));
+    for n in 0..connections {
+        assert!(data_path.store_flow(key(n), flow(n, 0, state::ESTABLISHED)).unwrap());
+    }
+    std::thread::scope(|scope| {
+        for thread in 0..THREADS {
+            scope.spawn(move || {
+                let mut random = StdRng::seed_from_u64(thread.into());
+                start.wait();
+                for step in 0..20 * FLOWS {
+                    let new = connections + FLOWS + step;
+                    data_path.store_flow(key(new), flow(new, thread, state::SYN)).unwrap();
+                    let old = new - random.random_range(0..FLOWS);
+                    data_path.find_flow(key(old)).unwrap().map(|found| version(old, found));
+                    let open = random.random_range(0..connections);
+                    assert_eq!(
+                        data_path.find_flow(key(open)).unwrap().map(|found| version(open, found)),
+                        Some(0)
+                    );
+                }
+            });
+        }
+        for (key, found) in (0..100).flat_map(|_| data_path.flows().unwrap()) {
+            version(number(&key), found);
+        }
+    });
+    let open: BTreeSet<_> = listed(data_path).into_keys().take(connections as usize).collect();
+    assert_eq!(open, (0..connections).collect());
+}
