@@ -6,6 +6,7 @@ use overlay_core::cluster::facts::Presence::{self, Lost, Present, Silent, Unatte
 use overlay_core::cluster::reachability::WATCHED_PEERS;
 
 use super::data_path::Hosts;
+use super::size::chosen_size;
 use super::world::id;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -22,7 +23,7 @@ fn expect_at_least(hosts: &mut Hosts, size: usize, least: Presence) {
 
 #[test]
 fn a_host_without_power_gets_no_clients_after_about_a_second() {
-    for (size, limit) in [(3, 900), (30, 1500)] {
+    for (size, limit) in [(3, 900), (chosen_size(30), 1500)] {
         fail_and_return(size, Duration::from_millis(limit));
     }
 }

@@ -31,10 +31,14 @@ const ADDED_WITHIN: Duration = Duration::from_millis(100);
 const WITHDRAWN_WITHIN: Duration = Duration::from_secs(10);
 const RETURNED_WITHIN: Duration = Duration::from_secs(5);
 
-/// `OVERLAY_SIM_NODES` sets another size, to see how the costs grow.
 #[test]
 fn a_hundred_nodes() {
-    run(std::env::var("OVERLAY_SIM_NODES").map_or(100, |size| size.parse().unwrap()));
+    run(chosen_size(100));
+}
+
+/// `OVERLAY_SIM_NODES` sets another size than the usual one, to see how the costs grow.
+pub(super) fn chosen_size(usual: usize) -> usize {
+    std::env::var("OVERLAY_SIM_NODES").map_or(usual, |size| size.parse().unwrap())
 }
 
 // This needs an optimized build and takes a few minutes; `make sim` runs it.

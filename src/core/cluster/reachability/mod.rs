@@ -171,9 +171,11 @@ impl Reachability {
     /// Returns the results of all checks so far.
     pub fn reached(&self, now: Duration) -> ReachabilityReport {
         let mut all = ReachabilityReport { round_trips: self.distances.round_trips(), ..Default::default() };
+        // To build a large map at once takes a fraction of the time for its single entries.
+        let (mut of_nodes, mut direct, mut path_mtus) = (Vec::new(), Vec::new(), Vec::new());
         for (node, check) in &self.peers {
             let liveness = check.pulse.liveness(now);
-            all.liveness.insert(*node, liveness);
+            of_nodes.push((*node, liveness));
             let lost_since = check.pulse.unanswered_since().filter(|_| liveness == Liveness::Lost);
             all.lost_since.extend(lost_since.map(|since| (check.peer.vtep, since)));
             if check.peer.hearsay.has_departed {
@@ -187,13 +189,14 @@ impl Reachability {
                 }
             }
             match check.is_direct(now) {
-                Some(true) => drop(all.direct.insert(check.peer.vtep)),
+                Some(true) => direct.push(check.peer.vtep),
                 Some(false) => all.not_direct += usize::from(liveness == Liveness::Answers),
                 None => {}
             }
-            all.path_mtus.extend(check.mtu.known().map(|mtu| (check.peer.vtep, mtu)));
+            path_mtus.extend(check.mtu.known().map(|mtu| (check.peer.vtep, mtu)));
         }
-        all
+        let (liveness, direct) = (of_nodes.into_iter().collect(), direct.into_iter().collect());
+        ReachabilityReport { liveness, direct, path_mtus: path_mtus.into_iter().collect(), ..all }
     }
 }
 

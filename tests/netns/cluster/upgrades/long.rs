@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::ensure;
 use overlay_api::NodeRow;
 use overlay_api::model::Protocol;
-use overlay_harness::client::Conversation;
+use overlay_harness::client::{Conversation, ExpectedSource};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{
     EchoServer, ExternalNetwork, Lab, Node, ProbeMesh, Topology, Tunnel, binaries, command, eventually,
@@ -66,7 +66,8 @@ fn a_node_that_goes_back_to_0b44f1c_keeps_its_flows() {
         let _backend = attach_backend(lab, n2, "web", "web1", "1")?;
         let target = SocketAddr::new(n1.addr(), 8080);
         let open = || external.client().run(|| Conversation::open(Protocol::Tcp, target, TIMEOUT));
-        let mut connection = eventually("the service answers", TIMEOUT, open)?;
+        let mut connection =
+            eventually("the service answers", TIMEOUT, open)?.expecting(ExpectedSource::Target);
         connection.ask(b"before")?;
         let established = || {
             let flows: Vec<Value> = n1.ctl_json(&["flow", "ls"])?;
