@@ -23,7 +23,7 @@ const FIRST_PART: u32 = 16;
 const MEMORY_PER_FLOW: u64 = 16 * 1024;
 const MAX_FLOWS: u64 = 1 << 22;
 /// The most flows that a table has room for before it has grown.
-const MAX_FIRST_FLOWS: u32 = 1 << 17;
+const MAX_FIRST_FLOWS: u32 = 3 << 15;
 /// The factor by which the flow table grows.
 const FLOW_GROWTH: u32 = 4;
 /// Each CPU sets up to 128 entries of an LRU map aside, so a smaller one would forget early.
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn the_flow_table_follows_the_memory() {
         let sizes = [1, 4, 24, 1024].map(|gib| flows_for_memory(gib << 30).unwrap());
-        assert_eq!(sizes, [16_384..=65_536, 65_536..=262_144, 131_072..=2_097_152, 131_072..=4_194_304]);
-        assert_eq!(next_flow_table_size(next_flow_table_size(131_072)), 2_097_152);
+        assert_eq!(sizes, [16_384..=65_536, 65_536..=262_144, 98_304..=2_097_152, 98_304..=4_194_304]);
+        assert_eq!(next_flow_table_size(next_flow_table_size(98_304)), 1_572_864);
     }
 }

@@ -81,6 +81,13 @@ fn a_new_container_of_the_agent_replaces_the_old_one_without_losing_a_packet() {
         wait_for_network(&machines, "mynet")?;
         n2.run("docker run --rm --network mynet busybox ping -c 1 -W 5 web")?;
 
+        // The second container answers for the agent.
+        n2.run("docker run --detach --name asks --network mynet busybox sleep infinity")?;
+        n2.run("docker exec asks ping -c 1 -W 5 web")?;
+        n2.run("docker stop overlayd && docker exec asks ping -c 1 -W 5 web && docker start overlayd")?;
+        wait_for_agent(n2)?;
+        n2.run("docker rm --force asks")?;
+
         let (upgrade, removal) =
             QuickStart::read("docs/how-to/run-in-container.md", "## Upgrade and remove")?
                 .split("To remove")?;
