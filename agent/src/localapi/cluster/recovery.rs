@@ -16,6 +16,7 @@ use crate::node::state::MemberHandle;
 
 /// The time that a recovery waits for the manager role to start.
 const ROLE_START_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn restore(
     context: Context,
@@ -120,6 +121,7 @@ pub(crate) async fn force_new_cluster(context: &Context) -> Result<ClusterInitia
         context.restart_with(Vec::new(), move |store| Ok(force_new_cluster_with(store, &inquiry)?)).await?;
     let member = context.member()?;
     wait_for_role(&member).await;
+    wait_for_election(&member).await;
     let token = managers::token(context, &member, Role::Worker).await?;
     let (join_token, manager) = (token.token, token.manager);
     Ok(ClusterInitialized { node: member.node, join_token, manager, recovery: Some(report) })
@@ -130,6 +132,16 @@ async fn wait_for_role(member: &MemberHandle) {
     let mut role = member.role.status();
     let started = role.wait_for(|role| role.running || role.last_error.is_some());
     drop(tokio::time::timeout(ROLE_START_TIMEOUT, started).await);
+}
+
+/// The only manager elects itself a moment after its role has started.
+async fn wait_for_election(member: &MemberHandle) {
+    let elected = async {
+        while member.log.read().await.is_err() {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    };
+    drop(tokio::time::timeout(ROLE_START_TIMEOUT, elected).await);
 }
 
 /// This node as the intent describes it, with the address that it has now.

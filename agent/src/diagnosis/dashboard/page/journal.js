@@ -10,7 +10,8 @@ import { heading, icon, matches, note, shortened } from './widgets.js';
 
 /** @type {(journal: Journal, view: import('./types.js').View) => Child[]} */
 export function journal({ findings, changes }, view) {
-  const [faults, moreFaults] = shortened(view, 'episodes', findings.filter(it => matches(view, [it.summary, it.evidence || ''])).reverse(), 5);
+  const shown = findings.filter(it => matches(view, [it.summary, it.evidence || '']));
+  const [faults, moreFaults] = shortened(view, 'episodes', shown.reverse(), 5);
   const [changed, moreChanges] = shortened(view, 'changes', changes.filter(([, text]) => matches(view, [text])).reverse(), 5);
   return [
     heading('The last day', 'as this node has seen it'),
@@ -31,6 +32,7 @@ function episode({ severity, summary, evidence, began, ended }) {
 
 /** @type {(seconds: number, content: Child[]) => Element} */
 function entry(seconds, content) {
-  const time = new Date(1000 * seconds).toLocaleString('en-GB', { weekday: 'short', hour: '2-digit', minute: '2-digit', second: '2-digit' });
+  const time = new Date(1000 * seconds)
+    .toLocaleString('en-GB', { weekday: 'short', hour: '2-digit', minute: '2-digit', second: '2-digit' });
   return html('li', {}, html('time', { class: 'muted' }, time), html('div', {}, content));
 }
