@@ -14,17 +14,21 @@ function path(from, to) {
   return [true, distance + ((from * to) % 300), from === 40 && to === 130 ? 0.1 : 0, 1500];
 }
 
+const outcomes = { attempts: 2e6, answered: 2e6, refused: 0, unanswered: 0, answer_micros: 3e8 };
+
 const backend = service => n => ({
   name: `app-${service}-${n}`, node: `node-${(service + 7 * n) % 300}`, addresses: [`10.9.${service}.${n + 2}`], weight: 1,
   state: 'active', health: { state: 'healthy', seconds: 9000, error: null }, standby: null, open: 40 + n, rate: [12, 90000, 0],
-  flows: 2e6, bytes: 3e10,
+  flows: 2e6, bytes: 3e10, outcomes,
 });
 
 const documents = {
   'paths.json': { nodes: nodes.map(node => node.name), rows: range(300).map(from => range(300).map(to => path(from, to))) },
   'endpoints.json': [],
+  'journal.json': { findings: [], changes: range(1000).map(n => [1.8e9 + n, `endpoint c${n} has come`]) },
   'overview.json': {
     node: 'node-0', version: '0.1.0', encryption: 'on', nodes, history: { seconds: 5, steps: 60, known: 60 },
+    connections: { ways: nodes.map(node => ({ node: node.name, service: null, outcomes })), drops: [] },
     findings: [{
       kind: 'data_port_blocked', severity: 'error', place: { nodes: ['node-217'], network: null, service: null, endpoints: [] },
       summary: 'UDP port 4789 is blocked at node-217', evidence: ['299 nodes get no reply'], seconds: 260,
