@@ -86,18 +86,27 @@ fn wait_for_standby(node: &Node, asker: &Asker) -> Result<()> {
     })
 }
 
+fn wait_for_no_standby(node: &Node) -> Result<()> {
+    eventually("the agent's own standby ends by itself", TIMEOUT, || {
+        node.standby().is_none().then_some(()).context("it runs")
+    })
+}
+
+/// Restarts the agent. Queries `go_on` while it is away, and again once it is back.
+fn restart(node: &Node, go_on: impl Fn() -> Result<()>) -> Result<()> {
+    node.stop()?;
+    go_on()?;
+    node.start()?;
+    node.wait_ready(READY_TIMEOUT)?;
+    go_on()
+}
+
 #[test]
 fn no_query_is_lost_while_the_agent_restarts_hangs_or_is_dead() {
     Lab::run(Topology::of(2), |lab| {
         let ([n1, n2], asker) = (lab.nodes(), Asker::start(lab)?);
         wait_for_standby(n1, &asker)?;
-        asker.loses_nothing(|go_on| {
-            n1.stop()?;
-            go_on()?;
-            n1.start()?;
-            n1.wait_ready(READY_TIMEOUT)?;
-            go_on()
-        })?;
+        asker.loses_nothing(|go_on| restart(n1, go_on))?;
 
         // The new agent checks backends, and tells the standby of new names.
         let backend = lab.attach(n1, "blue", "web1", &["--service", "web"])?;
@@ -121,9 +130,7 @@ fn no_query_is_lost_while_the_agent_restarts_hangs_or_is_dead() {
         n1.stop()?;
         let (has_cleaned, said) = n1.run_agent(&["cleanup"])?;
         ensure!(has_cleaned, "{said}");
-        eventually("the standby ends by itself", TIMEOUT, || {
-            n1.standby().is_none().then_some(()).context("it runs")
-        })
+        wait_for_no_standby(n1)
     });
 }
 
@@ -151,14 +158,8 @@ fn a_standby_with_a_supervisor_replaces_that_of_the_agent() {
         wait_for_standby(n1, &asker)?;
         let standby = Supervised::start(n1)?;
         asker.loses_nothing(|go_on| {
-            eventually("the agent's own has ended", TIMEOUT, || {
-                n1.standby().is_none().then_some(()).context("it runs")
-            })?;
-            n1.stop()?;
-            go_on()?;
-            n1.start()?;
-            n1.wait_ready(READY_TIMEOUT)?;
-            go_on()
+            wait_for_no_standby(n1)?;
+            restart(n1, go_on)
         })?;
         drop(standby);
         eventually("the agent starts one again", TIMEOUT, || n1.standby().context("none runs")).map(drop)
