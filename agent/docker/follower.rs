@@ -181,7 +181,7 @@ impl Follower {
         let networks = details.network_settings.networks.keys().map(String::as_str);
         Ok(labels.read(&details.name, networks, self.agent.image_labels().await?).map_err(|error| {
             warn!(container = details.id, "{error}");
-            labels.record()
+            labels.without_service(&details.name)
         }))
     }
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use overlay_api::model::ContainerInfo;
+use overlay_api::model::{INHERITED_LABEL, Labels};
 use overlay_core::containers::names::{DockerConnection, DockerContainer};
 use serde_json::json;
 
@@ -43,6 +44,18 @@ pub async fn inspect(container: &str) -> Result<Inspection> {
         Err(error) if is_missing(&error) => Ok(Inspection::Missing),
         Err(error) => Err(error),
     }
+}
+
+/// The labels by which policies know a container, and its limits on bandwidth.
+///
+/// # Errors
+/// Docker does not answer, or does not have the container.
+pub async fn identity_labels(container: &str) -> Result<Labels> {
+    let dockerd = dockerd()?;
+    let details: Details = dockerd.inspect(container).await?;
+    let mut labels = dockerd.labels(details.labels(), &details.image).await?.without_service(&details.name);
+    labels.remove(INHERITED_LABEL);
+    Ok(labels)
 }
 
 /// The ids of the containers that run or are paused.

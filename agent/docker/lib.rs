@@ -52,6 +52,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
+use overlay_api::model::{Bandwidth, Direction, IDENTITY_LABEL, TAG_LABEL};
 use overlay_api::model::{
     FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, INHERITED_LABEL, LEASE_LABEL, STATIC_LABEL,
 };
@@ -69,7 +70,7 @@ use follower::Follower;
 
 pub use api::{Agent, is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
-pub use inspection::{Inspection, RunningContainer, inspect, running_containers};
+pub use inspection::{Inspection, RunningContainer, identity_labels, inspect, running_containers};
 pub use removal::containers_in;
 
 /// The name of the driver. Docker's own driver for Swarm has the name "overlay".
@@ -85,6 +86,10 @@ pub const LABELS: &[&str] = &[
     PUBLISH_LABEL,
     IMAGE_LABELS_LABEL,
     INHERITED_LABEL,
+    IDENTITY_LABEL,
+    TAG_LABEL,
+    Bandwidth::label(Direction::In),
+    Bandwidth::label(Direction::Out),
     STATIC_LABEL,
     FIRST_LABEL,
     LEASE_LABEL,

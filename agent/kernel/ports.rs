@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
 use overlay_api::EndpointSockets;
-use overlay_api::model::{Protocol, Publish};
+use overlay_api::model::{Direction, Ports, Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
 
 /// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
@@ -90,6 +90,45 @@ pub fn stuck_connections() -> Vec<(IpAddr, SocketAddr)> {
         Some((parse_socket(local)?.ip(), parse_socket(remote)?))
     };
     tables(Protocol::Tcp).flat_map(|table| table.lines().map_while(Result::ok)).filter_map(stuck).collect()
+}
+
+/// An open connection, or a UDP socket with a fixed peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Connected {
+    /// The number of its IP protocol.
+    pub protocol: u8,
+    /// This end.
+    pub own: SocketAddr,
+    /// The other end.
+    pub other: SocketAddr,
+    /// Who has opened it: the other end, if this one listens on the port.
+    pub direction: Direction,
+}
+
+/// The connections with others.
+pub fn connections() -> Vec<Connected> {
+    let listening: BTreeSet<_> = listeners().into_iter().map(|it| (it.protocol, it.port)).collect();
+    let read = |protocol, number, line: String| {
+        let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let (own, other) = (parse_socket(local)?, parse_socket(remote)?);
+        let direction =
+            if listening.contains(&(protocol, own.port())) { Direction::In } else { Direction::Out };
+        let is_open = other.port() != 0 && u8::from_str_radix(state, 16) != Ok(TIME_WAIT);
+        (is_open && own.ip() != other.ip() && !other.ip().is_loopback()).then_some(Connected {
+            protocol: number,
+            own,
+            other,
+            direction,
+        })
+    };
+    let of = |(protocol, number)| {
+        tables(protocol)
+            .flat_map(|table| table.lines().map_while(Result::ok))
+            .filter_map(move |line| read(protocol, number, line))
+    };
+    [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)].into_iter().flat_map(of).collect()
 }
 
 /// Whether the kernel has no port left for a socket that asks for none.

@@ -38,6 +38,8 @@ use crate::eventloop::{EventLoop, flow_growth};
 use crate::localapi::LocalApi;
 use crate::node::attachments::Attachments;
 use crate::node::member::Member;
+use crate::policies::recorder::Recorder;
+use crate::policies::talks;
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -87,6 +89,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let peer_routes = trace::routes(&packet_events)
         .merge(events::routes(&packet_events))
         .merge(deployments::routes(&packet_events))
+        .merge(talks::routes(&packet_events))
         .merge(readiness.routes())
         .merge(network_users::routes(store.clone()))
         .merge(examination_route(Arc::clone(&examine)))
@@ -106,6 +109,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let mark = guard_mark(&store)?;
     let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port)?;
     let (probes, probes_in_clear) = (data_path.echo_client()?, data_path.echo_client()?);
+    let named = Arc::new(data_path.named_addresses()?);
+    let recorder =
+        Recorder::new(Arc::clone(&packet_events), data_path.openings()?, Arc::clone(&named), store.clone());
     let mut next_hops = data_path.next_hops()?;
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
@@ -143,7 +149,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         containers,
         requests.clone(),
         Arc::clone(&packet_events),
+        named,
     )?;
+    let recorder = tokio::spawn(recorder.run(state.clone(), stop_requested()));
     let gateway = tokio::spawn(gateway.run(stop_requested()));
     tokio::spawn(attached::follow(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
@@ -179,6 +187,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     drop(end);
     events.await.context("the event loop panicked")?;
     gateway.await.context("the gateway panicked")?;
+    recorder.await.context("the recorder of connections panicked")?;
     // From the fifth level on, no node can go back to a release that needs this.
     if last_state.borrow().member.as_ref().is_some_and(|member| member.intent().level() < Level::FIFTH)
         && let Err(error) = bpf::leave_flows_for_earlier_release(&bpf_dir, &idle)

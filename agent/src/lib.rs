@@ -10,6 +10,7 @@
 //! | [`node`] | what this node is and has: its membership, its endpoints, and the state that all modules read |
 //! | [`datapath`] | keeps the kernel as the core plans it, and listens to the BPF programs |
 //! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
+//! | `policies` | records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
 //! | [`diagnosis`] | observes this node, and serves the metrics and the dashboard |
 //! | [`localapi`] | serves the local API on a Unix socket |
@@ -26,3 +27,4 @@ pub mod eventloop;
 mod files;
 pub mod localapi;
 pub mod node;
+mod policies;

@@ -9,6 +9,7 @@
 //! | [`config`] | the agent's settings: keys, defaults and validation |
 //! | [`cluster`] | what the nodes share: the intent, the facts, and who reaches whom |
 //! | [`services`] | which services there are, and which backends get clients |
+//! | [`policies`] | who may talk to whom, and who does |
 //! | [`containers`] | endpoints, their names, and what runtimes see of them |
 //! | [`datapath`] | what the kernel should hold, and the steps that lead there |
 //! | [`diagnosis`] | what is wrong, and where |
@@ -19,6 +20,7 @@ pub mod config;
 pub mod containers;
 pub mod datapath;
 pub mod diagnosis;
+pub mod policies;
 pub mod services;
 
 #[cfg(test)]

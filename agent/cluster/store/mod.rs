@@ -74,6 +74,8 @@ pub enum Key {
     RemovedFor,
     /// The findings and changes of the last day, for the dashboard.
     Journal,
+    /// Who has talked to whom, of the containers that policies select.
+    Talks,
 }
 
 impl Key {
@@ -82,6 +84,7 @@ impl Key {
         match self {
             Self::Format => FORMAT_KEY,
             Self::Writer => WRITER_KEY,
+            Self::Talks => "talks",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",
             Self::IntentReplica => "intent-copy",

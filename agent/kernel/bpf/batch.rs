@@ -53,8 +53,8 @@ pub(super) fn for_each_raw_entry(map: &MapData, visit: impl FnMut(&[u8], &[u8]) 
     for_each_of_batches(LOOKUP_BATCH, map, visit)
 }
 
-/// Empties a per-CPU hash map, and returns each key with the values of all CPUs.
-pub(super) fn take_per_cpu<K: Pod + Default, V: Pod + Default>(map: &MapData) -> Result<Vec<(K, Vec<V>)>> {
+/// Empties a hash map, and returns each key with its value, or with those of all CPUs.
+pub(super) fn take<K: Pod + Default, V: Pod + Default>(map: &MapData) -> Result<Vec<(K, Vec<V>)>> {
     let mut entries = Vec::new();
     for_each_of_batches(TAKE_BATCH, map, |key, values| {
         entries.push((pod::read(key), values.chunks(size_of::<V>()).map(pod::read).collect()));

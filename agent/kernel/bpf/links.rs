@@ -164,8 +164,11 @@ pub(super) const fn direction(program: Program) -> Option<TcAttachType> {
         | Program::TcOverlay
         | Program::TcClient
         | Program::TcEthernet
+        | Program::TcBridgeOut
         | Program::TcGateway => Some(TcAttachType::Ingress),
-        Program::TcGuard | Program::TcVpnGuard | Program::TcHost => Some(TcAttachType::Egress),
+        Program::TcGuard | Program::TcVpnGuard | Program::TcHost | Program::TcBridgeIn => {
+            Some(TcAttachType::Egress)
+        }
         Program::XdpEntry | Program::XdpUnderlay => None,
     }
 }

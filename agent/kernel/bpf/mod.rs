@@ -16,9 +16,11 @@ mod growth;
 mod handover;
 mod links;
 mod mmap;
+mod named;
 mod next_hops;
 mod object;
 mod observer;
+mod openings;
 mod order;
 mod pins;
 mod pod;
@@ -36,8 +38,11 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
+use overlay_abi::policies::map::NAMED;
 use overlay_abi::{ABI_VERSION, DropReason, map, program};
-use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, TableAction, Tables};
+use overlay_core::datapath::reconcile::tables::{
+    PolicyAction, PolicyTables, Program, ServiceAction, ServiceTables, TableAction, Tables,
+};
 use overlay_core::services::lb::{BackendSlot, Region};
 
 pub use bpffs::{ensure_bpffs, remove};
@@ -45,15 +50,17 @@ pub use echo::{EchoClient, Probes};
 pub use events::{PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
 pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
+pub use named::{NamedAddresses, Names};
 pub use next_hops::NextHops;
 use object::load;
 pub use observer::{MapUsage, Observer};
+pub use openings::{Opening, OpeningPeer, Openings};
 pub use order::foreign_programs;
 pub use sizes::{flow_table_sizes, next_flow_table_size};
 use xdp_sent::XdpSent;
 
 /// All programs of the object.
-const ALL_PROGRAMS: [Program; 11] = [
+const ALL_PROGRAMS: [Program; 13] = [
     Program::TcEndpoint,
     Program::TcUnderlay,
     Program::TcOverlay,
@@ -65,10 +72,13 @@ const ALL_PROGRAMS: [Program; 11] = [
     Program::XdpEntry,
     Program::XdpUnderlay,
     Program::TcVpnGuard,
+    Program::TcBridgeOut,
+    Program::TcBridgeIn,
 ];
 
-/// The programs that only nodes with published ports need.
-const ON_DEMAND: [Program; 3] = [Program::TcClient, Program::XdpEntry, Program::XdpUnderlay];
+/// The programs that only nodes with published ports or with policies need.
+const ON_DEMAND: [Program; 5] =
+    [Program::TcClient, Program::XdpEntry, Program::XdpUnderlay, Program::TcBridgeOut, Program::TcBridgeIn];
 
 /// Returns the name that a program has in the object, in `bpftool` and in the names of pins.
 pub const fn program_name(program: Program) -> &'static str {
@@ -82,6 +92,8 @@ pub const fn program_name(program: Program) -> &'static str {
         Program::TcClient => program::TC_CLIENT,
         Program::TcEthernet => program::TC_ETHERNET,
         Program::TcGateway => program::TC_GATEWAY,
+        Program::TcBridgeOut => program::TC_BRIDGE_OUT,
+        Program::TcBridgeIn => program::TC_BRIDGE_IN,
         Program::XdpEntry => program::XDP_ENTRY,
         Program::XdpUnderlay => program::XDP_UNDERLAY,
     }
@@ -124,6 +136,7 @@ impl DataPath {
     pub fn load(mut self) -> Result<Self> {
         ALL_PROGRAMS.into_iter().try_for_each(|program| self.load_program(program))?;
         load(&mut self.ebpf, program::CARRY_FLOW)?;
+        load(&mut self.ebpf, program::ADOPT_FLOW)?;
         Ok(self)
     }
 
@@ -181,6 +194,30 @@ impl DataPath {
     /// As for [`DataPath::apply`].
     pub fn apply_service(&mut self, action: &ServiceAction) -> Result<()> {
         action.write(self)
+    }
+
+    /// Reads the tables of policies.
+    ///
+    /// # Errors
+    /// As for [`DataPath::observe`].
+    pub fn observe_policies(&self) -> Result<PolicyTables> {
+        Ok(PolicyTables { is_on: tables::guards_are_on(&self.ebpf)?, ..PolicyTables::read(self)? })
+    }
+
+    /// Takes one step on the tables of policies.
+    ///
+    /// # Errors
+    /// As for [`DataPath::apply`].
+    pub fn apply_policy(&mut self, action: &PolicyAction) -> Result<()> {
+        action.write(self)
+    }
+
+    /// Returns a handle to the addresses that containers have got from DNS.
+    ///
+    /// # Errors
+    /// The map cannot be opened.
+    pub fn named_addresses(&self) -> Result<NamedAddresses> {
+        NamedAddresses::of(tables::duplicate(&self.ebpf, NAMED)?)
     }
 
     /// Returns whether a region of the Maglev tables has these entries.

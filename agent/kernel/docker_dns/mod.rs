@@ -8,17 +8,15 @@
 
 mod stateless;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::net::Ipv4Addr;
 
 use overlay_abi::gateway_port;
-use overlay_api::model::{NetnsId, NetnsRef};
-use tokio::sync::watch;
-use tracing::{debug, info, warn};
+use overlay_api::model::NetnsRef;
+use tracing::{debug, info};
 
 use super::firewall::nft;
-use super::netns;
+use super::netns::{self, Follower, NetnsRules, RulesByNetns};
 
 /// The address of Docker's resolver.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -40,66 +38,25 @@ pub struct Route {
 }
 
 /// The way to a gateway for each container.
-pub type Routes = BTreeMap<NetnsId, Route>;
+pub type Routes = RulesByNetns<Route>;
 
-/// The rules in the network namespaces of this node's containers.
-pub struct DockerDns {
-    wanted: watch::Sender<Routes>,
-    applied: watch::Receiver<Routes>,
-}
+/// The rules in the network namespaces of this node's containers. A container that started before its own are there would get its
+/// first answers from Docker alone.
+pub type DockerDns = Follower<Route>;
 
-impl DockerDns {
-    /// Starts the task that changes the rules. It must be called within a runtime.
-    pub fn start() -> Self {
-        let (wanted, to_apply) = watch::channel(Routes::new());
-        let (done, applied) = watch::channel(Routes::new());
-        tokio::spawn(follow(to_apply, done));
-        Self { wanted, applied }
+impl NetnsRules for Route {
+    const PURPOSE: &str = "change who answers the container's DNS queries";
+
+    fn netns(&self) -> &NetnsRef {
+        &self.netns
     }
 
-    /// Changes the rules of the containers whose way to a gateway has changed.
-    pub fn update(&self, routes: Routes) {
-        self.wanted.send_if_modified(|current| {
-            let is_changed = *current != routes;
-            *current = routes;
-            is_changed
-        });
+    async fn apply(&self) -> anyhow::Result<()> {
+        redirect(self.clone()).await
     }
 
-    /// Waits until the rules of a namespace are as the last update wants them. A container that started before would get its
-    /// first answers from Docker alone.
-    pub fn wait_for(&self, netns: NetnsId) -> impl Future<Output = ()> + use<> {
-        let (wanted, mut applied) = (self.wanted.subscribe(), self.applied.clone());
-        async move {
-            let is_done = |applied: &Routes| {
-                let wanted = wanted.borrow();
-                wanted.get(&netns).is_none_or(|route| applied.get(&netns) == Some(route))
-            };
-            drop(applied.wait_for(is_done).await);
-        }
-    }
-}
-
-async fn follow(mut wanted: watch::Receiver<Routes>, applied: watch::Sender<Routes>) {
-    while wanted.changed().await.is_ok() {
-        let (current, new) = (applied.borrow().clone(), wanted.borrow_and_update().clone());
-        for Route { netns, .. } in current.values().filter(|route| !new.contains_key(&route.netns.id)) {
-            log_failure(netns, remove(netns).await);
-        }
-        for route in new.values().filter(|route| current.get(&route.netns.id) != Some(route)) {
-            log_failure(&route.netns, redirect(route.clone()).await);
-        }
-        applied.send_replace(new);
-    }
-}
-
-fn log_failure(netns: &NetnsRef, result: anyhow::Result<()>) {
-    // The rules of a namespace end with it.
-    if let Err(error) = result
-        && netns::exists(netns)
-    {
-        let netns = netns.path.display();
-        warn!(%netns, error = format!("{error:#}"), "cannot change who answers the container's DNS queries");
+    async fn remove(&self) -> anyhow::Result<()> {
+        remove(&self.netns).await
     }
 }
 

@@ -22,6 +22,7 @@
 
 mod features;
 mod firewalld;
+pub mod gate;
 mod iptables;
 mod keeper;
 mod legacy;

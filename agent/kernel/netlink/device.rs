@@ -27,6 +27,8 @@ pub(crate) struct Device {
     pub(crate) mac: Vec<u8>,
     /// The index of a veth's other end, in the namespace of that end, or of the device that a VLAN is on.
     pub(crate) peer: Option<u32>,
+    /// The number that this namespace has for that of the other end, if they differ.
+    pub(crate) peer_netns: Option<i32>,
     kind: Option<InfoKind>,
     /// The settings of a VXLAN device; `None` for other devices.
     pub(crate) vxlan: Option<VxlanDevice>,
@@ -133,6 +135,7 @@ impl From<LinkMessage> for Device {
                 LinkAttribute::OperState(state) => device.operational = state == State::Up,
                 LinkAttribute::CarrierUpCount(count) => device.carrier_ups = count,
                 LinkAttribute::Link(index) => device.peer = Some(index),
+                LinkAttribute::LinkNetNsId(id) => device.peer_netns = Some(id),
                 LinkAttribute::LinkInfo(infos) => device.read_info(infos),
                 _ => {}
             }

@@ -12,7 +12,8 @@ use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::{
-    GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth, Vpn, Vxlan,
+    BridgePort, GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth,
+    Vpn, Vxlan,
 };
 
 use super::routes::{Address, RoutedDevices};
@@ -200,6 +201,36 @@ impl Interfaces {
         })
     }
 
+    /// The veth pairs of others that lead into the same namespace as the one with this index.
+    pub fn bridges_beside(&self, index: u32, config: &Config) -> Vec<BridgePort> {
+        let netns = self.devices.get(&index).and_then(|device| device.peer_netns);
+        let beside =
+            self.devices.values().filter(|it| netns.is_some() && it.peer_netns == netns && it.is_veth());
+        let port =
+            |it: &Device| Some(BridgePort { name: it.name.clone(), ifindex: it.index, far_index: it.peer? });
+        beside.filter(|it| !is_overlays(&it.name, config)).filter_map(port).collect()
+    }
+
+    /// The index of the other end of a veth pair, in that end's namespace.
+    pub fn far_index(&self, index: u32) -> Option<u32> {
+        self.devices.get(&index)?.peer
+    }
+
+    /// The subnets of the bridges that container runtimes make, which have their subnet's first address.
+    pub fn bridge_subnets(&self) -> Vec<IpNet> {
+        self.addresses
+            .iter()
+            .filter(|held| self.is_bridge_gateway(held))
+            .map(|held| held.net.trunc())
+            .collect()
+    }
+
+    fn is_bridge_gateway(&self, held: &Address) -> bool {
+        let is_bridge =
+            self.devices.get(&held.index).is_some_and(|device| device.kind().as_deref() == Some("bridge"));
+        is_bridge && held.net.hosts().next() == Some(held.net.addr())
+    }
+
     /// The largest frame that the kernel can carry in VXLAN. Its VXLAN devices tell.
     fn largest_vxlan_frame(&self) -> u32 {
         let vxlans = self.devices.values().filter(|device| device.vxlan.is_some_and(|vxlan| vxlan.external));
@@ -245,9 +276,7 @@ impl Interfaces {
         };
         let usable = self.addresses.iter().filter(|held| is_private(held.net)).filter_map(|held| {
             let device = self.devices.get(&held.index)?;
-            let is_gateway = device.kind().as_deref() == Some("bridge")
-                && held.net.hosts().next() == Some(held.net.addr());
-            (!device.loopback && !is_overlays(&device.name, config) && !is_gateway)
+            (!device.loopback && !is_overlays(&device.name, config) && !self.is_bridge_gateway(held))
                 .then(|| (held.net, device.mtu16()))
         });
         usable.collect()

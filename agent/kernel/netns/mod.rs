@@ -3,6 +3,7 @@
 //! Only a separate thread enters another namespace, and it ends afterwards. So no thread of the runtime can stay in the
 //! wrong namespace.
 
+mod follower;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use overlay_api::{ApiError, ErrorCode};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
+pub use follower::{Follower, NetnsRules, RulesByNetns};
 pub use watch::{MountWatch, ProcessWatch};
 
 /// The directory where `ip netns` mounts named namespaces.

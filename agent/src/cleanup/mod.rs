@@ -12,6 +12,7 @@ use overlay_core::datapath::reconcile::links::LinkAction;
 use overlay_core::datapath::tunnel::Step;
 use overlayd_cluster::listen;
 use overlayd_cluster::store::{self, Key, Store, StoreError};
+use overlayd_kernel::firewall::gate;
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{bpf, docker_dns, firewall, netns, wireguard};
 
@@ -79,7 +80,7 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
         report.step("the firewall's rules for the tunnel", Err(error));
     }
     if let Some(store) = store {
-        report.step("the DNS settings of network namespaces", remove_dns_settings(&store).await);
+        report.step("the DNS settings of network namespaces", remove_from_containers(&store).await);
     }
     // The sockets may be in the state directory.
     report.socket(&config.socket, listen::remove_unused_socket(&config.socket));
@@ -138,12 +139,13 @@ impl Report {
     }
 }
 
-async fn remove_dns_settings(store: &Store) -> anyhow::Result<()> {
+async fn remove_from_containers(store: &Store) -> anyhow::Result<()> {
     let stored: Option<Vec<Attachment>> = store.get(Key::Attachments)?;
     for attachment in stored.unwrap_or_default() {
         resolv_conf::remove(&attachment.netns.path)?;
         if netns::exists(&attachment.netns) {
             docker_dns::remove(&attachment.netns).await?;
+            gate::remove(&attachment.netns).await?;
         }
     }
     Ok(())

@@ -36,6 +36,12 @@ pub(crate) async fn complete(request: &mut EndpointAttach) -> Result<(), ApiErro
         )
         .hint("start Docker with `systemctl start docker`; for containers of other runtimes, use --netns")),
     }?;
+    let of_container = overlayd_docker::identity_labels(&running.info.id).await.map_err(|error| {
+        ApiError::new(ErrorCode::Unavailable, format!("cannot read the labels of {container}: {error}"))
+            .hint("try again")
+    })?;
+    // Those of the request count more.
+    request.labels = of_container.into_iter().chain(std::mem::take(&mut request.labels)).collect();
     request.netns = running.pid.to_string();
     request.labels.insert(CONTAINER_LABEL.to_owned(), running.info.id.clone());
     // Nobody follows the state and the health of such a container.

@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::Result;
 use overlay_api::model::{EndpointId, Protocol};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::attempts::{Ledger, Subject, Suffering, Target};
+use overlay_core::datapath::attempts::{Fate, Ledger, Subject, Suffering, Target};
 use overlay_core::datapath::traffic::Traffic;
+use overlay_core::diagnosis::events::Roster;
 use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::{clock, netns, ports};
 use parking_lot::Mutex;
@@ -113,8 +114,14 @@ impl Connections {
     fn read(&self, state: &AgentState, ended: std::ops::Range<Duration>) -> Result<()> {
         let intent = state.member.as_ref().map(|member| member.intent()).unwrap_or_default();
         let has_clients = !state.attachments.is_empty() || !intent.services.is_empty();
-        let reading =
+        let mut reading =
             has_clients.then(|| self.observer.attempts(ended.clone())).transpose()?.unwrap_or_default();
+        let has_failures = reading.attempts.iter().any(|attempt| attempt.fate == Fate::Unanswered);
+        if let Some(member) = state.member.as_ref().filter(|_| has_failures && !intent.policies.is_empty()) {
+            let snapshot = member.snapshot();
+            let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);
+            reading.attempts.retain(|attempt| !roster.is_denied(attempt));
+        }
         let mut books = self.books.lock();
         books.ledger.record(&reading, &intent, &state.attachments, ended.end);
         (books.intent, books.attachments) = (intent, Arc::clone(&state.attachments));

@@ -220,7 +220,7 @@ impl EventLoop {
         }
     }
 
-    /// Answers as soon as a namespace finds names and reaches the outside.
+    /// Answers as soon as a namespace finds names, reaches the outside, and is held to its policies.
     pub(super) fn answer_when_ready<T: Send + 'static>(
         &self,
         netns: NetnsId,
@@ -228,7 +228,9 @@ impl EventLoop {
         answer: Result<T, ApiError>,
     ) {
         let (has_names, has_egress) = (self.docker_dns.wait_for(netns), self.reconciler.firewall_prepared());
+        let is_closed = self.reconciler.gate_closed(netns);
         tokio::spawn(async move {
+            is_closed.await;
             has_names.await;
             has_egress.await;
             drop(reply.send(answer));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use overlay_core::config::FlowTimeouts;
-use overlay_core::datapath::flows::{BackendIndex, FlowCount};
+use overlay_core::datapath::flows::BackendIndex;
 use overlayd_kernel::bpf::{Observer, next_flow_table_size};
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
@@ -46,7 +46,8 @@ async fn try_watch(
             continue;
         }
         let observer = Arc::clone(observer);
-        let needed = tokio::task::spawn_blocking(move || count_needed(&observer, &idle)).await??;
+        let count = move || observer.count_flows(&idle, &BackendIndex::default());
+        let needed = tokio::task::spawn_blocking(count).await??.needed;
         counted_at = table.stored;
         if needed >= u64::from(table.size) / 2 {
             let flows = next_flow_table_size(table.size).min(most);
@@ -60,10 +61,4 @@ async fn try_watch(
             }
         }
     }
-}
-
-fn count_needed(observer: &Observer, idle: &FlowTimeouts) -> Result<u64> {
-    let (mut count, no_backends) = (FlowCount::default(), BackendIndex::default());
-    observer.for_each_flow(|flow| count.add(&flow, idle, &no_backends))?;
-    Ok(count.needed)
 }

@@ -226,6 +226,7 @@ impl EventLoop {
                 is_serving: self.is_serving,
                 shuts_down: self.shuts_down,
                 examined: Arc::clone(&self.examined),
+                guarded: Arc::clone(self.reconciler.guarded()),
             },
         };
         self.state.send_replace(Arc::new(state));

@@ -9,6 +9,7 @@ mod diagnosis;
 mod earlier_clients;
 mod handler;
 mod level;
+mod policies;
 mod router;
 mod services;
 

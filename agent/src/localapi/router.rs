@@ -16,7 +16,7 @@ use super::containers::{deployments, endpoints, networks, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
-use super::{Context, consistency, earlier_clients, level};
+use super::{Context, consistency, earlier_clients, level, policies};
 
 pub(super) fn router(context: Context) -> Router {
     let Routes { router, served } = routes(
@@ -62,6 +62,11 @@ fn routes(
         .route(INSPECT_NETWORK, networks::inspect)
         .route(REMOVE_NETWORK, networks::remove)
         .route(REMOVE_UNUSED_NETWORK, networks::remove_unused)
+        .route(LIST_POLICIES, policies::list)
+        .route(CREATE_POLICY, policies::create)
+        .route(INSPECT_POLICY, policies::inspect)
+        .route(UPDATE_POLICY, policies::update)
+        .route(REMOVE_POLICY, policies::remove)
         .wrap(sync_before_read);
     Routes::default()
         .route(LIST_FLOWS, flows::list)
@@ -99,6 +104,9 @@ fn routes(
         .route(ENDPOINT_SOCKETS, deployments::sockets)
         .route(CHECK_PORTS, deployments::check_ports)
         .route(CHANGE_LOCK, deployments::change_lock)
+        .route(CHECK_POLICIES, policies::check)
+        .route(SUGGEST_POLICIES, policies::suggest)
+        .route(LIST_CONNECTIONS, policies::connections)
         .route(STATS, stats::all)
         .route(SERVICE_STATS, stats::one)
         .route(CONNECTION_STATS, stats::connections)

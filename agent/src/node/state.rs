@@ -5,12 +5,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use overlay_abi::DropReason;
 use overlay_api::model::{NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent};
 use overlay_core::cluster::reachability::ReachabilityReport;
+use overlay_core::datapath::reconcile::desired::GuardedContainer;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::tunnel::Device;
@@ -83,6 +85,17 @@ pub struct LocalState {
     pub shuts_down: bool,
     /// What the node has found when it examined itself.
     pub examined: Arc<Examinations>,
+    /// The containers that policies select, or that have limits.
+    pub guarded: Arc<Guarded>,
+}
+
+/// The containers that have guards in the data path.
+#[derive(Default)]
+pub struct Guarded {
+    /// The containers.
+    pub containers: Vec<GuardedContainer>,
+    /// The subnets of the host's bridges, in which a container has another address after each start.
+    pub bridge_subnets: Vec<IpNet>,
 }
 
 /// The tunnel as the last pass has left it.

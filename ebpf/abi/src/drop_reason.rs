@@ -140,6 +140,10 @@ reasons! {
         "A packet for another node found no WireGuard device, or no route to it; the agent repairs both, and `overlayctl status` says if it cannot.";
     NotForTunnel = 56, "not_for_tunnel",
         "Another node sent a packet through the tunnel that was neither VXLAN nor for this node's agent; find the program on that node.";
+    Policy = 57, "policy",
+        "A policy does not allow a packet's connection; `overlayctl connections` lists what is denied, and `overlayctl policy check` names the rule that would allow it.";
+    Bandwidth = 58, "bandwidth",
+        "A container sent or got more than its limit on bandwidth allows; this is how the limit works, and TCP slows down.";
 }
 
 #[cfg(test)]

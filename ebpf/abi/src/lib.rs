@@ -42,6 +42,7 @@ pub mod events;
 pub mod flow_table;
 pub mod layout;
 mod pinned;
+pub mod policies;
 pub mod services;
 
 pub use drop_reason::DropReason;
@@ -70,12 +71,18 @@ pub mod program {
     pub const TC_ETHERNET: &str = "tc_ethernet";
     /// tc ingress of the gateway device.
     pub const TC_GATEWAY: &str = "tc_gateway";
+    /// tc ingress of the host end of a guarded container's veth pair on a bridge.
+    pub const TC_BRIDGE_OUT: &str = "tc_bridge_out";
+    /// tc egress of the same device.
+    pub const TC_BRIDGE_IN: &str = "tc_bridge_in";
     /// XDP on the underlay device.
     pub const XDP_ENTRY: &str = "xdp_entry";
     /// In the map [`crate::map::XDP_SLOT`].
     pub const XDP_UNDERLAY: &str = "xdp_underlay";
     /// Attached nowhere. The agent runs it on a [`crate::services::CarriedFlow`], and it returns 1 if it has stored or found the flow.
     pub const CARRY_FLOW: &str = "carry_flow";
+    /// Attached nowhere. The agent runs it on a [`crate::policies::OpenConnection`].
+    pub const ADOPT_FLOW: &str = "adopt_flow";
     /// Attached nowhere. The agent runs it on a frame, and it returns 1 if the underlay device has received a copy.
     pub const SEND_PROBE: &str = "send_probe";
     /// The tracepoints `xdp_exception` and `xdp_redirect_err`.
@@ -88,8 +95,8 @@ pub mod program {
 pub mod map {
     use crate::pinned::pinned_maps;
     pub use crate::pinned::{Group, Pinned};
-    use crate::services;
     pub use crate::services::map::*;
+    use crate::{policies, services};
 
     pinned_maps! {
         /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
@@ -129,13 +136,14 @@ pub mod map {
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 
+    const LISTS: [&[Pinned]; 3] = [PINNED, services::map::PINNED, policies::map::PINNED];
+
     /// The names of all pinned maps.
-    pub const ALL: [&str; PINNED.len() + services::map::PINNED.len()] =
-        crate::pinned::names(PINNED, services::map::PINNED);
+    pub const ALL: [&str; LISTS[0].len() + LISTS[1].len() + LISTS[2].len()] = crate::pinned::names(&LISTS);
 
     /// All pinned maps.
     pub fn pinned() -> impl Iterator<Item = &'static Pinned> {
-        PINNED.iter().chain(services::map::PINNED)
+        LISTS.into_iter().flatten()
     }
 
     /// Networks that have an endpoint on this node.

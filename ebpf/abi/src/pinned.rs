@@ -44,12 +44,16 @@ macro_rules! pinned_maps {
 
 pub(crate) use pinned_maps;
 
-/// The names in two lists, which have `N` maps together.
-pub(crate) const fn names<const N: usize>(first: &[Pinned], second: &[Pinned]) -> [&'static str; N] {
+/// The names in lists that have `N` maps together.
+pub(crate) const fn names<const N: usize>(mut lists: &[&[Pinned]]) -> [&'static str; N] {
     let (mut names, mut n) = ([""; N], 0);
-    while n < N {
-        names[n] = if n < first.len() { first[n].name } else { second[n - first.len()].name };
-        n += 1;
+    while let [list, later @ ..] = lists {
+        let first = n;
+        while n < first + list.len() {
+            names[n] = list[n - first].name;
+            n += 1;
+        }
+        lists = later;
     }
     names
 }

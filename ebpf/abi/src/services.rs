@@ -165,6 +165,8 @@ pub mod scope {
     pub const SNAT_REPLY: u8 = 5;
     /// Backend's node: from a client whose port the backend already knows from another connection.
     pub const SAME_PORT: u8 = 6;
+    /// A container that a policy selects: from it to the other end. One flow stands for both directions.
+    pub const GUARDED: u8 = 7;
 }
 
 /// The users of the flow table, as indices in [`map::FLOW_SHARES`].
@@ -187,7 +189,9 @@ pub mod share {
     pub const fn of_flow(key: &super::FlowKey, endpoint: u32) -> u32 {
         match (key.scope, key.protocol) {
             _ if endpoint != 0 => of_endpoint(endpoint),
-            (scope::REPLY | scope::SNAT_REPLY | scope::SAME_PORT, ip::protocol::TCP) => CLIENTS,
+            (scope::REPLY | scope::SNAT_REPLY | scope::SAME_PORT | scope::GUARDED, ip::protocol::TCP) => {
+                CLIENTS
+            }
             _ => ANYBODY,
         }
     }
@@ -312,7 +316,7 @@ shared! {
         source_port: u16 = 32,
         /// Destination port.
         destination_port: u16 = 34,
-        /// The VNI of the network that the packets are in; 0 outside of the overlay.
+        /// The VNI of the network that the packets are in; 0 outside of the overlay. In [`scope::GUARDED`], the device's index.
         vni: u32 = 36,
         /// IP protocol number.
         protocol: u8 = 40,
@@ -399,7 +403,7 @@ shared! {
         seen: u64 = 0,
         /// The slot of the backend that was chosen for it, or 0.
         backend: u32 = 8,
-        /// The generation of that backend.
+        /// The generation of that backend, or of the policies that have judged it.
         generation: u32 = 12,
         /// The port that NAT writes together with `address`.
         port: u16 = 16,
@@ -409,14 +413,18 @@ shared! {
         resets_to_hold: u8 = 19,
         /// Index of the host device of the endpoint that has asked a virtual address, or 0.
         endpoint: u32 = 20,
-        /// The address that NAT writes into the packets.
+        /// The address that NAT writes into the packets, or the other end's address that policies judge.
         address: Address = 24,
         /// The VTEP of the ingress node that replies must return through, or [`Address::NONE`].
         via: Address = 40,
         /// The client's port, if the backend sees another one; else 0.
         client_port: u16 = 56,
+        /// In [`scope::GUARDED`]: see [`crate::policies::judged`].
+        judged: u8 = 58,
         /// Zero.
-        reserved: [u8; 6] = 58,
+        reserved: [u8; 1] = 59,
+        /// In that scope: the DNS name that has allowed it, as in [`crate::policies::Named::ids`], or 0.
+        name: u32 = 60,
     }
 }
 
@@ -435,7 +443,9 @@ shared! {
         port: u16 = 54,
         resets_to_hold: u8 = 56,
         state: u8 = 57,
-        reserved: [u8; 14] = 58,
+        reserved: [u8; 9] = 58,
+        judged: u8 = 67,
+        name: u32 = 68,
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `hook` | the programs, one file for each |
 //! | `service` | published ports, virtual addresses |
+//! | `policy` | policies, limits on bandwidth |
 //! | `tunnel` | VXLAN, and the way to the host's own network stack |
 //! | `reply` | ICMP errors, resets, ARP and Neighbour Discovery |
 //! | `state` | flows, NAT, next hops |
@@ -24,6 +25,7 @@ mod clock;
 mod hook;
 mod maps;
 mod packet;
+mod policy;
 mod reply;
 mod service;
 mod state;
@@ -34,26 +36,26 @@ use aya_ebpf::macros::{classifier, raw_tracepoint, xdp};
 use aya_ebpf::programs::{RawTracePointContext, TcContext, XdpContext};
 use overlay_abi::events::origin;
 
-use hook::report;
+use hook::{delivery, report};
 use packet::skb::{Outcome, Verdict};
 
 #[classifier]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::ENDPOINT);
     let count = |reason: &_| state::attempts::count_drop(packet::skb::metadata(&ctx).ifindex, *reason);
-    conclude(&ctx, hook::tc_endpoint::run(&ctx).inspect_err(count))
+    conclude(&ctx, delivery::finish(&ctx, hook::tc_endpoint::run(&ctx).inspect_err(count)))
 }
 
 #[classifier]
 pub fn tc_underlay(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, hook::tc_underlay::run(&ctx))
+    conclude(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx)))
 }
 
 #[classifier]
 pub fn tc_overlay(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::TUNNEL);
-    conclude(&ctx, hook::tc_overlay::run(&ctx))
+    conclude(&ctx, delivery::finish(&ctx, hook::tc_overlay::run(&ctx)))
 }
 
 #[classifier]
@@ -69,13 +71,13 @@ pub fn tc_vpn_guard(ctx: TcContext) -> i32 {
 #[classifier]
 pub fn tc_host(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::HOST);
-    conclude(&ctx, hook::tc_host::run(&ctx))
+    conclude(&ctx, delivery::finish(&ctx, hook::tc_host::run(&ctx)))
 }
 
 #[classifier]
 pub fn tc_client(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, hook::tc_client::run(&ctx))
+    conclude(&ctx, delivery::finish(&ctx, hook::tc_client::run(&ctx)))
 }
 
 #[classifier]
@@ -86,6 +88,21 @@ pub fn tc_ethernet(ctx: TcContext) -> i32 {
 #[classifier]
 pub fn tc_gateway(ctx: TcContext) -> i32 {
     conclude_unchanged(&ctx, origin::HOST, hook::tc_gateway::run(&ctx))
+}
+
+#[classifier]
+pub fn tc_bridge_out(ctx: TcContext) -> i32 {
+    conclude_unchanged(&ctx, origin::HOST, hook::tc_bridge::run_out(&ctx))
+}
+
+#[classifier]
+pub fn tc_bridge_in(ctx: TcContext) -> i32 {
+    conclude_unchanged(&ctx, origin::HOST, hook::tc_bridge::run_in(&ctx))
+}
+
+#[classifier]
+pub fn adopt_flow(ctx: TcContext) -> i32 {
+    hook::adopt_flow::run(&ctx).into()
 }
 
 #[classifier]

@@ -1,4 +1,4 @@
-//! The maps that are pinned, and so outlive the agent. Maps that only one module uses stand in that module.
+//! The maps that several modules use. They are pinned, and so outlive the agent. Other maps stand in their module.
 //!
 //! The agent writes all of them but these, which the programs write: the counters, ECHO_REPLIES, DIRECT_REPLIES,
 //! FRAGMENTS and AFFINITY.
@@ -276,8 +276,8 @@ pub fn count_packets(backend: u32, packets: u64, bytes: u64) {
 /// Counts a dropped packet of a service, in addition to [`count_drop`]. It is not counted if the map has no room.
 #[inline(never)]
 pub fn count_service_drop(service: u32, reason: DropReason) {
-    // The fault is the host's. Agents of earlier releases also refuse a map with a reason that they do not know.
-    if reason == DropReason::NoRoute {
+    // These are not the service's doing. Agents of earlier releases also refuse a map with a reason that they do not know.
+    if matches!(reason, DropReason::NoRoute | DropReason::Policy | DropReason::Bandwidth) {
         return;
     }
     let key = ServiceDropKey { service, reason: reason as u32 };

@@ -120,6 +120,10 @@ pub const IFNAME_PREFIX_LABEL: &str = "docker.interface-prefix";
 /// The label of endpoints that lists the keys of Overlay's labels which their container has from its image, separated by commas.
 pub const INHERITED_LABEL: &str = "docker.image-labels";
 
+/// The label of Docker's containers that tells policies who they are: `PROJECT/SERVICE` of Compose, or else the container's name.
+/// While an endpoint lacks it, its tags are not known either.
+pub const IDENTITY_LABEL: &str = "docker.identity";
+
 /// The label of endpoints with whose addresses Docker is starting a container. Only the agent reads its value.
 pub const LEASE_LABEL: &str = "docker.lease";
 

@@ -19,7 +19,7 @@ impl Level {
     pub const THIRD: Self = Self(3);
     /// The level of encryption, of constraints, and of the limits on workers.
     pub const FOURTH: Self = Self(4);
-    /// The level of the command that sets any option of the cluster.
+    /// The level of policies, and of the command that sets any option of the cluster.
     pub const FIFTH: Self = Self(5);
     /// The highest level that this build supports.
     pub const SUPPORTED: Self = Self::FIFTH;

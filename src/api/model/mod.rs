@@ -3,6 +3,7 @@
 
 mod address;
 mod attachment;
+mod bandwidth;
 mod cluster_options;
 mod constraint;
 mod container;
@@ -12,6 +13,7 @@ mod level;
 mod name;
 mod network;
 mod node;
+mod policy;
 mod role;
 mod seconds;
 mod service;
@@ -26,9 +28,10 @@ pub use address::reserved_address::ReservedAddress;
 pub use address::subnet::Subnet;
 pub use address::vni::Vni;
 pub use attachment::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IFNAME_PREFIX_LABEL,
-    INHERITED_LABEL, LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
+    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, DefaultRoute, FIRST_LABEL, IDENTITY_LABEL,
+    IFNAME_PREFIX_LABEL, INHERITED_LABEL, LEASE_LABEL, NetnsId, NetnsRef, STATIC_LABEL,
 };
+pub use bandwidth::Bandwidth;
 pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
@@ -38,6 +41,9 @@ pub use level::{Level, UnsupportedLevel};
 pub use name::Name;
 pub use network::{IFNAME_PREFIX_OPTION, Labels, Network, NetworkOptions};
 pub use node::{Availability, Node, UnderlayFamily};
+pub use policy::{
+    Direction, DnsPattern, Peer, Policy, PolicyMode, Ports, Rule, Selector, SelectorKey, TAG_LABEL, Term,
+};
 pub use role::Role;
 pub use seconds::{Seconds, parse_duration};
 pub use service::allow_from::AllowFrom;

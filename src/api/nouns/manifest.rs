@@ -1,4 +1,4 @@
-//! Makes networks and services as a manifest says.
+//! Makes networks, services and policies as a manifest says.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,8 +7,8 @@ use crate::http::routes;
 use crate::model::{Name, text_enum};
 
 routes! {
-    /// Makes networks and services as a manifest says.
-    APPLY: POST "/v1/apply", takes Json<Apply>, gives Json<Applied>, takes_file, secrets(&["/content"]);
+    /// Makes networks, services and policies as a manifest says.
+    APPLY: POST "/v1/apply", takes Json<Apply>, gives Json<AppliedManifest>, takes_file, secrets(&["/content"]);
 }
 
 /// Applies a manifest: all of it, or nothing.
@@ -40,6 +40,43 @@ pub struct Applied {
     pub objects: Vec<AppliedObject>,
     /// Possible problems, one line each.
     pub warnings: Vec<String>,
+}
+
+/// All that has happened to the objects of a manifest.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AppliedManifest {
+    /// All but the policies.
+    #[serde(flatten)]
+    pub applied: Applied,
+    /// The policies of the manifest, and then those that were removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<AppliedChange>,
+}
+
+/// What has happened to one object.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct AppliedChange {
+    /// Its name.
+    pub name: Name,
+    /// What has happened to it.
+    pub result: ApplyResult,
+    /// As [`AppliedObject::differences`].
+    pub differences: Vec<Difference>,
+}
+
+impl From<Applied> for AppliedManifest {
+    fn from(applied: Applied) -> Self {
+        Self { applied, policies: Vec::new() }
+    }
+}
+
+impl AppliedChange {
+    /// Makes one.
+    pub const fn new(name: Name, result: ApplyResult, differences: Vec<Difference>) -> Self {
+        Self { name, result, differences }
+    }
 }
 
 /// What has happened to a network or a service.

@@ -2,6 +2,7 @@
 
 mod capture;
 mod cluster;
+mod connection;
 mod dashboard;
 mod deployment;
 mod docker;
@@ -13,6 +14,7 @@ mod flow;
 mod manifest;
 mod network;
 mod node;
+mod policy;
 mod service;
 mod stats;
 mod status;
@@ -35,6 +37,6 @@ macro_rules! export {
 }
 
 export!(
-    capture, cluster, dashboard, deployment, docker, doctor, encryption, endpoint, event, flow, manifest,
-    network, node, service, stats, status, trace
+    capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event, flow,
+    manifest, network, node, policy, service, stats, status, trace
 );

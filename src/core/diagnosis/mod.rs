@@ -5,13 +5,18 @@
 //! | [`doctor`] | findings, from what the nodes observe |
 //! | [`trace`] | the way of one packet, and why it ends where it does |
 //! | [`events`] | drops, flows, DNS queries and changes of the cluster, with names |
+//! | [`denial`], [`check`] | what policies do with a connection, and why |
+//! | `roster` | who has which address |
 //! | [`dashboard`] | the history of traffic, and the sums over all nodes that the dashboard shows |
 //! | [`stall`] | what a request waits for, if the agent itself answers |
 //! | [`redact`] | what an archive for a bug report must not have |
 
+pub mod check;
 pub mod dashboard;
+pub mod denial;
 pub mod doctor;
 pub mod events;
 pub mod redact;
+mod roster;
 pub mod stall;
 pub mod trace;

@@ -15,7 +15,7 @@ use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
     capture, cluster, compose, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor, network,
-    node, service, status, support, trace, version,
+    node, policy, service, status, support, trace, version,
 };
 use crate::error::Error;
 use crate::output::warn;
@@ -64,6 +64,14 @@ enum Command {
     /// The file stays as it is. This machine needs Docker's command line with Compose, and a login by SSH on each host.
     #[command(disable_help_subcommand = true)]
     Compose(compose::ComposeArgs),
+    /// Learn, set and check who may talk to whom
+    #[command(subcommand, disable_help_subcommand = true)]
+    Policy(policy::PolicyCommand),
+    /// Show who talks to whom, and what policies deny
+    ///
+    /// It shows the containers that policies select; "policy learn" makes one that only watches. Replicas count as one. On
+    /// a manager, it shows the containers of all nodes; on a worker, those of that node.
+    Connections(policy::connections::ConnectionsArgs),
     /// Show and delete the flows of this node
     #[command(subcommand, disable_help_subcommand = true)]
     Flow(flow::FlowCommand),
@@ -101,12 +109,12 @@ enum Command {
     /// Prometheus are at /metrics. The command serves both until you stop it, unless the agent's setting dashboard_listen
     /// keeps them open.
     Dashboard(dashboard::DashboardArgs),
-    /// Make networks and services as a file says
+    /// Make networks, services and policies as a file says
     ///
-    /// Run this on a manager. It makes all changes or none, and prints for each network and service whether it was
+    /// Run this on a manager. It makes all changes or none, and prints for each of them whether it was
     /// created, changed or unchanged. A setting that the file leaves out gets its default.
     Apply(manifest::ApplyArgs),
-    /// Print the networks and services as a file for "apply"
+    /// Print the networks, services and policies as a file for "apply"
     ///
     /// Services that the labels of containers describe completely are left out.
     Export(manifest::ExportArgs),
@@ -120,7 +128,7 @@ enum Command {
     Version(version::VersionArgs),
     /// Print a shell completion script
     ///
-    /// In Bash, fish and Zsh, it also completes the names of nodes, networks, services and endpoints.
+    /// In Bash, fish and Zsh, it also completes the names of nodes, networks, services, policies and endpoints.
     Completion(completion::CompletionArgs),
     /// Print what the last word of a command line can become; the completion scripts run this
     #[command(hide = true)]
@@ -155,6 +163,8 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
         Command::Endpoint(args) => endpoint::run(client, args, out, progress),
         Command::Service(args) => service::run(client, args, out, progress),
         Command::Compose(args) => compose::run(client, args, out, progress),
+        Command::Policy(args) => policy::run(client, args, out, progress),
+        Command::Connections(args) => policy::connections::run(client, args, out, progress),
         Command::Flow(args) => flow::run(client, args, out, progress),
         Command::Status(args) => status::run(client, args, out, progress),
         Command::Trace(args) => trace::run(client, args, out),

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use overlay_api::model::Name;
-use overlay_api::{Applied, AppliedObject, Apply, ApplyResult, Difference, ObjectKind, routes};
+use overlay_api::{AppliedManifest, Apply, ApplyResult, Difference, ObjectKind, routes};
 use overlay_core::services::manifest;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::existing::objects;
-use super::{network, warn_of_ignored};
+use super::{network, policy, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
@@ -47,6 +47,10 @@ A manifest:
       networks: [front]
       publish: [\"8080:80\"]
       stop_grace_period: 30s
+  policies:
+    web:
+      for: service=web
+      in: [{from: outside, ports: [80]}]
 
 Examples:
   overlayctl apply -f cluster.yaml --dry-run
@@ -64,7 +68,8 @@ pub(crate) fn apply(
     // Mistakes in the file show without an agent too.
     manifest::read(&file, &content)?;
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
-    let applied = client.call(routes::APPLY.request(&request))?;
+    let all = client.call(routes::APPLY.request(&request))?;
+    let applied = &all.applied;
     warn(&applied.warnings, progress)?;
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
         warn_of_ignored(client, progress)?;
@@ -75,16 +80,19 @@ pub(crate) fn apply(
         }
     }
     let text = match args.format {
-        StatusFormat::Text => report(&applied),
-        StatusFormat::Json => json(&applied)?,
+        StatusFormat::Text => report(&all),
+        StatusFormat::Json => json(&all)?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }
 
 /// One line for each object, and below it the settings that change. Those of a new object are shown only in a dry run.
-fn report(applied: &Applied) -> String {
+fn report(AppliedManifest { applied, policies, .. }: &AppliedManifest) -> String {
+    let objects =
+        applied.objects.iter().map(|it| (it.kind.to_string(), &it.name, &it.result, &it.differences));
+    let policies = policies.iter().map(|it| ("policy".to_owned(), &it.name, &it.result, &it.differences));
     let mut text = String::new();
-    for AppliedObject { kind, name, result, differences } in &applied.objects {
+    for (kind, name, result, differences) in objects.chain(policies) {
         text += &format!("{kind} {name}: {result}\n");
         if *result == ApplyResult::Created && !applied.dry_run {
             continue;
@@ -119,5 +127,7 @@ Examples:
   overlayctl export --name shop";
 
 pub(crate) fn export(client: &Client, args: &ExportArgs, out: &mut dyn Write) -> Result<(), Error> {
-    Ok(out.write_all(manifest::export(&objects(client)?, args.name.as_ref()).as_bytes())?)
+    let mut intent = objects(client)?;
+    intent.policies.extend(policy::all(client)?.into_iter().map(|row| (row.policy.name.clone(), row.policy)));
+    Ok(out.write_all(manifest::export(&intent, args.name.as_ref()).as_bytes())?)
 }

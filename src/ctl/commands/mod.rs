@@ -16,6 +16,7 @@ pub(crate) mod manifest;
 pub(crate) mod monitor;
 pub(crate) mod network;
 pub(crate) mod node;
+pub(crate) mod policy;
 pub(crate) mod service;
 pub(crate) mod status;
 pub(crate) mod support;

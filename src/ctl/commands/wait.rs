@@ -39,6 +39,19 @@ pub(super) fn wait_for_nodes(
     if args.wait { confirm(client, change, args.timeout, progress) } else { Ok(()) }
 }
 
+/// The same for all changes that this node has.
+pub(super) fn wait_for_latest(
+    client: &Client,
+    args: WaitArgs,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    if !args.wait {
+        return Ok(());
+    }
+    let version = client.call(routes::STATUS.request())?.intent_version;
+    confirm(client, IntentVersion { version }, args.timeout, progress)
+}
+
 /// Waits until every node that is alive has applied the change. If a node goes down during the wait without having
 /// confirmed the change, it still counts as missing, because its data path continues to run without the change.
 pub(super) fn confirm(

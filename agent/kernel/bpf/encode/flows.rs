@@ -34,6 +34,17 @@ pub(in crate::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> 
     })
 }
 
+/// The state of a flow in any scope, and the time since its last packet.
+pub(in crate::bpf) fn liveness(key: &FlowKey, flow: &Flow, now: Duration) -> Result<(FlowState, Duration)> {
+    if key.scope == scope::GUARDED {
+        return Ok((
+            decode_state(key.protocol, flow.state)?,
+            now.saturating_sub(Duration::from_nanos(flow.seen)),
+        ));
+    }
+    decode_flow(key, flow, now).map(|flow| (flow.state, flow.idle))
+}
+
 /// Decodes a number for which 0 means "none".
 fn optional<T>(number: u32, decode: impl FnOnce(u32) -> Result<T>) -> Result<Option<T>> {
     if number == 0 { Ok(None) } else { decode(number).map(Some) }

@@ -3,7 +3,7 @@
 
 mod flows;
 
-pub(super) use flows::decode_flow;
+pub(super) use flows::{decode_flow, liveness};
 
 use std::net::IpAddr;
 

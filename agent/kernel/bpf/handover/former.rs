@@ -1,4 +1,4 @@
-//! Copies what the programs remember from one set of former maps: flows, session affinity, and the ports of fragments.
+//! Copies what the programs remember from one set of former maps: flows, session affinity, the ports of fragments, and names.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher as _};
@@ -10,17 +10,19 @@ use aya::{Ebpf, Pod};
 use overlay_abi::flow_table::{FlowTable, Stamp};
 use overlay_abi::layout::Described;
 use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FLOWS, FRAGMENTS, LAYOUT};
+use overlay_abi::policies::map::NAMED;
 use overlay_abi::services::{
     Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, state,
 };
 use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::flows::is_live;
 use tracing::{info, warn};
 
 use super::layout::Layout;
 use super::{find_flow, hash_map, releases, store_flow};
 use crate::bpf::bpffs::SET_ASIDE;
-use crate::bpf::encode::decode_flow;
-use crate::bpf::{batch, flow_table, mmap, pod, tables};
+use crate::bpf::encode::liveness;
+use crate::bpf::{NamedAddresses, batch, flow_table, mmap, pod, tables};
 use crate::clock;
 
 /// A flow that is otherwise unchanged is copied again if its latest packet is so many nanoseconds later.
@@ -123,8 +125,9 @@ impl FormerMaps {
             if let Some((slot, backend)) = self.backends.get(&(flow.backend, flow.generation)) {
                 (flow.backend, flow.generation) = (*slot, backend.generation);
             }
-            let is_live = decode_flow(&key, &flow, now).is_ok_and(|flow| flow.is_live(idle));
-            if is_live
+            let lives =
+                liveness(&key, &flow, now).is_ok_and(|(state, idle_for)| is_live(state, idle_for, idle));
+            if lives
                 && self.copied.get(&digest(&key, &flow)).is_none_or(|seen| flow.seen > seen + SEEN_TOLERANCE)
             {
                 flows.push((key, flow));
@@ -156,6 +159,13 @@ impl FormerMaps {
         }
         let mut present = tables::hash_map(ebpf, FRAGMENTS)?;
         self.for_each(FRAGMENTS, |key: FragmentKey, ports: FragmentPorts| Ok(present.insert(key, ports, 0)?))
+    }
+
+    pub(super) fn copy_names(&self, ebpf: &Ebpf) -> Result<()> {
+        if !self.folder.join(NAMED).exists() {
+            return Ok(());
+        }
+        NamedAddresses::of(tables::duplicate(ebpf, NAMED)?)?.copy_from(&NamedAddresses::of(self.map(NAMED)?)?)
     }
 
     fn for_each_flow(&self, mut visit: impl FnMut(FlowKey, Flow) -> Result<()>) -> Result<()> {

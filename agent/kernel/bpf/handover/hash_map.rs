@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use overlay_abi::ABI_VERSION;
 use overlay_abi::map::{FLOW_ENTRIES, FLOW_TABLE, FLOWS};
-use overlay_abi::services::{Flow, FlowKey};
+use overlay_abi::services::{Flow, FlowKey, scope};
 use overlay_core::config::FlowTimeouts;
 
 use crate::bpf::encode::decode_flow;
@@ -51,7 +51,10 @@ pub fn leave_flows_for_earlier_release(dir: &Path, idle: &FlowTimeouts) -> Resul
     let (mut count, now) = (0, clock::since_boot());
     flow_table::for_each_entry(&entries, |entry| {
         let (key, flow) = entry.read();
-        if count < size as usize && decode_flow(&key, &flow, now)?.is_live(idle) {
+        if count < size as usize
+            && key.scope != scope::GUARDED
+            && decode_flow(&key, &flow, now)?.is_live(idle)
+        {
             copy.insert(key, flow, 0)?;
             count += 1;
         }

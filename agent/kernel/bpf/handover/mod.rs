@@ -101,6 +101,7 @@ impl DataPath {
         handover.step(|former| former.copy_affinity(ebpf));
         handover.step(|former| former.copy_flows(ebpf, idle));
         handover.step(|former| former.copy_fragments(ebpf));
+        handover.step(|former| former.copy_names(ebpf));
         handover.step(|former| former.admit_new_flows(false));
         handover.step(|former| former.copy_flows(ebpf, idle));
     }

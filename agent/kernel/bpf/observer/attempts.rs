@@ -26,8 +26,8 @@ impl Observer {
     pub fn attempts(&self, ended: Range<Duration>) -> Result<Reading> {
         let maps = self.maps();
         let (answers, drops) = (
-            batch::take_per_cpu::<Account, abi::Answers>(&maps.answers)?,
-            batch::take_per_cpu::<EndpointDropKey, u64>(&maps.endpoint_drops)?,
+            batch::take::<Account, abi::Answers>(&maps.answers)?,
+            batch::take::<EndpointDropKey, u64>(&maps.endpoint_drops)?,
         );
         let has_ended = |attempt: &abi::Attempt| attempt.way != 0 && ended.contains(&end_of(attempt));
         let mut attempts = Vec::from_iter(mmap::read_where(&maps.attempts, has_ended)?.into_values());

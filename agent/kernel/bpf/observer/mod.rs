@@ -17,17 +17,18 @@ use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, FLOWS_REFUSED, SERVICE_DROPS,
     SERVICES,
 };
-use overlay_abi::services::Counter;
+use overlay_abi::services::{Counter, scope};
 use overlay_api::Counts;
 use overlay_api::model::ServiceId;
-use overlay_core::datapath::flows::{Backend, BackendIndex, FlowEntry, FlowUser};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::flows::{Backend, BackendIndex, FlowCount, FlowEntry, FlowUser};
 use overlay_core::datapath::reconcile::tables::{BackendEntry, ServiceEntry};
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::services::lb::{BackendSlot, ServiceSlot};
 use parking_lot::Mutex;
 
 pub use self::usage::MapUsage;
-use super::encode::{Encode, decode_flow, decode_slot};
+use super::encode::{Encode, decode_flow, decode_slot, liveness};
 use super::{flow_table, tables};
 use crate::clock;
 
@@ -179,7 +180,24 @@ impl Observer {
         Ok(Array::try_from(&self.maps().flows_refused)?.get(&0, 0)?)
     }
 
-    /// Calls `visit` for every flow in the map, also for expired ones.
+    /// Counts the flows, also those of policies.
+    ///
+    /// # Errors
+    /// As for [`Observer::backends`].
+    pub fn count_flows(&self, idle: &FlowTimeouts, backends: &BackendIndex) -> Result<FlowCount> {
+        let (mut count, now) = (FlowCount::default(), clock::since_boot());
+        flow_table::for_each_entry(&self.maps().flows, |entry| {
+            let (key, flow) = entry.read();
+            if key.scope == scope::GUARDED {
+                liveness(&key, &flow, now).map(|(state, idle_for)| _ = count.add_plain(state, idle_for, idle))
+            } else {
+                decode_flow(&key, &flow, now).map(|flow| count.add(&flow, idle, backends))
+            }
+        })?;
+        Ok(count)
+    }
+
+    /// Calls `visit` for every flow of a service, also for expired ones.
     ///
     /// # Errors
     /// As for [`Observer::backends`].
@@ -202,6 +220,9 @@ impl Observer {
         let now = clock::since_boot();
         flow_table::for_each_entry(&self.maps().flows, |entry| {
             let (key, flow) = entry.read();
+            if key.scope == scope::GUARDED {
+                return Ok(());
+            }
             decode_flow(&key, &flow, now).map(|flow| visit(&entry, flow))
         })
     }

@@ -7,6 +7,7 @@ mod backends;
 mod counters;
 mod endpoints;
 mod node;
+mod policies;
 mod ports;
 mod services;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod tests;
 pub(super) use backends::is_backend;
 pub(super) use counters::{counters, counters_for_cpus, service_drops};
 pub(super) use node::{lookups, node_entry};
+pub(super) use policies::guards_are_on;
 pub(super) use services::{holds_table, is_present};
 
 use std::collections::BTreeMap;

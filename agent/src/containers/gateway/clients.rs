@@ -8,6 +8,7 @@ use overlay_api::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, Netn
 use overlay_core::cluster::facts::NodeView;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::containers::names::{Asker, DockerContainers};
+use overlay_core::policies::{Identity, Selection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -50,6 +51,8 @@ pub(super) struct Client {
     pub(super) has_own_resolvers: bool,
     /// Docker describes a container only after it has started it. Until then, its names, its links and its bridges are unknown.
     pub(super) is_introduced: bool,
+    /// Who its container is, if a policy selects that.
+    pub(super) watched: Option<Identity>,
     usage: Arc<Usage>,
 }
 
@@ -133,7 +136,11 @@ impl Clients {
         let container = id.and_then(|id| self.docker.get(id));
         let lacks_names =
             |endpoint: &&Endpoint| endpoint.is_joined_by_docker() && endpoint.dns_names().next().is_none();
+        let mut by_id = endpoints.to_vec();
+        by_id.sort_by_key(|endpoint| endpoint.id);
+        let identity = (!self.intent.policies.is_empty()).then(|| Identity::of(by_id, &self.intent));
         Client {
+            watched: identity.filter(|identity| Selection::of(identity, &self.intent).is_watched()),
             netns: netns.clone(),
             asker: Asker::new(me, endpoints, &self.intent),
             asker_in_docker: Asker::in_docker(me, endpoints, &self.intent, &self.docker),

@@ -12,6 +12,7 @@ mod dns;
 mod frame;
 pub mod fuzzing;
 mod health;
+mod policy;
 mod report;
 mod resolver;
 mod server;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use nix::net::if_::if_nametoindex;
 use overlay_core::config::Config;
 use overlay_core::containers::names::DockerContainers;
+use overlayd_kernel::bpf::NamedAddresses;
 use overlayd_kernel::process::watchdog::Watchdog;
 use overlayd_kernel::tap::Tap;
 use tokio::sync::{mpsc, watch};
@@ -72,8 +74,9 @@ impl Gateway {
         docker: watch::Receiver<Arc<DockerContainers>>,
         requests: mpsc::Sender<eventloop::Request>,
         events: Arc<Events>,
+        named: Arc<NamedAddresses>,
     ) -> anyhow::Result<Self> {
-        let live = Live { state, docker, events };
+        let live = Live { state, docker, events, named };
         Ok(Self {
             device: config.gateway_device.clone(),
             resolver: Arc::new(Resolver::new(config.into(), Source::Agent(Box::new(live.clone())))?),

@@ -10,14 +10,18 @@ use overlay_api::model::NetnsRef;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::containers::names::{Directory, DockerContainers, Knowledge};
+use overlay_core::datapath::reconcile::desired::container_id;
+use overlayd_kernel::bpf::NamedAddresses;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use tracing::warn;
 
 use super::clients::{Client, ClientId, Clients, Permit};
 use super::counters::Outcome;
 use super::dns::{Response, Transport, Zone};
+use super::policy::Lookup;
 use super::{report, upstream};
 use crate::datapath::events::Events;
 use crate::node::resolv_conf;
@@ -28,6 +32,7 @@ pub(super) struct Resolver {
     zone: Zone,
     resolv_conf: PathBuf,
     source: Source,
+    named: Option<Arc<NamedAddresses>>,
     /// The state of the last query. The next one brings it up to date.
     known: Mutex<(Directory, Clients)>,
 }
@@ -38,6 +43,9 @@ pub(super) struct Settings {
     zone: String,
     ttl: u32,
     resolv_conf: PathBuf,
+    /// The id of the data path's map for the addresses of names.
+    #[serde(default)]
+    named: Option<u32>,
 }
 
 /// Where the names come from.
@@ -54,6 +62,7 @@ pub(super) struct Live {
     pub(super) state: watch::Receiver<Arc<AgentState>>,
     pub(super) docker: watch::Receiver<Arc<DockerContainers>>,
     pub(super) events: Arc<Events>,
+    pub(super) named: Arc<NamedAddresses>,
 }
 
 /// Where a query comes from.
@@ -94,15 +103,27 @@ struct Draft {
     asks_host: bool,
     /// Whether the agent has just started, and may not know the names on other nodes yet.
     lacks_facts: bool,
+    /// What policies say, if the name is outside and one selects the container.
+    lookup: Option<Box<Lookup>>,
 }
 
 impl From<&Config> for Settings {
     fn from(config: &Config) -> Self {
-        Self { zone: config.dns_zone.clone(), ttl: config.dns_ttl, resolv_conf: config.resolv_conf.clone() }
+        Self {
+            zone: config.dns_zone.clone(),
+            ttl: config.dns_ttl,
+            resolv_conf: config.resolv_conf.clone(),
+            named: None,
+        }
     }
 }
 
 impl Live {
+    /// The settings for the standby.
+    pub(super) fn settings(&self, config: &Config) -> Settings {
+        Settings { named: Some(self.named.id()), ..config.into() }
+    }
+
     /// `None` while the node is in no cluster, or lacks its address.
     pub(super) fn knowledge(&self) -> Option<Knowledge> {
         let state = Arc::clone(&self.state.borrow());
@@ -133,11 +154,28 @@ impl Live {
 impl Resolver {
     /// # Errors
     /// The configured zone is not a domain name.
-    pub(super) fn new(Settings { zone, ttl, resolv_conf }: Settings, source: Source) -> anyhow::Result<Self> {
+    pub(super) fn new(
+        Settings { zone, ttl, resolv_conf, named }: Settings,
+        source: Source,
+    ) -> anyhow::Result<Self> {
         let mut origin = Name::from_str_relaxed(zone)?;
         origin.set_fqdn(true);
         let known = Mutex::new((Directory::default(), Clients::new()));
-        Ok(Self { zone: Zone { origin, ttl }, resolv_conf, source, known })
+        let named = match &source {
+            Source::Agent(live) => Some(Arc::clone(&live.named)),
+            Source::Copy(_) => named
+                .map(NamedAddresses::open)
+                .transpose()
+                .unwrap_or_else(|error| {
+                    warn!(
+                        error = format!("{error:#}"),
+                        "while the agent is away, rules for DNS names will open no new addresses"
+                    );
+                    None
+                })
+                .map(Arc::new),
+        };
+        Ok(Self { zone: Zone { origin, ttl }, resolv_conf, source, named, known })
     }
 
     pub(super) fn knowledge(&self) -> Option<Knowledge> {
@@ -216,13 +254,18 @@ impl Resolver {
 
     fn finish(
         &self,
-        draft: Draft,
+        mut draft: Draft,
         reply: Option<upstream::Reply>,
         origin: Origin,
         query: &[u8],
     ) -> Option<Vec<u8>> {
+        let (lookup, code) = (draft.lookup.take(), reply.as_ref().map(upstream::Reply::code));
+        if let (Some(lookup), Some(reply), Some(named)) = (&lookup, &reply, &self.named) {
+            lookup.note_addresses(&reply.bytes, named);
+        }
         let response = draft.finish(reply, origin.transport);
         if let Source::Agent(live) = &self.source {
+            lookup.into_iter().for_each(|lookup| lookup.record(code, &live.events));
             live.events.dns(|| report::describe(origin.client, query, response.as_deref()));
         }
         response
@@ -241,13 +284,26 @@ impl Resolver {
             }
             let asker = if is_for_docker { &client.asker_in_docker } else { &client.asker };
             let mut response = self.zone.respond(query, asker, host, directory)?;
-            let docker = (response.is_for_others && is_for_docker).then(|| client.netns.clone());
+            let lookup = client.watched.as_ref().filter(|_| response.is_for_others).map(|identity| {
+                Box::new(Lookup::judge(
+                    &response.message,
+                    container_id(&client.netns),
+                    identity,
+                    &knowledge.intent,
+                ))
+            });
+            if lookup.as_ref().is_some_and(|lookup| lookup.is_denied()) {
+                response.deny();
+            }
             let asks_host =
                 response.is_for_others && client.has_egress && !(is_for_docker && client.has_own_resolvers);
+            // Docker asks from within the container, which would need a rule for the resolvers, and could then ask these for any name.
+            let asks_docker = response.is_for_others && is_for_docker && !(asks_host && lookup.is_some());
+            let docker = asks_docker.then(|| client.netns.clone());
             if response.is_for_others && docker.is_none() && !asks_host {
                 response.refuse();
             }
-            Some(Step::Respond(Draft { response, docker, asks_host, lacks_facts }))
+            Some(Step::Respond(Draft { response, docker, asks_host, lacks_facts, lookup }))
         })
     }
 

@@ -10,6 +10,7 @@ use overlay_api::model::NodeId;
 use overlay_api::{Event, EventKind};
 use overlay_core::diagnosis::events::{DnsQuery, Filter, History, PacketEvent};
 use overlay_core::diagnosis::trace::Probe;
+use overlay_core::policies::TalkLedger;
 use overlayd_kernel::bpf::{PacketEvents, PacketKinds, Reported, Steering};
 use overlayd_kernel::clock;
 use parking_lot::{Mutex, MutexGuard};
@@ -35,6 +36,8 @@ pub struct Events {
     wants_dns: AtomicBool,
     /// Tells the pump that somebody wants events.
     pub(super) wake: Notify,
+    /// Who has talked to whom, of the containers that policies select.
+    pub(crate) talks: Mutex<TalkLedger>,
     /// It is there once the event loop runs.
     pub(super) state: OnceLock<watch::Receiver<Arc<AgentState>>>,
 }
@@ -86,8 +89,8 @@ impl Events {
         let history = History::new(clock::unix_ms());
         let inner =
             Mutex::new(Inner { packets, readers, sessions, probes, pending, lost, history, steering: None });
-        let (wants_dns, wake, state) = Default::default();
-        Arc::new(Self { inner, wants_dns, wake, state })
+        let (wants_dns, wake, talks, state) = Default::default();
+        Arc::new(Self { inner, wants_dns, wake, talks, state })
     }
 
     /// The agent's state.
@@ -196,7 +199,7 @@ impl Events {
     }
 
     /// Hands events to the readers that want them, and keeps the changes.
-    pub(super) fn publish(&self, events: Vec<Event>) {
+    pub(crate) fn publish(&self, events: Vec<Event>) {
         let mut inner = self.lock();
         for event in events {
             let is_change = event.kind == EventKind::Change;

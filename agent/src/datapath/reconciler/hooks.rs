@@ -140,6 +140,7 @@ impl Reconciler {
         }
         let host = input.host(&self.config, self.mark);
         let mut desired = desired::hooks(&host, &observed.links, &others, &self.mesh);
+        desired.extend(self.policies.hooks());
         if self.mesh.keeps_xdp(&self.config, xdp) {
             desired.extend(xdp_hook);
         }
@@ -203,7 +204,12 @@ impl Reconciler {
             if underlay_is_awaited
                 && !matches!(
                     program,
-                    Program::TcEndpoint | Program::TcOverlay | Program::TcHost | Program::TcGateway
+                    Program::TcEndpoint
+                        | Program::TcOverlay
+                        | Program::TcHost
+                        | Program::TcGateway
+                        | Program::TcBridgeOut
+                        | Program::TcBridgeIn
                 )
             {
                 hooks.insert((program, ifname), index);

@@ -1,8 +1,8 @@
 //! Applies the core's plans to the kernel: the agent's devices and routes, the tables in the BPF maps, and the programs' hooks.
 //! A thread of its own keeps the firewall's rules as the reconciler asks.
 //!
-//! One pass handles devices, then tables, services and hooks, in this order. The tables name devices by their index,
-//! and a program is attached to a device only after the tables are complete. The program of a new endpoint is attached
+//! One pass handles devices, then policies, tables, services and hooks, in this order. The tables name devices by their index, an
+//! endpoint gets its entries only after its guard, and a program is attached to a device only after the tables are complete. The program of a new endpoint is attached
 //! before the services are written, because services send clients to the endpoint. A step that fails is stored, and the
 //! next pass tries it again.
 
@@ -11,6 +11,7 @@ mod hooks;
 mod host_stack;
 mod links;
 mod observation;
+mod policies;
 mod tables;
 mod tunnel;
 
@@ -41,6 +42,7 @@ use overlayd_kernel::firewall::Firewall;
 use overlayd_kernel::netlink::{Interfaces, Netlink};
 
 use self::observation::ToNodes;
+use self::policies::Policies;
 use self::tunnel::Tunnel;
 
 /// The input of one pass.
@@ -105,6 +107,7 @@ pub struct Reconciler {
     /// For short passes, if the last whole pass has completed the service tables. With it come the devices' indexes.
     service_index: Option<(desired::ServiceIndex, BTreeMap<String, u32>)>,
     resyncs: Resyncs,
+    policies: Policies,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
     mesh: Mesh,
@@ -155,6 +158,7 @@ impl Reconciler {
             hooks,
             service_index: None,
             resyncs: Resyncs::default(),
+            policies: Policies::start(),
             left: Left::default(),
             failures,
             mesh,
@@ -178,6 +182,11 @@ impl Reconciler {
     /// Makes the next pass read the tables and hooks again, so that it finds changes that others made. The kernel
     /// reports no such changes.
     pub fn forget(&mut self) {
+        self.policies.forget();
+        self.forget_all_but_policies();
+    }
+
+    fn forget_all_but_policies(&mut self) {
         (self.to_nodes, self.local_addresses) = Default::default();
         self.left.tables = self.tables.take();
         self.left.services = self.services.take();
@@ -187,8 +196,12 @@ impl Reconciler {
 
     /// Does the same periodically, but keeps large tables of endpoints until it is their turn.
     pub fn resync(&mut self) {
-        let kept = self.tables.take().filter(|tables| !self.resyncs.next_reads(tables));
-        self.forget();
+        let kept = self
+            .tables
+            .take()
+            .filter(|tables| !self.resyncs.next_reads(tables.fdb.len() + tables.neighbours.len()));
+        self.policies.resync();
+        self.forget_all_but_policies();
         self.tables = kept;
     }
 
@@ -238,16 +251,18 @@ impl Reconciler {
         self.tunnel_firewall(input, pass);
         let observed = self.links(input, pass).await?;
         self.pins()?;
-        let mut complete = self.tables(input, &observed.ifindexes, pass)?;
+        let (mut complete, usable) = self.policy_tables(input, &observed.ifindexes, pass).await?;
+        complete &= self.tables(input, &usable, pass)?;
         self.attach_new_endpoints(input, &observed.links, pass);
         self.veths = observed.links.veths.keys().cloned().collect();
-        complete &= self.services(input, &observed.ifindexes, pass).await.unwrap_or_else(|error| {
+        complete &= self.services(input, &usable, pass).await.unwrap_or_else(|error| {
             pass.record_failure("read the service tables", &error);
             false
         });
         self.mark_subnets(input, &observed.links, pass).await;
         self.host_stack(&observed.links, pass).await?;
         self.programs(input, &observed, pass)?;
+        self.gates();
         self.tunnel_peers(input, &observed, pass);
         Ok(complete)
     }

@@ -58,9 +58,7 @@ impl Meter {
             return Ok(Arc::clone(count));
         }
         let observer = self.connections.observer();
-        let (backends, mut count) = (observer.backends()?, FlowCount::default());
-        observer.for_each_flow(|flow| count.add(&flow, &self.idle, &backends))?;
-        let count = Arc::new(count);
+        let count = Arc::new(observer.count_flows(&self.idle, &observer.backends()?)?);
         *latest = Some((start + start.elapsed() * COUNT_REUSE, Arc::clone(&count)));
         Ok(count)
     }

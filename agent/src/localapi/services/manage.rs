@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
+use overlay_api::model::Bandwidth;
 use overlay_api::model::{
     Endpoint, Health, HealthState, Labels, NetworkId, Node, NodeId, Preference, Publish, Service, ServiceId,
 };
@@ -216,6 +217,8 @@ pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
 }
 
 fn check_labels(labels: &Labels) -> Result<(), ApiError> {
+    Bandwidth::check_labels(labels)
+        .map_err(|error| ApiError::new(ErrorCode::Invalid, error.to_string()).hint("correct or remove it"))?;
     reset_after::of_labels(labels).map(drop).map_err(|error| {
         let error = ApiError::new(ErrorCode::Invalid, format!("the label {}: {error}", reset_after::LABEL));
         error.hint("give a time such as 30s or 5m")

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use overlay_api::model::Publish;
-use overlay_api::{ApiError, Applied, Apply, ErrorCode};
+use overlay_api::{ApiError, Applied, AppliedManifest, Apply, ErrorCode};
 use overlay_core::cluster::intent::{Batch, Command};
 use overlay_core::containers::removal::Keep;
 use overlay_core::services::declared::Members;
@@ -14,18 +14,21 @@ use tokio::task::spawn_blocking;
 use crate::error::internal;
 use crate::localapi::containers::{networks, ports};
 use crate::localapi::level::warning_of_rise;
+use crate::localapi::policies::population;
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
 /// How often the changes are planned, if others change the cluster at the same time.
 const ATTEMPTS: usize = 3;
+/// How many selectors that match nothing get a warning.
+const MAX_UNMATCHED: usize = 20;
 /// How many ports one question to the nodes has: as many as one service can publish.
 const PORTS_PER_QUESTION: usize = 100;
 
 pub(crate) async fn apply(
     context: Context,
     Apply { file, content, name, prune, dry_run }: Apply,
-) -> Result<Applied, ApiError> {
+) -> Result<AppliedManifest, ApiError> {
     let mut manifest = spawn_blocking(move || manifest::read(&file, &content)).await.map_err(internal)??;
     manifest.name = name.or(manifest.name);
     let (manifest, member) = (Arc::new(manifest), context.member()?);
@@ -38,7 +41,7 @@ pub(crate) async fn apply(
             check_on_nodes(&context, &member, &manifest, &mut plan).await?;
             plan.warnings.extend(warning_of_rise(member.intent().level(), plan.batch.level()));
         }
-        let Plan { batch, objects, warnings, .. } = plan;
+        let Plan { batch, objects, policies, mut warnings, .. } = plan;
         if changed && !dry_run {
             match member.log.propose(Command::Batch(batch)).await {
                 // The next plan finds the work done, or names the line that is in conflict now.
@@ -55,7 +58,15 @@ pub(crate) async fn apply(
                 outcome => drop(outcome?),
             }
         }
-        return Ok(Applied { changed, dry_run, objects, warnings });
+        if !manifest.policies.is_empty() {
+            let population = population(&context, &member);
+            warnings.extend(
+                manifest.policies.iter().flat_map(|policy| population.warnings(policy)).take(MAX_UNMATCHED),
+            );
+        }
+        let mut applied = AppliedManifest::from(Applied { changed, dry_run, objects, warnings });
+        applied.policies = policies;
+        return Ok(applied);
     }
 }
 

@@ -11,16 +11,21 @@
 //! | `tc_client` | ingress of the host's other devices with an address, loopback included | clients of published ports |
 //! | `tc_ethernet` | the same hook, if the device has no Ethernet headers | adds one to each packet, for `tc_client` and `tc_underlay` |
 //! | `tc_gateway` | ingress of the gateway device | what the agent sends to endpoints from their gateways |
+//! | `tc_bridge_out`, `tc_bridge_in` | both hooks of a guarded container's device on a bridge | its policies and limits |
 //! | `xdp_entry` | XDP on the underlay device | jumps to `xdp_underlay` |
 //! | `xdp_underlay` | the slot of `xdp_entry` | the common cases of published ports, before the kernel allocates a packet |
 //! | `carry_flow` | none; the agent runs it | flows from the maps of another version or size |
+//! | `adopt_flow` | none; the agent runs it | connections that were open before a policy came |
 //! | `send_probe` | none; the agent runs it | the packet with which `overlayctl trace` stands in for a client |
 //!
-//! `report` is no program: it tells the agent what the others do.
+//! `delivery` and `report` are no programs. One ends the way of a packet for an endpoint, and one tells the agent what the others do.
 
+pub mod adopt_flow;
 pub mod carry_flow;
+pub mod delivery;
 pub mod report;
 pub mod send_probe;
+pub mod tc_bridge;
 pub mod tc_client;
 pub mod tc_endpoint;
 pub mod tc_ethernet;

@@ -7,7 +7,6 @@ use overlay_abi::attempts::Way;
 use overlay_abi::{Destination, DropReason, LocalEndpoint, gateway_mac};
 use overlay_packet::{ethernet, icmp, ip};
 
-use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, mss};
@@ -15,6 +14,7 @@ use crate::reply::{gateway, neighbour};
 use crate::service::{backend, vip};
 use crate::state::attempts;
 use crate::tunnel::{encap, host};
+use crate::{maps, policy};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -64,6 +64,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
         Some(destination) => destination,
         None => readdress(ctx, packet, endpoint.vni)?,
     };
+    policy::leaves(ctx)?;
     match destination.ifindex {
         0 => {
             let mtu = maps::vtep(destination.vtep).ok_or(DropReason::UnknownVtep)?.mtu;
@@ -79,7 +80,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
             if vip::reverse(ctx, packet, endpoint.vni)? {
                 packet.headers.write(ctx)?;
             }
-            attempts::enters(ctx, &packet.headers, local);
+            packet.receiver = local;
             Ok(skb::redirect_to_endpoint(ctx, local))
         }
     }
@@ -103,6 +104,7 @@ fn send_to_gateway(ctx: &TcContext, packet: &mut PacketContext, endpoint: &Local
         }
         return gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NoEgress);
     }
+    policy::leaves(ctx)?;
     host::send(ctx, packet, endpoint)
 }
 

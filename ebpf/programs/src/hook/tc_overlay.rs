@@ -9,7 +9,6 @@ use overlay_abi::{Address, DropReason, Node};
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, vip};
-use crate::state::attempts;
 use crate::tunnel::decap::{self, Kind};
 use crate::{maps, service};
 
@@ -52,7 +51,7 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
     if changed {
         packet.headers.write(ctx)?;
     }
-    attempts::enters(ctx, &packet.headers, inner.ifindex);
+    packet.receiver = inner.ifindex;
     // The VXLAN device has already copied congestion marks to the inner packet.
     Ok(skb::redirect_to_endpoint(ctx, inner.ifindex))
 }

@@ -17,7 +17,6 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, vip};
-use crate::state::attempts;
 use crate::tunnel::decap::{self, Kind};
 use crate::tunnel::{echo, wireguard};
 use crate::{maps, service};
@@ -82,7 +81,7 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
     }
     if inner.kind != Kind::BackendToClient {
         packet.headers.write(ctx)?;
-        attempts::enters(ctx, &packet.headers, inner.ifindex);
+        packet.receiver = inner.ifindex;
         skb::redirect_to_endpoint(ctx, inner.ifindex);
     }
     if is_congested {

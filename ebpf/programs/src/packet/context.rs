@@ -13,9 +13,9 @@ use super::headers::Headers;
 use super::transport::{Part, Transport};
 use crate::clock;
 
-/// One for each CPU, since the stack has no room for it.
+/// For each CPU, since the stack has no room: that of the program, and the [`spare`] one.
 #[map]
-static CONTEXT: PerCpuArray<PacketContext> = PerCpuArray::with_max_entries(1, 0);
+static CONTEXT: PerCpuArray<PacketContext> = PerCpuArray::with_max_entries(2, 0);
 
 /// Everything that a tc program has read of its packet, and the change that it will make.
 pub struct PacketContext {
@@ -43,6 +43,8 @@ pub struct PacketContext {
     pub snat: bool,
     /// The port that replaces the client's, if an earlier packet of the flow got one; else 0.
     pub snat_port: u16,
+    /// Index of the host device of the endpoint that gets the packet, or 0. The program's last step takes it.
+    pub receiver: u32,
 }
 
 /// One end of a packet.
@@ -65,6 +67,13 @@ pub struct Change {
 pub fn get() -> Option<&'static mut PacketContext> {
     // SAFETY: no other program runs on this CPU until this one ends, and each calls this once.
     CONTEXT.get_ptr_mut(0).map(|context| unsafe { &mut *context })
+}
+
+/// A second context, in which policies read the packet while the program's own stays as it is.
+#[inline(always)]
+pub fn spare() -> Option<&'static mut PacketContext> {
+    // SAFETY: no other program runs on this CPU until this one ends.
+    CONTEXT.get_ptr_mut(1).map(|context| unsafe { &mut *context })
 }
 
 /// The context that a program has passed to a global function. The verifier of Linux 6.1 accepts no part of an argument as the key of a

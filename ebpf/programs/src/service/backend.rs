@@ -7,7 +7,6 @@ use overlay_packet::transport::tcp;
 
 use super::{select, snat};
 use crate::clock::{MILLISECOND, since};
-use crate::maps;
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
 use crate::packet::transport::{Part, Transport};
@@ -17,6 +16,7 @@ use crate::state::flow_table::{self, Found};
 use crate::state::{flow, fragment};
 use crate::tunnel::encap::{self, Passage};
 use crate::tunnel::route_out;
+use crate::{maps, policy};
 
 /// How many ports are tried for a client that needs another one.
 const PORT_TRIES: u32 = 8;
@@ -316,6 +316,7 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
     if !reverse(ctx, packet, endpoint)? {
         return Ok(Verdict::Pass);
     }
+    policy::leaves(ctx)?;
     if !packet.flow.via.is_none() {
         return send_through_ingress(ctx, packet, endpoint);
     }

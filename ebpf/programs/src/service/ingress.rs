@@ -114,7 +114,7 @@ fn deliver(
 ) -> Result<(), DropReason> {
     backend::translate(ctx, packet, backend, port, &Address::NONE)?;
     packet.headers.write(ctx)?;
-    attempts::enters(ctx, &packet.headers, backend.ifindex);
+    packet.receiver = backend.ifindex;
     skb::redirect_to_endpoint(ctx, backend.ifindex);
     Ok(())
 }

@@ -11,13 +11,13 @@ use overlay_abi::{Address, DropReason, LocalEndpoint};
 use overlay_packet::ip;
 
 use super::{backend, ingress, select};
-use crate::maps;
 use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{icmp_error, mss, rewrite};
 use crate::reply::gateway;
 use crate::state::{affinity, attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
+use crate::{maps, policy};
 
 /// Whether any network of this node has a virtual address.
 #[inline(always)]
@@ -47,9 +47,10 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
     }
     let Some(backend) = backend_of_service(slot, vip) else {
         ingress::reject_without_backend(ctx, packet, vip.service, slot)?;
-        attempts::enters(ctx, &packet.headers, packet.endpoint);
+        packet.receiver = packet.endpoint;
         return Ok(Verdict::Redirect);
     };
+    policy::leaves_for_backend(ctx, slot)?;
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
     if backend.ifindex == packet.endpoint {
         if packet.is_icmp_error() {
@@ -58,7 +59,7 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
             store_reply_to_itself(packet, endpoint.vni);
         }
         gateway::swap_ends(ctx, &packet.headers.ethernet, packet.ip().is_v4())?;
-        attempts::enters(ctx, &packet.headers, backend.ifindex);
+        packet.receiver = backend.ifindex;
         return Ok(skb::redirect_to_endpoint(ctx, backend.ifindex));
     }
     // This comes before the destination changes: an ICMP error must quote the packet as the endpoint has sent it.
@@ -143,7 +144,7 @@ fn send_to_backend(
         return encap::send(ctx, packet, backend.vni, &backend.vtep, passage);
     }
     packet.headers.write(ctx)?;
-    attempts::enters(ctx, &packet.headers, backend.ifindex);
+    packet.receiver = backend.ifindex;
     skb::redirect_to_endpoint(ctx, backend.ifindex);
     Ok(())
 }

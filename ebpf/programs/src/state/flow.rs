@@ -77,7 +77,9 @@ pub fn new(
         resets_to_hold: 0,
         endpoint: 0,
         client_port: 0,
+        judged: 0,
         reserved: [0; _],
+        name: 0,
     }
 }
 

@@ -53,8 +53,9 @@ fn put(header: &ip::Header, transport: &Transport, vni: u32) {
     maps::put_fragment_ports(&key(header, transport, vni), &ports);
 }
 
+/// Fills in the ports of a later fragment. False if its first one was not seen.
 #[inline(never)]
-fn find_ports(header: &ip::Header, transport: &mut Transport, vni: u32) -> bool {
+pub fn find_ports(header: &ip::Header, transport: &mut Transport, vni: u32) -> bool {
     let ports = maps::fragment_ports(&key(header, transport, vni));
     let Some(ports) = ports.filter(|ports| since(ports.seen, transport.now) < LIFETIME) else { return false };
     (transport.source_port, transport.destination_port) = (ports.source_port, ports.destination_port);

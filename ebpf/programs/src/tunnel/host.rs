@@ -77,7 +77,7 @@ pub fn readdress(ctx: &TcContext, packet: &mut PacketContext) -> Result<u32, Dro
     let ifindex = find_endpoint(packet)?;
     address::replace(ctx, packet)?;
     packet.headers.write(ctx)?;
-    attempts::enters(ctx, &packet.headers, ifindex);
+    packet.receiver = ifindex;
     Ok(ifindex)
 }
 

@@ -1,10 +1,10 @@
-//! A batch changes several networks and services in one command: all of them, or none.
+//! A batch changes several networks, services and policies in one command: all of them, or none.
 
-use overlay_api::model::{Labels, Name, NetworkId, NetworkOptions, ServiceId};
+use overlay_api::model::{Labels, Name, NetworkId, NetworkOptions, Policy, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::taken::Taken;
-use super::{CreateNetwork, CreateService, Intent, IntentError, networks, services};
+use super::{CreateNetwork, CreateService, Intent, IntentError, networks, policies, services};
 
 /// The arguments of [`super::Command::Batch`]. Only the result must be valid: two services can swap their ports, and a
 /// service can move to a network that replaces its former one. A batch that arrives twice changes nothing the second time.
@@ -20,6 +20,12 @@ pub struct Batch {
     pub create_networks: Vec<CreateNetwork>,
     /// The services to create or, if their ids exist, to replace. These keep their names, virtual addresses and drains.
     pub put_services: Vec<CreateService>,
+    /// The policies to remove, if they exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove_policies: Vec<Name>,
+    /// The policies to create or to replace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub put_policies: Vec<Policy>,
 }
 
 /// The new options and labels of a network. Its endpoints have their routes already, so `internal` stays as it is.
@@ -42,6 +48,8 @@ pub enum BatchPart {
     NewNetwork(Name),
     /// This service.
     Service(Name),
+    /// This policy.
+    Policy(Name),
 }
 
 impl Batch {
@@ -78,7 +86,11 @@ impl Batch {
             services::put(&mut intent, &mut taken, request)
                 .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
-        let is_changed = intent.networks != before.networks || intent.services != before.services;
+        intent.policies.retain(|name, _| !self.remove_policies.contains(name));
+        policies::put_all(&mut intent.policies, &self.put_policies)
+            .map_err(|(name, error)| (BatchPart::Policy(name), Box::new(error.into())))?;
+        let is_changed = (&intent.networks, &intent.services, &intent.policies)
+            != (&before.networks, &before.services, &before.policies);
         intent.version = before.version + u64::from(is_changed);
         Ok(intent)
     }

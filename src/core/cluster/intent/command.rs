@@ -11,7 +11,7 @@ use overlay_api::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Batch, Block, CaKeys, Cluster, SecretString, Secrets, SetTunnel, State};
+use super::{Batch, Block, CaKeys, Cluster, PolicyCommand, SecretString, Secrets, SetTunnel, State};
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
 /// must be deterministic.
@@ -184,6 +184,8 @@ pub enum Command {
     ForgetNodes(BTreeSet<NodeId>),
     /// Changes the options of the cluster that are given. [`super::Intent::command_for`] makes this command.
     SetOptions(ClusterOptions),
+    /// Creates, changes or removes a policy.
+    Policy(PolicyCommand),
 }
 
 /// The arguments of [`Command::AdmitNode`].

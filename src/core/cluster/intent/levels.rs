@@ -1,9 +1,11 @@
 //! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
 //! is an entry of the log, so the entries before it keep their meaning.
 
-use overlay_api::model::{Level, NetworkOptions, Node, Preference, Service, ServiceOptions};
+use overlay_api::model::{
+    Bandwidth, Direction, Labels, Level, NetworkOptions, Node, Preference, Service, ServiceOptions,
+};
 
-use super::{Batch, Command, Intent, IntentError, ServiceChange};
+use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -17,10 +19,11 @@ impl Command {
             | Self::LocateNode { .. } => Level::FOURTH,
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
+            Self::Policy(_) => Level::FIFTH,
             Self::Batch(batch) => batch.level(),
             Self::CreateNetwork(request) => request.options.level(),
-            Self::CreateService(request) => request.options.level(),
-            Self::UpdateService { change, .. } => change.level(),
+            Self::CreateService(request) => request.level(),
+            Self::UpdateService { change, .. } => change.level().max(change.labels_add.level()),
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }
@@ -53,8 +56,13 @@ impl Batch {
     pub fn level(&self) -> Level {
         let updated = self.update_networks.iter().map(|it| it.options.level());
         let created = self.create_networks.iter().map(|it| it.options.level());
-        let services = self.put_services.iter().map(|it| it.options.level());
-        updated.chain(created).chain(services).fold(Level::THIRD, Level::max)
+        let services = self.put_services.iter().map(CreateService::level);
+        let has_policies = !self.put_policies.is_empty() || !self.remove_policies.is_empty();
+        updated
+            .chain(created)
+            .chain(services)
+            .chain(has_policies.then_some(Level::FIFTH))
+            .fold(Level::THIRD, Level::max)
     }
 }
 
@@ -77,6 +85,21 @@ impl NeedsLevel for ServiceOptions {
         } else {
             Level::FOURTH
         }
+    }
+}
+
+/// The labels of a service. Older nodes would ignore its limits on bandwidth.
+impl NeedsLevel for Labels {
+    fn level(&self) -> Level {
+        let has_limit =
+            [Direction::In, Direction::Out].iter().any(|it| self.contains_key(Bandwidth::label(*it)));
+        if has_limit { Level::FIFTH } else { Level::BASE }
+    }
+}
+
+impl NeedsLevel for CreateService {
+    fn level(&self) -> Level {
+        self.options.level().max(self.labels.level())
     }
 }
 

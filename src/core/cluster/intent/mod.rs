@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `state`, `cluster` | the managers' state: the intent, the cluster's keys and certificates, the secrets |
 //! | `command` | the commands and their arguments |
-//! | `apply`, `members`, `networks`, `services`, `trust` | the execution of the commands |
+//! | `apply`, `members`, `networks`, `services`, `policies`, `trust` | the execution of the commands |
 //! | `batch` | several changes in one command |
 //! | `taken` | an index of the services' names, ports and virtual addresses |
 //! | `subnets` | the subnets of networks, and whether they overlap |
@@ -37,6 +37,7 @@ mod limits;
 mod members;
 mod networks;
 mod options;
+mod policies;
 mod recovery;
 mod services;
 mod state;
@@ -47,7 +48,7 @@ mod trust;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Service, ServiceId, Subnet};
+use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, Subnet};
 use serde::{Deserialize, Serialize};
 
 pub use apply::apply;
@@ -65,9 +66,11 @@ pub use drains::DrainState;
 pub use encryption::{Encryption, SetTunnel};
 pub use error::IntentError;
 pub use error::encryption::EncryptionError;
+pub use error::policy::PolicyError;
 pub use error::service::ServiceError;
 pub use error::trust::TrustError;
 pub use members::MAX_MANAGERS;
+pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
 pub use recovery::{Leftovers, Recovered, Witness, recover};
 pub(crate) use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
@@ -91,6 +94,9 @@ pub struct Intent {
     pub grants: BTreeMap<NetworkId, Grants>,
     /// The services.
     pub services: BTreeMap<ServiceId, Service>,
+    /// The policies.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub policies: BTreeMap<Name, Policy>,
 }
 
 impl Intent {

@@ -75,7 +75,8 @@ impl Knowledge {
                 .collect(),
             ejected: self.view.node(node).map(|fact| fact.ejected.clone()).unwrap_or_default(),
         };
-        let without_keys = |Intent { nodes, networks, services, .. }: &Intent| Intent {
+        let without_keys = |Intent { nodes, networks, services, policies, .. }: &Intent| Intent {
+            policies: policies.clone(),
             nodes: nodes.clone(),
             networks: networks.clone(),
             services: services.clone(),

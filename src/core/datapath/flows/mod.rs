@@ -42,23 +42,21 @@ impl FlowEntry {
     /// Whether the entry is still valid. The BPF programs ignore an expired entry, which stays in the map until it is
     /// overwritten.
     pub fn is_live(&self, idle: &FlowTimeouts) -> bool {
-        let limit = match self.state {
-            FlowState::Syn => idle.tcp_syn,
-            FlowState::Established => idle.tcp_established,
-            FlowState::Fin => idle.tcp_fin,
-            FlowState::Rst => idle.tcp_rst,
-            FlowState::New => idle.udp,
-            FlowState::Stream => idle.udp_stream,
-        };
-        self.idle < Duration::from_secs(limit.into())
+        is_live(self.state, self.idle, idle)
     }
+}
 
-    /// Whether the entry is a reason for the table to grow. Connections that are half open or reset are none: a SYN flood fills a
-    /// table of any size with them, they give their places to any new flow, and growing would delay the new connections of all
-    /// services.
-    pub fn needs_its_place(&self, idle: &FlowTimeouts) -> bool {
-        self.is_live(idle) && !matches!(self.state, FlowState::Syn | FlowState::Rst)
-    }
+/// Whether a flow in this state is still valid after so much time without a packet.
+pub fn is_live(state: FlowState, idle_for: Duration, idle: &FlowTimeouts) -> bool {
+    let limit = match state {
+        FlowState::Syn => idle.tcp_syn,
+        FlowState::Established => idle.tcp_established,
+        FlowState::Fin => idle.tcp_fin,
+        FlowState::Rst => idle.tcp_rst,
+        FlowState::New => idle.udp,
+        FlowState::Stream => idle.udp_stream,
+    };
+    idle_for < Duration::from_secs(limit.into())
 }
 
 /// The numbers of a table's flows.
@@ -73,13 +71,22 @@ pub struct FlowCount {
 }
 
 impl FlowCount {
+    /// Counts an entry that belongs to no service, and returns whether it is live.
+    ///
+    /// Connections that are half open or reset are no reason for the table to grow: a SYN flood fills a table of any size with them,
+    /// they give their places to any new flow, and growing would delay the new connections of all services.
+    pub fn add_plain(&mut self, state: FlowState, idle_for: Duration, idle: &FlowTimeouts) -> bool {
+        let is_live = is_live(state, idle_for, idle);
+        self.live += u64::from(is_live);
+        self.needed += u64::from(is_live && !matches!(state, FlowState::Syn | FlowState::Rst));
+        is_live
+    }
+
     /// Counts one entry of the table.
     pub fn add(&mut self, flow: &FlowEntry, idle: &FlowTimeouts, backends: &BackendIndex) {
-        if !flow.is_live(idle) {
+        if !self.add_plain(flow.state, flow.idle, idle) {
             return;
         }
-        self.live += 1;
-        self.needed += u64::from(flow.needs_its_place(idle));
         // A connection has several flows, but only one from its client on the node that chooses the backend.
         if matches!(flow.scope, FlowScope::Ingress | FlowScope::Vip)
             && matches!(flow.state, FlowState::Established | FlowState::New | FlowState::Stream)

@@ -132,9 +132,10 @@ fn half_open_reset_and_expired_flows_do_not_need_their_places() {
         (FlowState::New, true),
         (FlowState::Stream, true),
     ] {
-        let of = |idle| FlowEntry { state, idle, ..flow(FlowScope::Ingress, None) };
-        assert_eq!(of(Duration::ZERO).needs_its_place(&idle), is_needed, "{state:?}");
-        assert!(!of(Duration::MAX).needs_its_place(&idle), "{state:?}");
+        let mut count = FlowCount::default();
+        count.add_plain(state, Duration::ZERO, &idle);
+        count.add_plain(state, Duration::MAX, &idle);
+        assert_eq!(count.needed, u64::from(is_needed), "{state:?}");
     }
 }
 

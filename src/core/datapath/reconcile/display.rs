@@ -62,6 +62,8 @@ impl fmt::Display for Program {
             Self::TcHost => "tc_host",
             Self::TcClient => "tc_client",
             Self::TcEthernet => "tc_ethernet",
+            Self::TcBridgeOut => "tc_bridge_out",
+            Self::TcBridgeIn => "tc_bridge_in",
             Self::XdpEntry => "xdp_entry",
             Self::XdpUnderlay => "xdp_underlay",
         })
@@ -77,8 +79,9 @@ impl Program {
             | Self::TcOverlay
             | Self::TcClient
             | Self::TcEthernet
+            | Self::TcBridgeOut
             | Self::TcGateway => "ingress",
-            Self::TcGuard | Self::TcHost | Self::TcVpnGuard => "egress",
+            Self::TcGuard | Self::TcHost | Self::TcVpnGuard | Self::TcBridgeIn => "egress",
             Self::XdpEntry | Self::XdpUnderlay => "XDP",
         };
         format!("{self} on the {direction} of {ifname}")

@@ -80,6 +80,17 @@ pub struct HostDevice {
     pub has_ethernet: bool,
 }
 
+/// The host's end of a veth pair that another program has given to a container, as Docker does for its bridges.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BridgePort {
+    /// The device's name.
+    pub name: String,
+    /// Its index.
+    pub ifindex: u32,
+    /// The index of the other end, in the container's network namespace.
+    pub far_index: u32,
+}
+
 /// The parameters of a veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VethSpec {

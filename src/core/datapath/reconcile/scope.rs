@@ -2,7 +2,6 @@
 
 use overlay_api::model::NodeId;
 
-use super::tables::Tables;
 use crate::cluster::facts::View;
 
 /// So many entries are read from the kernel and compared for each resync, on average. That takes some milliseconds.
@@ -23,10 +22,10 @@ pub struct Resyncs {
 }
 
 impl Resyncs {
-    /// Counts one, and returns whether it reads these tables again.
-    pub fn next_reads(&mut self, tables: &Tables) -> bool {
+    /// Counts one, and returns whether it reads tables with so many entries again.
+    pub const fn next_reads(&mut self, entries: usize) -> bool {
         self.without_reading += 1;
-        let is_due = self.without_reading * ENTRIES_PER_RESYNC >= tables.fdb.len() + tables.neighbours.len();
+        let is_due = self.without_reading * ENTRIES_PER_RESYNC >= entries;
         if is_due {
             self.without_reading = 0;
         }
@@ -36,20 +35,14 @@ impl Resyncs {
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
-    use overlay_api::model::{MacAddr, Vni};
-
     use super::*;
 
     #[test]
     fn larger_tables_are_read_less_often() {
-        let (vni, mac) = (Vni::new(4096).unwrap(), MacAddr::locally_administered([2; 6]));
         for (entries, expected) in [(0, 12), (5_000, 12), (5_001, 6), (20_000, 3)] {
-            let neighbours = (0..entries).map(|n| ((vni, Ipv4Addr::from_bits(n).into()), mac)).collect();
-            let (tables, mut resyncs) = (Tables { neighbours, ..Tables::default() }, Resyncs::default());
+            let mut resyncs = Resyncs::default();
             assert_eq!(
-                (0..12).filter(|_| resyncs.next_reads(&tables)).count(),
+                (0..12).filter(|_| resyncs.next_reads(entries)).count(),
                 expected,
                 "{entries} entries"
             );

@@ -4,8 +4,8 @@ use overlay_api::model::Name;
 use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery};
 use serde::{Deserialize, Serialize};
 
-use super::roster::Roster;
 use crate::containers::attach::resolve_endpoint;
+use crate::diagnosis::roster::Roster;
 
 /// An event must match every field that is set.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,6 @@
 //! | module | has |
 //! |---|---|
 //! | `packet` | what the data path reports about one packet |
-//! | `roster` | who has which address |
 //! | `traffic` | the events of drops, flows and DNS queries |
 //! | `changes` | the events between two states of the cluster, and the recent ones |
 //! | `filter` | the events that a reader wants |
@@ -11,7 +10,6 @@
 mod changes;
 mod filter;
 mod packet;
-mod roster;
 #[cfg(test)]
 pub(crate) mod tests;
 mod traffic;
@@ -19,5 +17,5 @@ mod traffic;
 pub use self::changes::{ClusterState, History};
 pub use self::filter::Filter;
 pub use self::packet::{Fate, Headers, Origin, PacketEvent, protocol, tcp};
-pub use self::roster::Roster;
 pub use self::traffic::DnsQuery;
+pub use super::roster::Roster;

@@ -3,11 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 
 use overlay_api::model::{Endpoint, Network, Service};
-use overlay_api::{Event, EventKind};
+use overlay_api::{EndVerdict, Event, EventKind};
 
-use super::packet::{Fate, Headers, Origin, PacketEvent};
-use super::roster::Roster;
+use super::packet::{Fate, Headers, Origin, PacketEvent, protocol, tcp};
 use crate::containers::attach::ResolvedEndpoint;
+use crate::diagnosis::denial::{DENIED, Party};
+use crate::diagnosis::roster::Roster;
 
 /// A DNS query of an endpoint on this node, and what became of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +49,8 @@ impl Roster<'_> {
         let (kind, reason, meaning) = match &packet.fate {
             Fate::Dropped { reason, meaning } => {
                 message += &format!(": {reason}");
+                let denial = (reason == DENIED).then(|| self.denial_of(network, arrived, sender)).flatten();
+                message.extend(denial.iter().map(|end| format!(": {}", end.message)));
                 (EventKind::Drop, Some(reason.clone()), Some(meaning.clone()))
             }
             _ if network.is_some_and(|network| is_of_gateway(network, arrived)) => return None,
@@ -70,6 +73,29 @@ impl Roster<'_> {
             meaning,
             ..self.about(Event::new(time_ms, kind, message), network, service, endpoints)
         })
+    }
+
+    /// The end that denies a packet. The packet may also be a reply in a connection whose rule was withdrawn.
+    fn denial_of(
+        &self,
+        network: Option<&Network>,
+        packet: &Headers,
+        sender: Option<ResolvedEndpoint<'_>>,
+    ) -> Option<EndVerdict> {
+        let party = |found: Option<ResolvedEndpoint<'_>>, address| match found
+            .and_then(|it| self.endpoint_with(packet.vni, it.endpoint.mac.bytes()))
+        {
+            Some(found) => Party::Endpoint(found),
+            None => Party::Outside(Some(address), None),
+        };
+        let (from, to) = (packet.source, packet.destination);
+        let request = || self.denial(self.pairs(party(sender, from.ip()), network, to, packet.protocol));
+        let asked = network.and_then(|network| self.endpoint_at(network.id, to.ip()));
+        let reply = || self.denial(self.pairs(party(asked, to.ip()), network, from, packet.protocol));
+        // A server's port is mostly the lower one.
+        let is_reply =
+            packet.protocol == protocol::TCP && packet.flags & tcp::SYN == 0 && from.port() < to.port();
+        if is_reply { reply().or_else(request) } else { request().or_else(reply) }
     }
 
     /// The event of a DNS query.

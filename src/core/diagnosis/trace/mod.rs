@@ -12,6 +12,7 @@
 //! | `plan` | the packet, and the nodes that may see it |
 //! | `listeners` | whether a program listens where the packet arrives |
 //! | `path` | the packet's way, from the events of the nodes |
+//! | `policy` | the policy that stops the packet or its name |
 //! | `verdict` | why the way ends where it does |
 
 mod evidence;
@@ -19,6 +20,7 @@ mod listeners;
 mod name;
 mod path;
 mod plan;
+mod policy;
 mod report;
 mod sender;
 mod target;

@@ -54,6 +54,7 @@ impl Report<'_> {
                 addresses.sort_by_key(IpAddr::is_ipv6);
                 if let Some(first) = addresses.first() {
                     self.step(TraceStage::Name, node, took, format!("{name} is {}", list(&addresses)));
+                    self.looked_up = Some(name.trim_end_matches('.').to_ascii_lowercase());
                     return Ok(*first);
                 }
                 Fault::new(
@@ -61,7 +62,10 @@ impl Report<'_> {
                     "if it is a service, `overlayctl service ps` shows its backends",
                 )
             }
-            Lookup::Denied => self.elsewhere(name).unwrap_or_else(|| self.no_such_name(name)),
+            Lookup::Denied => self
+                .elsewhere(name)
+                .or_else(|| self.denied_name(name))
+                .unwrap_or_else(|| self.no_such_name(name)),
             Lookup::Failed(cause) => match &self.sender {
                 Sender::Container { down, .. } if !down.is_empty() => Fault::interface_down(down[0]),
                 _ => self.elsewhere(name).unwrap_or_else(|| {

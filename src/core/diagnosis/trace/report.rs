@@ -17,6 +17,8 @@ pub struct Report<'a> {
     pub(super) from: String,
     /// The destination as the user wrote it.
     to: String,
+    /// The name that the sender has looked up, in lower case.
+    pub(super) looked_up: Option<String>,
     steps: Vec<TraceStep>,
     /// What is wrong with the [way out](Report::way_out).
     pub dead_end: Option<DeadEnd>,
@@ -58,6 +60,7 @@ impl<'a> Report<'a> {
         Self {
             roster,
             from: sender.name(roster),
+            looked_up: None,
             sender,
             to: to.to_owned(),
             steps: Vec::new(),

@@ -14,6 +14,7 @@ use super::plan::{Goal, Plan};
 use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use crate::containers::attach::ResolvedEndpoint;
+use crate::diagnosis::denial::DENIED;
 
 /// The names of the drop reasons that get an explanation of their own.
 const NO_BACKEND: &str = "no_backend";
@@ -67,6 +68,7 @@ impl Report<'_> {
                     NOT_ALLOWED => {
                         self.refusal(plan).map(|fault| self.fail(TraceStage::Service, node, fault))
                     }
+                    DENIED => self.denial(plan).map(|fault| self.fail(TraceStage::Node, node, fault)),
                     NO_BACKEND => {
                         plan.service().map(|service| self.without_backend(plan, service, node, inspections))
                     }

@@ -3,6 +3,7 @@
 use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Publish, Service, ServiceOptions};
 use overlay_api::text::Hinted;
 
+use super::identity;
 use super::labels::IMAGE_LABELS_LABEL;
 use super::members::ports_of;
 use super::options::{OPTION_LABELS, wanted_options};
@@ -15,7 +16,7 @@ pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinte
 }
 
 /// The keys of the labels that an endpoint's container has from its image, if these count and nobody has chosen that.
-pub fn used_from_image<'a>(intent: &Intent, endpoint: &'a Endpoint) -> Option<&'a str> {
+pub fn used_from_image(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
     endpoint.declaration().and(inherited(intent, endpoint, ImageLabels::Warn))
 }
 
@@ -30,10 +31,14 @@ fn of_image(intent: &Intent, endpoint: &Endpoint) -> Option<Hinted> {
 }
 
 /// The keys of the labels from the image, if the cluster's option has this value and decides about them.
-fn inherited<'a>(intent: &Intent, endpoint: &'a Endpoint, option: ImageLabels) -> Option<&'a str> {
-    let keys = endpoint.labels.get(INHERITED_LABEL)?;
-    (!endpoint.labels.contains_key(IMAGE_LABELS_LABEL) && intent.options().image_labels() == option)
-        .then_some(keys)
+fn inherited(intent: &Intent, endpoint: &Endpoint, option: ImageLabels) -> Option<String> {
+    let keys = endpoint.labels.get(INHERITED_LABEL)?.split(',');
+    let keys =
+        Vec::from_iter(keys.filter(|key| !identity::is_own(key) && !identity::OF_COMPOSE.contains(key)))
+            .join(",");
+    let is_open =
+        !endpoint.labels.contains_key(IMAGE_LABELS_LABEL) && intent.options().image_labels() == option;
+    (is_open && !keys.is_empty()).then_some(keys)
 }
 
 /// The first of the `wanted` options that the service does not have.

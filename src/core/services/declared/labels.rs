@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{
     Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, ServiceDeclaration, ServiceOptions,
-    ServiceOptionsChange,
+    ServiceOptionsChange, TAG_LABEL,
 };
 use overlay_api::text::Hinted;
 
+use super::identity;
 use super::options::{self, OPTION_LABELS};
 use crate::services::reset_after;
 
@@ -73,14 +74,15 @@ impl<'a> ContainerLabels<'a> {
         let of_compose = |key: &str| self.all.get(&format!("com.docker.compose.{key}")).map(|it| it.trim());
         let one_off = of_compose("oneoff").filter(|value| !value.is_empty());
         let compose = |key: &str| one_off.and(of_compose(key)).filter(|value| !value.is_empty());
+        let mut labels = self.without_service(container);
+        identity::check_identity(&labels)?;
         // `docker compose run` publishes no ports either.
         if one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
-            return Ok(Declared::default());
+            return Ok(Declared { declaration: None, labels });
         }
         let own_choice = self.get(IMAGE_LABELS_LABEL, ImageLabels::Ignore).map(str::parse::<ImageLabels>);
         let own_choice = own_choice.transpose().map_err(|error| invalid(IMAGE_LABELS_LABEL, &error))?;
         let label = |key| self.get(key, own_choice.unwrap_or(of_cluster));
-        let mut labels = self.record();
         labels.extend(own_choice.map(|choice| (IMAGE_LABELS_LABEL.to_owned(), choice.to_string())));
 
         let service =
@@ -112,10 +114,14 @@ impl<'a> ContainerLabels<'a> {
         })
     }
 
-    /// The label by which an endpoint remembers what comes from the image.
-    pub fn record(&self) -> Labels {
+    /// The labels for the endpoints of a container that declares no service: who it is, its limits, and what comes from its image.
+    pub fn without_service(&self, container: &str) -> Labels {
+        let given = Vec::from_iter(ours(self.all).filter(|key| !self.inherited.contains(key)));
+        let mut labels =
+            identity::labels(container, self.all, given.iter().map(|key| (*key, self.all[*key].as_str())));
         let keys = Vec::from_iter(self.inherited.iter().copied()).join(",");
-        (!keys.is_empty()).then(|| (INHERITED_LABEL.to_owned(), keys)).into_iter().collect()
+        labels.extend((!keys.is_empty()).then(|| (INHERITED_LABEL.to_owned(), keys)));
+        labels
     }
 
     /// The value of a label in any spelling. The user's comes before the image's.
@@ -130,10 +136,11 @@ impl<'a> ContainerLabels<'a> {
 /// Whether an endpoint has this label from [`Declared::labels`].
 pub fn is_declared(key: &str) -> bool {
     [INHERITED_LABEL, IMAGE_LABELS_LABEL, reset_after::LABEL].contains(&key)
+        || identity::is_own(key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
 }
 
-/// The keys of Overlay's labels that have a value.
+/// The keys of the labels that Overlay reads, if they have a value.
 fn ours(labels: &Labels) -> impl Iterator<Item = &str> {
     let known = || {
         OPTION_LABELS.iter().map(|it| it.key).chain([
@@ -144,7 +151,12 @@ fn ours(labels: &Labels) -> impl Iterator<Item = &str> {
         ])
     };
     let set = labels.iter().filter(|(_, value)| !value.trim().is_empty()).map(|(key, _)| key.as_str());
-    set.filter(move |key| key.starts_with("overlay.") && known().any(|known| known == usual_spelling(key)))
+    set.filter(move |key| {
+        key.starts_with(TAG_LABEL)
+            || identity::LIMITS.contains(key)
+            || identity::OF_COMPOSE.contains(key)
+            || key.starts_with("overlay.") && known().any(|known| known == usual_spelling(key))
+    })
 }
 
 fn usual_spelling(key: &str) -> String {
@@ -241,6 +253,7 @@ mod tests {
             ("overlay.colour", "red"),
         ];
         let expected = [
+            ("docker.identity", "web1"),
             ("overlay.allow-from", "10.0.0.0/8,192.0.2.7/32"),
             ("overlay.constraints", "node.role==manager,node.labels.zone==a"),
             ("overlay.return-path", "ingress"),

@@ -9,6 +9,7 @@
 //! | module | does |
 //! |---|---|
 //! | `labels` | reads a container's labels, and tells its user's from its image's |
+//! | `identity` | reads those that policies and limits need |
 //! | `members` | finds the containers of each service, and its open ports |
 //! | `plan` | decides how the services must change for a container |
 //! | `options` | lets labels choose the service's options |
@@ -16,6 +17,7 @@
 //! | `ignored` | explains why a service is not as declared |
 
 mod conflict;
+mod identity;
 mod ignored;
 mod labels;
 mod members;
@@ -25,6 +27,7 @@ mod plan;
 mod tests;
 
 pub use conflict::Conflict;
+pub use identity::check_identity;
 pub use ignored::{ignored, used_from_image};
 pub use labels::{ContainerLabels, Declared, IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL, is_declared};
 pub use members::Members;

@@ -4,12 +4,13 @@ use overlay_api::ServiceCreate;
 use overlay_api::model::{Labels, Name, Service, ServiceOptions};
 
 use super::file::OWNER;
+use super::policies;
 use super::settings::{Settings, network_request, service_request};
 use crate::cluster::intent::Intent;
 use crate::services::declared;
 use crate::services::yaml::{self, Map, Value};
 
-/// Writes the networks and services of `intent`. With a `name`, these are only the ones that a manifest of this name has
+/// Writes the networks, services and policies of `intent`. With a `name`, these are only the ones that a manifest of this name has
 /// created.
 pub fn export(intent: &Intent, name: Option<&Name>) -> String {
     // A manifest's name says the same as the label.
@@ -42,6 +43,15 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
         section.sort_keys();
         file.insert(key.to_owned(), Value::Map(section));
     }
+    let mut section = Map::new();
+    for mut policy in intent.policies.values().cloned() {
+        section.extend(
+            is_chosen(&mut policy.labels)
+                .then(|| (policy.name.to_string(), Value::Map(policies::write(&policy)))),
+        );
+    }
+    // Earlier releases refuse the key.
+    file.extend((!section.is_empty()).then(|| ("policies".to_owned(), Value::Map(section))));
     yaml::write(&file)
 }
 

@@ -1,20 +1,22 @@
 //! A manifest, and the errors that point into its file.
 
-use overlay_api::model::Name;
+use overlay_api::model::{Name, Policy};
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
 
 use crate::services::yaml::{self, Lines, YamlError};
 
-/// The label that has the name of the manifest which has created a network or a service.
+/// The label that has the name of the manifest which has created a network, a service or a policy.
 pub(super) const OWNER: &str = "overlay.apply";
 
-/// The networks and services that a file describes.
+/// The networks, services and policies that a file describes.
 #[derive(Debug)]
 pub struct Manifest {
     /// The name that marks what this manifest creates.
     pub name: Option<Name>,
     pub(super) networks: Vec<NetworkCreate>,
     pub(super) services: Vec<ServiceCreate>,
+    /// Its policies.
+    pub policies: Vec<Policy>,
     pub(super) source: ManifestSource,
 }
 

@@ -1,20 +1,24 @@
-//! Manifests: files that say which networks and services there should be. `overlayctl apply` reads them, and
+//! Manifests: files that say which networks, services and policies there should be. `overlayctl apply` reads them, and
 //! `overlayctl export` writes them.
 //!
 //! | module | does |
 //! |---|---|
 //! | `file` | holds a manifest, and makes the errors that name its file, line and key |
-//! | `read` | reads the keys and values |
+//! | `entry` | reads one value |
+//! | `read` | reads the file, its networks and its services |
+//! | `policies` | reads, compares and writes policies |
 //! | `settings` | lists the settings of a network or a service, and their differences |
 //! | `plan` | decides which batch makes the cluster as a manifest says |
 //! | `refusal` | tries that batch, and tells which line an obstacle concerns |
 //! | `export` | writes the manifest of a cluster |
 //! | `existing` | compares a request to create something with what exists |
 
+mod entry;
 mod existing;
 mod export;
 mod file;
 mod plan;
+mod policies;
 mod read;
 mod refusal;
 mod settings;

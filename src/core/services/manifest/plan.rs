@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Labels, Name, Network, NetworkId, Publish, Service, ServiceId};
+use overlay_api::model::{Labels, Name, Network, NetworkId, Policy, Publish, Service, ServiceId};
 use overlay_api::{
-    ApiError, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind, ServiceCreate,
+    ApiError, AppliedChange, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind,
+    ServiceCreate,
 };
 
 use super::existing::differs;
 use super::file::{Manifest, OWNER, invalid};
+use super::policies;
 use super::settings::{Settings, completed, keep_owner, network_request, service_request};
 use crate::cluster::intent::{
     Batch, CreateNetwork, CreateService, Intent, UpdateNetwork, warning_of_docker_pool,
@@ -21,8 +23,10 @@ const FIXED: [&str; 3] = ["subnets", "gateways", "internal"];
 /// What applying a manifest takes.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// What happens to each object.
+    /// What happens to each network and service.
     pub objects: Vec<AppliedObject>,
+    /// What happens to each policy.
+    pub policies: Vec<AppliedChange>,
     /// The changes. It is empty if the cluster is as the manifest says.
     pub batch: Batch,
     /// The networks that are removed or replaced. No container may need them.
@@ -58,6 +62,7 @@ pub fn plan(
     for service in &manifest.services {
         planner.service(service, services.get(&service.name).copied(), &mut random)?;
     }
+    manifest.policies.iter().try_for_each(|policy| planner.policy(policy))?;
     if prune {
         planner.prune()?;
     }
@@ -164,6 +169,33 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
+    fn policy(&mut self, request: &Policy) -> Result<(), ApiError> {
+        let (present, mut wanted) = (self.intent.policies.get(&request.name), request.clone());
+        wanted.labels =
+            present.map_or_else(|| request.labels.clone(), |it| keep_owner(&request.labels, &it.labels));
+        let differences = policies::differences(present, &wanted);
+        let result = match present {
+            None => ApplyResult::Created,
+            Some(_) if differences.is_empty() => ApplyResult::Unchanged,
+            Some(present) => {
+                self.check_owner(
+                    ["policies", request.name.as_str()],
+                    &request.labels,
+                    &present.labels,
+                    &differences,
+                )?;
+                ApplyResult::Changed
+            }
+        };
+        if result != ApplyResult::Unchanged {
+            // So a manifest owns the policy that has learned its rules, once it has replaced that.
+            wanted.labels = self.marked(&wanted.labels);
+            self.plan.batch.put_policies.push(wanted);
+        }
+        self.plan.policies.push(AppliedChange::new(request.name.clone(), result, differences));
+        Ok(())
+    }
+
     fn warn_of_lost_backends(&mut self, service: &Service, networks: &[NetworkId]) {
         let lost = self.members.left_behind(service, networks);
         if let Some(example) = lost.first() {
@@ -221,6 +253,16 @@ impl<'a> Planner<'a> {
         let is_own = |labels: &Labels| {
             labels.get(OWNER).map(String::as_str) == manifest.name.as_ref().map(Name::as_str)
         };
+        let listed: BTreeSet<&Name> = manifest.policies.iter().map(|policy| &policy.name).collect();
+        for policy in intent.policies.values().filter(|it| is_own(&it.labels) && !listed.contains(&it.name)) {
+            self.plan.batch.remove_policies.push(policy.name.clone());
+            self.plan.policies.push(AppliedChange::new(
+                policy.name.clone(),
+                ApplyResult::Removed,
+                Vec::new(),
+            ));
+        }
+
         let listed: BTreeSet<&Name> = manifest.services.iter().map(|service| &service.name).collect();
         let mut services: Vec<&Service> =
             intent.services.values().filter(|it| is_own(&it.labels) && !listed.contains(&it.name)).collect();

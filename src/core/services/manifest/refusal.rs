@@ -35,6 +35,9 @@ impl Manifest {
             },
             BatchPart::NewNetwork(name) => self.network_refused(&name, *error),
             BatchPart::Service(name) => self.service_refused(&name, *error),
+            BatchPart::Policy(name) => {
+                self.source.locate(&["policies", name.as_str()], None, (*error).into())
+            }
         })?;
         Ok(intent.check_level(batch.level())?)
     }

@@ -21,6 +21,7 @@ pub(super) enum Kind {
     Node,
     Network,
     Service,
+    Policy,
     Endpoint,
     LocalEndpoint,
     Backend,
@@ -34,6 +35,7 @@ impl Kind {
         Some(match arg.get_value_names()?.first()?.as_str() {
             "NODE" => Self::Node,
             "NETWORK" => Self::Network,
+            "POLICY" => Self::Policy,
             "SERVICE" => Self::Service,
             "ENDPOINT" if matches!(command, "detach" | "capture") => Self::LocalEndpoint,
             "ENDPOINT" => Self::Endpoint,
@@ -56,6 +58,9 @@ impl Kind {
         Ok(match self {
             Self::Node => texts(client.call(routes::LIST_NODES.request())?.iter().map(|row| &row.hostname)),
             Self::Network => texts(client.call(routes::LIST_NETWORKS.request())?.iter().map(|it| &it.name)),
+            Self::Policy => {
+                texts(client.call(routes::LIST_POLICIES.request())?.iter().map(|row| &row.policy.name))
+            }
             Self::Service => {
                 texts(client.call(routes::LIST_SERVICES.request())?.iter().map(|row| &row.service.name))
             }

@@ -194,6 +194,11 @@ fn refuse_malformed(message: &[u8]) -> Option<Response> {
 }
 
 impl Response {
+    /// Says that a name outside does not exist, and leaves it to nobody else. After a refusal, musl would try no further search domain.
+    pub(super) fn deny(&mut self) {
+        (self.is_for_others, self.message.metadata.response_code) = (false, ResponseCode::NXDomain);
+    }
+
     /// Says that the client may ask no other resolver, unless the message denies the name already.
     pub(super) fn refuse(&mut self) {
         if self.message.response_code == ResponseCode::ServFail {

@@ -111,7 +111,7 @@ impl Keeper {
             Self { news, visitor: visitor.subscribe(), device, serving, task: None, started: Instant::now() };
         let task = Task {
             api_socket: config.socket.clone(),
-            settings: config.into(),
+            settings: live.settings(config),
             live,
             news: to_gateway,
             visitor,

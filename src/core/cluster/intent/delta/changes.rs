@@ -21,11 +21,14 @@ impl<K: Ord, V> Default for MapDelta<K, V> {
     }
 }
 
-impl<K: Ord + Copy, V: PartialEq + Clone> MapDelta<K, V> {
+impl<K: Ord + Clone, V: PartialEq + Clone> MapDelta<K, V> {
     pub(super) fn between(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Self {
         let put = new.iter().filter(|(key, value)| old.get(key) != Some(value));
         let gone = old.keys().filter(|key| !new.contains_key(key));
-        Self { put: put.map(|(key, value)| (*key, value.clone())).collect(), gone: gone.copied().collect() }
+        Self {
+            put: put.map(|(key, value)| (key.clone(), value.clone())).collect(),
+            gone: gone.cloned().collect(),
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use overlay_api::model::{Network, NetworkId, Node, NodeId, Service, ServiceId, serde_as_text};
+use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, serde_as_text};
 use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
@@ -94,6 +94,8 @@ pub struct IntentDelta {
     grants_gone: BTreeSet<NetworkId>,
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     services: MapDelta<ServiceId, Service>,
+    #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
+    policies: MapDelta<Name, Policy>,
 }
 
 impl IntentDelta {
@@ -109,6 +111,7 @@ impl IntentDelta {
             grants: changed_grants(old, new),
             grants_gone: old.grants.keys().filter(|id| !new.grants.contains_key(id)).copied().collect(),
             services: MapDelta::between(&old.services, &new.services),
+            policies: MapDelta::between(&old.policies, &new.policies),
         }
     }
 
@@ -143,6 +146,7 @@ impl IntentDelta {
             grants.blocks = blocks.into_values().collect();
         }
         self.services.apply_to(&mut intent.services);
+        self.policies.apply_to(&mut intent.policies);
         Ok(())
     }
 }

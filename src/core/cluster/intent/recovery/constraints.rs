@@ -20,10 +20,11 @@ pub(super) fn check_level<T>(
     intent.check_level(level).map_err(|error| error.to_string())
 }
 
-/// Raises the level to that of the recovered networks and services.
+/// Raises the level to that of the recovered networks, services and policies.
 pub(super) fn raise_level(intent: &mut Intent) {
     let networks = intent.networks.values().map(|network| network.options.level());
-    let needed = networks.chain(intent.services.values().map(|service| service.options.level())).max();
+    let services = intent.services.values().map(|service| service.options.level());
+    let needed = networks.chain(services).chain(intent.policies.values().map(|_| Level::FIFTH)).max();
     if let (Some(cluster), Some(needed)) = (&mut intent.cluster, needed.filter(|level| *level > Level::BASE))
     {
         cluster.level = cluster.level.max(needed);

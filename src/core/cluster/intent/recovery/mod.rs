@@ -60,6 +60,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     let services = sources.candidates(|intent| &intent.services);
     grants::recover(&mut intent, &sources, &services, &mut report);
     recover_services(&mut intent, &services, &mut report);
+    recover_policies(&mut intent, &sources, &mut report);
     constraints::raise_level(&mut intent);
     constraints::recover_labels(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);
@@ -77,6 +78,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
 
     compare(&mut report, "network", &old.networks, &intent.networks, |network| &network.name);
     compare(&mut report, "service", &old.services, &intent.services, |service| &service.name);
+    compare(&mut report, "policy", &old.policies, &intent.policies, |policy| &policy.name);
     let revisions = || sources.all().map(|source| Revision::of(source.intent));
     intent.version = revisions().map(|revision| revision.version).max().unwrap_or(old.version);
     let newest = revisions().max().unwrap_or_default();
@@ -137,6 +139,20 @@ fn recover_services(intent: &mut Intent, candidates: &[Candidate<'_, Service>], 
         {
             add_conflict(report, intent, "service", &service.name, candidate, &cause);
         }
+    }
+}
+
+/// One witness among several could open what was closed, or cut everybody off. So its word alone changes no policy.
+fn recover_policies(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
+    let mut newest_first = Vec::from_iter(sources.all().map(|source| source.intent));
+    newest_first.sort_by_key(|it| std::cmp::Reverse(Revision::of(it)));
+    let is_confirmed = |one: &&&Intent| sources.confirm(|other| other.policies == one.policies);
+    if let Some(confirmed) = newest_first.iter().find(is_confirmed) {
+        intent.policies.clone_from(&confirmed.policies);
+    }
+    if newest_first.first().is_some_and(|newest| newest.policies != intent.policies) {
+        let text = "a change of policies that only one node knows of; check them with `overlayctl export`";
+        report.unrecovered.push(text.to_owned());
     }
 }
 

@@ -3,10 +3,12 @@
 
 mod claims;
 mod links;
+mod policies;
 mod services;
 mod tables;
 
 pub use links::{DesiredLinks, links};
+pub use policies::{DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id};
 pub use services::{DesiredServices, MaglevInputs, ObservedHost, ServiceIndex, Shortage, services};
 pub use tables::DesiredTables;
 

@@ -4,9 +4,11 @@
 //! reached.
 
 mod planner;
+mod policies;
 mod services;
 
 pub use planner::Planner;
+pub use policies::plan_policies;
 pub use services::plan_services;
 
 use std::collections::BTreeMap;

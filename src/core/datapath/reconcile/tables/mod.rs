@@ -1,12 +1,14 @@
 //! The content of the BPF maps, either desired or observed, and the steps that change it.
 //!
-//! `endpoints` and `services` each declare their tables, and `table` has what these have in common.
+//! `endpoints`, `services` and `policies` each declare their tables, and `table` has what these have in common.
 
 mod endpoints;
+mod policies;
 mod services;
 mod table;
 
 pub use endpoints::*;
+pub use policies::*;
 pub use services::*;
 pub use table::{Entries, Set, Store, Table};
 pub(super) use table::{Keys, Steps, differences};
@@ -40,4 +42,8 @@ pub enum Program {
     XdpUnderlay,
     /// tc egress of a VPN that leads to peers. The program drops the same packets as [`Program::TcGuard`].
     TcVpnGuard,
+    /// tc ingress of the host's end of a guarded container's veth pair on a bridge.
+    TcBridgeOut,
+    /// tc egress of the same device.
+    TcBridgeIn,
 }

@@ -1,0 +1,245 @@
+//! The reconciler's steps that hold containers to their policies and to their limits on bandwidth.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow};
+use ipnet::IpNet;
+use overlay_api::model::NetnsId;
+use overlay_api::text::list;
+use overlay_core::datapath::reconcile::desired::{
+    DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id,
+};
+use overlay_core::datapath::reconcile::links::BridgePort;
+use overlay_core::datapath::reconcile::plan::plan_policies;
+use overlay_core::datapath::reconcile::scope::Resyncs;
+use overlay_core::datapath::reconcile::tables::{GuardEntry, PolicyAction, PolicyTables, Program};
+use overlayd_kernel::firewall::gate::{self, Gate};
+use overlayd_kernel::netns::{self, Follower};
+use overlayd_kernel::{ports, repairs};
+use tracing::debug;
+
+use super::{Pass, ReconcileInput, Reconciler};
+use crate::node::state::Guarded;
+
+const ON_BRIDGES: [Program; 2] = [Program::TcBridgeOut, Program::TcBridgeIn];
+
+/// What the reconciler knows of the tables of policies.
+pub(super) struct Policies {
+    desired: DesiredPolicies,
+    /// See [`Reconciler::tables`], and [`super::Left`] for the next field.
+    observed: Option<PolicyTables>,
+    left: Option<PolicyTables>,
+    resyncs: Resyncs,
+    /// An earlier agent may have ended before it had the connections judged by its last change.
+    is_first_pass: bool,
+    guarded: Arc<Guarded>,
+    gates: Follower<Gate>,
+}
+
+impl Policies {
+    pub(super) fn start() -> Self {
+        let (desired, observed, left, resyncs, guarded) = Default::default();
+        Self { desired, observed, left, resyncs, is_first_pass: true, guarded, gates: Follower::start() }
+    }
+
+    pub(super) fn forget(&mut self) {
+        self.left = self.observed.take().or(self.left.take());
+    }
+
+    /// Forgets the tables if it is their turn to be read again.
+    pub(super) fn resync(&mut self) {
+        if self.observed.as_ref().is_none_or(|it| self.resyncs.next_reads(it.rules.len() + it.classes.len()))
+        {
+            self.forget();
+        }
+    }
+
+    /// The hooks on the bridges of guarded containers.
+    pub(super) fn hooks(&self) -> impl Iterator<Item = (Program, String)> {
+        let ports = self.desired.containers().iter().flat_map(|container| &container.bridges);
+        ports.flat_map(|port| ON_BRIDGES.map(|program| (program, port.name.clone())))
+    }
+
+    /// Whether a device has a guard that enforces at least as much as it should.
+    fn is_covered(&self, device: u32) -> bool {
+        let is_enforced =
+            |tables: &PolicyTables| tables.guards.get(&device).is_some_and(GuardEntry::is_enforced);
+        !is_enforced(self.desired.tables())
+            || self.observed.as_ref().is_some_and(|it| it.is_on && is_enforced(it))
+    }
+}
+
+impl Reconciler {
+    /// The containers that have guards.
+    pub const fn guarded(&self) -> &Arc<Guarded> {
+        &self.policies.guarded
+    }
+
+    /// Waits until a container can use no interface that its policies do not cover.
+    pub fn gate_closed(&self, netns: NetnsId) -> impl Future<Output = ()> + use<> {
+        self.policies.gates.wait_for(netns)
+    }
+
+    /// Writes the tables of policies. Returns whether they are complete, and the devices that may carry traffic: an endpoint whose
+    /// guard could not be written is not among them.
+    pub(super) async fn policy_tables(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        ifindexes: &BTreeMap<String, u32>,
+        pass: &mut Pass,
+    ) -> Result<(bool, BTreeMap<String, u32>)> {
+        let mut observed = match self.policies.observed.take() {
+            Some(tables) => tables,
+            None => self.data_path.observe_policies().context("cannot read the data path's maps")?,
+        };
+        if self.policies.left.take().is_some_and(|left| left != observed) {
+            repairs::report("the BPF maps of policies");
+        }
+        let bridge_subnets = self.want_policies(input, ifindexes).await?;
+        if self.policies.is_first_pass {
+            self.open_former_gates(input, &observed).await;
+        }
+        let open = self.open_connections(&observed).await;
+        let is_written = self.write_policies(&mut observed, input.complete, pass);
+        // A connection that is not adopted is judged by its next packet.
+        let _ = open.iter().try_for_each(|(device, connection)| self.data_path.adopt(*device, connection));
+        self.policies.observed = Some(observed);
+
+        let Policies { desired, guarded, .. } = &mut self.policies;
+        let too_large = Vec::from_iter(desired.too_large());
+        if !too_large.is_empty() {
+            let cause = anyhow!(
+                "{} need more than the {MAX_COMPILED_RULES} compiled rules of a node, so their containers are closed; \
+                 use fewer port ranges, or fewer different selectors",
+                list(&too_large, 3)
+            );
+            pass.record_failure("compile the policies", &cause);
+        }
+        if (desired.containers(), &bridge_subnets) != (&guarded.containers, &guarded.bridge_subnets) {
+            *guarded = Arc::new(Guarded { containers: desired.containers().to_vec(), bridge_subnets });
+        }
+        let mut usable = ifindexes.clone();
+        usable.retain(|_, device| self.policies.is_covered(*device));
+        Ok((is_written, usable))
+    }
+
+    /// The short pass. Returns false if a whole one is needed.
+    pub(super) fn follow_classes(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> bool {
+        if !self.policies.desired.tables().is_on {
+            return true;
+        }
+        let Some(mut observed) = self.policies.observed.take() else { return false };
+        let is_written = self.policies.desired.update_endpoints(input.me, input.intent, input.view)
+            && self.write_policies(&mut observed, input.complete, pass);
+        self.policies.observed = Some(observed);
+        is_written
+    }
+
+    /// Computes the desired tables, and returns the subnets of the host's bridges if they matter.
+    async fn want_policies(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        ifindexes: &BTreeMap<String, u32>,
+    ) -> Result<Vec<IpNet>> {
+        if !DesiredPolicies::are_needed(input.intent, input.attachments) {
+            self.policies.desired = DesiredPolicies::default();
+            return Ok(Vec::new());
+        }
+        let addresses = self.host_addresses().await?.into_keys().collect();
+        let interfaces = self.interfaces.as_ref().context("the interfaces are unknown")?;
+        let found = PolicyHost {
+            ifindexes,
+            addresses,
+            bridges_beside: &|index| interfaces.bridges_beside(index, &self.config),
+        };
+        let host = input.host(&self.config, self.mark);
+        self.policies.desired.update(&host, input.intent, input.view, input.attachments, found);
+        Ok(interfaces.bridge_subnets())
+    }
+
+    /// Returns whether all steps have succeeded.
+    fn write_policies(&mut self, observed: &mut PolicyTables, complete: bool, pass: &mut Pass) -> bool {
+        // A class goes only after its endpoint's other entries have.
+        let tables = self.tables.as_ref().or(self.left.tables.as_ref());
+        let is_spared = |vni, address| tables.is_none_or(|it| it.neighbours.contains_key(&(vni, address)));
+        let desired = self.policies.desired.tables();
+        let mut plan = plan_policies(desired, observed, complete, is_spared);
+        if std::mem::take(&mut self.policies.is_first_pass) && plan.is_empty() && desired.is_on {
+            plan.push(PolicyAction::Judge(true));
+        }
+        let mut is_written = true;
+        for action in plan {
+            if is_written || action == PolicyAction::Judge(true) {
+                debug!(%action, "policy");
+                let result = self.data_path.apply_policy(&action).map(|()| observed.apply(&action));
+                is_written &= result.is_ok();
+                pass.record(&action, result);
+            }
+        }
+        is_written
+    }
+
+    /// The connections of running containers that no policy has watched so far, with their devices. No packet would tell who has
+    /// opened them.
+    async fn open_connections(&self, observed: &PolicyTables) -> Vec<(u32, ports::Connected)> {
+        let is_watched =
+            |tables: &PolicyTables, device| tables.guards.get(device).is_some_and(|it| it.is_watched);
+        let mut all = Vec::new();
+        for GuardedContainer { netns, endpoints, bridges, .. } in self.policies.desired.containers() {
+            let is_newly_watched = endpoints.iter().any(|(device, attachment)| {
+                let ifname = attachment.host_ifname(&self.config.veth_prefix);
+                is_watched(self.policies.desired.tables(), device)
+                    && !is_watched(observed, device)
+                    && self.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
+            });
+            if !is_newly_watched {
+                continue;
+            }
+            for connection in netns::run_in(netns, || Ok(ports::connections())).await.unwrap_or_default() {
+                match endpoints
+                    .iter()
+                    .find(|(_, it)| it.endpoint.addresses().any(|own| own == connection.own.ip()))
+                {
+                    Some((device, _)) => all.push((*device, connection)),
+                    None => all.extend(bridges.iter().map(|port| (port.ifindex, connection))),
+                }
+            }
+        }
+        all
+    }
+
+    /// Lets each container with an enforced policy use the interfaces that are guarded by now, and no others.
+    pub(super) fn gates(&self) {
+        let (Policies { desired, gates, .. }, Some(interfaces)) = (&self.policies, &self.interfaces) else {
+            return;
+        };
+        let runs = |program, name: &String| {
+            self.hooks.as_ref().is_some_and(|hooks| hooks.contains_key(&(program, name.clone())))
+                || self.data_path.runs_earlier_program(program, name).unwrap_or(false)
+        };
+        let is_guarded = |port: &&BridgePort| {
+            self.policies.is_covered(port.ifindex) && ON_BRIDGES.iter().all(|it| runs(*it, &port.name))
+        };
+        let gate = |GuardedContainer { netns, endpoints, bridges, .. }: &GuardedContainer| {
+            desired.tables().guards.get(endpoints.keys().next()?).filter(|guard| guard.is_enforced())?;
+            let own = endpoints.keys().filter_map(|device| interfaces.far_index(*device));
+            let indexes = own.chain(bridges.iter().filter(is_guarded).map(|port| port.far_index)).collect();
+            Some((netns.id, Gate { netns: netns.clone(), indexes }))
+        };
+        gates.update(desired.containers().iter().filter_map(gate).collect());
+    }
+
+    /// Opens the gates of containers whose policies have gone while no agent ran.
+    async fn open_former_gates(&self, input: &ReconcileInput<'_>, observed: &PolicyTables) {
+        let enforced = |tables: &PolicyTables| {
+            BTreeSet::from_iter(tables.guards.values().filter(|it| it.is_enforced()).map(|it| it.container))
+        };
+        let former = &enforced(observed) - &enforced(self.policies.desired.tables());
+        for attachment in input.attachments.values().filter(|it| former.contains(&container_id(&it.netns))) {
+            if let Err(error) = gate::remove(&attachment.netns).await {
+                debug!("cannot open the interfaces of {}: {error:#}", attachment.endpoint.name);
+            }
+        }
+    }
+}

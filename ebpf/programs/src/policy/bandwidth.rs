@@ -1,0 +1,42 @@
+//! A policer. It keeps one time for each direction: when all bytes that it has admitted are paid for. So a merged packet of any size
+//! passes at any rate, and the next one waits longer.
+
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::HashMap;
+use aya_ebpf::programs::TcContext;
+use overlay_abi::DropReason;
+use overlay_abi::policies::Limit;
+use overlay_abi::policies::map::GUARDS_SIZE;
+
+use crate::atomic;
+use crate::clock::{self, MILLISECOND, SECOND};
+
+/// How far a container may be ahead. It is longer than TCP's shortest retransmission timeout, so a stream that has lost all its
+/// packets is back before it has missed any of its bandwidth.
+const BURST: u64 = 250 * MILLISECOND;
+
+#[map]
+static LIMITS: HashMap<u32, Limit> = HashMap::pinned(GUARDS_SIZE, BPF_F_NO_PREALLOC);
+
+/// The lowest bit of `way` is the packet's direction.
+#[inline(never)]
+pub fn admit(ctx: &TcContext, container: u32, way: u32) -> Result<(), DropReason> {
+    // SAFETY: the entry stays until the program ends, and its times change only atomically.
+    let Some(limit) = LIMITS.get_ptr_mut(container).map(|limit| unsafe { &mut *limit }) else {
+        return Ok(());
+    };
+    let (rate, paid_until) = (limit.rates[way as usize & 1], &mut limit.paid_until[way as usize & 1]);
+    if rate == 0 {
+        return Ok(());
+    }
+    let (now, paid) = (clock::now(), atomic::load(paid_until));
+    if paid > now + BURST {
+        return Err(DropReason::Bandwidth);
+    }
+    if paid < now {
+        atomic::compare_exchange(paid_until, paid, now);
+    }
+    atomic::add(paid_until, (u64::from(ctx.len()) * 8 * SECOND / rate).cast_signed());
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! The connections of guarded devices. Each is judged by who opens it, and its flow keeps the verdict until the policies have another
+//! generation. A new connection that is denied stores no flow.
+
+use aya_ebpf::programs::TcContext;
+use overlay_abi::events::{FIRST_PROBE_PORT, kind};
+use overlay_abi::policies::{Guard, direction, judged, mode};
+use overlay_abi::services::{Flow, FlowKey, scope, state};
+use overlay_abi::{DropReason, gateway_mac};
+use overlay_packet::ip;
+use overlay_packet::transport::tcp;
+
+use super::{OWN, ends, rules};
+use crate::maps;
+use crate::packet::context::{self, PacketContext};
+use crate::packet::transport::{Part, Transport};
+use crate::state::{events, flow, flow_table};
+
+/// Checks a packet of a device that a policy watches. `way` has its direction, and perhaps [`OWN`].
+#[inline(always)]
+pub(super) fn check(
+    ctx: &TcContext,
+    guard: &Guard,
+    device: u32,
+    way: u32,
+    backend: u32,
+) -> Result<(), DropReason> {
+    let packet = context::spare().ok_or(DropReason::NoNode)?;
+    let read = ends::read(ctx, packet, device);
+    if guard.vni == 0 && ends::is_of_link(ctx, packet) {
+        return Ok(());
+    }
+    // What belongs to no connection passes only where all would.
+    let unless_enforced = |reason| {
+        if guard.modes[way as usize & 1] == mode::ENFORCE && way & OWN == 0 { Err(reason) } else { Ok(()) }
+    };
+    if let Err(reason) = read {
+        return unless_enforced(reason);
+    }
+    set_key(packet, device, way as u8 & judged::DIRECTION);
+    let judged = match follow_connection(device, way) {
+        0 if packet.is_icmp_error() => return unless_enforced(DropReason::UnknownError),
+        0 => open_connection(device, way, backend),
+        judged => judged,
+    };
+    if judged as u8 & judged::VERDICT == judged::DENIED { Err(DropReason::Policy) } else { Ok(()) }
+}
+
+#[inline(never)]
+fn set_key(packet: &mut PacketContext, device: u32, direction: u8) {
+    let (from, to) = (packet.source(), packet.destination());
+    let (own, other) = if direction == direction::OUT { (from, to) } else { (to, from) };
+    packet.key = FlowKey::new(scope::GUARDED, device, packet.transport.protocol, own, other);
+}
+
+/// Returns [`Flow::judged`] if the packet belongs to a known connection, and otherwise 0.
+///
+/// See [`crate::packet::global`], also for the next functions without a mangled name. They find the packet in the spare context.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
+    let Some(packet) = context::spare() else { return 0 };
+    let transport = &packet.transport;
+    let Some(found) = flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) else {
+        return 0;
+    };
+    if starts_anew(found, transport, way as u8 & judged::DIRECTION) {
+        return 0;
+    }
+    if found.generation != super::generation() {
+        // SAFETY: both are valid, and in different maps. An assignment would copy through the stack.
+        unsafe { core::ptr::copy_nonoverlapping(&raw const found.flow, &raw mut packet.flow, 1) };
+        rules::judge_connection(device);
+        flow_table::put(&packet.key, &packet.flow);
+        found.flow.judged = packet.flow.judged;
+    }
+    if found.judged & judged::VERDICT != judged::DENIED {
+        flow::track(found, &packet.transport);
+    } else if found.judged & judged::GUESSED != 0 {
+        return 0;
+    }
+    found.judged.into()
+}
+
+/// Whether the packet opens another connection between the same ports. So the server of one cannot turn it round.
+#[inline(always)]
+fn starts_anew(flow: &Flow, transport: &Transport, direction: u8) -> bool {
+    let is_repeated = transport.protocol != ip::protocol::TCP || flow.state == state::SYN;
+    transport.opens() && !(is_repeated && flow.judged & judged::DIRECTION == direction)
+}
+
+/// Judges the connection that the packet opens, and returns [`Flow::judged`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn open_connection(device: u32, way: u32, backend: u32) -> u32 {
+    let (Some(packet), Some(guard)) = (context::spare(), super::guard(device)) else {
+        return judged::DENIED.into();
+    };
+    let (direction, transport) = (way as u8 & judged::DIRECTION, &packet.transport);
+    let is_later = transport.part == Part::LaterFragment;
+    let is_guessed =
+        is_later || !transport.opens() && (transport.flags != 0 || transport.protocol == ip::protocol::TCP);
+    let is_kept = !is_later && transport.flags & tcp::RST == 0;
+    draft_flow(packet, guard, direction, backend);
+    if is_guessed || is_probe(&packet.transport) {
+        packet.flow.judged |= judged::GUESSED;
+    }
+    if way & OWN != 0 {
+        packet.flow.judged |= judged::OWN | judged::GUESSED;
+    }
+    rules::judge_connection(device);
+    if is_kept && packet.flow.judged & judged::VERDICT != judged::DENIED {
+        flow_table::put(&packet.key, &packet.flow);
+    }
+    packet.flow.judged.into()
+}
+
+/// Nobody learns from the packet of a trace.
+#[inline(always)]
+fn is_probe(transport: &Transport) -> bool {
+    events::wanted() & kind::PROBE != 0 && transport.source_port >= FIRST_PROBE_PORT
+}
+
+/// Fills in the flow of a new connection, without a verdict. The other end counts as an endpoint only if the frame has that
+/// endpoint's MAC address. So no client of a published port does, and no packet that a router forwards.
+#[inline(never)]
+fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, backend: u32) {
+    let ethernet = &packet.headers.ethernet;
+    let mac = if direction == direction::OUT { &ethernet.destination } else { &ethernet.source };
+    let is_endpoint = backend != 0
+        || *mac != gateway_mac(guard.vni) && maps::neighbour(guard.vni, packet.key.destination) == Some(mac);
+    // Gossip may not have told of a new endpoint yet. Nobody must learn that it is the outside.
+    let is_unknown =
+        || guard.vni != 0 && *mac != gateway_mac(guard.vni) && maps::destination(guard.vni, *mac).is_none();
+    let kind = if is_endpoint {
+        judged::ENDPOINT
+    } else if is_unknown() {
+        judged::GUESSED
+    } else {
+        0
+    };
+    set_flow(packet, guard, direction | kind, backend);
+}
+
+#[inline(never)]
+fn set_flow(packet: &mut PacketContext, guard: &Guard, judged: u8, backend: u32) {
+    let peer = match maps::backend(backend).filter(|_| backend != 0) {
+        Some(backend) if packet.key.destination.is_v4() => &backend.ip4,
+        Some(backend) => &backend.ip6,
+        None => &packet.key.destination,
+    };
+    packet.flow = flow::new(&packet.transport, (0, 0), (peer.copy_by_words(), 0));
+    packet.flow.judged = judged;
+    // Clients outside take nothing from the container's own share of the table.
+    packet.flow.endpoint = if judged == direction::IN { 0 } else { guard.endpoint };
+}
+
+/// Judges a connection that was open before its device was guarded. The spare context has its key. The flow is stored also if it is
+/// denied, so that no later packet gets it judged in the other direction.
+#[inline(always)]
+pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
+    let device = packet.key.vni;
+    let Some(guard) = super::guard(device) else { return false };
+    packet.transport = Transport::unread(crate::clock::now());
+    packet.transport.protocol = packet.key.protocol;
+    let backend = backend_of(packet, guard.vni);
+    let mac = maps::neighbour(guard.vni, packet.key.destination);
+    // The gateway needs no rule, and neither does a container that is its own backend.
+    if backend == 0 && mac == Some(&gateway_mac(guard.vni)) {
+        return false;
+    }
+    set_flow(packet, guard, direction | if mac.is_some() { judged::ENDPOINT } else { 0 }, backend);
+    rules::judge_connection(device);
+    flow_table::put(&packet.key, &packet.flow)
+}
+
+/// The slot of the connection's backend, if it leads to a virtual address; else 0.
+#[inline(never)]
+fn backend_of(packet: &PacketContext, vni: u32) -> u32 {
+    let key = flow_table::keep(FlowKey { scope: scope::VIP, vni, ..packet.key });
+    key.and_then(|key| flow_table::find(key, packet.transport.now)).map_or(0, |flow| flow.backend)
+}

@@ -1,0 +1,85 @@
+//! Policies, and limits on bandwidth. They see each packet with the container's own addresses: before any NAT on its way out, and
+//! after all NAT on its way in. A node judges only for its own containers.
+//!
+//! | module | does |
+//! |---|---|
+//! | `connection` | finds a packet's connection, and remembers its verdict |
+//! | `rules` | judges a connection, and counts it for the agent |
+//! | `ends` | reads the ends of a connection from any packet |
+//! | `bandwidth` | drops what exceeds a container's limit |
+
+mod bandwidth;
+pub mod connection;
+mod ends;
+mod rules;
+
+use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::{Array, HashMap};
+use aya_ebpf::programs::TcContext;
+use overlay_abi::DropReason;
+use overlay_abi::policies::map::GUARDS_SIZE;
+use overlay_abi::policies::{Guard, direction};
+
+use crate::packet::{global, skb};
+
+#[map]
+static GENERATION: Array<u32> = Array::pinned(1, 0);
+#[map]
+static GUARDS: HashMap<u32, Guard> = HashMap::pinned(GUARDS_SIZE, BPF_F_NO_PREALLOC);
+
+/// A bit beside the direction: the container has sent the packet itself, and gets it back.
+const OWN: u32 = 2;
+
+/// Checks a packet that a container sends. The frame starts with its Ethernet header.
+#[inline(always)]
+pub fn leaves(ctx: &TcContext) -> Result<(), DropReason> {
+    leaves_for_backend(ctx, 0)
+}
+
+/// The same for a packet to a virtual address. The backend in this slot is its other end.
+#[inline(always)]
+pub fn leaves_for_backend(ctx: &TcContext, slot: u32) -> Result<(), DropReason> {
+    check(ctx, skb::metadata(ctx).ifindex, direction::OUT.into(), slot)
+}
+
+/// Checks a packet that enters the container behind a device.
+#[inline(always)]
+pub fn enters(ctx: &TcContext, device: u32, is_own: bool) -> Result<(), DropReason> {
+    check(ctx, device, u32::from(direction::IN) | if is_own { OWN } else { 0 }, 0)
+}
+
+/// Without a guarded device on the node, a packet costs the reading of one number.
+#[inline(always)]
+fn check(ctx: &TcContext, device: u32, way: u32, backend: u32) -> Result<(), DropReason> {
+    if generation() == 0 {
+        Ok(())
+    } else {
+        global::from_number(guard_packet(ctx.skb.skb, device, way, backend))
+    }
+}
+
+/// See [`global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn guard_packet(skb: *mut __sk_buff, device: u32, way: u32, backend: u32) -> u32 {
+    let Some(guard) = guard(device) else { return 0 };
+    let ctx = &TcContext::new(skb);
+    if guard.is_watched != 0
+        && let Err(reason) = connection::check(ctx, guard, device, way, backend)
+    {
+        return reason as u32;
+    }
+    if guard.is_limited == 0 { 0 } else { global::to_number(bandwidth::admit(ctx, guard.container, way)) }
+}
+
+#[inline(always)]
+fn generation() -> u32 {
+    GENERATION.get(0).copied().unwrap_or(0)
+}
+
+#[inline(always)]
+fn guard(device: u32) -> Option<&'static Guard> {
+    // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
+    unsafe { GUARDS.get(device) }
+}

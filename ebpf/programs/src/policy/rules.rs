@@ -1,0 +1,134 @@
+//! Judges a connection by the rules that the agent has compiled. That takes a few lookups, however many rules there are.
+
+use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
+use aya_ebpf::maps::{Array, HashMap};
+use overlay_abi::Address;
+use overlay_abi::policies::map::{NAMED_SIZE, OPENINGS_SIZE, TRIE_SIZE};
+use overlay_abi::policies::{
+    ANYBODY, Class, ClassKey, Guard, Id, NAME_LIFETIME, Named, NamedKey, Opening, RuleKey, direction,
+    id_of_name, judged, mode,
+};
+use overlay_packet::ip;
+
+use crate::atomic;
+use crate::clock::SECOND;
+use crate::packet::context::{self, PacketContext};
+
+#[map]
+static CLASSES: LpmTrie<ClassKey, Class> = LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static RULES: LpmTrie<RuleKey, u32> = LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static NAMED: LpmTrie<NamedKey, Named> = LpmTrie::pinned(NAMED_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static OPENINGS: HashMap<Opening, u64> = HashMap::pinned(OPENINGS_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static OPENINGS_LOST: Array<u64> = Array::pinned(1, 0);
+
+/// Gives the flow in the spare context its verdict, and counts the connection if it has had another one. See
+/// [`crate::packet::global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn judge_connection(device: u32) -> u32 {
+    // The agent changes the generation last. So a verdict from its former tables never has the new one.
+    let generation = super::generation();
+    atomic::fence();
+    let (Some(packet), Some(guard)) = (context::spare(), super::guard(device)) else { return 0 };
+    let before = packet.flow.judged;
+    let class = class(guard, packet);
+    let is_host = class.is_some_and(|class| class.is_host != 0);
+    packet.flow.judged = before & !(judged::HOST | judged::VERDICT) | if is_host { judged::HOST } else { 0 };
+    let mode = guard.modes[usize::from(before & judged::DIRECTION)];
+    let is_allowed = mode == mode::OPEN
+        || before & judged::OWN != 0
+        || class.is_some_and(|class| allows(guard, packet, &class.id))
+        || allows(guard, packet, &ANYBODY)
+        || packet.flow.judged & (judged::DIRECTION | judged::ENDPOINT | judged::HOST) == direction::OUT
+            && has_allowed_name(guard, packet, before & judged::VERDICT == 0);
+    let verdict = match mode {
+        _ if is_allowed => judged::ALLOWED,
+        mode::AUDIT => judged::AUDITED,
+        _ => judged::DENIED,
+    };
+    (packet.flow.judged, packet.flow.generation) = (packet.flow.judged | verdict, generation);
+    if verdict != before & judged::VERDICT && before & judged::GUESSED == 0 {
+        count(packet);
+    }
+    1
+}
+
+#[inline(never)]
+fn class(guard: &Guard, packet: &PacketContext) -> Option<&'static Class> {
+    let vni = if packet.flow.judged & judged::ENDPOINT != 0 { guard.vni } else { 0 };
+    CLASSES.get(&whole(ClassKey { epoch: guard.epoch, vni, address: packet.flow.address.copy_by_words() }))
+}
+
+#[inline(never)]
+fn allows(guard: &Guard, packet: &PacketContext, peer: &Id) -> bool {
+    let ((protocol, port), direction) = (service(packet), packet.flow.judged & judged::DIRECTION);
+    let key = RuleKey { subject: guard.subject, peer: *peer, direction, protocol, port: port.to_be_bytes() };
+    RULES.get(&whole(key)).is_some()
+}
+
+/// Whether a rule allows one of the names under which the container knows the address. An open connection keeps its name.
+#[inline(never)]
+fn has_allowed_name(guard: &Guard, packet: &mut PacketContext, is_new: bool) -> bool {
+    if packet.flow.name != 0 && allows(guard, packet, &id_of_name(packet.flow.name)) {
+        return true;
+    }
+    let key = NamedKey { container: guard.container, address: packet.flow.address.copy_by_words() };
+    let now = (packet.transport.now / SECOND) as u32;
+    let Some(named) = NAMED.get(&whole(key)).filter(|named| !is_new || now <= named.expires) else {
+        return false;
+    };
+    for name in named.ids.iter().copied().take_while(|name| *name != 0) {
+        if allows(guard, packet, &id_of_name(name)) {
+            packet.flow.name = name;
+            // Programs such as nginx look a name up only once.
+            let expires = core::hint::black_box(&raw const named.expires).cast_mut();
+            // SAFETY: the memory is the map's, and a number of this size is written at once.
+            unsafe { expires.write_volatile(named.expires.max(now + NAME_LIFETIME)) };
+            return true;
+        }
+    }
+    false
+}
+
+/// The protocol and the server's port, as rules have them.
+#[inline(always)]
+fn service(packet: &PacketContext) -> (u8, u16) {
+    let key = &packet.key;
+    let is_out = packet.flow.judged & judged::DIRECTION == direction::OUT;
+    match key.protocol {
+        ip::protocol::ICMP | ip::protocol::ICMPV6 => (ip::protocol::ICMP, 0),
+        protocol => (protocol, if is_out { key.destination_port } else { key.source_port }),
+    }
+}
+
+#[inline(never)]
+fn count(packet: &PacketContext) {
+    let (judged, address) = (packet.flow.judged, &packet.flow.address);
+    // Others on a bridge send these to everybody.
+    if packet.key.source.is_multicast_or_broadcast() {
+        return;
+    }
+    let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;
+    let (protocol, port) = service(packet);
+    let peer = if is_client { Address::NONE } else { address.copy_by_words() };
+    let opening = Opening { device: packet.key.vni, peer, port, protocol, judged };
+    let counter = OPENINGS.get_ptr_mut(&opening).or_else(|| {
+        let _ = OPENINGS.insert(&opening, 0, BPF_NOEXIST.into());
+        OPENINGS.get_ptr_mut(&opening).or_else(|| OPENINGS_LOST.get_ptr_mut(0))
+    });
+    if let Some(counter) = counter {
+        // SAFETY: the entry stays until the program ends.
+        atomic::add(unsafe { &mut *counter }, 1);
+    }
+}
+
+#[inline(always)]
+fn whole<K>(key: K) -> Key<K> {
+    Key::new(8 * size_of::<K>() as u32, key)
+}

@@ -1,0 +1,106 @@
+//! Limits on the bandwidth of a container.
+
+use std::fmt;
+use std::str::FromStr;
+
+use super::{Direction, Invalid, Labels};
+
+/// A limit in bits per second. Users write it as for `tc`: `500kbit`, `10mbit` or `1.5gbit`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Bandwidth(u64);
+
+const UNITS: [(&str, u64); 4] = [("gbit", 1_000_000_000), ("mbit", 1_000_000), ("kbit", 1000), ("bit", 1)];
+
+impl Bandwidth {
+    const LOWEST: Self = Self(10_000);
+    const HIGHEST: Self = Self(1_000_000_000_000);
+
+    /// Makes a limit of so many bits per second.
+    ///
+    /// # Errors
+    /// It is out of range.
+    pub fn new(bits: u64) -> Result<Self, Invalid> {
+        if (Self::LOWEST..=Self::HIGHEST).contains(&Self(bits)) {
+            return Ok(Self(bits));
+        }
+        Err(Invalid::new(format!(
+            "{} is out of range: use {} to {}",
+            Self(bits),
+            Self::LOWEST,
+            Self::HIGHEST
+        )))
+    }
+
+    /// The bits per second.
+    pub const fn bits(self) -> u64 {
+        self.0
+    }
+
+    /// The label of a container, an endpoint or a service that limits the packets of one direction.
+    pub const fn label(direction: Direction) -> &'static str {
+        match direction {
+            Direction::In => "overlay.bandwidth.in",
+            Direction::Out => "overlay.bandwidth.out",
+        }
+    }
+
+    /// The limit that labels set.
+    ///
+    /// # Errors
+    /// The label is invalid.
+    pub fn of_labels(labels: &Labels, direction: Direction) -> Result<Option<Self>, Invalid> {
+        let label = Self::label(direction);
+        let read = labels.get(label).map(|text| text.parse()).transpose();
+        read.map_err(|error| Invalid::new(format!("the label {label}: {error}")))
+    }
+
+    /// Checks the labels of both directions.
+    ///
+    /// # Errors
+    /// One is invalid.
+    pub fn check_labels(labels: &Labels) -> Result<(), Invalid> {
+        [Direction::In, Direction::Out].into_iter().try_for_each(|it| Self::of_labels(labels, it).map(drop))
+    }
+}
+
+impl fmt::Display for Bandwidth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (unit, size) =
+            UNITS.into_iter().find(|(_, size)| self.0.is_multiple_of(*size)).unwrap_or(("bit", 1));
+        write!(f, "{}{unit}", self.0 / size)
+    }
+}
+
+impl FromStr for Bandwidth {
+    type Err = Invalid;
+
+    /// `mbps` and `M` are refused, because they mean bytes to some programs and bits to others.
+    fn from_str(text: &str) -> Result<Self, Invalid> {
+        let lower = text.trim().to_ascii_lowercase();
+        let lower = lower.strip_suffix("/s").unwrap_or(&lower);
+        let bits = UNITS.into_iter().find_map(|(unit, size)| {
+            let count = lower.strip_suffix(unit)?.trim().parse::<f64>().ok()?;
+            (count.is_finite() && count >= 0.0).then(|| (count * size as f64).round() as u64)
+        });
+        Self::new(bits.ok_or_else(|| {
+            Invalid::new(format!(
+                "{text:?} is not a bandwidth: write bits per second, as in 500kbit, 10mbit or 1gbit"
+            ))
+        })?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bandwidth_is_in_bits_and_says_so() {
+        for (text, shown) in [("10mbit", "10mbit"), (" 1.5 Gbit/s", "1500mbit"), ("64000bit", "64kbit")] {
+            assert_eq!(text.parse::<Bandwidth>().unwrap().to_string(), shown);
+        }
+        for bad in ["", "10", "10M", "10mbps", "0mbit", "-1mbit", "infbit", "9kbit", "1001gbit"] {
+            assert!(bad.parse::<Bandwidth>().is_err(), "{bad}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The part of the BPF maps that is about policies and limits on bandwidth.
+
+use ipnet::IpNet;
+use overlay_api::model::{PolicyMode, Vni};
+
+use super::table::{Entries, tables};
+use crate::policies::{Class, Id, RuleEntry};
+
+tables! {
+    /// The tables of policies.
+    struct PolicyTables {
+        /// Whether the programs look for guarded devices at all.
+        is_on: bool,
+    }
+
+    /// One step of a plan.
+    #[derive(Copy)]
+    enum PolicyAction {
+        /// Has all connections judged again, or turns the guards off.
+        Judge(is_on: bool) {
+            shows("have the connections judged by the policies: {is_on}"),
+            sets(is_on = *is_on),
+        }
+    }
+
+    /// The connections that are allowed.
+    rules: Rules(rule: RuleEntry) {
+        PutRule("write a rule of a policy"),
+        DeleteRule("remove a rule of a policy"),
+    }
+
+    /// The classes in each epoch: of the endpoints in each network, and of all other addresses.
+    classes: Classes(epoch: u32, vni: Option<Vni>, prefix: IpNet) -> class: Class {
+        PutClass("write what the policies say about {prefix}"),
+        DeleteClass("remove what the policies say about {prefix}"),
+    }
+
+    /// The limits of containers in bits per second, for what they send and for what they get. 0 is none.
+    limits: Limits(container: u32) -> rates: [u64; 2] {
+        PutLimit("limit the bandwidth of the network namespace {container}"),
+        DeleteLimit("remove the limit of the network namespace {container}"),
+    }
+
+    /// The guarded devices, by their indexes.
+    guards: Guards(device: u32) -> guard: GuardEntry {
+        PutGuard("guard device {device}"),
+        DeleteGuard("no longer guard device {device}"),
+    }
+}
+
+/// A device of a container that a policy selects, or that has a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GuardEntry {
+    /// The container's rules.
+    pub subject: Id,
+    /// The classes that they refer to.
+    pub epoch: u32,
+    /// The inode of the container's network namespace.
+    pub container: u32,
+    /// The device's network; `None` on a bridge.
+    pub vni: Option<Vni>,
+    /// The index of the host device of its endpoint, or on a bridge of any endpoint of the container.
+    pub endpoint: u32,
+    /// What becomes of connections without a rule that the container opens, and of those that others open.
+    pub modes: [Option<PolicyMode>; 2],
+    /// Whether a policy selects the container.
+    pub is_watched: bool,
+    /// Whether the container has a limit.
+    pub is_limited: bool,
+}
+
+impl GuardEntry {
+    /// Whether a policy drops any of its connections.
+    pub fn is_enforced(&self) -> bool {
+        self.modes.contains(&Some(PolicyMode::Enforce))
+    }
+}

@@ -1,0 +1,250 @@
+//! Explains what policies do with a connection: which one decides, and the rule that would allow it.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use overlay_api::model::{Direction, Endpoint, Network, NodeId, Ports, Protocol, Rule, Service};
+use overlay_api::text::list;
+use overlay_api::{EndVerdict, Event, EventKind, PolicyCheck, Verdict};
+
+use super::roster::Roster;
+use crate::cluster::intent::Intent;
+use crate::containers::attach::ResolvedEndpoint;
+use crate::datapath::attempts::{Attempt, Fate, Spot, Way};
+use crate::policies::{Identity, Judgement, OtherEnd, Selection, Talk};
+
+/// The name of the drop reason.
+pub const DENIED: &str = "policy";
+/// The reason in the events of what was not dropped.
+const AUDITED: &str = "would-deny";
+/// How many policies a message names.
+const MAX_NAMED: usize = 3;
+
+/// One end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub enum Party<'a> {
+    /// An endpoint.
+    Endpoint(ResolvedEndpoint<'a>),
+    /// The host of the other end.
+    Host,
+    /// Anything else, with its address and its DNS name as far as these are known.
+    Outside(Option<IpAddr>, Option<&'a str>),
+}
+
+/// A connection as both of its ends see it.
+#[derive(Debug, Clone, Copy)]
+pub struct Pair<'a> {
+    /// Who opens it.
+    pub client: Party<'a>,
+    /// Who accepts it.
+    pub server: Party<'a>,
+    /// The IP protocol, and the server's port.
+    pub service: (u8, u16),
+    /// Whether it uses IPv6.
+    pub is_ipv6: bool,
+}
+
+impl<'a> Roster<'a> {
+    /// What the policies say about these connections.
+    pub fn judge(&self, pairs: impl IntoIterator<Item = Pair<'a>>) -> PolicyCheck {
+        let mut ends = BTreeSet::new();
+        for pair in pairs {
+            ends.extend(
+                [Direction::Out, Direction::In]
+                    .into_iter()
+                    .filter_map(|direction| self.judge_end(&pair, direction)),
+            );
+        }
+        let mut check = PolicyCheck::default();
+        check.verdict = ends.iter().map(|end| end.verdict).max().unwrap_or_default();
+        check.ends = ends.into_iter().collect();
+        check
+    }
+
+    /// The connections that may come of a packet from `client` to an address in one of these networks, or outside of them.
+    pub fn pairs(
+        &self,
+        client: Party<'a>,
+        network: Option<&Network>,
+        to: SocketAddr,
+        protocol: u8,
+    ) -> Vec<Pair<'a>> {
+        let pair =
+            |client, server, port| Pair { client, server, service: (protocol, port), is_ipv6: to.is_ipv6() };
+        if let Some(network) = network.filter(|network| network.subnet_of(to.ip()).is_some()) {
+            let backends =
+                self.service_at(network.id, to.ip()).into_iter().flat_map(|service| self.backends(service));
+            let servers = backends
+                .filter(|it| it.endpoint.network == network.id)
+                .chain(self.endpoint_at(network.id, to.ip()));
+            return servers.map(|server| pair(client, Party::Endpoint(server), to.port())).collect();
+        }
+        let (node, own) = (self.node_at(to.ip()), client.node());
+        let server =
+            if node.is_some() && node == own { Party::Host } else { Party::Outside(Some(to.ip()), None) };
+        let transport = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| number(*it) == protocol);
+        let published =
+            transport.filter(|_| node.is_some() || own.is_none()).and_then(|it| self.publisher(it, to));
+        // An endpoint asks a published port from its node's address.
+        let seen_as =
+            own.map_or(client, |own| Party::Outside(self.intent.nodes.get(&own).map(|node| node.addr), None));
+        let backends = published.into_iter().flat_map(|(service, publish)| {
+            self.backends(service)
+                .filter_map(move |it| Some(pair(seen_as, Party::Endpoint(it), publish.target_of(to.port())?)))
+        });
+        backends.chain([pair(client, server, to.port())]).collect()
+    }
+
+    /// The backends of a service, with an endpoint in each network.
+    pub fn backends(&self, service: &'a Service) -> impl Iterator<Item = ResolvedEndpoint<'a>> + use<'a> {
+        let all = self
+            .view
+            .backends_with(self.me, self.attachments)
+            .filter(|(_, endpoint)| service.is_backend(endpoint));
+        all.map(|(owner, endpoint)| ResolvedEndpoint { owner, endpoint })
+    }
+
+    /// The first end that denies one of these connections.
+    pub fn denial(&self, pairs: Vec<Pair<'a>>) -> Option<EndVerdict> {
+        self.judge(pairs).ends.into_iter().find(|end| end.verdict == Verdict::Denied)
+    }
+
+    /// Whether a policy is why an attempt has got no answer. That is no harm.
+    pub fn is_denied(&self, attempt: &Attempt) -> bool {
+        let (client, network) = match attempt.spot {
+            _ if attempt.fate != Fate::Unanswered || attempt.way.is_served() => return false,
+            Spot::Endpoint(vni, mac) => {
+                (self.endpoint_with(Some(vni), mac).map(Party::Endpoint), self.network(Some(vni)))
+            }
+            Spot::Port(_) => (Some(Party::Outside(Some(attempt.client), None)), None),
+        };
+        let mut pairs =
+            client.map(|client| self.pairs(client, network, attempt.server, Ports::TCP)).unwrap_or_default();
+        // What leaves for the outside was allowed, perhaps by a name.
+        pairs.retain(|pair| attempt.way == Way::Inside || matches!(pair.server, Party::Endpoint(_)));
+        self.denial(pairs).is_some()
+    }
+
+    /// The container of an endpoint.
+    pub fn identity(&self, ResolvedEndpoint { owner, endpoint }: ResolvedEndpoint<'_>) -> Identity {
+        let Some(own) = self.attachments.get(&endpoint.id).filter(|_| owner == self.me) else {
+            return Identity::of_remote(owner, endpoint, self.intent, self.view);
+        };
+        Identity::of(
+            self.attachments.values().filter(|it| it.netns.id == own.netns.id).map(|it| &it.endpoint),
+            self.intent,
+        )
+    }
+
+    fn judge_end(&self, pair: &Pair<'a>, direction: Direction) -> Option<EndVerdict> {
+        let (own, other) =
+            if direction == Direction::Out { (pair.client, pair.server) } else { (pair.server, pair.client) };
+        let Party::Endpoint(own) = own else { return None };
+        let (identity, of_other);
+        let other = match other {
+            // It has asked its own service.
+            Party::Endpoint(other) if direction == Direction::In && other == own => return None,
+            Party::Endpoint(other) => {
+                of_other = Identity::of([other.endpoint], self.intent);
+                OtherEnd::Endpoint(&of_other, address(other.endpoint, pair.is_ipv6)?)
+            }
+            Party::Host => OtherEnd::Host(self.intent.nodes.get(&own.owner).map(|node| node.addr)),
+            Party::Outside(address, name) => OtherEnd::Outside(address, name),
+        };
+        identity = self.identity(own);
+        let judgement = Selection::of(&identity, self.intent).judge(direction, other, pair.service);
+        let peer = match other {
+            OtherEnd::Outside(..) if direction == Direction::In => OtherEnd::Outside(None, None).as_peer(),
+            other => other.as_peer(),
+        };
+        let cure = Rule::new(peer, Some([Ports::one(pair.service.0, pair.service.1)].into()));
+        Some(explain(&identity, direction, &judgement, cure))
+    }
+}
+
+impl Party<'_> {
+    const fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Endpoint(found) => Some(found.owner),
+            Self::Host | Self::Outside(..) => None,
+        }
+    }
+}
+
+/// The number of a protocol in IP.
+pub const fn number(protocol: Protocol) -> u8 {
+    match protocol {
+        Protocol::Tcp => Ports::TCP,
+        Protocol::Udp => Ports::UDP,
+    }
+}
+
+fn address(endpoint: &Endpoint, is_ipv6: bool) -> Option<IpAddr> {
+    endpoint.addresses().min_by_key(|address| address.is_ipv6() != is_ipv6)
+}
+
+/// Puts what a container's policies say into words. `cure` is the rule that would allow the connection.
+pub fn explain(
+    container: &Identity,
+    direction: Direction,
+    judgement: &Judgement<'_>,
+    cure: Rule,
+) -> EndVerdict {
+    let mut end = EndVerdict::default();
+    (end.direction, end.verdict) = (direction, judgement.verdict);
+    end.policies = judgement.policies.iter().map(|policy| policy.name.clone()).collect();
+    let (who, names) = (container.workload(), list(&end.policies, MAX_NAMED));
+    let way = if direction == Direction::Out { "out of" } else { "into" };
+    end.message = match (judgement.rule, end.policies.as_slice()) {
+        (Some(rule), _) => {
+            format!("the policy {names} lets it {way} {who}, by {}", rule.in_manifest(direction))
+        }
+        (None, []) => format!("no policy restricts what goes {way} {who}"),
+        (None, [first, rest @ ..]) => {
+            let (subject, verb) = if rest.is_empty() { ("policy", "does") } else { ("policies", "do") };
+            let verb = if judgement.verdict == Verdict::Audited { "would" } else { verb };
+            let line = cure.in_manifest(direction);
+            format!(
+                "the {subject} {names} {verb} not let it {way} {who}; to allow it, add {line} to `{direction}` of {first}"
+            )
+        }
+    };
+    end.rule = judgement.rule.cloned().or((judgement.verdict != Verdict::Allowed).then_some(cure));
+    end
+}
+
+/// The event of connections that pass only because their policies audit.
+pub fn audit_event(
+    time_ms: u64,
+    intent: &Intent,
+    container: &Identity,
+    endpoint: &Endpoint,
+    talk: &Talk,
+) -> Event {
+    let Talk { direction, peer, ports } = talk;
+    let judgement = Selection::of(container, intent).without_rule(*direction);
+    let end = explain(
+        container,
+        *direction,
+        &judgement,
+        Rule::new(peer.clone(), Some(ports.iter().copied().collect())),
+    );
+    let (own, port) = (&endpoint.name, ports.map(|ports| format!(" port {ports}")).unwrap_or_default());
+    let ends =
+        if *direction == Direction::Out { format!("{own} -> {peer}") } else { format!("{peer} -> {own}") };
+    Event {
+        reason: Some(AUDITED.to_owned()),
+        meaning: Some("it has passed, but a policy that audits would drop it".to_owned()),
+        networks: Vec::from_iter(intent.networks.get(&endpoint.network).map(|network| network.name.clone())),
+        services: Vec::from_iter(endpoint.service.iter().map(|it| it.service.clone())),
+        endpoints: vec![own.clone()],
+        ..Event::new(time_ms, EventKind::Drop, format!("{ends}{port}: {AUDITED}: {}", end.message))
+    }
+}
+
+/// The command that adds the rule which an end lacks.
+pub fn cure(end: &EndVerdict) -> Option<String> {
+    let (policy, rule) =
+        (end.policies.first()?, end.rule.as_ref().filter(|_| end.verdict != Verdict::Allowed)?);
+    Some(format!("overlayctl policy update {policy} --{}-add '{rule}'", end.direction))
+}

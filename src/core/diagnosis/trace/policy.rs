@@ -1,0 +1,53 @@
+//! Names the policy that stops a trace.
+
+use overlay_api::model::{Direction, Ports, Rule};
+use overlay_api::{EndVerdict, Verdict};
+
+use super::evidence::ProbeSource;
+use super::plan::Plan;
+use super::report::{Fault, Report};
+use super::sender::Sender;
+use crate::containers::attach::ResolvedEndpoint;
+use crate::diagnosis::denial::{self, Party};
+use crate::policies::{OtherEnd, Selection};
+
+impl Report<'_> {
+    /// Why policies drop the packet.
+    pub(super) fn denial(&self, plan: &Plan<'_>) -> Option<Fault> {
+        let roster = self.roster;
+        let (client, network) = match plan.source {
+            ProbeSource::Endpoint(id) => {
+                let found = roster.endpoints().find(|found| found.endpoint.id == id)?;
+                (Party::Endpoint(found), roster.intent.networks.get(&found.endpoint.network))
+            }
+            ProbeSource::Client(address) => (Party::Outside(Some(address), None), None),
+            ProbeSource::Host => (Party::Host, None),
+        };
+        let protocol = plan.probe.protocol.map_or(Ports::ICMP, denial::number);
+        let mut pairs = roster.pairs(client, network, plan.probe.to, protocol);
+        for pair in &mut pairs {
+            if let Party::Outside(_, name) = &mut pair.server {
+                *name = self.looked_up.as_deref();
+            }
+        }
+        roster.denial(pairs).as_ref().map(fault)
+    }
+
+    /// Why policies deny the sender a name outside.
+    pub(super) fn denied_name(&self, name: &str) -> Option<Fault> {
+        let Sender::Container { node, endpoint, .. } = self.sender else { return None };
+        let identity = self.roster.identity(ResolvedEndpoint { owner: node, endpoint });
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let judgement = Selection::of(&identity, self.roster.intent).judge_lookup(&name);
+        let cure = Rule::new(OtherEnd::Outside(None, Some(&name)).as_peer(), None);
+        let is_denied = judgement.verdict == Verdict::Denied && name.contains('.');
+        is_denied.then(|| fault(&denial::explain(&identity, Direction::Out, &judgement, cure)))
+    }
+}
+
+fn fault(end: &EndVerdict) -> Fault {
+    Fault::new(
+        &end.message,
+        denial::cure(end).map(|command| format!("on a manager, `{command}` does that")).unwrap_or_default(),
+    )
+}

@@ -1,0 +1,159 @@
+//! Who a container is. All of it stands in the endpoint's own record, so no node knows an endpoint without its identity.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::model::{
+    Attachment, Endpoint, IDENTITY_LABEL, Labels, NetnsId, NodeId, Selector, SelectorKey, TAG_LABEL, Term,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+
+/// What selectors see of an endpoint, or of a container with all its endpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Identity {
+    project: Option<String>,
+    /// The service in the project comes first.
+    services: Vec<String>,
+    /// The container's name comes first.
+    names: Vec<String>,
+    networks: Vec<String>,
+    tags: Labels,
+    /// Whether Docker has not yet told the project, the services and the tags.
+    is_incomplete: bool,
+}
+
+impl Identity {
+    /// The identity of a container with these endpoints, or of one endpoint.
+    pub fn of<'a>(endpoints: impl IntoIterator<Item = &'a Endpoint>, intent: &Intent) -> Self {
+        let mut identity = Self::default();
+        for endpoint in endpoints {
+            let told = endpoint.labels.get(IDENTITY_LABEL);
+            identity.is_incomplete |= told.is_none() && endpoint.is_joined_by_docker();
+            match told.map(|text| text.split_once('/').ok_or(text)) {
+                Some(Ok((project, service))) if is_value(project) && is_value(service) => {
+                    identity.project = Some(project.to_owned());
+                    identity.services.retain(|other| other != service);
+                    identity.services.insert(0, service.to_owned());
+                }
+                Some(Err(name)) => add(&mut identity.names, name),
+                _ => {}
+            }
+            let declared = endpoint.declaration().map(|it| &it.service);
+            for service in endpoint.service.iter().map(|it| &it.service).chain(declared) {
+                add(&mut identity.services, service.as_str());
+            }
+            add(&mut identity.names, endpoint.name.as_str());
+            if let Some(network) = intent.networks.get(&endpoint.network) {
+                add(&mut identity.networks, network.name.as_str());
+            }
+            let tags =
+                endpoint.labels.iter().filter_map(|(key, value)| Some((key.strip_prefix(TAG_LABEL)?, value)));
+            identity.tags.extend(tags.map(|(key, value)| (key.to_owned(), value.clone())));
+        }
+        identity.networks.sort();
+        identity
+    }
+
+    /// This node's containers, each with its endpoints.
+    pub fn of_local<'a>(
+        attachments: impl IntoIterator<Item = &'a Attachment>,
+        intent: &Intent,
+    ) -> impl Iterator<Item = (Self, Vec<&'a Attachment>)> {
+        let mut containers: BTreeMap<NetnsId, Vec<&Attachment>> = BTreeMap::new();
+        attachments.into_iter().for_each(|it| containers.entry(it.netns.id).or_default().push(it));
+        containers.into_values().map(|all| (Self::of(all.iter().map(|it| &it.endpoint), intent), all))
+    }
+
+    /// The container of an endpoint on another node. Facts do not tell namespaces, so its endpoints are those with the same id of a
+    /// container or, without one, with the same name.
+    pub fn of_remote(node: NodeId, endpoint: &Endpoint, intent: &Intent, view: &View) -> Self {
+        Self::of(
+            view.endpoints_of(node).filter(|other| container_key(other) == container_key(endpoint)),
+            intent,
+        )
+    }
+
+    /// Whether the selector matches. `None` if that depends on what Docker has not told yet.
+    pub fn matches(&self, selector: &Selector) -> Option<bool> {
+        let mut is_known = true;
+        for term in selector.terms() {
+            match self.meets(term) {
+                Some(false) => return Some(false),
+                met => is_known &= met.is_some(),
+            }
+        }
+        is_known.then_some(true)
+    }
+
+    fn meets(&self, term: &Term) -> Option<bool> {
+        let has_one =
+            self.values(&term.key).iter().any(|value| term.values.is_empty() || term.values.contains(value));
+        let is_open = !has_one && self.is_incomplete && term.key != SelectorKey::Network;
+        (!is_open).then_some(has_one != term.is_negated)
+    }
+
+    pub(super) fn values(&self, key: &SelectorKey) -> &[String] {
+        match key {
+            SelectorKey::Project => self.project.as_slice(),
+            SelectorKey::Service => &self.services,
+            SelectorKey::Name => &self.names,
+            SelectorKey::Network => &self.networks,
+            SelectorKey::Tag(key) => self.tags.get(key).map_or(&[], std::slice::from_ref),
+            _ => &[],
+        }
+    }
+
+    /// Each key with each of its values.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (SelectorKey, &String)> {
+        let fixed = [SelectorKey::Project, SelectorKey::Service, SelectorKey::Name, SelectorKey::Network];
+        let keys = fixed.into_iter().chain(self.tags.keys().cloned().map(SelectorKey::Tag));
+        keys.flat_map(|key| self.values(&key).iter().map(move |value| (key.clone(), value)))
+    }
+
+    /// The selector for this container and its replicas, which stays the same when they are replaced.
+    pub fn workload(&self) -> Selector {
+        let service = self.services.first().map(|service| Term::is(SelectorKey::Service, service));
+        let project = self.project.iter().map(|project| Term::is(SelectorKey::Project, project));
+        let tags = self.tags.iter().filter(|(key, value)| is_value(key) && is_value(value));
+        let by_tags = tags.map(|(key, value)| Term::is(SelectorKey::Tag(key.clone()), value)).collect();
+        let is_usable =
+            |it: &Selector| it.terms().next().is_some() && it.to_string().len() <= Selector::MAX_LENGTH / 2;
+        let found = [project.chain(service).collect(), by_tags].into_iter().find(is_usable);
+        found.unwrap_or_else(|| {
+            self.names.iter().take(1).map(|name| Term::is(SelectorKey::Name, name)).collect()
+        })
+    }
+
+    /// The same without the names that tell replicas apart, unless they are among `used`.
+    #[must_use]
+    pub fn without_own_names(mut self, used: &BTreeSet<&String>) -> Self {
+        if self.workload().terms().all(|term| term.key != SelectorKey::Name) {
+            self.names.retain(|name| used.contains(name));
+        }
+        self
+    }
+}
+
+/// What the endpoints of one container on one node have in common.
+pub(super) fn container_key(endpoint: &Endpoint) -> &str {
+    endpoint
+        .container_info
+        .as_ref()
+        .map(|info| info.id.as_str())
+        .filter(|id| !id.is_empty())
+        .unwrap_or(endpoint.name.as_str())
+}
+
+/// Another node may announce any text.
+fn is_value(text: &str) -> bool {
+    Selector::is_word(text) && text.len() <= Selector::MAX_LENGTH / 5
+}
+
+fn add(values: &mut Vec<String>, value: &str) {
+    if is_value(value) && !values.iter().any(|known| known == value) {
+        values.push(value.to_owned());
+    }
+}

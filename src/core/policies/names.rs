@@ -1,0 +1,70 @@
+//! The DNS names that have led a container to an address. They are kept apart from the rules, so a new rule holds for an address that
+//! the container has looked up before, and no lookup changes a rule.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use overlay_api::model::DnsPattern;
+use siphasher::sip::SipHasher13;
+
+use crate::cluster::intent::Intent;
+
+/// How many addresses a container keeps. The one whose time ends first makes room.
+pub const MAX_NAMED: usize = 4096;
+
+/// The number under which the data path knows a name or a wildcard. It is never 0.
+pub fn name_id(pattern: &DnsPattern) -> u32 {
+    (SipHasher13::new().hash(pattern.as_str().as_bytes()) as u32).max(1)
+}
+
+/// The addresses at which clouds hand out a machine's credentials, beside the link-local ones.
+const METADATA: [IpAddr; 4] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+];
+
+/// Whether a rule for a name opens this address of the name. Whoever owns a name must not lead a container to the cluster's nodes or
+/// networks, or to the metadata of its host.
+pub fn is_opened_by_name(address: IpAddr, intent: &Intent) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(is_link_local
+        || address.is_multicast()
+        || METADATA.contains(&address)
+        || intent.nodes.values().any(|node| node.addr == address)
+        || intent.networks.values().any(|network| network.subnet_of(address).is_some()))
+}
+
+/// The names of one address, the latest first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NameList {
+    /// The names, with spaces between them.
+    pub text: String,
+    /// The numbers of the names, and of the wildcards that match them.
+    pub ids: Vec<u32>,
+}
+
+impl NameList {
+    /// Puts a name before the `earlier` ones, and keeps as many of these as there is room for.
+    pub fn with(name: &str, earlier: &str, (max_ids, max_length): (usize, usize)) -> Self {
+        let mut list = Self::default();
+        for name in [name].into_iter().chain(earlier.split_whitespace().filter(|other| *other != name)) {
+            let ids = Vec::from_iter(
+                DnsPattern::all_for(name).map(|it| name_id(&it)).filter(|id| !list.ids.contains(id)),
+            );
+            if !list.text.is_empty() {
+                if list.ids.len() + ids.len() > max_ids || list.text.len() + 1 + name.len() > max_length {
+                    break;
+                }
+                list.text.push(' ');
+            }
+            list.text.push_str(name);
+            list.ids.extend(ids.into_iter().take(max_ids));
+        }
+        list
+    }
+}

@@ -1,0 +1,149 @@
+//! The policies that select one container, and what they say about one connection. The data path gets the same answers from the
+//! [compiled](super::Rulebook) rules.
+
+use std::cmp::Reverse;
+use std::net::IpAddr;
+
+use overlay_api::Verdict;
+use overlay_api::model::{Direction, Peer, Policy, PolicyMode, Rule};
+
+use super::identity::Identity;
+use crate::cluster::intent::Intent;
+
+/// The policies of a container. Those for fewer containers come first.
+#[derive(Debug, Clone, Default)]
+pub struct Selection<'a> {
+    certain: Vec<&'a Policy>,
+    /// Those that may select it once its identity is complete. They restrict it already, and allow nothing.
+    possible: Vec<&'a Policy>,
+}
+
+/// The other end of a connection.
+#[derive(Debug, Clone, Copy)]
+pub enum OtherEnd<'a> {
+    /// An endpoint that uses its own address.
+    Endpoint(&'a Identity, IpAddr),
+    /// The container's host.
+    Host(Option<IpAddr>),
+    /// Anything else, and the name under which the container knows it.
+    Outside(Option<IpAddr>, Option<&'a str>),
+}
+
+/// What a container's policies say.
+#[derive(Debug, Clone)]
+pub struct Judgement<'a> {
+    /// The verdict.
+    pub verdict: Verdict,
+    /// The policy that allows it, or those that restrict the direction and do not. There are none if no policy restricts it.
+    pub policies: Vec<&'a Policy>,
+    /// The rule that allows it.
+    pub rule: Option<&'a Rule>,
+}
+
+impl<'a> Selection<'a> {
+    /// Finds the policies of a container.
+    pub fn of(identity: &Identity, intent: &'a Intent) -> Self {
+        let mut selection = Self::default();
+        for policy in intent.policies.values() {
+            match identity.matches(&policy.selector) {
+                Some(true) => selection.certain.push(policy),
+                Some(false) => {}
+                None => selection.possible.push(policy),
+            }
+        }
+        selection.certain.sort_by_key(|policy| Reverse(policy.selector.terms().count()));
+        selection
+    }
+
+    /// Whether any policy is for the container.
+    pub const fn is_watched(&self) -> bool {
+        !self.certain.is_empty() || !self.possible.is_empty()
+    }
+
+    /// The strictest mode among the policies that name a direction.
+    pub fn mode(&self, direction: Direction) -> Option<PolicyMode> {
+        self.restricting(direction).map(|policy| policy.mode).min()
+    }
+
+    /// The policies whose rules count. One that audits allows nothing that another one enforces.
+    pub fn in_force(&self, direction: Direction) -> impl Iterator<Item = &'a Policy> {
+        let mode = self.mode(direction);
+        self.certain.iter().copied().filter(move |it| Some(it.mode) == mode && it.rules(direction).is_some())
+    }
+
+    fn restricting(&self, direction: Direction) -> impl Iterator<Item = &'a Policy> {
+        self.certain.iter().chain(&self.possible).copied().filter(move |it| it.rules(direction).is_some())
+    }
+
+    /// Judges a connection to this port of this IP protocol.
+    pub fn judge(
+        &self,
+        direction: Direction,
+        other: OtherEnd<'_>,
+        (protocol, port): (u8, u16),
+    ) -> Judgement<'a> {
+        self.judge_by(direction, |rule| rule.has_port(protocol, port) && other.is(&rule.peer, direction))
+    }
+
+    /// Judges a DNS query for a name outside, in lower case. Where no answer could be used, the query itself could still carry data out.
+    pub fn judge_lookup(&self, name: &str) -> Judgement<'a> {
+        self.judge_by(Direction::Out, |rule| {
+            OtherEnd::Outside(None, Some(name)).is(&rule.peer, Direction::Out)
+        })
+    }
+
+    fn judge_by(&self, direction: Direction, allows: impl Fn(&Rule) -> bool) -> Judgement<'a> {
+        let allowing =
+            |policy: &'a Policy| Some((policy, policy.rules(direction)?.iter().find(|rule| allows(rule))?));
+        if let Some((policy, rule)) = self.in_force(direction).find_map(allowing) {
+            return Judgement { verdict: Verdict::Allowed, policies: vec![policy], rule: Some(rule) };
+        }
+        self.without_rule(direction)
+    }
+
+    /// Judges a connection that no rule allows.
+    pub fn without_rule(&self, direction: Direction) -> Judgement<'a> {
+        let mode = self.mode(direction);
+        let verdict = match mode {
+            Some(PolicyMode::Enforce) => Verdict::Denied,
+            Some(PolicyMode::Audit) => Verdict::Audited,
+            Some(PolicyMode::Learn) | None => Verdict::Allowed,
+        };
+        Judgement {
+            verdict,
+            policies: self.restricting(direction).filter(|it| Some(it.mode) == mode).collect(),
+            rule: None,
+        }
+    }
+}
+
+impl OtherEnd<'_> {
+    /// Whether a rule in this direction means it.
+    fn is(self, peer: &Peer, direction: Direction) -> bool {
+        match (peer, self) {
+            (Peer::Any, _) | (Peer::Host, Self::Host(_)) | (Peer::Outside, Self::Outside(..)) => true,
+            (Peer::Outside, Self::Host(_)) => direction == Direction::In,
+            (Peer::Containers(selector), Self::Endpoint(identity, _)) => {
+                identity.matches(selector) == Some(true)
+            }
+            (Peer::Dns(pattern), Self::Outside(_, Some(name))) => pattern.matches(name),
+            (
+                Peer::Subnet(net, except),
+                Self::Endpoint(_, address) | Self::Host(Some(address)) | Self::Outside(Some(address), _),
+            ) => net.contains(&address) && !except.iter().any(|net| net.contains(&address)),
+            _ => false,
+        }
+    }
+
+    /// How a rule would name it.
+    pub fn as_peer(self) -> Peer {
+        match self {
+            Self::Endpoint(identity, _) => Peer::Containers(identity.workload()),
+            Self::Host(_) => Peer::Host,
+            Self::Outside(address, name) => {
+                let named = name.and_then(|name| name.parse().ok()).map(Peer::Dns);
+                named.or(address.map(Peer::address)).unwrap_or(Peer::Outside)
+            }
+        }
+    }
+}

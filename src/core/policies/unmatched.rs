@@ -1,0 +1,91 @@
+//! Finds the selectors that match nothing, which mostly are typing errors.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use overlay_api::model::{Endpoint, NodeId, Peer, Policy, Selector, SelectorKey, Term};
+
+use super::identity::{Identity, container_key};
+use crate::cluster::intent::Intent;
+
+/// So many warnings are given for one policy.
+const MAX_WARNINGS: usize = 10;
+/// The likeness from which a name is offered, in percent.
+const NEAR: u8 = 70;
+
+/// The containers that run in a cluster.
+pub struct Population {
+    containers: Vec<Identity>,
+    /// The places of the containers with each value of each key.
+    values: BTreeMap<SelectorKey, BTreeMap<String, Vec<usize>>>,
+}
+
+impl Population {
+    /// Indexes the endpoints of all nodes.
+    pub fn new<'a>(endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>, intent: &Intent) -> Self {
+        let mut containers: HashMap<_, Vec<&Endpoint>> = HashMap::new();
+        endpoints.for_each(|(node, it)| containers.entry((node, container_key(it))).or_default().push(it));
+        let containers = Vec::from_iter(containers.into_values().map(|all| Identity::of(all, intent)));
+        let mut values: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
+        for (place, container) in containers.iter().enumerate() {
+            container.pairs().for_each(|(key, value)| {
+                values.entry(key).or_default().entry(value.clone()).or_default().push(place)
+            });
+        }
+        Self { containers, values }
+    }
+
+    /// The number of containers that a selector matches.
+    pub fn count(&self, selector: &Selector) -> usize {
+        let narrowest =
+            selector.terms().filter(|it| is_positive(it)).map(|it| self.having(it)).min_by_key(BTreeSet::len);
+        let places = narrowest.unwrap_or_else(|| (0..self.containers.len()).collect());
+        places.into_iter().filter(|place| self.containers[*place].matches(selector) == Some(true)).count()
+    }
+
+    fn having(&self, term: &Term) -> BTreeSet<usize> {
+        let known = self.values.get(&term.key);
+        term.values.iter().filter_map(|value| known?.get(value)).flatten().copied().collect()
+    }
+
+    /// A line for each selector of a policy that matches nothing.
+    pub fn warnings(&self, policy: &Policy) -> Vec<String> {
+        let peers = policy.all_rules().filter_map(|(_, rule)| match &rule.peer {
+            Peer::Containers(selector) => Some(selector),
+            _ => None,
+        });
+        let selectors = [&policy.selector]
+            .into_iter()
+            .chain(BTreeSet::from_iter(peers).into_iter().filter(|it| **it != policy.selector));
+        let warnings = selectors.filter_map(|selector| self.warning(selector));
+        warnings.take(MAX_WARNINGS).map(|warning| format!("the policy {}: {warning}", policy.name)).collect()
+    }
+
+    /// Says that a selector matches nothing, if it does, and which name is nearest.
+    pub fn warning(&self, selector: &Selector) -> Option<String> {
+        if self.count(selector) > 0 {
+            return None;
+        }
+        let guess = selector
+            .terms()
+            .filter(|it| is_positive(it) && self.having(it).is_empty())
+            .find_map(|it| self.nearest(it));
+        let guess = guess.map(|guess| format!("; did you mean {guess}?")).unwrap_or_default();
+        Some(format!("{selector} matches no running container{guess}"))
+    }
+
+    /// The user may also have mistaken the key.
+    fn nearest(&self, term: &Term) -> Option<Term> {
+        let known = self.values.iter().flat_map(|(key, values)| values.keys().map(move |value| (key, value)));
+        let rated = known.filter(|(_, value)| Selector::is_word(value)).flat_map(|(key, value)| {
+            let likeness = move |wanted: &String| (strsim::jaro_winkler(wanted, value) * 100.0) as u8;
+            term.values.iter().map(move |wanted| ((likeness(wanted), *key == term.key), key, value))
+        });
+        let near =
+            rated.filter(|((likeness, is_same_key), ..)| *likeness >= if *is_same_key { NEAR } else { 100 });
+        near.max_by_key(|(rank, ..)| *rank).map(|(_, key, value)| Term::is(key.clone(), value))
+    }
+}
+
+fn is_positive(term: &Term) -> bool {
+    !term.is_negated && !term.values.is_empty()
+}

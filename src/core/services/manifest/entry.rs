@@ -1,0 +1,164 @@
+//! A value of a manifest, and where it stands. Each error names its line and its key.
+
+use std::fmt::Display;
+use std::str::FromStr;
+
+use overlay_api::ApiError;
+use overlay_api::model::{Labels, Name};
+use overlay_api::text::split_hint;
+
+use super::file::{ManifestSource, invalid};
+use crate::services::yaml::Value;
+
+pub(super) const EXAMPLE: &str = "`overlayctl apply --help` shows an example";
+
+/// The names that flags and Compose files have for some keys.
+const ALIASES: [(&str, &str); 10] = [
+    ("ports", "publish"),
+    ("port", "ports"),
+    ("ingress", "in"),
+    ("egress", "out"),
+    ("subnet", "subnets"),
+    ("gateway", "gateways"),
+    ("network", "networks"),
+    ("label", "labels"),
+    ("constraint", "constraints"),
+    ("return", "return_path"),
+];
+
+pub(super) fn usual_spelling(key: &str) -> String {
+    ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, key)| key).replace('-', "_")
+}
+
+/// A value, and where it stands.
+pub(super) struct Entry<'a> {
+    pub(super) source: &'a ManifestSource,
+    pub(super) keys: Vec<&'a str>,
+    /// Its position, if it is in a list.
+    pub(super) item: Option<usize>,
+    pub(super) value: &'a Value,
+}
+
+impl<'a> Entry<'a> {
+    pub(super) fn key(&self) -> &'a str {
+        self.keys.last().copied().unwrap_or_default()
+    }
+
+    pub(super) fn name(&self) -> Result<Name, ApiError> {
+        self.key().parse().map_err(|error| self.error(error, "choose another name"))
+    }
+
+    pub(super) fn entries(&self) -> Result<Vec<Self>, ApiError> {
+        if !matches!(self.value, Value::Map(_) | Value::Null) {
+            return Err(self.error("expected lines of the form `KEY: VALUE`", EXAMPLE));
+        }
+        let entry = |(key, value)| match self.item {
+            Some(_) => Self { keys: self.keys.clone(), value, ..*self },
+            None => Self { keys: [&self.keys[..], &[key]].concat(), value, ..*self },
+        };
+        Ok(self.value.entries().map(entry).collect())
+    }
+
+    /// The entries that have a value, each with the one of the `known` keys that it means. Keys that start with `x-` are the
+    /// user's, as in Compose files.
+    pub(super) fn settings<'k>(&self, known: &[&'k str]) -> Result<Vec<(&'k str, Self)>, ApiError> {
+        let mut settings = Vec::new();
+        for (entry, (written, _)) in self.entries()?.into_iter().zip(self.value.entries()) {
+            if written.starts_with("x-") {
+                continue;
+            }
+            let key = if known.contains(&written) { written.to_owned() } else { usual_spelling(written) };
+            let Some(&key) = known.iter().find(|known| **known == key) else {
+                let likeness = |known: &&&str| (strsim::jaro_winkler(&key, known) * 100.0) as u8;
+                let nearest = known.iter().max_by_key(likeness).filter(|known| likeness(known) > 80);
+                let guess = nearest.map(|known| format!("; did you mean `{known}`?")).unwrap_or_default();
+                let hint = format!("the keys here are {}", known.join(", "));
+                return Err(entry.error(format!("unknown key {written:?}{guess}"), hint));
+            };
+            if settings.iter().any(|(earlier, _)| *earlier == key) {
+                return Err(
+                    entry.error(format!("`{key}` is there twice, in two spellings"), "remove one of them")
+                );
+            }
+            // A direction without a value is closed.
+            if *entry.value != Value::Null || ["in", "out"].contains(&key) {
+                settings.push((key, entry));
+            }
+        }
+        Ok(settings)
+    }
+
+    /// Reads each item of a list. A single value is a list of one.
+    pub(super) fn each<T>(&self, read: impl Fn(&Self) -> Result<T, ApiError>) -> Result<Vec<T>, ApiError> {
+        let items = self.value.items().iter().enumerate();
+        items
+            .map(|(item, value)| read(&Self { keys: self.keys.clone(), item: Some(item), value, ..*self }))
+            .collect()
+    }
+
+    pub(super) fn text(&self) -> Result<&'a str, ApiError> {
+        match self.value {
+            Value::Text(text) => Ok(text),
+            _ => Err(self.error(
+                "expected a single value",
+                "put it in quotes if it has brackets, or a colon and a space",
+            )),
+        }
+    }
+
+    /// Ansible writes the words of YAML 1.1.
+    pub(super) fn truth(&self) -> Result<bool, ApiError> {
+        match self.text()?.to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" => Ok(true),
+            "false" | "no" | "off" => Ok(false),
+            text => Err(self.invalid_value(format!("{text:?} is neither true nor false"))),
+        }
+    }
+
+    pub(super) fn parse<T: FromStr<Err: Display>>(&self) -> Result<T, ApiError> {
+        self.parse_text(self.text()?)
+    }
+
+    pub(super) fn parse_text<T: FromStr<Err: Display>>(&self, text: &str) -> Result<T, ApiError> {
+        text.parse().map_err(|error| self.invalid_value(error))
+    }
+
+    /// As [`Entry::parse`], for types whose errors do not say what is expected.
+    pub(super) fn parse_as<T: FromStr>(&self, expected: &str) -> Result<T, ApiError> {
+        let text = self.text()?;
+        text.parse().map_err(|_| self.invalid_value(format!("{text:?} is not {expected}")))
+    }
+
+    pub(super) fn invalid_value(&self, cause: impl Display) -> ApiError {
+        let cause = cause.to_string();
+        let usual = match self.keys.first() {
+            Some(&("networks" | "services" | "name")) => {
+                "values are written as for the flags of `overlayctl network create` and `overlayctl service create`"
+            }
+            _ => "values are written as for the flags of `overlayctl policy create`",
+        };
+        let (cause, hint) = split_hint(&cause);
+        let hint = hint.unwrap_or(usual);
+        self.error(cause, hint)
+    }
+
+    pub(super) fn error(&self, cause: impl Display, hint: impl Into<String>) -> ApiError {
+        self.source.locate(&self.keys, self.item, invalid(cause.to_string(), hint))
+    }
+}
+
+/// Reads a mapping, or a list of `KEY=VALUE`.
+pub(super) fn labels_of(entry: &Entry<'_>) -> Result<Labels, ApiError> {
+    let pairs = if matches!(entry.value, Value::Map(_)) {
+        let entries = entry.entries()?;
+        let pairs =
+            entries.iter().map(|it| Ok((it.key(), if *it.value == Value::Null { "" } else { it.text()? })));
+        pairs.collect::<Result<_, ApiError>>()?
+    } else {
+        entry.each(|it| it.text().map(|text| text.split_once('=').unwrap_or((text, ""))))?
+    };
+    if pairs.iter().any(|(key, _)| key.is_empty()) {
+        return Err(entry.error("a label has no key", "write labels as in `team: web`"));
+    }
+    Ok(pairs.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect())
+}

@@ -1,0 +1,86 @@
+//! `overlayctl connections`
+
+use std::io::Write;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use clap::Args;
+use overlay_api::model::{Seconds, Selector};
+use overlay_api::{Connection, ConnectionQuery, Connections, routes};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::list::Comparison::{Part, Whole, Word};
+use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
+use crate::output::{Columns, ListFormat, TableArgs, json, warn};
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ConnectionsArgs {
+    /// Show only those of these containers, such as project=shop or service=db
+    #[arg(value_name = "SELECTOR")]
+    selector: Option<Selector>,
+    #[command(flatten)]
+    filters: Filters<Connection>,
+    #[command(flatten)]
+    shown: TableArgs,
+    #[command(flatten)]
+    watch: WatchArgs,
+}
+
+const EXAMPLES: &str = "\
+\"lookup\" in PORT means that the client has asked DNS for the name, and has not connected.
+
+Examples:
+  overlayctl connections project=shop
+  overlayctl connections --filter verdict=would-deny
+  overlayctl connections --filter to=dns: -o json";
+
+impl Filtered for Connection {
+    const KEYS: &[Key<Self>] = &[
+        Key("from", Part, |connection| texts([&connection.from])),
+        Key("to", Part, |connection| texts([&connection.to])),
+        Key("port", Whole, |connection| texts(connection.port)),
+        Key("verdict", Word(&["allowed", "would-deny", "denied"]), |connection| texts([connection.verdict])),
+    ];
+}
+
+pub(crate) fn run(
+    client: &Client,
+    args: &ConnectionsArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut query = ConnectionQuery::default();
+    query.selector = args.selector.clone().unwrap_or_default();
+    args.watch.show(client, args.shown.format, Repeat::OnChange, out, progress, |out, progress| {
+        let Connections { connections, warnings, .. } = client.call(routes::LIST_CONNECTIONS.request(&query))?;
+        warn(&warnings, progress)?;
+        if connections.is_empty() && args.shown.format == ListFormat::Table {
+            let selector = args.selector.as_ref().map_or_else(|| "project=NAME".to_owned(), |it| format!("'{it}'"));
+            writeln!(progress, "Only containers that a policy selects are watched. To watch others: overlayctl policy learn {selector}")?;
+        }
+        let connections = args.filters.select(connections);
+        let text = match args.shown.format {
+            ListFormat::Json => json(&connections)?,
+            ListFormat::Table => {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+                let titles = ["FROM", "TO", "PORT", "VERDICT", "PER MINUTE", "TOTAL", "LAST"];
+                args.shown.table(Columns { titles, optional: &["TOTAL", "LAST"] }, connections.iter().map(|it| cells(it, now)))
+            }
+        };
+        Ok(out.write_all(text.as_bytes())?)
+    })
+}
+
+fn cells(connection: &Connection, now: u64) -> [String; 7] {
+    let ago = u32::try_from(now.saturating_sub(connection.last_seen)).unwrap_or(u32::MAX);
+    [
+        connection.from.to_string(),
+        connection.to.to_string(),
+        connection.port.map_or_else(|| "lookup".to_owned(), |port| port.to_string()),
+        connection.verdict.to_string(),
+        format!("{:.0}", connection.per_minute),
+        connection.count.to_string(),
+        format!("{} ago", Seconds(if ago > 600 { ago / 60 * 60 } else { ago })),
+    ]
+}

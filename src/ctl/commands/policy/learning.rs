@@ -1,0 +1,86 @@
+//! `overlayctl policy learn` and `suggest`
+
+use std::io::Write;
+
+use clap::Args;
+use overlay_api::model::{Policy, PolicyMode, Selector};
+use overlay_api::{SuggestionQuery, routes};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::policies::name_for;
+
+use super::change::OutcomeArgs;
+use crate::client::Client;
+use crate::error::Error;
+use crate::output::{StatusFormat, json, warn};
+use crate::parse::words;
+
+#[derive(Debug, Args)]
+pub(crate) struct LearnArgs {
+    /// Containers to watch, such as project=shop, service=db, network=front or tag.KEY=VALUE
+    #[arg(value_name = "SELECTOR")]
+    selector: Selector,
+    #[command(flatten)]
+    outcome: OutcomeArgs,
+}
+
+pub(super) const LEARN_EXAMPLES: &str = "\
+It creates a policy in the mode \"learn\". \"policy rm\" ends that, and forgets what was recorded.
+
+Examples:
+  overlayctl policy learn project=shop
+  overlayctl policy suggest project=shop > shop-policy.yaml
+  overlayctl apply -f shop-policy.yaml";
+
+pub(super) fn learn(
+    client: &Client,
+    args: &LearnArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let (rows, selector) = (super::all(client)?, &args.selector);
+    let row = if let Some(row) = rows.iter().find(|row| row.policy.selector == *selector) {
+        writeln!(progress, "unchanged: the policy {} watches {selector} already", row.policy.name)?;
+        row.clone()
+    } else {
+        let policies = rows.into_iter().map(|row| (row.policy.name.clone(), row.policy)).collect();
+        let name = name_for(selector, &Intent { policies, ..Intent::default() });
+        client.call(routes::CREATE_POLICY.request(&Policy::new(name, selector.clone(), PolicyMode::Learn)))?
+    };
+    args.outcome.show(client, &row, out, progress)?;
+    Ok(writeln!(progress, "Use the application, and then run: overlayctl policy suggest '{selector}'")?)
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SuggestArgs {
+    /// Containers that a policy watches
+    #[arg(value_name = "SELECTOR")]
+    selector: Selector,
+    /// Mode of the policies; with "audit", they drop nothing, and report what they would drop
+    #[arg(long, default_value = "enforce", value_parser = words::<PolicyMode>(&["enforce", "audit"]))]
+    mode: PolicyMode,
+    /// Output format; the text is the manifest
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+pub(super) const SUGGEST_EXAMPLES: &str = "\
+Examples:
+  overlayctl policy suggest project=shop > shop-policy.yaml
+  overlayctl policy suggest project=shop --mode audit | overlayctl apply -f -";
+
+pub(super) fn suggest(
+    client: &Client,
+    args: &SuggestArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut query = SuggestionQuery::default();
+    (query.selector, query.mode) = (args.selector.clone(), args.mode);
+    let suggestion = client.call(routes::SUGGEST_POLICIES.request(&query))?;
+    warn(&suggestion.warnings, progress)?;
+    let text = match args.format {
+        StatusFormat::Text => suggestion.manifest,
+        StatusFormat::Json => json(&suggestion)?,
+    };
+    Ok(out.write_all(text.as_bytes())?)
+}
