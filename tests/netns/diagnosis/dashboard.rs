@@ -69,7 +69,7 @@ fn the_dashboard_shows_all_nodes_and_the_metrics_one_and_neither_a_secret() {
             ensure!(paths["rows"][1][0][0] == true, "{paths}");
             Ok(())
         })?;
-        for path in ["", "metrics", "overview.json", "paths.json", "endpoints.json"] {
+        for path in ["", "metrics", "overview.json", "paths.json", "endpoints.json", "map.json"] {
             let text = ask(path, &["--header", "Host: status.example.org"])?;
             ensure!(
                 ![token.trim(), "hunter2", "-----BEGIN"].iter().any(|secret| text.contains(secret)),

@@ -1,5 +1,5 @@
 //! Serves the dashboard and the metrics over HTTP. Nothing here changes anything, and nobody is authenticated, so no document may
-//! contain a secret. Labels of containers count as secrets.
+//! contain a secret. Labels of containers count as secrets, except for the projects, services and tags that policies name.
 //!
 //! The files in `page` run in the browser as they are. They put text into the page only as text, and the content security policy
 //! makes the browser refuse anything else.
@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `sources` | asks the other nodes, and keeps this node's history |
 //! | `documents` | makes the JSON that the page loads |
+//! | `map` | makes the JSON of who talks to whom |
 //! | `reading` | reads what the metrics show |
 //! | `meter` | measures this node's traffic |
 //! | `journal` | keeps the findings and changes of the last day |
@@ -18,6 +19,7 @@ mod cache;
 mod documents;
 mod files;
 mod journal;
+mod map;
 mod meter;
 mod reading;
 mod sources;
@@ -26,14 +28,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{HeaderValue, Method, Request, StatusCode, header};
+use axum::http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use overlay_core::diagnosis::dashboard::is_own_host;
+use overlay_core::diagnosis::dashboard::{MapQuery, is_own_host};
 use overlayd_cluster::limits::acceptor::Acceptor;
 use overlayd_cluster::limits::connections::PermitHolder;
 use prometheus_client::encoding::prometheus_text;
@@ -41,6 +43,7 @@ use tokio::net::TcpListener;
 
 use self::cache::Cache;
 use self::documents::Document;
+use self::map::Maps;
 pub(crate) use self::sources::{LocalViews, Sources};
 use crate::node::member::description::hostname;
 
@@ -49,6 +52,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The most bytes of a request's head. Browsers send the cookies of all other programs on the same host.
 const BUFFER_SIZE: usize = 64 << 10;
+
+const JSON: &str = "application/json";
 
 /// The headers of each response.
 const HEADERS: [(&str, &str); 4] = [
@@ -66,13 +71,13 @@ const HEADERS: [(&str, &str); 4] = [
 pub(crate) struct Server {
     sources: Arc<Sources>,
     documents: [(&'static str, &'static str, Document, Cache); 5],
+    maps: Maps,
     acceptor: Acceptor,
 }
 
 impl Server {
     /// Begins to keep this node's history, and serves the clients of `listener`.
     pub(crate) fn start(sources: Sources, listener: Option<TcpListener>) -> Arc<Self> {
-        const JSON: &str = "application/json";
         let documents = [
             ("/metrics", prometheus_text::CONTENT_TYPE, Document::Metrics, Cache::default()),
             ("/overview.json", JSON, Document::Overview, Cache::default()),
@@ -81,7 +86,12 @@ impl Server {
             ("/journal.json", JSON, Document::Journal, Cache::default()),
         ];
         let acceptor = Acceptor::new("dashboard", Some(TIMEOUT));
-        let server = Arc::new(Self { sources: sources.start(), documents, acceptor: acceptor.clone() });
+        let server = Arc::new(Self {
+            sources: sources.start(),
+            documents,
+            maps: Maps::default(),
+            acceptor: acceptor.clone(),
+        });
         if let Some(listener) = listener {
             let server = Arc::clone(&server);
             tokio::spawn(
@@ -121,7 +131,7 @@ impl Server {
                         hint: use an IP address, or add the name to the setting dashboard_hosts\n";
             (StatusCode::FORBIDDEN, text).into_response()
         } else if request.method == Method::GET || request.method == Method::HEAD {
-            self.get(request.uri.path()).await
+            self.get(&request.uri).await
         } else {
             let text = "the dashboard is read-only\nhint: use overlayctl for changes\n";
             (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")], text).into_response()
@@ -138,18 +148,25 @@ impl Server {
         is_own_host(host, config.dashboard_hosts.iter().chain([&own]).map(String::as_str))
     }
 
-    async fn get(&self, path: &str) -> Response {
+    async fn get(&self, uri: &Uri) -> Response {
+        let path = uri.path();
         if let Some((kind, content)) = files::find(path) {
             return ([(header::CONTENT_TYPE, kind)], content).into_response();
         }
-        let Some((_, kind, document, cache)) = self.documents.iter().find(|(known, ..)| *known == path)
-        else {
+        let sources = Arc::clone(&self.sources);
+        let (kind, made) = if path == "/map.json" {
+            (JSON, self.maps.get(sources, MapQuery::parse(uri.query().unwrap_or_default())).await)
+        } else if let Some((_, kind, document, cache)) =
+            self.documents.iter().find(|(known, ..)| *known == path)
+        {
+            (*kind, cache.get(document.make(sources)).await)
+        } else {
             let text =
                 "there is no such page\nhint: the dashboard is at /, and the metrics are at /metrics\n";
             return (StatusCode::NOT_FOUND, text).into_response();
         };
-        match cache.get(document.make(Arc::clone(&self.sources))).await {
-            Ok(content) => ([(header::CONTENT_TYPE, *kind)], content).into_response(),
+        match made {
+            Ok(content) => ([(header::CONTENT_TYPE, kind)], content).into_response(),
             Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{}\n", error.error)).into_response(),
         }
     }

@@ -43,6 +43,7 @@ pub(crate) struct Sources {
     pub(super) config: Arc<Config>,
     pub(super) store: Store,
     pub(super) connections: Arc<Connections>,
+    pub(super) events: Arc<Events>,
     pub(super) journal: JournalKeeper,
     pub(super) views: Box<dyn LocalViews>,
     pub(super) meter: Meter,
@@ -60,8 +61,8 @@ impl Sources {
         views: Box<dyn LocalViews>,
     ) -> Self {
         let meter = Meter::new(Arc::clone(&connections), config.idle);
-        let journal = JournalKeeper::open(Arc::clone(&config), store.clone(), events);
-        Self { config, store, connections, journal, views, meter, state, survey: Mutex::default() }
+        let journal = JournalKeeper::open(Arc::clone(&config), store.clone(), Arc::clone(&events));
+        Self { config, store, connections, events, journal, views, meter, state, survey: Mutex::default() }
     }
 
     /// Begins to keep the history, and to answer the dashboards of other nodes.

@@ -52,15 +52,18 @@ impl Browser {
 
     /// Types into the first element that a CSS selector finds.
     pub(super) fn type_into(&self, selector: &str, text: &str) -> Result<()> {
-        let found = self.command("element", &json!({ "using": "css selector", "value": selector }))?;
-        let id = found.as_object().and_then(|found| found.values().next()?.as_str()).context("no element")?;
-        self.command(&format!("element/{id}/value"), &json!({ "text": text })).map(drop)
+        self.command(&format!("element/{}/value", self.find(selector)?), &json!({ "text": text })).map(drop)
+    }
+
+    /// Clicks the first element that a CSS selector finds.
+    pub(super) fn click(&self, selector: &str) -> Result<()> {
+        self.command(&format!("element/{}/click", self.find(selector)?), &json!({})).map(drop)
     }
 
     /// The visible text of all elements that a CSS selector finds.
     pub(super) fn text(&self, selector: &str) -> Result<String> {
         let script = format!(
-            "return [...document.querySelectorAll({})].map(it => it.innerText).join()",
+            "return [...document.querySelectorAll({})].map(it => it.innerText ?? it.textContent).join()",
             json!(selector)
         );
         Ok(self.run(&script)?.as_str().context("no text")?.to_owned())
@@ -78,6 +81,12 @@ impl Browser {
         let log = self.command("se/log", &json!({ "type": "browser" }))?;
         ensure!(log == json!([]), "{log}");
         Ok(())
+    }
+
+    fn find(&self, selector: &str) -> Result<String> {
+        let found = self.command("element", &json!({ "using": "css selector", "value": selector }))?;
+        let id = found.as_object().and_then(|found| found.values().next()?.as_str()).context("no element")?;
+        Ok(id.to_owned())
     }
 
     fn command(&self, path: &str, body: &Value) -> Result<Value> {

@@ -44,4 +44,5 @@ const documents = {
     })),
   },
 };
-window.fetch = async name => new Response(JSON.stringify(documents[name]));
+const fetchReal = window.fetch;
+window.fetch = async name => (documents[name] ? new Response(JSON.stringify(documents[name])) : fetchReal(name));

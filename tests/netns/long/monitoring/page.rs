@@ -1,8 +1,11 @@
 //! The page follows what happens in a cluster, without a reload.
 
+use std::net::SocketAddr;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use overlay_api::model::Protocol;
+use overlay_harness::client::is_closed;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology, eventually, release};
 
@@ -10,9 +13,12 @@ use super::Application;
 use super::browser::Browser;
 use crate::datapath::reachability::filter;
 use crate::diagnosis::dashboard::{get, open_dashboard};
+use crate::services::mesh::TARGET_PORT;
 
 /// A host name that must stay text.
 const MARKUP: &str = "<i>n3</i>&amp;";
+/// The key, as WebDriver names it.
+const ENTER: &str = "\u{e007}";
 
 #[test]
 fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
@@ -72,6 +78,66 @@ fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
             "return document.body.scrollWidth <= innerWidth && document.querySelectorAll('*').length < 5000";
         ensure!(browser.run(is_legible)? == true);
         Ok(())
+    });
+}
+
+#[test]
+fn the_page_maps_who_talks_to_whom() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        let application = Application::start(lab)?;
+        let desk = lab.namespace("desk")?;
+        let (_command, url) = open_dashboard(&desk, n1, &[])?;
+        let browser = Browser::start(&desk, lab.folder())?;
+        browser.open(&url)?;
+        browser.wait_for(".matrix", " ms")?;
+        browser.click("#map h2")?;
+        browser.wait_for("#map", "No connections are recorded. To see them, run overlayctl policy learn")?;
+
+        let job = lab.attach(n2, "blue", "job", &[])?;
+        let endpoints = n1.network("blue")?.endpoints;
+        let backend = endpoints.iter().find(|row| row.endpoint.name.as_str() == "web-1").expect("a backend");
+        let backend = SocketAddr::new(backend.endpoint.ip4.expect("an address").into(), TARGET_PORT);
+        n1.ctl(&["policy", "learn", "all", "--wait"])?;
+        n1.ctl(&["policy", "create", "job", "--for", "name=job", "--out", "none", "--wait"])?;
+        application.use_it()?;
+        ensure!(is_closed(&job.netns, Protocol::Tcp, backend)?);
+        browser.wait_for("#map .label.ok", &format!("outside → web\n{TARGET_PORT} · "))?;
+        browser.wait_for("#map .label.error", "job → web")?;
+        browser.wait_for("#map .label.error text", "denied")?;
+        browser.wait_for("#map tbody tr:first-child", "Denied")?;
+
+        let shows = |names: &str| {
+            eventually(&format!("the map has only {names}"), READY_TIMEOUT, || {
+                let shown = browser.text("#map .party .title")?;
+                Ok(ensure!(shown == names, "{shown}"))
+            })
+        };
+        browser.type_into("#map .party[data-party=outside]", ENTER)?;
+        shows("outside,web")?;
+        browser.run("history.back()")?;
+        browser.wait_for("#map .party", "job")?;
+        browser.click("#map [name=denied]")?;
+        shows("job,web")?;
+
+        rename(n2, MARKUP)?;
+        browser.wait_for("#cluster", MARKUP)?;
+        n2.kill()?;
+        browser.wait_for("#map .warnings", MARKUP)?;
+
+        // A map that is not on the screen asks for nothing. One request may still be on its way.
+        browser.run("document.getElementById('map').hidden = true; performance.clearResourceTimings()")?;
+        let requests = |name: &str| {
+            let all = "performance.getEntriesByType('resource')";
+            let found =
+                browser.run(&format!("return {all}.filter(it => it.name.includes('{name}')).length"))?;
+            anyhow::Ok(found.as_u64().expect("a number"))
+        };
+        eventually("the rest of the page goes on", 3 * READY_TIMEOUT, || {
+            Ok(ensure!(requests("overview.json")? >= 5))
+        })?;
+        ensure!(requests("map.json")? <= 1);
+        browser.expect_no_errors()
     });
 }
 

@@ -5,6 +5,7 @@ import { connections } from './connections.js';
 import { show } from './dom.js';
 import { findings, verdict } from './findings.js';
 import { journal } from './journal.js';
+import { showMap, startMap } from './map.js';
 import { showPaths } from './paths.js';
 import { results } from './search.js';
 import { services } from './services.js';
@@ -41,6 +42,7 @@ function render() {
   show('results', endpoints ? results(endpoints, view) : []);
   show('cluster', cluster(overview, view));
   if (matrix) showPaths(matrix, overview.nodes, view);
+  showMap();
   show('services', services(overview, view));
   show('connections', connections(overview, view));
   show('journal', lastDay ? journal(lastDay, view) : []);
@@ -108,19 +110,20 @@ function search(text) {
 function searchFromAddress() {
   input.value = new URLSearchParams(`text=${location.hash.slice(1)}`).get('text') || '';
   search(input.value);
-  scrollTo(0, 0);
 }
 
 input.addEventListener('input', () => {
   history.replaceState(null, '', `#${encodeURIComponent(input.value)}`);
   search(input.value);
 });
-addEventListener('hashchange', searchFromAddress);
+addEventListener('popstate', searchFromAddress);
+addEventListener('hashchange', () => scrollTo(0, 0));
 addEventListener('click', ({ target }) => {
   const key = target instanceof HTMLElement && target.dataset.expand;
   if (!key) return;
   if (!view.expanded.delete(key)) view.expanded.add(key);
   render();
 });
+startMap(view, () => search((input.value = '')));
 searchFromAddress();
 poll();

@@ -89,6 +89,33 @@
  * @property {string[]} addresses
  * @property {string} mac
  *
+ * @typedef {object} TalkMap Who talks to whom. The core's `Map` describes the fields.
+ * @property {Party[]} trail
+ * @property {Picture} picture
+ * @property {Party[]} omitted
+ * @property {{from: Party, to: Party, port: ?string, verdict: Verdict, count: number, per_minute: number, age: number}[]} rows
+ * @property {Partial<Record<Verdict, number>>} verdicts
+ * @property {number} chosen
+ * @property {number} left_out
+ * @property {number} total
+ * @property {string[]} warnings
+ *
+ * @typedef {'allowed' | 'would-deny' | 'denied'} Verdict
+ * @typedef {'service' | 'container' | 'containers' | 'project'} WorkloadKind
+ * @typedef {'name' | 'names' | 'address' | 'addresses' | 'host' | 'outside'} OutsideKind
+ * @typedef {{id: string, kind: WorkloadKind | OutsideKind, name: string, project: ?string}} Party
+ * @typedef {{width: number, height: number, is_vertical: boolean, is_crowded: boolean, boxes: PartyBox[], arrows: Arrow[]}} Picture
+ * @typedef {{x: number, y: number, width: number, height: number}} Rectangle By its centre.
+ * @typedef {{party: Party, members: number, inside: ?[Verdict, number], place: Rectangle}} PartyBox
+ *
+ * @typedef {object} Arrow
+ * @property {number} from
+ * @property {number} to
+ * @property {Verdict} verdict
+ * @property {{ports: string, count: number, per_minute: number}[]} lines
+ * @property {Rectangle} label
+ * @property {[x: number, y: number][]} points
+ *
  * @typedef {'ok' | 'warning' | 'error' | 'idle' | 'unknown'} Level
  *
  * @typedef {object} View What the visitor has chosen.
