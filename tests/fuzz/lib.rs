@@ -111,9 +111,13 @@ pub fn api(bytes: &[u8]) {
     body::<ServiceCreate>(bytes);
     body::<ServiceUpdate>(bytes);
     body::<overlay_api::EventQuery>(bytes);
+    body::<overlay_api::model::Policy>(bytes);
     drop(String::from_utf8_lossy(bytes).parse::<overlay_core::diagnosis::trace::Target>());
     if let Ok(constraint) = String::from_utf8_lossy(bytes).parse::<overlay_api::model::Constraint>() {
         assert_eq!(constraint.to_string().parse(), Ok(constraint));
+    }
+    if let Ok(rule) = String::from_utf8_lossy(bytes).parse::<overlay_api::model::Rule>() {
+        assert_eq!(rule.to_string().parse(), Ok(rule));
     }
 }
 

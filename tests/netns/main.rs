@@ -13,6 +13,7 @@ mod lab;
 mod localapi;
 #[cfg(feature = "long")]
 mod long;
+mod policies;
 mod runtimes;
 mod scripts;
 mod services;

@@ -48,11 +48,17 @@ impl Netlink {
         let routes = inside.dump_routes(AddressFamily::Unspec, None).context("listing the routes")?;
         let routes = || routes.iter().filter(|route| route.header.table == RouteHeader::RT_TABLE_MAIN);
         let through_it = routes().filter(|route| route.attributes.contains(&RouteAttribute::Oif(far.index)));
+        let others = inside.devices().await?.into_iter();
+        let unguardable = others
+            .filter(|it| matches!(it.kind().as_deref(), Some("macvlan" | "ipvlan")))
+            .map(|it| it.name)
+            .collect();
         Ok(Some(Interface {
             is_up: far.up,
             addresses: addresses.map(|address| address.net.addr()).collect(),
             routes: through_it.filter_map(destination).collect(),
             has_default_route: routes().any(|route| route.header.destination_prefix_length == 0),
+            unguardable,
         }))
     }
 

@@ -77,13 +77,19 @@ impl Population {
     fn nearest(&self, term: &Term) -> Option<Term> {
         let known = self.values.iter().flat_map(|(key, values)| values.keys().map(move |value| (key, value)));
         let rated = known.filter(|(_, value)| Selector::is_word(value)).flat_map(|(key, value)| {
-            let likeness = move |wanted: &String| (strsim::jaro_winkler(wanted, value) * 100.0) as u8;
+            let likeness = move |wanted: &String| likeness(wanted, value);
             term.values.iter().map(move |wanted| ((likeness(wanted), *key == term.key), key, value))
         });
         let near =
             rated.filter(|((likeness, is_same_key), ..)| *likeness >= if *is_same_key { NEAR } else { 100 });
         near.max_by_key(|(rank, ..)| *rank).map(|(_, key, value)| Term::is(key.clone(), value))
     }
+}
+
+/// In percent. Two swapped letters count little also in a short name.
+fn likeness(one: &str, other: &str) -> u8 {
+    let rate = (strsim::jaro_winkler(one, other) * 100.0) as u8;
+    if strsim::osa_distance(one, other) == 1 { rate.max(NEAR) } else { rate }
 }
 
 fn is_positive(term: &Term) -> bool {

@@ -8,12 +8,14 @@ use ipnet::IpNet;
 use overlay_api::model::{
     ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service,
 };
+use overlay_api::model::{Direction, PolicyMode};
 
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::policies::{Identity, Selection};
 use crate::services::health::{Checks, Probe};
 
 /// A backend that has just started may take this many seconds to open its ports in the right order.
@@ -51,6 +53,8 @@ pub struct Interface {
     pub routes: Vec<IpNet>,
     /// Whether the namespace has a default route, through any interface.
     pub has_default_route: bool,
+    /// The namespace's interfaces that have no end on the host, where a policy could be enforced.
+    pub unguardable: Vec<String>,
 }
 
 /// A socket that waits for clients.
@@ -75,6 +79,7 @@ impl EndpointObservation {
                 .into_iter()
                 .chain(interface.symptom(network, endpoint))
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
+                .chain(interface.closed_by_policy(intent, endpoint))
                 .chain(of_backend(intent, me, endpoint, listeners, now))
                 .min_by_key(|symptom| Reverse(symptom.severity)),
         };
@@ -119,6 +124,27 @@ fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint)
 }
 
 impl Interface {
+    fn closed_by_policy(&self, intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
+        let selection = (!self.unguardable.is_empty())
+            .then(|| Selection::of(&Identity::of([endpoint], intent), intent))?;
+        let is_enforced = [Direction::In, Direction::Out]
+            .into_iter()
+            .any(|it| selection.mode(it) == Some(PolicyMode::Enforce));
+        let texts = [
+            "a container has an interface of macvlan or ipvlan, which policies cannot judge",
+            if is_enforced {
+                "that interface is closed"
+            } else {
+                "its connections are not recorded, and an enforced policy will close it"
+            },
+            "take the container out of that network, or leave it out of the policy with a condition such as service!=NAME",
+        ];
+        selection.is_watched().then(|| Symptom {
+            evidence: vec![format!("{} has {}", endpoint.name, self.unguardable.join(", ").escape_debug())],
+            ..symptom(FindingKind::InterfaceUnguarded, texts)
+        })
+    }
+
     fn symptom(&self, network: &Network, endpoint: &Endpoint) -> Option<Symptom> {
         let cut_off = format!("that container reaches nobody in {}, and nobody reaches it", network.name);
         if !self.is_up {

@@ -176,6 +176,8 @@ kinds! {
         InterfaceDown = "interface_down", Error, "The container's interface is down.";
         InterfaceChanged = "interface_changed", Error, "The container's interface has lost an address or a route.",
             mild if "only the default route is missing";
+        InterfaceUnguarded = "interface_unguarded", Warning,
+            "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
         NamespaceMissing = "namespace_missing", Warning, "An endpoint waits for its network namespace.";
         EndpointRejected = "endpoint_rejected", Error,
             "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",

@@ -1,6 +1,7 @@
 //! Applies random plans to a model of the kernel.
 
 mod planner;
+mod policies;
 mod services;
 
 use std::collections::BTreeMap;

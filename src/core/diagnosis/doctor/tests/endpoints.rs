@@ -25,7 +25,7 @@ fn backend() -> (Intent, Endpoint) {
 
 fn intact() -> Interface {
     let (addresses, routes) = (vec![[10, 1, 0, 9].into()], vec!["10.1.0.0/24".parse().unwrap()]);
-    Interface { is_up: true, addresses, routes, has_default_route: true }
+    Interface { is_up: true, addresses, routes, has_default_route: true, unguardable: Vec::new() }
 }
 
 /// The kind and the text of the symptom, if the backend has these sockets and this health.

@@ -1,0 +1,91 @@
+use overlay_api::Verdict::{self, Allowed, Audited, Denied};
+use overlay_api::model::PolicyMode::{Audit, Enforce};
+use overlay_api::model::{CONNECTION_LABEL, Direction, IDENTITY_LABEL, Ports};
+
+use super::{endpoint, identity, intent_with, policy};
+use crate::cluster::intent::Intent;
+use crate::fixtures::node_id;
+use crate::policies::{Identity, NameList, OtherEnd, Population, Selection, is_opened_by_name};
+
+fn verdict(intent: &Intent, own: &Identity, direction: Direction, other: OtherEnd<'_>) -> Verdict {
+    Selection::of(own, intent).judge(direction, other, (Ports::TCP, 80)).verdict
+}
+
+#[test]
+fn a_policy_that_audits_neither_opens_nor_closes_what_another_one_enforces() {
+    let (db, host) = (identity(2, "shop/db"), OtherEnd::Host(None));
+    let trial = policy("trial", "project=shop", Audit, ["host", ""]);
+    assert_eq!(verdict(&intent_with([trial.clone()]), &db, Direction::In, host), Allowed);
+    let intent = intent_with([trial, policy("db", "service=db", Enforce, ["", "-"])]);
+    assert_eq!(verdict(&intent, &db, Direction::In, host), Denied);
+    assert_eq!(verdict(&intent, &db, Direction::Out, host), Audited);
+}
+
+#[test]
+fn a_container_that_docker_has_not_described_is_closed_and_matches_no_negation() {
+    let mut unknown = endpoint(3, "");
+    unknown.labels.remove(IDENTITY_LABEL);
+    unknown.labels.insert(CONNECTION_LABEL.to_owned(), "e".repeat(64));
+    let intent = intent_with([policy("db", "service=db", Enforce, ["service!=intruder", "any"])]);
+    let unknown = Identity::of([&unknown], &intent);
+    assert_eq!(verdict(&intent, &unknown, Direction::Out, OtherEnd::Host(None)), Denied);
+    let as_client = OtherEnd::Endpoint(&unknown, [10, 1, 0, 3].into());
+    assert_eq!(verdict(&intent, &identity(2, "shop/db"), Direction::In, as_client), Denied);
+}
+
+#[test]
+fn a_name_is_looked_up_only_if_a_rule_could_use_it() {
+    for (rules, name, expected) in [
+        ("dns:*.example.com port 443", "a.b.example.com", Allowed),
+        ("dns:*.example.com", "example.com", Denied),
+        ("dns:*.example.com", "notexample.com", Denied),
+        ("192.0.2.0/24;host", "example.com", Denied),
+        ("outside port 443", "example.com", Allowed),
+        ("-", "example.com", Allowed),
+    ] {
+        let intent = intent_with([policy("p", "all", Enforce, ["", rules])]);
+        assert_eq!(
+            Selection::of(&identity(2, "shop/db"), &intent).judge_lookup(name).verdict,
+            expected,
+            "{rules} {name}"
+        );
+    }
+}
+
+#[test]
+fn a_name_opens_no_node_no_network_and_no_metadata() {
+    let intent = intent_with([]);
+    let node = intent.nodes[&node_id(2)].addr.to_string();
+    for address in
+        [&node, "10.1.0.77", "169.254.169.254", "::ffff:169.254.169.254", "fd00:ec2::254", "100.100.100.200"]
+    {
+        assert!(!is_opened_by_name(address.parse().unwrap(), &intent), "{address}");
+    }
+    assert!(is_opened_by_name([10, 200, 0, 1].into(), &intent));
+}
+
+#[test]
+fn an_address_keeps_its_latest_names() {
+    let list = NameList::with("c.example", "b.example c.example a.example", (32, 19));
+    assert_eq!(list.text, "c.example b.example");
+    assert_eq!(NameList::with("c.example", "b.example", (2, 512)).text, "c.example");
+}
+
+#[test]
+fn a_selector_that_matches_nothing_gets_the_nearest_name() {
+    let endpoints = [endpoint(2, "shop/postgres"), endpoint(3, "blog/web")];
+    let population = Population::new(endpoints.iter().map(|it| (node_id(1), it)), &intent_with([]));
+    for (selector, ending) in [
+        ("service=postgress", Some("did you mean service=postgres?")),
+        ("service=shop", Some("did you mean project=shop?")),
+        ("project=shop,service=web", Some("matches no running container")),
+        ("project=blog,service!=db", None),
+    ] {
+        let warning = population.warning(&selector.parse().unwrap());
+        assert_eq!(
+            warning.as_ref().map(|it| ending.is_some_and(|end| it.ends_with(end))),
+            ending.map(|_| true),
+            "{warning:?}"
+        );
+    }
+}
