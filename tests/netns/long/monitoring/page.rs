@@ -110,7 +110,8 @@ fn the_page_maps_who_talks_to_whom() {
         let shows = |names: &str| {
             eventually(&format!("the map has only {names}"), READY_TIMEOUT, || {
                 let shown = browser.text("#map .party .title")?;
-                Ok(ensure!(shown == names, "{shown}"))
+                ensure!(shown == names, "{shown}");
+                Ok(())
             })
         };
         browser.type_into("#map .party[data-party=outside]", ENTER)?;
@@ -134,7 +135,8 @@ fn the_page_maps_who_talks_to_whom() {
             anyhow::Ok(found.as_u64().expect("a number"))
         };
         eventually("the rest of the page goes on", 3 * READY_TIMEOUT, || {
-            Ok(ensure!(requests("overview.json")? >= 5))
+            ensure!(requests("overview.json")? >= 5);
+            Ok(())
         })?;
         ensure!(requests("map.json")? <= 1);
         browser.expect_no_errors()
