@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use super::POLICIES_KEY;
 use crate::services::yaml;
 
 /// A setting that cannot work in this cluster. `Display` prints the setting and the cause, without the hint.
@@ -24,6 +25,19 @@ impl ComposeError {
     /// An error about a setting of a service.
     pub fn of_service(service: &str, key: &str, cause: impl Display, hint: impl Display) -> Self {
         Self::new("services", service, key, cause, hint)
+    }
+
+    /// An error about the policy to which these keys lead.
+    pub(super) fn of_policy(keys: &[&str], cause: impl Display, hint: impl Display) -> Self {
+        let path = [POLICIES_KEY].iter().chain(keys).map(|key| key.escape_debug().to_string()).collect();
+        Self { path, cause: cause.to_string(), hint: hint.to_string() }
+    }
+
+    /// The line of a Compose file on which the policy of this error starts.
+    pub fn line_in(&self, file: &[u8]) -> Option<usize> {
+        let is_there = self.path[0] == POLICIES_KEY && self.depth_in(file) > 0;
+        let (_, lines) = yaml::read_verbatim(file).ok().filter(|_| is_there)?;
+        Some(lines.of(&Vec::from_iter(self.path.iter().map(String::as_str))))
     }
 
     /// What the user can do about the error.

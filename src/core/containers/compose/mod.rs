@@ -31,8 +31,8 @@ pub use self::error::ComposeError;
 pub use self::footprint::Footprint;
 pub use self::locks::Locks;
 pub use self::plan::{
-    Change, ClusterSurvey, DataFolder, Front, Holder, HostPlan, ImageSource, ProjectPlan, ServicePlan,
-    UpOptions, plan,
+    Change, ClusterSurvey, DataFolder, Front, Holder, HostPlan, ImageSource, PolicyPlan, ProjectPlan,
+    ServicePlan, UpOptions, plan,
 };
 pub use self::project::{ComposeService, Condition, Project, PullPolicy, Store};
 pub use self::render::{Placing, render, with_image};
@@ -43,6 +43,9 @@ pub use self::survey::{Access, ComposeContainer, Engine, HostSurvey, Image, Surv
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// See [`PROJECT_LABEL`].
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
+
+/// The key of a Compose file that has the project's policies.
+pub const POLICIES_KEY: &str = "x-overlay-policies";
 
 /// How long the connections of a drained container may take to end by themselves, before the container is stopped.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);

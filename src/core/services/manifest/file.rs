@@ -6,7 +6,7 @@ use overlay_api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
 use crate::services::yaml::{self, Lines, YamlError};
 
 /// The label that has the name of the manifest which has created a network, a service or a policy.
-pub(super) const OWNER: &str = "overlay.apply";
+pub(crate) const OWNER: &str = "overlay.apply";
 
 /// The networks, services and policies that a file describes.
 #[derive(Debug)]
@@ -20,8 +20,8 @@ pub struct Manifest {
     pub(super) source: ManifestSource,
 }
 
-/// Where a manifest comes from.
-#[derive(Debug)]
+/// Where a manifest comes from. The default is a part of another file.
+#[derive(Debug, Default)]
 pub(super) struct ManifestSource {
     pub(super) file: String,
     pub(super) lines: Lines,
@@ -34,7 +34,8 @@ impl ManifestSource {
         let line = self.lines.of(&[keys, item.as_deref().as_slice()].concat());
         let key =
             if keys.is_empty() { String::new() } else { format!(" {}:", keys.join(".").escape_debug()) };
-        ApiError { error: format!("{}: line {line}:{key} {error}", self.file), ..error }
+        let place = if self.file.is_empty() { String::new() } else { format!("{}: line {line}:", self.file) };
+        ApiError { error: format!("{place}{key} {error}").trim_start().to_owned(), ..error }
     }
 }
 

@@ -27,6 +27,9 @@ mod tests;
 
 pub use existing::{check_network, check_service, differs};
 pub use export::export;
+pub(crate) use file::OWNER;
 pub use file::{Manifest, decode};
 pub use plan::{Plan, plan};
+pub use policies::of_policies;
+pub(crate) use policies::{differences as policy_differences, read_policy};
 pub use read::read;

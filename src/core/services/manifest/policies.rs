@@ -2,17 +2,37 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Direction, Policy, PolicyMode, Rule, Selector};
+use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector};
 use overlay_api::{ApiError, Difference};
 
 use super::entry::{Entry, labels_of};
-use crate::services::yaml::{Map, Value};
+use super::file::{ManifestSource, not_yaml};
+use crate::services::yaml::{self, Map, Value};
 
 const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
 
+/// Reads the settings of a policy that stand in another kind of file. An error names the key, and the caller adds the place.
+pub(crate) fn read_policy(name: Name, settings: &serde_json::Value) -> Result<Policy, ApiError> {
+    let (value, _) = yaml::read_verbatim(settings.to_string().as_bytes())
+        .map_err(|error| not_yaml(name.as_str(), &error))?;
+    read_named(
+        name,
+        &Entry { source: &ManifestSource::default(), keys: Vec::new(), item: None, value: &value },
+    )
+}
+
+/// Writes a manifest that has only these policies.
+pub fn of_policies(policies: &[Policy]) -> String {
+    let all = policies.iter().map(|policy| (policy.name.to_string(), Value::Map(write(policy))));
+    yaml::write(&Map::from_iter([("policies".to_owned(), Value::Map(all.collect()))]))
+}
+
 pub(super) fn read(entry: &Entry<'_>) -> Result<Policy, ApiError> {
-    let (mut policy, mut selector) =
-        (Policy::new(entry.name()?, Selector::default(), PolicyMode::default()), None);
+    read_named(entry.name()?, entry)
+}
+
+fn read_named(name: Name, entry: &Entry<'_>) -> Result<Policy, ApiError> {
+    let (mut policy, mut selector) = (Policy::new(name, Selector::default(), PolicyMode::default()), None);
     for (key, entry) in entry.settings(&["for", "in", "out", "mode", "labels"])? {
         match key {
             "for" => selector = Some(entry.parse()?),
@@ -79,7 +99,7 @@ fn of_mapping(entry: &Entry<'_>, direction: Direction) -> Result<Vec<Rule>, ApiE
 }
 
 /// What must change, so that a policy is as wanted. Each rule that comes or goes is one difference, and their order means nothing.
-pub(super) fn differences(present: Option<&Policy>, wanted: &Policy) -> Vec<Difference> {
+pub(crate) fn differences(present: Option<&Policy>, wanted: &Policy) -> Vec<Difference> {
     let (from, to) = (present.map(settings).unwrap_or_default(), settings(wanted));
     let gone =
         from.difference(&to).cloned().map(|(key, value)| Difference { key, from: Some(value), to: None });

@@ -14,7 +14,7 @@ use super::hosts::{Host, Logins, containers, record};
 use super::lock::ProjectLock;
 use super::steps::{self, Reporter};
 use super::up::REVISIONS;
-use super::{count, failure};
+use super::{count, failure, policies};
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::unless_gone;
@@ -129,9 +129,10 @@ fn clean(
     Ok(deleted)
 }
 
-/// Removes the project's services and networks. What an operator has changed, or what others still use, stays.
+/// Removes the project's policies, services and networks. What an operator has changed, or what others still use, stays.
 fn remove_from_cluster(manager: &Host, project: &str, reporter: &Reporter) -> Result<(), Error> {
     let is_own = |labels: &Labels| labels.get(PROJECT_LABEL).is_some_and(|it| it == project);
+    policies::remove_all(manager, project, reporter)?;
     let deadline = Instant::now() + FORGET_TIMEOUT;
     loop {
         let mut obstacles = Vec::new();

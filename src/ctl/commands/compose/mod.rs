@@ -7,6 +7,7 @@
 //! | `hosts` | reaches the hosts, and finds out what they have |
 //! | `lock` | keeps a second run away |
 //! | `clients` | waits until a container gets clients, or has none left |
+//! | `policies` | puts the project's policies into the cluster, and takes them out |
 //! | `steps` | runs work on many hosts at once, and shows its progress |
 //! | `up`, `down`, `restart`, `ps`, `logs`, `exec` | one command each |
 
@@ -16,6 +17,7 @@ mod exec;
 mod hosts;
 mod lock;
 mod logs;
+mod policies;
 mod ps;
 mod restart;
 mod source;

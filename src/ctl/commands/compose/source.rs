@@ -133,7 +133,9 @@ impl<'a> Source<'a> {
     /// Names the file that has the setting of an error.
     pub(super) fn blame(&self, error: &ComposeError) -> Error {
         let file = self.files.iter().max_by_key(|(_, content)| error.depth_in(content));
-        failure(format!("{}: {error}", file.map_or("the Compose file", |(name, _)| name)), error.hint())
+        let line = file.and_then(|(_, content)| error.line_in(content));
+        let line = line.map(|line| format!(" line {line}:")).unwrap_or_default();
+        failure(format!("{}:{line} {error}", file.map_or("the Compose file", |(name, _)| name)), error.hint())
     }
 
     /// Compose for a file of ours on its standard input. It still finds the variables of the user's secrets.

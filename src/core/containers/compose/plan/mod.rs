@@ -4,6 +4,7 @@
 //! | module | decides |
 //! |---|---|
 //! | `cluster` | the networks to create, and whether the ports are free |
+//! | `policies` | which policies change before the containers, and which after them |
 //! | `groups` | which services must stay together |
 //! | `placement` | how many containers of a service each host has |
 //! | `home` | which host has the data of a group |
@@ -16,16 +17,18 @@ mod groups;
 mod home;
 mod images;
 mod placement;
+mod policies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use overlay_api::NetworkCreate;
-use overlay_api::model::{Name, Network, Publish, Service};
+use overlay_api::model::{Name, Network, Policy, Publish, Service};
 
 pub use self::changes::{Change, DataFolder, HostPlan};
 pub use self::images::{Holder, ImageSource};
+pub use self::policies::PolicyPlan;
 use super::project::Scale;
 use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render};
 
@@ -38,6 +41,8 @@ pub struct ClusterSurvey {
     pub networks: Vec<Network>,
     /// All services, with the ports that are open.
     pub services: Vec<Service>,
+    /// All policies.
+    pub policies: Vec<Policy>,
     /// The project's images on the user's machine, by their names.
     pub images: BTreeMap<String, Image>,
     /// The fingerprint of each of [`ComposeService::copies`].
@@ -62,6 +67,8 @@ pub struct UpOptions {
 pub struct ProjectPlan<'a> {
     /// The networks to create.
     pub networks: Vec<NetworkCreate>,
+    /// The changes of its policies.
+    pub policies: PolicyPlan,
     /// The services, each after those that it depends on.
     pub services: Vec<ServicePlan<'a>>,
     /// The hosts that must be asked before the plan holds.
@@ -135,6 +142,7 @@ pub fn plan<'a>(
     let planner = Planner { project, cluster, options };
     let mut notes = Vec::new();
     let networks = planner.networks_to_create(&mut notes)?;
+    let policies = planner.policies(&mut notes)?;
     let mut placements = BTreeMap::new();
     for group in
         planner.groups()?.iter().filter(|group| group.iter().any(|it| options.services.contains(&it.name)))
@@ -160,7 +168,7 @@ pub fn plan<'a>(
             notes.push(format!("{} is left out: {cause}", host.name()));
         }
     }
-    Ok(ProjectPlan { networks, services, unasked, notes })
+    Ok(ProjectPlan { networks, policies, services, unasked, notes })
 }
 
 impl<'a> Planner<'a> {
@@ -278,9 +286,11 @@ impl<'a> Planner<'a> {
 }
 
 impl ProjectPlan<'_> {
-    /// Whether any network or container changes.
+    /// Whether any network, policy or container changes.
     pub fn has_changes(&self) -> bool {
-        !self.networks.is_empty() || self.services.iter().any(ServicePlan::has_changes)
+        !self.networks.is_empty()
+            || self.policies.has_changes()
+            || self.services.iter().any(ServicePlan::has_changes)
     }
 }
 

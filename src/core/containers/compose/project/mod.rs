@@ -8,22 +8,26 @@
 //! | `ports` | which ports are open on all hosts |
 //! | `mounts` | which files are copied, and which are data |
 //! | `networks` | which networks become the cluster's |
+//! | `policies` | the policies, with the names that they have in the cluster |
 
 mod deploy;
 mod mounts;
 mod networks;
+mod policies;
 mod ports;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use overlay_api::model::Policy;
 use serde_json::{Map, Value};
 
 pub(super) use self::deploy::{HostConstraint, Scale};
 pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};
 pub(super) use self::networks::ProjectNetwork;
+pub(super) use self::policies::is_confined;
 pub(super) use self::service::NAMESPACE_KEYS;
 pub use self::service::{ComposeService, Condition, PullPolicy};
 use super::ComposeError;
@@ -39,6 +43,8 @@ pub struct Project {
     pub services: BTreeMap<String, ComposeService>,
     /// The networks by their keys.
     pub(super) networks: BTreeMap<String, ProjectNetwork>,
+    /// The policies by the keys that lead to them in the file.
+    pub(super) policies: BTreeMap<Vec<String>, Policy>,
     /// Compose's output, for the definitions of volumes, configs and secrets.
     pub(super) document: Value,
 }
@@ -67,8 +73,8 @@ impl Project {
         for (key, definition) in entries(&document["networks"]) {
             networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
         }
-        let mut project =
-            Self { name, folder: folder.to_owned(), services: BTreeMap::new(), networks, document };
+        let (services, policies) = Default::default();
+        let mut project = Self { name, folder: folder.to_owned(), services, networks, policies, document };
         let mut services = BTreeMap::new();
         for (name, settings) in entries(&project.document["services"]) {
             let unresolved = &unresolved["services"][name];
@@ -77,6 +83,7 @@ impl Project {
         mounts::find_data(&mut services);
         ports::check_unique(&services)?;
         project.services = services;
+        project.policies = policies::read(&project)?;
         Ok(project)
     }
 

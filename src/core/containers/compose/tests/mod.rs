@@ -3,6 +3,7 @@
 mod data;
 mod files;
 mod placement;
+mod policies;
 mod serving;
 
 use std::collections::BTreeMap;

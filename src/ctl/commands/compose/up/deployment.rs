@@ -1,4 +1,5 @@
-//! Carries out the plan of a project: the networks first, and then all services at once, each as soon as its dependencies allow.
+//! Carries out the plan of a project: the networks and policies first, and then all services at once, each as soon as its
+//! dependencies allow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -17,7 +18,7 @@ use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hosts::{Logins, record};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
-use crate::commands::compose::{failure, steps};
+use crate::commands::compose::{failure, policies, steps};
 use crate::error::Error;
 
 /// How long a port may stay open after its last container has gone.
@@ -88,6 +89,8 @@ impl<'a> Deployment<'a> {
             self.clients.reporter.say("cluster", format!("creating the network {}", network.name));
             self.clients.manager.call(routes::CREATE_NETWORK.request(network))?;
         }
+        let Clients { manager, reporter } = self.clients;
+        policies::apply(manager, &plan.policies.before, reporter)?;
         steps::try_map(&asked, |host| self.prepare(*host, plan))?;
         let in_the_way =
             |orphan: &&String| plan.services.iter().any(|it| it.takes_ports_of.contains(orphan.as_str()));
@@ -109,7 +112,14 @@ impl<'a> Deployment<'a> {
             self.finish(*host, plan, footprint, gone)
         });
         errors.extend(finished.err().filter(|_| errors.is_empty()));
-        if errors.is_empty() { Ok(()) } else { Err(Error::Several(errors)) }
+        if errors.is_empty() {
+            self.lock.check()?;
+            return policies::finish(manager, &self.project.name, &plan.policies, reporter);
+        }
+        if plan.policies.takes_away() {
+            reporter.warn("the policies and rules that the file no longer has stay until a run succeeds");
+        }
+        Err(Error::Several(errors))
     }
 
     pub(super) fn survey(&self, host: usize) -> Result<&HostSurvey, Error> {

@@ -32,6 +32,7 @@ pub(super) use self::rollout::REVISIONS;
 use super::clients::Clients;
 use super::hosts::{Host, Logins};
 use super::lock::ProjectLock;
+use super::policies;
 use super::source::Source;
 use super::steps::Reporter;
 use crate::client::Client;
@@ -112,6 +113,7 @@ pub(super) fn run(
     options.removed.extend(orphans.iter().filter(|_| args.remove_orphans).cloned());
     let mut first_plan = plan(project, &cluster, &options).map_err(blame)?;
     check_ports(&manager, source, &mut first_plan)?;
+    policies::check(&manager, &first_plan.policies)?;
     out.write_all(text::plan(project, &cluster, &first_plan, &orphans, args.remove_orphans).as_bytes())?;
     out.flush()?;
     let Some(lock) = &lock else { return Ok(()) };
@@ -139,6 +141,7 @@ fn survey(
     cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;
     cluster.services =
         manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
+    cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();
     cluster.hosts = logins.survey(&project.name, Some(project))?;
     loop {
         let unasked =

@@ -31,6 +31,7 @@ pub(super) fn plan(
     });
     let mut lines =
         Vec::from_iter(plan.networks.iter().map(|it| format!("The network {} is created.", it.name)));
+    lines.extend(plan.policies.lines.iter().cloned());
     lines.extend(images(cluster, plan));
     lines.extend(data(project, cluster, plan));
     for service in plan.services.iter().filter(|service| service.hosts.values().any(HostPlan::starts)) {
