@@ -4,6 +4,7 @@
 //! name: a host needs no other program, and the plugins have the same version and the same error messages as the tool.
 
 mod cni;
+mod labels;
 mod names;
 mod podman;
 mod ports;

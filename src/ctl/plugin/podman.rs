@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use overlay_api::model::{MacAddr, Network};
+use overlay_api::model::{Labels, MacAddr, Network};
 use overlay_api::text::Hinted;
 use overlay_api::text::for_terminal;
 use overlay_api::{ApiError, EndpointAttach, EndpointRow, ErrorCode, routes};
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::names::Names;
 use super::ports::PortMapping;
-use super::{ContainerInterface, attach, detach, endpoints_of, hint, one_of_each_family};
+use super::{ContainerInterface, attach, detach, endpoints_of, hint, labels, one_of_each_family};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -32,7 +32,7 @@ const API_VERSION: &str = "1.0.0";
 /// The name with which the labels of this plugin's endpoints start.
 const PLUGIN: &str = "podman";
 
-/// The options of `podman network create`.
+/// The options of `podman network create`, besides the [`labels`].
 const OPTIONS: [&str; 3] = ["network", "service", "socket"];
 
 /// How long a container waits for an agent that is starting. Podman does not try again, also not with `--restart always`.
@@ -75,6 +75,8 @@ struct ConnectionOptions {
     aliases: Option<Vec<String>>,
     static_ips: Option<Vec<IpAddr>>,
     static_mac: Option<MacAddr>,
+    /// What Podman does not know itself in `--network NAME:KEY=VALUE`.
+    options: Option<BTreeMap<String, String>>,
 }
 
 /// Executes one command of netavark.
@@ -143,6 +145,13 @@ impl PodmanNetwork {
         ContainerInterface { plugin: PLUGIN, network, container, ifname }
     }
 
+    /// The tags and limits of a container with these options.
+    fn labels(&self, own: Option<&BTreeMap<String, String>>) -> Result<Labels, Error> {
+        let options = self.options.iter().chain(own).flatten();
+        labels::pick(options.map(|(key, value)| (key.as_str(), value.as_str())))
+            .map_err(|error| invalid(error.cause, &error.hint))
+    }
+
     /// Refuses `--internal` for a network that is not: only a whole network can be isolated.
     fn check_isolation(&self) -> Result<(), Error> {
         if !self.internal || self.in_overlay()?.options.internal {
@@ -175,11 +184,12 @@ fn create(mut stored: Value) -> Result<Value, Error> {
         let cause = "Overlay gives containers no routes but those of their networks";
         return Err(invalid(cause.to_owned(), "leave --route out"));
     }
-    if let Some(option) = network.options.iter().flatten().find(|(name, _)| !OPTIONS.contains(&name.as_str()))
-    {
+    let is_known = |name: &str| OPTIONS.contains(&name) || labels::is_meant(name);
+    if let Some(option) = network.options.iter().flatten().find(|(name, _)| !is_known(name)) {
         let cause = format!("Overlay has no option {:?} for Podman's networks", option.0);
-        return Err(invalid(cause, &format!("the options are {}", OPTIONS.join(", "))));
+        return Err(invalid(cause, &format!("the options are {}, {}", OPTIONS.join(", "), labels::KEYS)));
     }
+    network.labels(None)?;
     let has_ipv6 = network.in_overlay()?.subnets.iter().any(|subnet| subnet.gateway.is_ipv6());
     if network.ipv6_enabled && !has_ipv6 {
         let cause = format!("Overlay's network {} has no IPv6", network.overlay_network());
@@ -204,12 +214,14 @@ fn setup(netns: &str, connection: &NetavarkRequest<ConnectionOptions>) -> Result
     let (ip, ip6) = one_of_each_family(options.static_ips.as_deref().unwrap_or_default())
         .map_err(|cause| invalid(cause, "leave it out"))?;
     let publish = port_mappings.iter().flatten().flat_map(PortMapping::to_publish).collect::<Result<_, _>>();
+    let mut labels = network.labels(options.options.as_ref())?;
+    labels.extend(network.interface(container_id, &options.interface_name).labels());
     let request = EndpointAttach {
         ip,
         ip6,
         mac: options.static_mac,
         ifname: Some(options.interface_name.clone()),
-        labels: network.interface(container_id, &options.interface_name).labels(),
+        labels,
         service: network.option("service").cloned(),
         publish: publish.map_err(|cause| invalid(cause, "publish other ports with -p"))?,
         ..names.into_request(netns, network.overlay_network())

@@ -15,7 +15,7 @@ use self::hosts::{
     prepare_docker, take_subnet_away, vpn_address,
 };
 use self::networks::{SMALL_MTU, add_uplinks, bond_cards, filter_icmp_errors, translate_address};
-pub use self::networks::{drop_foreign_sources, insert_routers, lengthen_cable};
+pub use self::networks::{delay_cable, drop_foreign_sources, insert_routers, lengthen_cable};
 pub use self::wireguard::{VpnSetup, WireGuard};
 use crate::external::ExternalNetwork;
 use crate::firewalld::Firewalld;

@@ -39,13 +39,16 @@ fn podman_connects_and_disconnects_a_container() {
         let network = |name: &str, subnets: Value| {
             json!({
                 "name": name, "id": "0d26cc936066", "driver": "overlay", "internal": false, "ipv6_enabled": false,
-                "dns_enabled": true, "subnets": subnets, "options": { "socket": n1.socket() },
+                "dns_enabled": true, "subnets": subnets, "options": { "socket": n1.socket(), "overlay.tag.zone": "a" },
             })
         };
         let own_subnet = json!([{ "subnet": "10.9.0.0/24" }]);
         let mut internal = network("mynet", Value::Null);
         internal["internal"] = true.into();
+        let mut in_bytes = network("mynet", Value::Null);
+        in_bytes["options"]["overlay.bandwidth.in"] = "10mbps".into();
         for (wrong, cause) in [
+            (in_bytes, "is not a bandwidth"),
             (internal, "Overlay's network mynet is not"),
             (network("nonet", Value::Null), "no network is called"),
             (network("mynet", own_subnet), "Podman cannot choose them"),
@@ -63,7 +66,10 @@ fn podman_connects_and_disconnects_a_container() {
             "container_id": "f12c9bc52e84", "container_name": "web", "port_mappings": null, "network": network,
             "network_options": { "interface_name": "eth0", "aliases": ["f12c9bc52e84", "_www"], "static_ips": ["10.77.0.9"] },
         });
+        connection["network_options"]["options"] = json!({ "overlay.bandwidth.out": "10mbit" });
         let status = call(lab, n1, &["setup", &path], &connection)?;
+        let details = n1.ctl(&["endpoint", "inspect", "web"])?;
+        ensure!(details.contains("overlay.tag.zone") && details.contains("10mbit"), "{details}");
         let subnets = &status["interfaces"]["eth0"]["subnets"];
         ensure!(subnets[0] == json!({ "ipnet": "10.77.0.9/24", "gateway": "10.77.0.1" }), "{status}");
         ensure!(status["dns_server_ips"] == json!(["10.77.0.1", "fd77::1"]), "{status}");

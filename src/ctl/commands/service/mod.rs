@@ -214,7 +214,8 @@ pub(crate) struct ServiceUpdateArgs {
 const UPDATE_EXAMPLES: &str = "\
 Examples:
   overlayctl service update web --publish-add 8443:443
-  overlayctl service update web --publish-rm 8080 --source-ip snat";
+  overlayctl service update web --publish-rm 8080 --source-ip snat
+  overlayctl service update web --bandwidth-out 10mbit --bandwidth-in none";
 
 fn update(
     client: &Client,
@@ -231,7 +232,7 @@ fn update(
         constraints_add: args.constraints_add.clone(),
         constraints_rm: args.constraints_rm.clone(),
         labels_add: args.labels_add.iter().cloned().chain(args.options.labels()).collect(),
-        labels_rm: args.labels_rm.clone(),
+        labels_rm: args.labels_rm.iter().cloned().chain(args.options.removed_labels()).collect(),
     };
     let changed = client.call(routes::UPDATE_SERVICE.request(&args.service, &request))?;
     warn(&changed.warnings, progress)?;

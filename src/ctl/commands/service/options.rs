@@ -4,9 +4,10 @@ use std::num::NonZeroU32;
 
 use clap::Args;
 use overlay_api::model::{
-    Affinity, AllowFrom, EndpointMode, HealthCheck, Preference, ReturnPath, Seconds, ServiceOptionsChange,
-    SourceIp, Unavailable,
+    Affinity, AllowFrom, Bandwidth, Direction, EndpointMode, HealthCheck, Preference, ReturnPath, Seconds,
+    ServiceOptionsChange, SourceIp, Unavailable,
 };
+use overlay_core::services::bandwidth::BandwidthChoice;
 use overlay_core::services::reset_after;
 
 use crate::parse::words;
@@ -46,6 +47,13 @@ pub(crate) struct OptionArgs {
     /// default 5s, at most 15m. Without another backend, they wait for 15m. It is stored as the label overlay.reset-after
     #[arg(long, value_name = "TIME", value_parser = reset_after::parse)]
     reset_after: Option<Seconds>,
+    /// Most bits per second that each backend receives, such as 500kbit, 10mbit or 1gbit, or "none" (the default). It is stored
+    /// as the label overlay.bandwidth.in
+    #[arg(long, value_name = "RATE")]
+    bandwidth_in: Option<BandwidthChoice>,
+    /// Most bits per second that each backend sends, or "none" (the default). It is stored as the label overlay.bandwidth.out
+    #[arg(long, value_name = "RATE")]
+    bandwidth_out: Option<BandwidthChoice>,
     /// What happens to clients while no backend is healthy: the connection is refused (reject, the default), the packets
     /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
     #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
@@ -72,8 +80,20 @@ pub(crate) struct OptionArgs {
 
 impl OptionArgs {
     /// The options that are stored as labels.
-    pub(super) fn labels(&self) -> Option<(String, String)> {
-        self.reset_after.map(|time| (reset_after::LABEL.to_owned(), time.to_string()))
+    pub(super) fn labels(&self) -> impl Iterator<Item = (String, String)> {
+        let limits = self.limits().filter_map(|(direction, choice)| choice.label(direction));
+        limits.chain(self.reset_after.map(|time| (reset_after::LABEL.to_owned(), time.to_string())))
+    }
+
+    /// The keys of the labels whose options are taken away.
+    pub(super) fn removed_labels(&self) -> impl Iterator<Item = String> {
+        let removed = self.limits().filter(|(_, choice)| choice.0.is_none());
+        removed.map(|(direction, _)| Bandwidth::label(direction).to_owned())
+    }
+
+    fn limits(&self) -> impl Iterator<Item = (Direction, BandwidthChoice)> {
+        let both = [(Direction::In, self.bandwidth_in), (Direction::Out, self.bandwidth_out)];
+        both.into_iter().filter_map(|(direction, choice)| Some((direction, choice?)))
     }
 
     pub(super) fn change(&self) -> ServiceOptionsChange {

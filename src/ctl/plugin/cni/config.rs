@@ -38,6 +38,12 @@ pub(super) struct Config {
     network: Option<String>,
     /// The service whose backends the containers are.
     pub(super) service: Option<String>,
+    /// The limits of each container, with the keys of the plugin `bandwidth`.
+    #[serde(flatten)]
+    pub(super) rates: Rates,
+    /// Further values from the runtime or the file. Other plugins may have given them any form.
+    #[serde(default)]
+    args: Value,
     /// The resolvers that containers use instead of Overlay's.
     #[serde(default, deserialize_with = "null_as_default")]
     pub(super) dns: Dns,
@@ -80,6 +86,22 @@ pub(super) struct RuntimeConfig {
     /// The ports of the host that lead to the container.
     #[serde(deserialize_with = "null_as_default")]
     pub(super) port_mappings: Vec<PortMapping>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) bandwidth: Rates,
+    /// containerd's own capability.
+    #[serde(rename = "io.kubernetes.cri.pod-annotations", deserialize_with = "null_as_default")]
+    pub(super) annotations: BTreeMap<String, String>,
+}
+
+/// Limits in bits per second, as the container sees the directions. Zero is no limit. The bursts are ignored, because a policer
+/// with a short one starves TCP. containerd writes the names as they are in Go.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Rates {
+    #[serde(alias = "IngressRate", deserialize_with = "null_as_default")]
+    pub(super) ingress_rate: u64,
+    #[serde(alias = "EgressRate", deserialize_with = "null_as_default")]
+    pub(super) egress_rate: u64,
 }
 
 /// More names for the container. Podman sends them for each network.
@@ -204,6 +226,12 @@ impl Config {
         self.network.as_ref().unwrap_or(&self.header.name)
     }
 
+    /// The keys and values in `args.cni.labels` (CNI's CONVENTIONS.md). A value that is no text counts as an empty one.
+    pub(super) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        let labels = self.args["cni"]["labels"].as_array().into_iter().flatten();
+        labels.filter_map(|label| Some((label["key"].as_str()?, label["value"].as_str().unwrap_or_default())))
+    }
+
     /// Whether the runtime still needs an interface of a container.
     ///
     /// # Errors
@@ -226,5 +254,6 @@ impl Config {
 fn decode<T: DeserializeOwned>(input: &str) -> Result<T, Failure> {
     serde_json::from_str(input).map_err(|error| {
         Failure::new(Code::Decode, format!("the network's configuration is invalid: {error}"))
+            .hint("correct that value in the network's file, which is usually in /etc/cni/net.d")
     })
 }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use overlay_api::EndpointAttach;
-use overlay_api::model::MacAddr;
+use overlay_api::model::{Bandwidth, Direction, Labels, MacAddr};
 
 use super::config::{Config, Header};
 use super::failure::{Code, Failure};
 use super::{PLUGIN, Variables};
 use crate::plugin::names::Names;
 use crate::plugin::ports::PortMapping;
-use crate::plugin::{ContainerInterface, one_of_each_family};
+use crate::plugin::{ContainerInterface, labels, one_of_each_family};
 
 /// The keys in `CNI_ARGS` with the container's name: the user's choice, those of containerd and Podman, and of nerdctl.
 const NAME_KEYS: [&str; 3] = ["OVERLAY_NAME", "K8S_POD_NAME", "NERDCTL_CNI_DHCP_HOSTNAME"];
@@ -95,11 +95,36 @@ pub(super) fn attach(
         mac,
         // An earlier plugin of the list may have made the interface that the runtime asked for.
         ifname: (!is_taken).then(|| container.ifname.clone()),
-        labels: container.interface(&config.header).labels(),
+        labels: labels_of(config, container)?,
         publish: publish.map_err(|cause| Failure::new(Code::Config, format!("portMappings: {cause}")))?,
         service: container.argument("OVERLAY_SERVICE").map(str::to_owned).or(config.service.clone()),
         ..names.into_request(netns, config.network())
     })
+}
+
+/// The endpoint's labels: its tags and limits from all sources, and those by which the plugin finds it again.
+fn labels_of(config: &Config, container: &Container) -> Result<Labels, Failure> {
+    let rates = [&config.rates, &config.runtime_config.bandwidth].into_iter().flat_map(|rates| {
+        [
+            ("ingressRate", Direction::In, rates.ingress_rate),
+            ("egressRate", Direction::Out, rates.egress_rate),
+        ]
+    });
+    let mut limits = Vec::new();
+    for (key, direction, rate) in rates.filter(|(.., rate)| *rate != 0) {
+        let limit = Bandwidth::new(rate).map_err(|error| {
+            Failure::new(Code::Config, format!("{key}: {error}"))
+                .hint("give bits per second, or 0 for no limit")
+        })?;
+        limits.push((Bandwidth::label(direction), limit.to_string()));
+    }
+    let own = container.arguments.iter().chain(&config.runtime_config.annotations);
+    let own = own.map(|(key, value)| (key.as_str(), value.as_str()));
+    let limits = limits.iter().map(|(key, limit)| (*key, limit.as_str()));
+    let mut labels = labels::pick(config.labels().chain(own).chain(limits))
+        .map_err(|error| Failure::new(Code::Config, error.cause).hint(error.hint))?;
+    labels.extend(container.interface(&config.header).labels());
+    Ok(labels)
 }
 
 fn parse<T: std::str::FromStr<Err: std::fmt::Display>>(text: &str) -> Result<T, Failure> {

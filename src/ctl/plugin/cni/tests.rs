@@ -69,6 +69,40 @@ fn wishes_of_the_runtime_reach_the_agent_in_each_form() {
 }
 
 #[test]
+fn tags_and_the_lowest_limits_come_from_all_sources() {
+    let config = json!({
+        "name": "mynet", "ingressRate": 5_000_000, "egressRate": 0, "ingressBurst": 1,
+        "args": { "cni": { "labels": [{ "key": "overlay.tag.zone", "value": "a" }, { "key": "app" }] } },
+        "runtimeConfig": {
+            "bandwidth": { "IngressRate": 9_000_000, "egressRate": 3_000_000 },
+            "io.kubernetes.cri.pod-annotations": { "overlay.tag.team": "shop", "overlay.identity": "a/b" },
+        },
+    });
+    let arguments = [("CNI_ARGS", "overlay.tag.role=web;overlay.bandwidth.out=2mbit")];
+    let labels = request(&arguments, &config).unwrap().labels;
+    let chosen =
+        labels.iter().filter_map(|(key, it)| Some(format!("{}={it}", key.strip_prefix("overlay.")?)));
+    assert_eq!(
+        Vec::from_iter(chosen),
+        ["bandwidth.in=5mbit", "bandwidth.out=2mbit", "tag.role=web", "tag.team=shop", "tag.zone=a"]
+    );
+    assert!(request(&[], &json!({ "name": "mynet", "args": ["of another plugin"] })).is_ok());
+
+    let refusal = |arguments, config: &Value| {
+        request(&[("CNI_ARGS", arguments)], config).unwrap_err().to_json().to_string()
+    };
+    for (arguments, cause) in [
+        ("overlay.tag.zone=b", "is both"),
+        ("overlay.tag.role=a b", "is not a tag"),
+        ("overlay.bandwidth.in=10M", "is not a bandwidth"),
+        ("overlay.bandwidth=1mbit", "has no label"),
+    ] {
+        assert!(refusal(arguments, &config).contains(cause), "{arguments}");
+    }
+    assert!(refusal("", &json!({ "name": "mynet", "egressRate": 10 })).contains("egressRate: 10bit is out"));
+}
+
+#[test]
 fn the_runtimes_resolvers_count_in_each_spelling() {
     for dns in [
         json!({ "servers": ["10.7.0.53"], "searches": ["shop"], "options": ["ndots:2"] }),

@@ -1,6 +1,7 @@
 //! What a world puts between the hosts: cables, routers, uplinks and filters.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::Result;
 use tun_tap::Mode;
@@ -22,9 +23,16 @@ const ROUTER_NUMBERS: [u8; 2] = [252, 253];
 /// # Errors
 /// A command fails, or the lab has no switch.
 pub fn lengthen_cable(lab: &Lab, node: &Node) -> Result<Cable> {
+    delay_cable(lab, node, Duration::from_millis(75))
+}
+
+/// Puts a cable between a node and the switch that delays the packets of each direction by this time.
+///
+/// # Errors
+/// A command fails, or the lab has no switch.
+pub fn delay_cable(lab: &Lab, node: &Node, delay: Duration) -> Result<Cable> {
     let (switch, port) = (lab.switch()?, node.name());
     let [bridge, near, far] = ["bridge", "near", "far"].map(|part| format!("{port}-{part}"));
-    let delay = std::time::Duration::from_millis(75);
     let cable = Cable::with_delay(Mode::Tap, (switch, &near), (switch, &far), lab.mtu(), delay)?;
     underlay::create_bridge(switch, &bridge, lab.mtu())?;
     for (device, bridge) in [(port, &*bridge), (&far, &bridge), (&near, underlay::BRIDGE)] {

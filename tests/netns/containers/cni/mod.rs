@@ -1,7 +1,7 @@
 //! The plugin for CNI, called as container runtimes do.
 
 mod pods;
-mod runtime;
+pub(crate) mod runtime;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
@@ -20,7 +20,7 @@ use crate::steps::{TIMEOUT, create_network};
 use runtime::{Container, Runtime};
 
 /// The addresses in the result of an ADD.
-fn addresses(result: &Value) -> Result<Vec<IpAddr>> {
+pub(crate) fn addresses(result: &Value) -> Result<Vec<IpAddr>> {
     let ips = result["ips"].as_array().context("the result has no addresses")?;
     let address = |ip: &Value| ip["address"].as_str()?.split('/').next()?.parse().ok();
     ips.iter().map(|ip| address(ip).with_context(|| ip.to_string())).collect()

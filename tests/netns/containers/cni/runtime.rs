@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 const REFERENCE_PLUGINS: &str = "/usr/lib/cni";
 
 /// A runtime on one node, with one network.
-pub(super) struct Runtime<'a> {
+pub(crate) struct Runtime<'a> {
     node: &'a Node,
     folder: PathBuf,
     /// The network's configuration: a list of plugins.
@@ -21,17 +21,17 @@ pub(super) struct Runtime<'a> {
 }
 
 /// A container, and what the runtime wants for it.
-pub(super) struct Container {
+pub(crate) struct Container {
     pub(super) id: String,
-    pub(super) netns: Netns,
+    pub(crate) netns: Netns,
     /// The values for plugins with these capabilities.
-    pub(super) capabilities: Value,
+    pub(crate) capabilities: Value,
     /// The variable `CNI_ARGS`.
     pub(super) arguments: String,
 }
 
 impl Container {
-    pub(super) fn new(lab: &Lab, name: &str) -> Result<Self> {
+    pub(crate) fn new(lab: &Lab, name: &str) -> Result<Self> {
         Ok(Self {
             id: format!("{name}-0123456789abcdef"),
             netns: lab.namespace(name)?,
@@ -43,7 +43,7 @@ impl Container {
 
 impl<'a> Runtime<'a> {
     /// Overlay's plugin is the only one of the network `mynet`. The keys of `options` are added to its configuration.
-    pub(super) fn new(lab: &Lab, node: &'a Node, version: &str, options: &Value) -> Result<Self> {
+    pub(crate) fn new(lab: &Lab, node: &'a Node, version: &str, options: &Value) -> Result<Self> {
         let mut plugin = json!({ "type": "overlay-cni", "socket": node.socket() });
         for (key, value) in options.as_object().into_iter().flatten() {
             plugin[key] = value.clone();
@@ -63,7 +63,7 @@ impl<'a> Runtime<'a> {
     }
 
     /// Adds the container to the network, and returns the last plugin's result.
-    pub(super) fn add(&self, container: &Container) -> Result<Value> {
+    pub(crate) fn add(&self, container: &Container) -> Result<Value> {
         let mut result = Value::Null;
         for plugin in self.plugins() {
             let output = self.call("ADD", plugin, Some(container), &result)?;
