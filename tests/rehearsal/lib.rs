@@ -8,12 +8,14 @@
 //! | `package` | installs a build, and checks which one runs |
 //! | `application` | nginx, PostgreSQL and the writers, started by Compose |
 //! | `load` | the clients |
+//! | `intruder` | a container that policies must shut out |
 //! | `doctor` | checks what `overlayctl doctor` says |
 //! | `tally`, `budget`, `table` | count, judge and print the results; they do no I/O |
 
 mod application;
 mod budget;
 mod doctor;
+mod intruder;
 mod load;
 mod package;
 mod stage;

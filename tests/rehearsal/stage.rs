@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, eventually};
 
 use crate::application::{self, Application, BLOG, CHAT, SHOP, STORE};
+use crate::intruder::Intruder;
 use crate::load::requests::ask_for_page;
 use crate::load::{HEALTH_PORT, Load};
 use crate::package::Build;
@@ -31,6 +32,7 @@ pub(crate) static FORMER: Scene = Scene { build: Build::Former, managers: 3, app
 pub(crate) static UPGRADED: Scene = Scene { build: Build::Current, ..FORMER };
 pub(crate) static SIDE_BY_SIDE: Scene =
     Scene { build: Build::Current, managers: 1, applications: &[&BLOG, &CHAT] };
+pub(crate) static ON_MANAGERS: Scene = Scene { managers: 3, ..SIDE_BY_SIDE };
 pub(crate) static FROM_LAPTOP: Scene = Scene { applications: &[&STORE], ..SIDE_BY_SIDE };
 
 pub(crate) struct Stage<'a> {
@@ -42,6 +44,8 @@ pub(crate) struct Stage<'a> {
     /// The operator's own machine, if an application is deployed from there.
     pub(crate) laptop: Option<Machine>,
     pub(crate) outside: ExternalNetwork,
+    pub(crate) intruder: Option<Intruder>,
+    applications: &'static [&'static Application],
     /// How often steps have changed the cluster.
     pub(crate) changes: u16,
 }
@@ -79,14 +83,27 @@ impl<'a> Stage<'a> {
             wait_for_port(&outside, &hosts, application.port, |address| ask_for_page(application, address))?;
         }
         let load = Load::start(outside.client(), &hosts, scene.applications)?;
-        Ok(Self { lab, load, hosts, home_worker: None, laptop, outside, changes: 0 })
+        let applications = scene.applications;
+        Ok(Self {
+            lab,
+            load,
+            hosts,
+            home_worker: None,
+            laptop,
+            outside,
+            intruder: None,
+            applications,
+            changes: 0,
+        })
     }
 
-    /// Waits until all agents are ready, and each host knows all containers of `shop` as backends.
+    /// Waits until all agents are ready, and each host knows the applications' containers as backends.
     pub(crate) fn wait_until_whole(&self) -> Result<()> {
         self.hosts.iter().try_for_each(Machine::wait_ready)?;
-        SHOP.wait_for_servers(&self.hosts, SHOP.webs.len())?;
-        SHOP.wait_for_database(&self.hosts)
+        self.applications.iter().try_for_each(|application| {
+            application.wait_for_servers(&self.hosts, application.webs.len())?;
+            application.wait_for_database(&self.hosts)
+        })
     }
 
     /// Waits until a client outside succeeds with `attempt` at this port of each host.

@@ -6,6 +6,7 @@ mod compose_up;
 mod encryption;
 mod maintenance;
 mod outage;
+mod policies;
 mod redeploy;
 mod upgrade;
 
@@ -13,7 +14,7 @@ use anyhow::{Context as _, Result};
 
 use crate::application::{BLOG, CHAT};
 use crate::budget::Budget;
-use crate::stage::{FORMER, FROM_LAPTOP, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
+use crate::stage::{FORMER, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
 
 pub(crate) struct Step {
     pub(crate) name: &'static str,
@@ -31,12 +32,13 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 5] = [
+static ACTS: [Act; 6] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
     Act { name: "compose", steps: COMPOSE },
     Act { name: "hosts", steps: HOSTS },
     Act { name: "encryption", steps: ENCRYPTION },
+    Act { name: "policies", steps: POLICIES },
 ];
 
 static UPGRADES: &[Step] = &[
@@ -83,6 +85,13 @@ static ENCRYPTION: &[Step] = &[
     step("image-encrypted", &UPGRADED, Budget::STOPS, encryption::new_image),
     step("reboot-encrypted", &UPGRADED, Budget::REBOOT, encryption::reboot_each),
     step("behind-nat", &UPGRADED, Budget::NOTHING, encryption::add_worker_behind_nat),
+];
+
+static POLICIES: &[Step] = &[
+    step("learn", &ON_MANAGERS, Budget::NOTHING, policies::learn),
+    step("apply-learned", &ON_MANAGERS, Budget::NOTHING, policies::apply),
+    step("image-protected", &ON_MANAGERS, Budget::STOPS, policies::new_images),
+    step("reboot-protected", &ON_MANAGERS, Budget::REBOOT, policies::reboot_each),
 ];
 
 /// Shows that the rehearsal notices losses. It runs only by its name.
