@@ -16,6 +16,11 @@ use crate::clock::{self, MILLISECOND, SECOND};
 /// packets is back before it has missed any of its bandwidth.
 const BURST: u64 = 250 * MILLISECOND;
 
+/// Below 2 Mbit/s, that is less than one merged packet, and a stream often loses its first retransmission too. The burst then grows
+/// to the bits of such a packet, up to this time.
+const LONGEST_BURST: u64 = 2 * BURST;
+const MERGED_PACKET_BITS: u64 = 8 << 16;
+
 #[map]
 static LIMITS: HashMap<u32, Limit> = HashMap::pinned(GUARDS_SIZE, BPF_F_NO_PREALLOC);
 
@@ -31,7 +36,7 @@ pub fn admit(ctx: &TcContext, container: u32, way: u32) -> Result<(), DropReason
         return Ok(());
     }
     let (now, paid) = (clock::now(), atomic::load(paid_until));
-    if paid > now + BURST {
+    if paid > now + BURST && paid > now + LONGEST_BURST.min(MERGED_PACKET_BITS * SECOND / rate) {
         return Err(DropReason::Bandwidth);
     }
     if paid < now {
