@@ -44,13 +44,15 @@ fn share(streams: &[(End<'_>, End<'_>)]) -> Result<f64> {
 fn are_limited(streams: &[(End<'_>, End<'_>)]) -> Result<()> {
     let share = share(streams)?;
     let (from, to) = streams[0];
-    Ok(ensure!(share > 0.0 && share < MAX_SHARE, "{} to {} gets {share:.2} of its limit", from.0, to.0))
+    ensure!(share > 0.0 && share < MAX_SHARE, "{} to {} gets {share:.2} of its limit", from.0, to.0);
+    Ok(())
 }
 
 fn becomes_free(from: End<'_>, to: End<'_>) -> Result<()> {
     eventually("the stream has no limit", 2 * TIMEOUT, || {
         let share = share(&[(from, to)])?;
-        Ok(ensure!(share > 2.0 * MAX_SHARE, "{} to {} gets {share:.2} of the limit", from.0, to.0))
+        ensure!(share > 2.0 * MAX_SHARE, "{} to {} gets {share:.2} of the limit", from.0, to.0);
+        Ok(())
     })
 }
 

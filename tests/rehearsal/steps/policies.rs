@@ -22,7 +22,8 @@ pub(super) fn learn(stage: &mut Stage) -> Result<()> {
         eventually("the connections are recorded", TIMEOUT, || {
             let seen = stage.hosts[0].run(&format!("overlayctl policy suggest project={project}"))?;
             let words = Vec::from_iter(seen.split(['[', ']', ',', ' ']));
-            Ok(ensure!(ports.iter().all(|port| words.contains(port)), "{seen}"))
+            ensure!(ports.iter().all(|port| words.contains(port)), "{seen}");
+            Ok(())
         })
     })
 }

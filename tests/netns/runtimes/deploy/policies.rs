@@ -111,7 +111,10 @@ fn expect_policy_on_bridge(stage: &Stage) -> Result<()> {
             || Ok(TcpStream::connect_timeout(&SocketAddr::new(address, port), TIMEOUT / 4).is_err());
         stage.external.client().run(connect)
     };
-    eventually("the allowed port is open", TIMEOUT, || Ok(ensure!(!is_closed(8081)?)))?;
+    eventually("the allowed port is open", TIMEOUT, || {
+        ensure!(!is_closed(8081)?);
+        Ok(())
+    })?;
     let outside = format!("docker exec bridged nc -w 1 {} 80", stage.external.address(false));
     ensure!(is_closed(8080)? && host.run(&outside).is_err(), "the bridge leads past the policy");
     host.run("overlayctl policy rm bridged")?;
