@@ -125,7 +125,8 @@ reference: ## Writes what is generated from the code: docs/reference
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 
-sim: setup ## Simulates the gossip of 1,000 nodes, and managers with disk and network failures
+sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, and floating addresses
+	ADDRESS_HISTORIES=5000 cargo test --release -p overlay-core --lib addresses::simulation
 	cargo test --release -p overlayd-cluster --lib a_thousand_nodes -- --test-threads 1 --nocapture
 	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) \
 	  cargo test --release -p overlayd-cluster --lib managers_lose_nothing -- --nocapture
@@ -152,8 +153,8 @@ check: setup build ## Checks format, lints, scripts, links, dependencies, called
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
 	shellcheck -x $(SCRIPTS)
-	/usr/bin/pyflakes3 scripts/check-links
-	/usr/bin/mypy --strict --cache-dir=/dev/null scripts/check-links
+	/usr/bin/pyflakes3 scripts/check-links examples/hetzner-address-hook
+	/usr/bin/mypy --strict --cache-dir=/dev/null --scripts-are-modules scripts/check-links examples/hetzner-address-hook
 	scripts/check-page
 	scripts/check-links
 	scripts/check-deps

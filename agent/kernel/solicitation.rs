@@ -10,11 +10,13 @@ use anyhow::{Context as _, Result};
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use overlay_api::model::MacAddr;
+use overlay_core::datapath::reconcile::floating::solicited_node_group;
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, Socket, Type};
 
-/// The question is sent so often, with this pause.
+/// The question is sent so often.
 const ATTEMPTS: usize = 3;
-const PAUSE: Duration = Duration::from_millis(200);
+/// The usual pause after each time.
+pub(crate) const PAUSE: Duration = Duration::from_millis(200);
 
 /// The start of an ARP packet for IPv4 over Ethernet, up to the second byte of its operation.
 const ARP: [u8; 7] = [0, 1, 8, 0, 6, 4, 0];
@@ -25,6 +27,9 @@ const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
 const SOURCE_MAC: u8 = 1;
 const TARGET_MAC: u8 = 2;
+/// The flag that makes an advertisement replace what its receivers know.
+const OVERRIDE: u8 = 0x20;
+const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// The question who has an address.
 pub(crate) struct Solicitation {
@@ -35,6 +40,7 @@ pub(crate) struct Solicitation {
     pub(crate) target: IpAddr,
     /// The number of answers after which no more are awaited.
     pub(crate) enough: usize,
+    pub(crate) pause: Duration,
 }
 
 impl Solicitation {
@@ -52,7 +58,8 @@ impl Solicitation {
         for _ in 0..ATTEMPTS {
             socket.send_to(&question, &to)?;
             let start = Instant::now();
-            while let Some(left) = PAUSE.checked_sub(start.elapsed()).filter(|left| left.as_millis() > 0) {
+            while let Some(left) = self.pause.checked_sub(start.elapsed()).filter(|left| left.as_millis() > 0)
+            {
                 socket.set_read_timeout(Some(left))?;
                 let Ok(length) = (&socket).read(&mut packet) else { continue };
                 answers.extend(answer(&packet[..length], self.target).and_then(|mac| MacAddr::new(mac).ok()));
@@ -62,6 +69,26 @@ impl Solicitation {
             }
         }
         Ok(answers)
+    }
+
+    /// Tells all machines on the link that the device has the target (RFC 5227, section 3; RFC 4861, section 7.2.6).
+    pub(crate) fn announce(device: u32, target: IpAddr) -> Result<()> {
+        let question = Self { device, source: Some(target), target, enough: 0, pause: PAUSE };
+        let (_, own) = macs()?.find(|(index, _)| *index == device).context("the device has no ARP")?;
+        let (socket, to, message) = match target {
+            IpAddr::V4(target) => question.by_arp(own, target)?,
+            IpAddr::V6(target) => {
+                let message = [
+                    &[ADVERTISEMENT, 0, 0, 0, OVERRIDE, 0, 0, 0][..],
+                    &target.octets(),
+                    &[TARGET_MAC, 1],
+                    &own,
+                ]
+                .concat();
+                (question.by_icmp(own, target)?.0, SocketAddrV6::new(ALL_NODES, 0, 0, device).into(), message)
+            }
+        };
+        Ok(socket.send_to(&message, &to).map(drop)?)
     }
 
     fn by_arp(&self, own: [u8; 6], target: Ipv4Addr) -> Result<(Socket, SockAddr, Vec<u8>)> {
@@ -85,8 +112,7 @@ impl Solicitation {
         let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
         socket.set_multicast_hops_v6(255)?;
         socket.set_multicast_loop_v6(false)?;
-        let [.., high, low] = target.segments();
-        let group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high, low);
+        let group = solicited_node_group(target);
         let request =
             [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets(), &[SOURCE_MAC, 1], &own].concat();
         Ok((socket, SocketAddrV6::new(group, 0, 0, self.device).into(), request))

@@ -24,6 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 
+use crate::addresses::inspection;
 use crate::containers::deployments;
 use crate::containers::gateway::{Gateway, standby};
 use crate::containers::{attached, catalog, health_check, neighbours, network_users};
@@ -89,6 +90,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let peer_routes = trace::routes(&packet_events)
         .merge(events::routes(&packet_events))
         .merge(deployments::routes(&packet_events))
+        .merge(inspection::routes(&packet_events))
         .merge(talks::routes(&packet_events))
         .merge(readiness.routes())
         .merge(network_users::routes(store.clone()))

@@ -9,6 +9,7 @@
 //! | `files` | reads the files of other programs, up to a limit |
 //! | [`node`] | what this node is and has: its membership, its endpoints, and the state that all modules read |
 //! | [`datapath`] | keeps the kernel as the core plans it, and listens to the BPF programs |
+//! | `addresses` | decides with the other nodes who announces the floating addresses |
 //! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
 //! | `policies` | records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
@@ -17,6 +18,7 @@
 //! | [`cleanup`] | removes everything that the agent made |
 //! | [`agent`] | runs one agent from start to end |
 
+mod addresses;
 pub mod agent;
 pub mod cleanup;
 pub mod containers;

@@ -54,6 +54,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        stances: [].into(),
         report: Default::default(),
     }
 }

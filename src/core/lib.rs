@@ -9,12 +9,14 @@
 //! | [`config`] | the agent's settings: keys, defaults and validation |
 //! | [`cluster`] | what the nodes share: the intent, the facts, and who reaches whom |
 //! | [`services`] | which services there are, and which backends get clients |
+//! | [`addresses`] | who announces the floating addresses |
 //! | [`policies`] | who may talk to whom, and who does |
 //! | [`containers`] | endpoints, their names, and what runtimes see of them |
 //! | [`datapath`] | what the kernel should hold, and the steps that lead there |
 //! | [`diagnosis`] | what is wrong, and where |
 #![forbid(unsafe_code)]
 
+pub mod addresses;
 pub mod cluster;
 pub mod config;
 pub mod containers;

@@ -12,6 +12,7 @@
 
 mod agent;
 mod attaching;
+mod bandwidth;
 mod beside;
 mod big_tcp;
 mod compare;
@@ -27,6 +28,7 @@ mod netkit;
 mod outside;
 mod packets;
 mod paths;
+mod policies;
 mod programs;
 mod published;
 mod reconcile;
@@ -193,6 +195,8 @@ fn main() -> Result<()> {
         "published" => return published::print(&effort, &second_filter),
         "agent" => return agent::print(&effort),
         "attaching" => return attaching::print(&effort),
+        "bandwidth" => return bandwidth::print(&effort),
+        "policies" => return policies::print(&effort.with_short_rounds()),
         "crowd" => return crowd::print(&effort),
         "netkit" => return netkit::print(&effort.with_short_rounds()),
         "big" => return big_tcp::print(&effort),
@@ -227,6 +231,8 @@ fn main() -> Result<()> {
         published::print(&effort, "")?;
         outside::print(&effort)?;
         tunnel::print(&effort)?;
+        policies::print(&effort.with_short_rounds())?;
+        bandwidth::print(&effort)?;
         agent::print(&effort)?;
         restart::print()?;
         attaching::print(&effort)?;

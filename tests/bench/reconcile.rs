@@ -363,6 +363,7 @@ fn fact(number: u32) -> NodeFact {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        stances: [].into(),
         report: Default::default(),
     }
 }

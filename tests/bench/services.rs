@@ -94,6 +94,7 @@ impl ServiceCluster {
             shuts_down: false,
             private: Vec::new(),
             ejected: Default::default(),
+            stances: [].into(),
             report: Default::default(),
         });
         for number in 0..services {

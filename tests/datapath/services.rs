@@ -47,8 +47,14 @@ impl TestServices {
         node.data_path.apply(&TableAction::PutSource(node.netns.ifindex("ep1"), source)).unwrap();
         let mut services =
             Self { node, source_ip: SourceIp::Preserve, restricted: false, address: None, tables: 0 };
-        let lookups =
-            Lookups { vips: true, ports: true, bound_ports: true, underlay_clients: true, vpn_only: false };
+        let lookups = Lookups {
+            vips: true,
+            ports: true,
+            bound_ports: true,
+            underlay_clients: true,
+            vpn_only: false,
+            floating: false,
+        };
         services.apply(&ServiceAction::SetLookups(lookups));
         services
     }

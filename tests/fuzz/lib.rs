@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
+use overlay_api::model::Name;
+use overlay_api::model::{Announcement, FloatingAddress, Policy, PolicyMode, Selector};
 use overlay_api::model::{
     Availability, ClusterOptions, Endpoint, EndpointId, ImageLabels, Labels, Level, MacAddr, NetworkId,
     NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions,
@@ -21,6 +23,7 @@ use overlay_core::cluster::intent::{
     AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
     ReleaseBlock, ServiceChange, SetTunnel, State, apply,
 };
+use overlay_core::cluster::intent::{FloatingCommand, PolicyCommand};
 use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::compose;
@@ -111,7 +114,7 @@ pub fn api(bytes: &[u8]) {
     body::<ServiceCreate>(bytes);
     body::<ServiceUpdate>(bytes);
     body::<overlay_api::EventQuery>(bytes);
-    body::<overlay_api::model::Policy>(bytes);
+    body::<Policy>(bytes);
     drop(String::from_utf8_lossy(bytes).parse::<overlay_core::diagnosis::trace::Target>());
     if let Ok(constraint) = String::from_utf8_lossy(bytes).parse::<overlay_api::model::Constraint>() {
         assert_eq!(constraint.to_string().parse(), Ok(constraint));
@@ -461,7 +464,7 @@ fn commands() -> Vec<Command> {
     let block = Block { node: id, first: Ipv4Addr::new(10, 1, 0, 129).into(), count: 2, granted: 4 };
     let options =
         ClusterOptions::ALL.iter().map(|it| ClusterOptions::parse(it.key, it.example).expect("an example"));
-    vec![
+    [
         Command::InitCluster { cluster: cluster.into(), node: node.clone(), secrets: Box::default() },
         Command::PutNode(node.clone()),
         Command::CreateNetwork(create.clone()),
@@ -493,6 +496,16 @@ fn commands() -> Vec<Command> {
         Command::ForgetNodes([id].into()),
         Command::SetOptions(options.fold(ClusterOptions::default(), ClusterOptions::or)),
     ]
+    .into_iter()
+    .chain(policy_and_address())
+    .collect()
+}
+
+fn policy_and_address() -> [Command; 2] {
+    let mut policy = Policy::new(Name::fit("db"), Selector::default(), PolicyMode::Enforce);
+    policy.outgoing = Some(Vec::from_iter("dns:*.example.com port 443".parse()));
+    let address = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 50].into()], Announcement::Arp);
+    [Command::Policy(PolicyCommand::Create(policy)), Command::Floating(FloatingCommand::Create(address))]
 }
 
 const SERVICE: ServiceId = ServiceId::from_bytes([4; 16]);
@@ -552,6 +565,7 @@ fn delta() -> Delta {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        stances: [].into(),
         report: Default::default(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")

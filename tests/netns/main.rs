@@ -1,6 +1,7 @@
 //! Tests that run real agents in network namespaces, control them with `overlayctl`, and send real packets.
 #![cfg(test)]
 
+mod addresses;
 mod cluster;
 mod containers;
 mod datapath;

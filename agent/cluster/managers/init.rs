@@ -108,6 +108,7 @@ pub fn delete_membership(store: &Store) -> Result<(), StoreError> {
             Key::RaftLog,
             Key::Leftovers,
             Key::Talks,
+            Key::Claims,
             Key::Recall,
             Key::RemovedFor,
         ];

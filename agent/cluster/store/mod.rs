@@ -76,6 +76,8 @@ pub enum Key {
     Journal,
     /// Who has talked to whom, of the containers that policies select.
     Talks,
+    /// The highest claim to each floating address that this node has known.
+    Claims,
 }
 
 impl Key {
@@ -85,6 +87,7 @@ impl Key {
             Self::Format => FORMAT_KEY,
             Self::Writer => WRITER_KEY,
             Self::Talks => "talks",
+            Self::Claims => "claims",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",
             Self::IntentReplica => "intent-copy",

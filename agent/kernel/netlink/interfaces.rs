@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
 use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::floating::Lan;
 use overlay_core::datapath::reconcile::links::{
     BridgePort, GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth,
     Vpn, Vxlan,
@@ -214,6 +215,20 @@ impl Interfaces {
     /// The index of the other end of a veth pair, in that end's namespace.
     pub fn far_index(&self, index: u32) -> Option<u32> {
         self.devices.get(&index)?.peer
+    }
+
+    /// The card in whose subnet an address is. One with a link comes first.
+    pub fn lan_of(&self, address: IpAddr, config: &Config) -> Option<Lan> {
+        let around =
+            self.addresses.iter().filter(|held| held.net.contains(&address) && !self.is_bridge_gateway(held));
+        let devices = around.filter_map(|held| self.devices.get(&held.index));
+        let lan = |it: &Device| {
+            Some(Lan { device: it.index, mac: it.mac.as_slice().try_into().ok()?, is_up: it.operational })
+        };
+        devices
+            .filter(|it| !it.loopback && !is_overlays(&it.name, config))
+            .filter_map(lan)
+            .min_by_key(|lan| !lan.is_up)
     }
 
     /// The subnets of the bridges that container runtimes make, which have their subnet's first address.

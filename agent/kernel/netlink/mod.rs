@@ -27,6 +27,7 @@ mod device;
 mod dumps;
 pub(super) mod exchange;
 mod far_end;
+mod floating;
 mod gateway;
 mod host_routes;
 mod interfaces;

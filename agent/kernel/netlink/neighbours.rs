@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
 
 use anyhow::Result;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
@@ -12,7 +13,11 @@ use tokio::task::spawn_blocking;
 
 use super::Netlink;
 use super::exchange::Exchange;
-use crate::solicitation::{Solicitation, own_macs};
+use super::routes::OUTSIDE;
+use crate::solicitation::{PAUSE, Solicitation, own_macs};
+
+/// The pause between the questions while a floating address fails over.
+const QUICK_PAUSE: Duration = Duration::from_millis(70);
 
 /// The first hop of a route.
 struct Hop {
@@ -34,7 +39,8 @@ impl Netlink {
         if !is_in_doubt || state & (libc::NUD_PERMANENT | libc::NUD_NOARP) != 0 {
             return None;
         }
-        let answers = ask(Solicitation { device, source, target: router, enough: 1 }).await.ok()?;
+        let answers =
+            ask(Solicitation { device, source, target: router, enough: 1, pause: PAUSE }).await.ok()?;
         answers.is_empty().then_some(DeadEnd::Router(router))
     }
 
@@ -43,6 +49,32 @@ impl Netlink {
         let hop = Hop::of(&self.route_to(address).await.ok()??).filter(|hop| hop.router.is_none())?;
         let answers = holders(hop.device, hop.source, address, 2).await.ok()?;
         (answers.len() > 1).then(|| answers.into_iter().collect())
+    }
+
+    /// Whether the default router answers on a device. `None` if the device has none in the family of `address`.
+    pub async fn router_answers(&self, device: u32, address: IpAddr) -> Option<bool> {
+        let route = self.route_to(OUTSIDE[usize::from(address.is_ipv6())]).await.ok()??;
+        let Hop { router, source, .. } = Hop::of(&route).filter(|hop| hop.device == device)?;
+        Some(
+            ask(Solicitation { device, source, target: router?, enough: 1, pause: PAUSE })
+                .await
+                .is_ok_and(|it| !it.is_empty()),
+        )
+    }
+
+    /// Whether nobody answers for an address on a device, and soon.
+    pub async fn is_unanswered(device: u32, target: IpAddr) -> bool {
+        ask(Solicitation { device, source: None, target, enough: 1, pause: QUICK_PAUSE })
+            .await
+            .is_ok_and(|it| it.is_empty())
+    }
+
+    /// Tells the machines on a link that a device has an address.
+    ///
+    /// # Errors
+    /// The device is down, or has no such protocol.
+    pub async fn announce(device: u32, address: IpAddr) -> Result<()> {
+        spawn_blocking(move || Solicitation::announce(device, address)).await?
     }
 
     /// The MAC addresses of the other machines that answer for the host's own address on a device, if there are any.
@@ -69,7 +101,7 @@ async fn holders(
             IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() ^ u32::from(flipped_bits)).into(),
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() ^ u128::from(flipped_bits)).into(),
         };
-        ask(Solicitation { device, source, target, enough: usize::MAX })
+        ask(Solicitation { device, source, target, enough: usize::MAX, pause: PAUSE })
     };
     let answers = ask_for(0).await?;
     if answers.len() < suspicious {

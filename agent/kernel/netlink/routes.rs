@@ -190,7 +190,7 @@ pub(super) struct Address {
 impl Address {
     fn read(message: &AddressMessage) -> Option<Self> {
         let (index, flags) = (message.header.index, message.header.flags);
-        Some(Self { index, net: local_address(message)?, flags })
+        Some(Self { index, net: local_address(message).filter(|net| !net.addr().is_multicast())?, flags })
     }
 
     /// IPv6 marks its temporary addresses with the flag that IPv4 has for secondary ones.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use overlay_api::model::Attachment;
 use overlay_api::text::Hinted;
 use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::floating::DesiredFloating;
 use overlay_core::datapath::reconcile::links::LinkAction;
 use overlay_core::datapath::tunnel::Step;
 use overlayd_cluster::listen;
@@ -70,6 +71,9 @@ pub async fn run(config: &Config, keep_state: bool) -> anyhow::Result<()> {
     }
     if let Err(error) = netlink.set_tunnel_routes(config.data_port, None).await {
         report.step("the routes into the tunnel", Err(error));
+    }
+    if let Err(error) = netlink.set_floating(&DesiredFloating::default()).await {
+        report.step("the routes of floating addresses", Err(error));
     }
     let interfaces = netlink.interfaces().await?;
     report.step(

@@ -63,6 +63,7 @@ impl EventLoop {
             member.stop(Duration::ZERO).await;
         }
         self.abandon_proposals();
+        self.addresses.clear();
         (self.underlay, self.underlay_error, self.next_pass) = (None, None, None);
         (self.is_serving, self.is_booting) = (false, false);
         self.monitor.set_peers(None, &BTreeMap::new());
@@ -77,6 +78,7 @@ impl EventLoop {
             underlay: None,
             reachability: &ReachabilityReport::default(),
             tunnel_secret: None,
+            floating: self.addresses.desired(),
             is_booting: false,
             now: clock::since_epoch(),
         };

@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use crate::addresses::Addresses;
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::{Audit, Reconciler};
 use crate::node::attachments::Attachments;
@@ -130,6 +131,7 @@ pub struct EventLoop {
     monitor: Monitor,
     member: Option<Member>,
     attachments: Attachments,
+    addresses: Addresses,
     /// For the membership, which may start later.
     peer_routes: axum::Router,
     resolv_conf: NetnsFiles,
@@ -179,6 +181,7 @@ impl EventLoop {
         let is_booting = member.is_some() && !is_serving;
         let this = Self {
             config,
+            addresses: Addresses::new(store.clone()),
             store,
             reconciler,
             monitor,
@@ -244,6 +247,7 @@ impl EventLoop {
                 }
                 () = self.monitor.changed() => {}
                 () = self.attachments.changed() => {}
+                () = self.addresses.changed() => {}
                 () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.next_pass) => {}
                 _ = tick.tick() => {

@@ -11,14 +11,16 @@ use overlay_core::cluster::reachability::Peer;
 use overlay_core::containers::attach;
 use overlay_core::datapath::reconcile::scope;
 use overlay_core::datapath::tunnel::TRIAL;
+use overlay_core::policies;
 use overlay_core::services::preference;
 use overlayd_kernel::clock;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::EventLoop;
+use crate::addresses::ElectionInput;
 use crate::datapath::encryption::keys;
-use crate::datapath::reconciler::{Audit, ReconcileInput};
+use crate::datapath::reconciler::{Audit, ReconcileInput, Surroundings};
 use crate::node::member::{Member, node_fact};
 use crate::node::state::{AgentState, Examinations, LocalState};
 
@@ -79,6 +81,25 @@ impl EventLoop {
             if !was_deaf {
                 member.gossip().set_liveness(reachability.liveness.clone());
             }
+            let host = if intent.floating.is_empty() {
+                Ok(Surroundings::default())
+            } else {
+                self.reconciler.surroundings(&intent).await
+            };
+            // If the kernel cannot be read, the reconciler says so.
+            if let Ok(host) = host {
+                self.addresses.decide(&ElectionInput {
+                    me: member.node(),
+                    config: &self.config,
+                    intent: &intent,
+                    view: &snapshot.view,
+                    is_settled: snapshot.settled,
+                    liveness: &reachability.liveness,
+                    is_serving: self.is_serving,
+                    shuts_down: self.shuts_down,
+                    host,
+                });
+            }
             let input = ReconcileInput {
                 me: member.node(),
                 intent: &intent,
@@ -88,19 +109,26 @@ impl EventLoop {
                 underlay: self.underlay.as_ref(),
                 reachability: &reachability,
                 tunnel_secret: keys::for_tunnel(&self.store, &intent, member.node()),
+                floating: self.addresses.desired(),
                 is_booting: self.is_booting,
                 now,
             };
-            let started = Instant::now();
+            let (started, was_serving) = (Instant::now(), self.is_serving);
             if self.reconciler.run(&input).await {
                 self.encryption = intent.encryption();
                 member.applied(intent.version);
                 self.is_serving |=
                     reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
             }
+            self.addresses.act();
+            let election = if self.is_serving == was_serving || intent.floating.is_empty() {
+                self.addresses.next_step().map(|delay| started.elapsed() + delay)
+            } else {
+                Some(Duration::ZERO)
+            };
             let grace = intent.next_grace_end(now).map(|end| end - now);
             let trial = self.reconciler.tries_shortcut().then(|| started.elapsed() + TRIAL);
-            let delays = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL), trial];
+            let delays = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL), trial, election];
             self.next_pass = delays.into_iter().flatten().min().and_then(|delay| started.checked_add(delay));
             self.is_booting &= self.underlay.is_none();
             if was_deaf && !self.reconciler.data_path().needs_handover() {
@@ -147,7 +175,11 @@ impl EventLoop {
 
     fn peers(&self, me: NodeId, view: &View) -> BTreeMap<NodeId, Peer> {
         let own = self.underlay.as_ref();
-        own.map(|own| view.peers_to_check(me, own.advertised, own.mtu)).unwrap_or_default()
+        let mut peers = own.map(|own| view.peers_to_check(me, own.advertised, own.mtu)).unwrap_or_default();
+        for holder in self.addresses.watched() {
+            peers.entry(holder).and_modify(|peer| peer.is_watched = !peer.hearsay.has_departed);
+        }
+        peers
     }
 
     /// Follows the current intent and facts if these differ from those of the last pass in endpoints at most, and returns whether
@@ -176,6 +208,7 @@ impl EventLoop {
             reachability: &self.monitor.report(),
             // A short pass leaves the tunnel alone.
             tunnel_secret: None,
+            floating: self.addresses.desired(),
             is_booting: self.is_booting,
             now: clock::since_epoch(),
         };
@@ -193,14 +226,14 @@ impl EventLoop {
     /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
     fn announce(&self, intent: &Intent) {
         let (Some(member), Some(underlay)) = (&self.member, &self.underlay) else { return };
-        let endpoints = self.attachments.present().values().map(|attachment| attachment.endpoint.clone());
-        let endpoints =
-            endpoints.filter(|endpoint| intent.networks.contains_key(&endpoint.network)).collect();
+        let mut endpoints = policies::announced(self.attachments.present(), intent);
+        endpoints.retain(|endpoint| intent.networks.contains_key(&endpoint.network));
         let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
         let fact = NodeFact {
             shuts_down: self.shuts_down,
             private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
             ejected: self.ejected.clone(),
+            stances: self.addresses.stances(),
             report: self.examined.history.announced(),
             ..node_fact(underlay, self.monitor.unreached_since())
         };

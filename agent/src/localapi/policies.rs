@@ -92,9 +92,7 @@ pub(crate) async fn suggest(context: Context, query: SuggestionQuery) -> Result<
 /// The containers of the cluster.
 pub(super) fn population(context: &Context, member: &MemberHandle) -> Population {
     let (state, snapshot) = (context.state(), member.snapshot());
-    block_in_place(|| {
-        Population::new(snapshot.view.endpoints_with(member.node, &state.attachments), &member.intent())
-    })
+    block_in_place(|| Population::new((member.node, &state.attachments), &member.intent(), &snapshot.view))
 }
 
 /// Returns when this node has the result.

@@ -16,7 +16,7 @@ use super::containers::{deployments, endpoints, networks, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
-use super::{Context, consistency, earlier_clients, level, policies};
+use super::{Context, addresses as floating, consistency, earlier_clients, level, policies};
 
 pub(super) fn router(context: Context) -> Router {
     let Routes { router, served } = routes(
@@ -62,6 +62,10 @@ fn routes(
         .route(INSPECT_NETWORK, networks::inspect)
         .route(REMOVE_NETWORK, networks::remove)
         .route(REMOVE_UNUSED_NETWORK, networks::remove_unused)
+        .route(LIST_FLOATING, floating::list)
+        .route(CREATE_FLOATING, floating::create)
+        .route(INSPECT_FLOATING, floating::inspect)
+        .route(REMOVE_FLOATING, floating::remove)
         .route(LIST_POLICIES, policies::list)
         .route(CREATE_POLICY, policies::create)
         .route(INSPECT_POLICY, policies::inspect)

@@ -232,9 +232,12 @@ impl Moment {
     }
 
     fn identity(&self, network: NetworkId, address: IpAddr) -> Option<Identity> {
-        let mut all =
-            self.view.endpoints_with(self.me, &self.state.attachments).map(|(_, endpoint)| endpoint);
-        let endpoint = all.find(|it| it.network == network && it.addresses().any(|own| own == address))?;
-        Some(Identity::of([endpoint], &self.intent))
+        let (own, mut all) =
+            (&self.state.attachments, self.view.endpoints_with(self.me, &self.state.attachments));
+        let found = all.find(|(_, it)| it.network == network && it.addresses().any(|own| own == address))?;
+        Some(
+            Identity::of_container(found, (self.me, own), &self.intent, &self.view)
+                .through(found.1, &self.intent),
+        )
     }
 }

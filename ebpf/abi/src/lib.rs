@@ -39,6 +39,7 @@ macro_rules! shared {
 pub mod attempts;
 mod drop_reason;
 pub mod events;
+pub mod floating;
 pub mod flow_table;
 pub mod layout;
 mod pinned;
@@ -96,7 +97,7 @@ pub mod map {
     use crate::pinned::pinned_maps;
     pub use crate::pinned::{Group, Pinned};
     pub use crate::services::map::*;
-    use crate::{policies, services};
+    use crate::{floating, policies, services};
 
     pinned_maps! {
         /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
@@ -136,10 +137,12 @@ pub mod map {
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 
-    const LISTS: [&[Pinned]; 3] = [PINNED, services::map::PINNED, policies::map::PINNED];
+    const LISTS: [&[Pinned]; 4] =
+        [PINNED, services::map::PINNED, policies::map::PINNED, floating::map::PINNED];
 
     /// The names of all pinned maps.
-    pub const ALL: [&str; LISTS[0].len() + LISTS[1].len() + LISTS[2].len()] = crate::pinned::names(&LISTS);
+    pub const ALL: [&str; LISTS[0].len() + LISTS[1].len() + LISTS[2].len() + LISTS[3].len()] =
+        crate::pinned::names(&LISTS);
 
     /// All pinned maps.
     pub fn pinned() -> impl Iterator<Item = &'static Pinned> {

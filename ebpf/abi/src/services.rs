@@ -109,6 +109,8 @@ pub mod node_flag {
     pub const UNDERLAY_CLIENTS: u16 = 8;
     /// The underlay device is a VPN, and packets to peers leave by no network card.
     pub const VPN_ONLY: u16 = 64;
+    /// The cluster has a floating address.
+    pub const FLOATING: u16 = 128;
     /// All VXLAN goes into the tunnel. If there is none, it does not leave.
     pub const TUNNEL_SENDS: u16 = 16;
     /// VXLAN is accepted only from the tunnel.

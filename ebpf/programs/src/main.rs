@@ -38,6 +38,7 @@ use overlay_abi::events::origin;
 
 use hook::{delivery, report};
 use packet::skb::{Outcome, Verdict};
+use service::floating;
 
 #[classifier]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
@@ -49,7 +50,7 @@ pub fn tc_endpoint(ctx: TcContext) -> i32 {
 #[classifier]
 pub fn tc_underlay(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx)))
+    conclude(&ctx, floating::finish(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx))))
 }
 
 #[classifier]
@@ -77,7 +78,7 @@ pub fn tc_host(ctx: TcContext) -> i32 {
 #[classifier]
 pub fn tc_client(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, delivery::finish(&ctx, hook::tc_client::run(&ctx)))
+    conclude(&ctx, floating::finish(&ctx, delivery::finish(&ctx, hook::tc_client::run(&ctx))))
 }
 
 #[classifier]

@@ -8,6 +8,7 @@ mod cluster_options;
 mod constraint;
 mod container;
 mod endpoint;
+mod floating;
 mod id;
 mod level;
 mod name;
@@ -36,6 +37,7 @@ pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabe
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
 pub use endpoint::{Endpoint, by_family};
+pub use floating::{Announcement, FloatingAddress, MoveReason};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
 pub use level::{Level, UnsupportedLevel};
 pub use name::Name;

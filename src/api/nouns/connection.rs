@@ -42,7 +42,7 @@ pub struct Connection {
     pub port: Option<Ports>,
     /// What has become of the latest one.
     pub verdict: Verdict,
-    /// How many were opened. Each packet that tries to open a denied one counts.
+    /// How many were opened with this verdict. Each packet that tries to open a denied one counts.
     pub count: u64,
     /// How many are opened in a minute at present.
     pub per_minute: f64,

@@ -46,12 +46,15 @@ pub struct Applied {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct AppliedManifest {
-    /// All but the policies.
+    /// The networks and services.
     #[serde(flatten)]
     pub applied: Applied,
     /// The policies of the manifest, and then those that were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub policies: Vec<AppliedChange>,
+    /// The same for its floating addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<AppliedChange>,
 }
 
 /// What has happened to one object.
@@ -68,7 +71,7 @@ pub struct AppliedChange {
 
 impl From<Applied> for AppliedManifest {
     fn from(applied: Applied) -> Self {
-        Self { applied, policies: Vec::new() }
+        Self { applied, policies: Vec::new(), addresses: Vec::new() }
     }
 }
 

@@ -10,6 +10,7 @@ mod doctor;
 mod encryption;
 mod endpoint;
 mod event;
+mod floating;
 mod flow;
 mod manifest;
 mod network;
@@ -38,5 +39,5 @@ macro_rules! export {
 
 export!(
     capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event, flow,
-    manifest, network, node, policy, service, stats, status, trace
+    floating, manifest, network, node, policy, service, stats, status, trace
 );

@@ -81,9 +81,12 @@ settings_with_flags! {
         /// The file that names the resolvers for all domains other than `dns_zone`.
         resolv_conf: PathBuf = "/etc/resolv.conf".into();
         /// The seconds for which the other nodes show this node as `Restarting` after its agent was stopped properly. Nodes of
-        /// builds 3b8f79e and 98b5dfd keep its endpoints only for this time.
+        /// builds 3b8f79e and 98b5dfd keep its endpoints only for this time. A node whose agent is away for so long loses its floating
+        /// addresses.
         #[serde(deserialize_with = "time::seconds")]
         restart_hold: u16 = 120;
+        /// The program that moves [floating addresses](../how-to/floating-address.md#in-a-cloud) to this host.
+        address_hook: PathBuf;
         /// The address and port of the [health check for load balancers](../how-to/load-balancer.md), such as `"0.0.0.0:7947"`.
         health_listen: SocketAddr;
         /// The address and port of the [dashboard and the metrics](../how-to/dashboard.md), such as `"0.0.0.0:7948"`.

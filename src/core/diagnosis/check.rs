@@ -10,7 +10,6 @@ use super::denial::{Pair, Party, number};
 use super::roster::Roster;
 use super::trace::{Host, Target};
 use crate::containers::attach::{ResolvedEndpoint, resolve_endpoint};
-use crate::policies::Identity;
 
 /// How many different containers each end may stand for.
 const MAX_CONTAINERS: usize = 100;
@@ -52,7 +51,7 @@ pub fn check(roster: &Roster<'_>, TraceQuery { from, to }: &TraceQuery) -> Resul
                 pairs.extend(reached.map(|server| Pair { client, server: *server, service, is_ipv6: false }));
             }
             (None, Some(address), _) => {
-                pairs.extend(at_address(roster, client, SocketAddr::new(address, service.1), service.0))
+                pairs.extend(at_address(roster, client, SocketAddr::new(address, service.1), service.0));
             }
             (None, None, Some(name)) if name.contains('.') && selector.is_none() => {
                 pairs.push(Pair {
@@ -111,7 +110,7 @@ fn parties<'a>(roster: &Roster<'a>, word: &str) -> Result<Option<Vec<Party<'a>>>
     let is_meant = |it: &ResolvedEndpoint<'_>| {
         it.endpoint.names().map(|name| name.as_str()).chain(it.endpoint.dns_names()).any(|name| name == word)
             || it.endpoint.addresses().any(|own| Some(own) == address)
-            || Identity::of([it.endpoint], roster.intent).matches(&selector) == Some(true)
+            || roster.identity(*it).through(it.endpoint, roster.intent).matches(&selector) == Some(true)
     };
     let mut found = Vec::from_iter(roster.endpoints().filter(is_meant));
     match (word, address) {
@@ -124,7 +123,9 @@ fn parties<'a>(roster: &Roster<'a>, word: &str) -> Result<Option<Vec<Party<'a>>>
     if found.len() > MAX_CONTAINERS {
         let mut seen = BTreeSet::new();
         found.retain(|it| {
-            seen.insert(Identity::of([it.endpoint], roster.intent).without_own_names(&BTreeSet::new()))
+            seen.insert(
+                roster.identity(*it).through(it.endpoint, roster.intent).without_own_names(&BTreeSet::new()),
+            )
         });
     }
     if found.len() > MAX_CONTAINERS {

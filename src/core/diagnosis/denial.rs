@@ -127,13 +127,7 @@ impl<'a> Roster<'a> {
 
     /// The container of an endpoint.
     pub fn identity(&self, ResolvedEndpoint { owner, endpoint }: ResolvedEndpoint<'_>) -> Identity {
-        let Some(own) = self.attachments.get(&endpoint.id).filter(|_| owner == self.me) else {
-            return Identity::of_remote(owner, endpoint, self.intent, self.view);
-        };
-        Identity::of(
-            self.attachments.values().filter(|it| it.netns.id == own.netns.id).map(|it| &it.endpoint),
-            self.intent,
-        )
+        Identity::of_container((owner, endpoint), (self.me, self.attachments), self.intent, self.view)
     }
 
     fn judge_end(&self, pair: &Pair<'a>, direction: Direction) -> Option<EndVerdict> {
@@ -145,7 +139,7 @@ impl<'a> Roster<'a> {
             // It has asked its own service.
             Party::Endpoint(other) if direction == Direction::In && other == own => return None,
             Party::Endpoint(other) => {
-                of_other = Identity::of([other.endpoint], self.intent);
+                of_other = self.identity(other).through(other.endpoint, self.intent);
                 OtherEnd::Endpoint(&of_other, address(other.endpoint, pair.is_ipv6)?)
             }
             Party::Host => OtherEnd::Host(self.intent.nodes.get(&own.owner).map(|node| node.addr)),
@@ -213,6 +207,15 @@ pub fn explain(
     end
 }
 
+/// Why a container's policies deny it a name outside, if they do. The name is in lower case.
+pub fn of_lookup(container: &Identity, intent: &Intent, name: &str) -> Option<EndVerdict> {
+    let judgement = Selection::of(container, intent).judge_lookup(name);
+    // The ports are not known yet, and a rule without any would open all.
+    let cure = Rule::new(OtherEnd::Outside(None, Some(name)).as_peer(), Some(BTreeSet::new()));
+    (judgement.verdict == Verdict::Denied && name.contains('.'))
+        .then(|| explain(container, Direction::Out, &judgement, cure))
+}
+
 /// The event of connections that pass only because their policies audit.
 pub fn audit_event(
     time_ms: u64,
@@ -234,7 +237,7 @@ pub fn audit_event(
         if *direction == Direction::Out { format!("{own} -> {peer}") } else { format!("{peer} -> {own}") };
     Event {
         reason: Some(AUDITED.to_owned()),
-        meaning: Some("it has passed, but a policy that audits would drop it".to_owned()),
+        meaning: Some("A connection has passed that a policy in the mode audit would drop; `overlayctl connections` lists these.".to_owned()),
         networks: Vec::from_iter(intent.networks.get(&endpoint.network).map(|network| network.name.clone())),
         services: Vec::from_iter(endpoint.service.iter().map(|it| it.service.clone())),
         endpoints: vec![own.clone()],

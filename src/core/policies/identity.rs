@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_api::model::EndpointId;
 use overlay_api::model::{
     Attachment, Endpoint, IDENTITY_LABEL, Labels, NetnsId, NodeId, Selector, SelectorKey, TAG_LABEL, Term,
 };
@@ -9,6 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+
+/// See [`announced`].
+const SIBLING_LABEL: &str = "overlay.sibling";
 
 /// What selectors see of an endpoint, or of a container with all its endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -67,13 +71,42 @@ impl Identity {
         containers.into_values().map(|all| (Self::of(all.iter().map(|it| &it.endpoint), intent), all))
     }
 
-    /// The container of an endpoint on another node. Facts do not tell namespaces, so its endpoints are those with the same id of a
-    /// container or, without one, with the same name.
-    pub fn of_remote(node: NodeId, endpoint: &Endpoint, intent: &Intent, view: &View) -> Self {
-        Self::of(
-            view.endpoints_of(node).filter(|other| container_key(other) == container_key(endpoint)),
-            intent,
-        )
+    /// The container of an endpoint on the node `owner`. `own` are the attachments of the node `me`.
+    pub fn of_container(
+        (owner, endpoint): (NodeId, &Endpoint),
+        (me, own): (NodeId, &BTreeMap<EndpointId, Attachment>),
+        intent: &Intent,
+        view: &View,
+    ) -> Self {
+        match own.get(&endpoint.id).filter(|_| owner == me) {
+            Some(local) => Self::of(
+                own.values().filter(|it| it.netns.id == local.netns.id).map(|it| &it.endpoint),
+                intent,
+            ),
+            None => Self::of(
+                view.endpoints_of(owner).filter(|it| container_key(it) == container_key(endpoint)),
+                intent,
+            ),
+        }
+    }
+
+    /// The containers of one node's [announced] endpoints, each with its endpoints.
+    pub fn of_node<'a>(
+        endpoints: impl IntoIterator<Item = &'a Endpoint>,
+        intent: &Intent,
+    ) -> impl Iterator<Item = (Self, Vec<&'a Endpoint>)> {
+        let mut containers: BTreeMap<_, Vec<&Endpoint>> = BTreeMap::new();
+        endpoints.into_iter().for_each(|it| containers.entry(container_key(it)).or_default().push(it));
+        containers.into_values().map(|all| (Self::of(all.iter().copied(), intent), all))
+    }
+
+    /// The container as the other end of a connection through this endpoint: it is in that one's network alone.
+    #[must_use]
+    pub fn through(self, endpoint: &Endpoint, intent: &Intent) -> Self {
+        Self {
+            networks: Vec::from_iter(intent.networks.get(&endpoint.network).map(|it| it.name.to_string())),
+            ..self
+        }
     }
 
     /// Whether the selector matches. `None` if that depends on what Docker has not told yet.
@@ -127,6 +160,12 @@ impl Identity {
         })
     }
 
+    /// Whether a container without a service has this selector as its workload, and would share it with this one.
+    pub(super) fn is_mistaken_for(&self, workload: &Selector) -> bool {
+        let is_by_tags = workload.terms().any(|term| matches!(term.key, SelectorKey::Tag(_)));
+        is_by_tags && !self.services.is_empty() && self.matches(workload) == Some(true)
+    }
+
     /// The same without the names that tell replicas apart, unless they are among `used`.
     #[must_use]
     pub fn without_own_names(mut self, used: &BTreeSet<&String>) -> Self {
@@ -137,14 +176,23 @@ impl Identity {
     }
 }
 
-/// What the endpoints of one container on one node have in common.
-pub(super) fn container_key(endpoint: &Endpoint) -> &str {
-    endpoint
-        .container_info
-        .as_ref()
-        .map(|info| info.id.as_str())
-        .filter(|id| !id.is_empty())
-        .unwrap_or(endpoint.name.as_str())
+/// A node's endpoints as it announces them. Facts do not tell namespaces, so while there are policies, each further endpoint of a
+/// container has a label with the id of the first.
+pub fn announced(own: &BTreeMap<EndpointId, Attachment>, intent: &Intent) -> Vec<Endpoint> {
+    let mut firsts = BTreeMap::new();
+    let announce = |Attachment { endpoint, netns, .. }: &Attachment| {
+        let (mut endpoint, first) = (endpoint.clone(), *firsts.entry(netns.id).or_insert(endpoint.id));
+        if !intent.policies.is_empty() && first != endpoint.id {
+            endpoint.labels.insert(SIBLING_LABEL.to_owned(), first.to_string());
+        }
+        endpoint
+    };
+    own.values().map(announce).collect()
+}
+
+/// What the announced endpoints of one container have in common.
+fn container_key(endpoint: &Endpoint) -> EndpointId {
+    endpoint.labels.get(SIBLING_LABEL).and_then(|id| id.parse().ok()).unwrap_or(endpoint.id)
 }
 
 /// Another node may announce any text.

@@ -21,7 +21,7 @@ mod talks;
 mod tests;
 mod unmatched;
 
-pub use self::identity::Identity;
+pub use self::identity::{Identity, announced};
 pub use self::names::{MAX_NAMED, NameList, is_opened_by_name, name_id};
 pub use self::rulebook::{Class, Id, PortPrefix, RuleEntry, Rulebook};
 pub use self::selection::{Judgement, OtherEnd, Selection};

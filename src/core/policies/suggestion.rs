@@ -6,6 +6,7 @@ use overlay_api::model::{Direction, Name, Peer, PolicyMode, Ports, Rule, Seconds
 use overlay_api::text::list;
 use overlay_api::{Suggestion, SuggestionQuery, Verdict};
 
+use super::names::is_opened_by_name;
 use super::talks::{Talk, TalkReport, Watched};
 use crate::cluster::intent::Intent;
 
@@ -16,8 +17,8 @@ const MAX_LISTED: usize = 10;
 
 /// The numbers of connections on each port, and of lookups.
 type Counts = BTreeMap<Option<Ports>, u64>;
-/// The counts of a workload by direction, by whether they were denied, and by peer.
-type Talks = BTreeMap<(Direction, bool, Peer), Counts>;
+/// The counts of a workload by direction, by verdict, and by peer.
+type Talks = BTreeMap<(Direction, Verdict, Peer), Counts>;
 
 /// The name for a policy with this selector: its values, and a number if a policy for other containers has that name.
 pub fn name_for(selector: &Selector, intent: &Intent) -> Name {
@@ -47,17 +48,36 @@ pub fn suggest(
     let containers = || reports.iter().flat_map(|report| &report.containers);
     let period = now.saturating_sub(containers().map(|it| it.since).min()?);
     let mut workloads = BTreeMap::from([(selector.clone(), Talks::new())]);
+    // A container without a service is known by its tags, which services may have too. These must not get its rights.
+    let exact = |workload: Selector| {
+        let without_service =
+            containers().any(|it| it.identity.is_mistaken_for(&workload)).then(|| "service!=*".parse().ok());
+        workload.terms().cloned().chain(without_service.flatten()).collect::<Selector>()
+    };
     for Watched { identity, talks, .. } in containers() {
-        let own = identity.workload().terms().chain(selector.terms()).cloned().collect();
-        let counts = workloads.entry(own).or_default();
+        let workload = exact(identity.workload());
+        let counts =
+            workloads.entry(workload.terms().chain(selector.terms()).cloned().collect()).or_default();
         for (Talk { direction, peer, ports }, tally) in talks {
-            let of_peer =
-                counts.entry((*direction, tally.verdict == Verdict::Denied, peer.clone())).or_default();
-            let count = of_peer.entry(*ports).or_default();
-            *count = count.saturating_add(tally.count);
+            let peer = if let Peer::Containers(other) = peer {
+                Peer::Containers(exact(other.clone()))
+            } else {
+                peer.clone()
+            };
+            // A replica that has asked its own service has reached itself, and next time it may reach another one.
+            let mirrored = (*direction == Direction::Out && peer == Peer::Containers(workload.clone()))
+                .then_some((Direction::In, 0));
+            for (direction, more) in [(*direction, tally.count)].into_iter().chain(mirrored) {
+                let count = counts
+                    .entry((direction, tally.verdict, peer.clone()))
+                    .or_default()
+                    .entry(*ports)
+                    .or_default();
+                *count = count.saturating_add(more);
+            }
         }
     }
-    warnings.extend(doubts(selector, &workloads, period));
+    warnings.extend(doubts(selector, &workloads, period, intent));
 
     let mut text = format!("# Policies for {selector}, from the connections of {}.\n", duration(period));
     text.extend(
@@ -89,23 +109,26 @@ pub fn suggest(
 /// The key of a direction with its rules. What policies deny already stands there as comments.
 fn rules(direction: Direction, talks: &Talks) -> String {
     let of_direction = || talks.iter().filter(|((way, ..), _)| *way == direction);
-    let is_closed = of_direction().all(|((_, is_denied, _), _)| *is_denied);
+    let is_closed = of_direction().all(|((_, verdict, _), _)| *verdict == Verdict::Denied);
     let mut text = format!("    {direction}:{}\n", if is_closed { " []" } else { "" });
-    for ((_, is_denied, peer), counts) in of_direction() {
+    for ((_, verdict, peer), counts) in of_direction() {
         let connected = Vec::from_iter(counts.iter().filter_map(|(ports, count)| Some(((*ports)?, *count))));
         let lookups = connected.is_empty().then_some(&[][..]);
         for part in connected.chunks(Rule::MAX_PORTS).chain(lookups) {
             let rule = Rule::new(peer.clone(), Some(part.iter().map(|(ports, _)| *ports).collect()))
                 .in_manifest(direction);
             let seen = match part.iter().map(|(_, count)| *count).reduce(u64::saturating_add) {
+                Some(0) => "for the replicas among themselves".to_owned(),
                 Some(1) => "1 connection".to_owned(),
                 Some(count) => format!("{count} connections"),
                 None => "only looked up".to_owned(),
             };
-            text += &if *is_denied {
-                format!("      # - {rule}  # denied: {seen}\n")
-            } else {
-                format!("      - {rule}  # {seen}\n")
+            text += &match verdict {
+                Verdict::Denied => format!("      # - {rule}  # denied: {seen}\n"),
+                Verdict::Audited => {
+                    format!("      - {rule}  # NEW, the audit would have denied it: {seen}\n")
+                }
+                _ => format!("      - {rule}  # {seen}\n"),
             };
         }
     }
@@ -116,16 +139,23 @@ fn doubts(
     selector: &Selector,
     workloads: &BTreeMap<Selector, Talks>,
     period: u64,
+    intent: &Intent,
 ) -> impl Iterator<Item = String> {
     let silent = Vec::from_iter(
         workloads.iter().filter(|(own, talks)| *own != selector && talks.is_empty()).map(|(own, _)| own),
     );
-    let passed = workloads.values().flat_map(Talks::keys).filter(|(_, is_denied, _)| !is_denied);
-    let addresses =
-        BTreeSet::from_iter(passed.map(|(.., peer)| peer).filter(|peer| matches!(peer, Peer::Subnet(..))));
+    let passed =
+        || workloads.values().flat_map(Talks::keys).filter(|(_, verdict, _)| *verdict != Verdict::Denied);
+    // No name opens some addresses, such as those of nodes.
+    let could_be_named =
+        |peer: &&Peer| matches!(peer, Peer::Subnet(net, _) if is_opened_by_name(net.addr(), intent));
+    let addresses = BTreeSet::from_iter(passed().map(|(.., peer)| peer).filter(could_be_named));
     let doubts = [
         (period < SHORT_PERIOD).then(|| {
             format!("{} may be too short for backups and other rare jobs; --mode audit only reports what is missing", duration(period))
+        }),
+        passed().any(|(_, verdict, _)| *verdict == Verdict::Audited).then(|| {
+            "the rules marked NEW allow what the audit has reported; remove those that you do not want".to_owned()
         }),
         (!silent.is_empty()).then(|| format!("no connection was seen of {}, which will have none", list(&silent, MAX_LISTED))),
         (!addresses.is_empty()).then(|| {

@@ -119,12 +119,13 @@ impl TalkLedger {
             return self.add_lost(count);
         }
         let tally = talks.entry(talk).or_default();
+        let is_news = is_new || tally.verdict != verdict;
+        if is_news {
+            *tally = Tally::default();
+        }
         let [this, last] = tally.minutes_at(now);
-        let before = std::mem::replace(
-            tally,
-            Tally { verdict, count: tally.count + count, last: now, minutes: [this + count, last] },
-        );
-        self.has_news |= is_new || before.verdict != verdict;
+        *tally = Tally { verdict, count: tally.count + count, last: now, minutes: [this + count, last] };
+        self.has_news |= is_news;
         self.has_new_counts = true;
     }
 

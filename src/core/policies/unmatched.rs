@@ -1,10 +1,11 @@
 //! Finds the selectors that match nothing, which mostly are typing errors.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Endpoint, NodeId, Peer, Policy, Selector, SelectorKey, Term};
+use overlay_api::model::{Attachment, EndpointId, NodeId, Peer, Policy, Selector, SelectorKey, Term};
 
-use super::identity::{Identity, container_key};
+use super::identity::Identity;
+use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 
 /// So many warnings are given for one policy.
@@ -20,15 +21,18 @@ pub struct Population {
 }
 
 impl Population {
-    /// Indexes the endpoints of all nodes.
-    pub fn new<'a>(endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>, intent: &Intent) -> Self {
-        let mut containers: HashMap<_, Vec<&Endpoint>> = HashMap::new();
-        endpoints.for_each(|(node, it)| containers.entry((node, container_key(it))).or_default().push(it));
-        let containers = Vec::from_iter(containers.into_values().map(|all| Identity::of(all, intent)));
+    /// Indexes the endpoints of all nodes. `own` are the attachments of the node `me`.
+    pub fn new((me, own): (NodeId, &BTreeMap<EndpointId, Attachment>), intent: &Intent, view: &View) -> Self {
+        let others = view.node_views().filter(|(node, _)| *node != me);
+        let others = others
+            .flat_map(|(_, facts)| Identity::of_node(facts.endpoints.values(), intent))
+            .map(|(it, _)| it);
+        let containers =
+            Vec::from_iter(Identity::of_local(own.values(), intent).map(|(it, _)| it).chain(others));
         let mut values: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
         for (place, container) in containers.iter().enumerate() {
             container.pairs().for_each(|(key, value)| {
-                values.entry(key).or_default().entry(value.clone()).or_default().push(place)
+                values.entry(key).or_default().entry(value.clone()).or_default().push(place);
             });
         }
         Self { containers, values }

@@ -14,8 +14,8 @@ use self::target::Target;
 use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
-    capture, cluster, compose, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor, network,
-    node, policy, service, status, support, trace, version,
+    address, capture, cluster, compose, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor,
+    network, node, policy, service, status, support, trace, version,
 };
 use crate::error::Error;
 use crate::output::warn;
@@ -64,6 +64,9 @@ enum Command {
     /// The file stays as it is. This machine needs Docker's command line with Compose, and a login by SSH on each host.
     #[command(disable_help_subcommand = true)]
     Compose(compose::ComposeArgs),
+    /// Create, show and remove addresses that survive a node
+    #[command(subcommand, disable_help_subcommand = true)]
+    Address(address::AddressCommand),
     /// Learn, set and check who may talk to whom
     #[command(subcommand, disable_help_subcommand = true)]
     Policy(policy::PolicyCommand),
@@ -109,12 +112,12 @@ enum Command {
     /// Prometheus are at /metrics. The command serves both until you stop it, unless the agent's setting dashboard_listen
     /// keeps them open.
     Dashboard(dashboard::DashboardArgs),
-    /// Make networks, services and policies as a file says
+    /// Make networks, services, policies and floating addresses as a file says
     ///
     /// Run this on a manager. It makes all changes or none, and prints for each of them whether it was
     /// created, changed or unchanged. A setting that the file leaves out gets its default.
     Apply(manifest::ApplyArgs),
-    /// Print the networks, services and policies as a file for "apply"
+    /// Print the networks, services, policies and floating addresses as a file for "apply"
     ///
     /// Services that the labels of containers describe completely are left out.
     Export(manifest::ExportArgs),
@@ -163,6 +166,7 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
         Command::Endpoint(args) => endpoint::run(client, args, out, progress),
         Command::Service(args) => service::run(client, args, out, progress),
         Command::Compose(args) => compose::run(client, args, out, progress),
+        Command::Address(args) => address::run(client, args, out, progress),
         Command::Policy(args) => policy::run(client, args, out, progress),
         Command::Connections(args) => policy::connections::run(client, args, out, progress),
         Command::Flow(args) => flow::run(client, args, out, progress),

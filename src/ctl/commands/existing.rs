@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use overlay_api::routes;
+use overlay_api::{ErrorCode, routes};
 use overlay_core::cluster::intent::Intent;
 
 use crate::client::Client;
@@ -43,6 +43,14 @@ impl<T> Outcome<T> {
                 Ok(thing)
             }
         }
+    }
+}
+
+/// A list of a kind of thing that an agent of an earlier release does not know, and so has none of.
+pub(super) fn unless_older<T>(list: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
+    match list {
+        Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(Vec::new()),
+        list => list,
     }
 }
 

@@ -10,7 +10,8 @@ use overlay_core::services::manifest;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
 
 use super::existing::objects;
-use super::{network, policy, warn_of_ignored};
+use super::wait::{WaitArgs, wait_for_latest};
+use super::{address, network, policy, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
 use crate::files;
@@ -31,6 +32,8 @@ pub(crate) struct ApplyArgs {
     /// Show the differences, and change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    wait: WaitArgs,
     /// Output format
     #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
     format: StatusFormat,
@@ -79,6 +82,7 @@ pub(crate) fn apply(
             network::warn_if_reserved(&object.name, progress)?;
         }
     }
+    wait_for_latest(client, args.wait, progress)?;
     let text = match args.format {
         StatusFormat::Text => report(&all),
         StatusFormat::Json => json(&all)?,
@@ -87,12 +91,13 @@ pub(crate) fn apply(
 }
 
 /// One line for each object, and below it the settings that change. Those of a new object are shown only in a dry run.
-fn report(AppliedManifest { applied, policies, .. }: &AppliedManifest) -> String {
+fn report(AppliedManifest { applied, policies, addresses, .. }: &AppliedManifest) -> String {
     let objects =
         applied.objects.iter().map(|it| (it.kind.to_string(), &it.name, &it.result, &it.differences));
     let policies = policies.iter().map(|it| ("policy".to_owned(), &it.name, &it.result, &it.differences));
+    let addresses = addresses.iter().map(|it| ("address".to_owned(), &it.name, &it.result, &it.differences));
     let mut text = String::new();
-    for (kind, name, result, differences) in objects.chain(policies) {
+    for (kind, name, result, differences) in objects.chain(policies).chain(addresses) {
         text += &format!("{kind} {name}: {result}\n");
         if *result == ApplyResult::Created && !applied.dry_run {
             continue;
@@ -129,5 +134,8 @@ Examples:
 pub(crate) fn export(client: &Client, args: &ExportArgs, out: &mut dyn Write) -> Result<(), Error> {
     let mut intent = objects(client)?;
     intent.policies.extend(policy::all(client)?.into_iter().map(|row| (row.policy.name.clone(), row.policy)));
+    intent
+        .floating
+        .extend(address::all(client)?.into_iter().map(|row| (row.address.name.clone(), row.address)));
     Ok(out.write_all(manifest::export(&intent, args.name.as_ref()).as_bytes())?)
 }

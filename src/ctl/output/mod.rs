@@ -4,8 +4,10 @@ mod table;
 pub(crate) mod terminal;
 
 use std::io::{self, Write};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Args, ValueEnum};
+use overlay_api::model::Seconds;
 use serde::Serialize;
 
 pub(crate) use self::table::Columns;
@@ -97,6 +99,13 @@ pub(crate) fn json(value: &impl Serialize) -> io::Result<String> {
     let mut text = serde_json::to_string_pretty(value)?;
     text.push('\n');
     Ok(text)
+}
+
+/// How long ago a time in seconds since the Unix epoch was. Seconds matter only at first.
+pub(crate) fn ago(time: u64) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let seconds = u32::try_from(now.saturating_sub(time)).unwrap_or(u32::MAX);
+    format!("{} ago", Seconds(if seconds > 600 { seconds / 60 * 60 } else { seconds }))
 }
 
 /// Formats rows as a table, as JSON, or as a list of ids.

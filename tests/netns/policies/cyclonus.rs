@@ -76,12 +76,14 @@ fn the_maps_and_real_packets_agree_with_cyclonus() {
             tables.insert(step["allowed"].to_string());
         }
         println!("{verdicts} verdicts in {} distinct tables agree", tables.len());
-        Ok(ensure!(verdicts > 0))
+        ensure!(verdicts > 0);
+        Ok(())
     });
 }
 
 fn agree(expected: &BTreeSet<Probe>, found: &BTreeSet<Probe>) -> Result<()> {
-    Ok(ensure!(found == expected, "too many: {:?}; too few: {:?}", found - expected, expected - found))
+    ensure!(found == expected, "too many: {:?}; too few: {:?}", found - expected, expected - found);
+    Ok(())
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

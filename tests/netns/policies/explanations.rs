@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpStream};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -57,12 +58,14 @@ fn check_trace_and_monitor_name_the_policy_and_the_missing_rule() {
         )?;
 
         let log = lab.folder().join("monitor");
-        let mut monitor = n1.overlayctl()?.arg("monitor").stdout(File::create(&log)?).spawn()?;
+        let mut monitor =
+            n1.overlayctl()?.arg("monitor").stdout(File::create(&log)?).stderr(Stdio::null()).spawn()?;
         let shows = |attempt: &dyn Fn() -> Result<()>, is_there: &dyn Fn(&str) -> bool| {
             eventually("the monitor explains it", TIMEOUT, || {
                 attempt()?;
                 let text = std::fs::read_to_string(&log)?;
-                Ok(ensure!(text.lines().any(is_there), "{text}"))
+                ensure!(text.lines().any(is_there), "{text}");
+                Ok(())
             })
         };
         let shown = shows(&|| are_closed(&paths), &explains).and_then(|()| {
@@ -96,7 +99,10 @@ fn denied_connections_are_no_outage_and_eject_no_backend() {
         become_open(&to(&api.netns, vips.clone(), 80))?;
         // For longer than harm takes to become a finding.
         let target = SocketAddr::new(vips[0], 80);
-        let attempt = || Ok(ensure!(TcpStream::connect_timeout(&target, Duration::from_millis(50)).is_err()));
+        let attempt = || {
+            ensure!(TcpStream::connect_timeout(&target, Duration::from_millis(50)).is_err());
+            Ok(())
+        };
         intruder.netns.run(|| (0..300).try_for_each(|_| attempt()))?;
         wait_for_connections(n1, &["tag.role=intruder service=db 80 denied"])?;
         for node in [n1, n2] {

@@ -62,8 +62,7 @@ fn a_suggestion_allows_what_was_seen_and_nothing_else() {
         let file = lab.folder().join("policies.yaml");
         let apply = |mode: &str| {
             std::fs::write(&file, n1.ctl(&["policy", "suggest", "network=blue", "--mode", mode])?)?;
-            n1.ctl(&["apply", "-f", &file.to_string_lossy()])?;
-            policy(n1, &format!("update | blue | --mode | {mode}"))
+            n1.ctl(&["apply", "--wait", "-f", &file.to_string_lossy()])
         };
         apply("enforce")?;
         are_open(&needed)?;

@@ -31,7 +31,8 @@ impl Container {
     fn start(lab: &Lab, node: &Node, name: &str, flags: &[&str]) -> Result<Self> {
         let role = format!("overlay.tag.role={}", name.trim_end_matches(char::is_numeric));
         let endpoint = lab.attach(node, "blue", name, &[&["--label", &role], flags].concat())?;
-        let servers = [EchoServer::start(&endpoint.netns, name, 80)?, EchoServer::start(&endpoint.netns, name, 81)?];
+        let servers =
+            [EchoServer::start(&endpoint.netns, name, 80)?, EchoServer::start(&endpoint.netns, name, 81)?];
         Ok(Self { endpoint, _servers: servers })
     }
 
@@ -66,27 +67,41 @@ fn are_open(paths: &[Path<'_>]) -> Result<()> {
 /// The same, once the nodes have heard of the containers.
 fn become_open(paths: &[Path<'_>]) -> Result<()> {
     eventually("the paths are open", 2 * TIMEOUT, || {
-        for_each(paths, |client, protocol, server| Ok(ensure!(!is_closed(client, protocol, server)?, "closed")))
+        for_each(paths, |client, protocol, server| {
+            ensure!(!is_closed(client, protocol, server)?, "closed");
+            Ok(())
+        })
     })?;
     // A first large datagram may only teach the path's MTU.
     eventually("large datagrams pass", 2 * TIMEOUT, || are_open(paths))
 }
 
 fn are_closed(paths: &[Path<'_>]) -> Result<()> {
-    for_each(paths, |client, protocol, server| Ok(ensure!(is_closed(client, protocol, server)?, "open")))
+    for_each(paths, |client, protocol, server| {
+        ensure!(is_closed(client, protocol, server)?, "open");
+        Ok(())
+    })
 }
 
 /// Tries all paths at once, because silence takes time.
-fn for_each(paths: &[Path<'_>], attempt: impl Fn(&Netns, Protocol, SocketAddr) -> Result<()> + Sync) -> Result<()> {
+fn for_each(
+    paths: &[Path<'_>],
+    attempt: impl Fn(&Netns, Protocol, SocketAddr) -> Result<()> + Sync,
+) -> Result<()> {
     std::thread::scope(|scope| {
-        let all = paths.iter().flat_map(|path| [Protocol::Tcp, Protocol::Udp].map(|protocol| (*path, protocol)));
+        let all =
+            paths.iter().flat_map(|path| [Protocol::Tcp, Protocol::Udp].map(|protocol| (*path, protocol)));
         let attempt = &attempt;
         let running = Vec::from_iter(all.map(|((client, server), protocol)| {
-            scope.spawn(move || attempt(client, protocol, server).with_context(|| format!("{protocol} from {client} to {server}")))
+            scope.spawn(move || {
+                attempt(client, protocol, server)
+                    .with_context(|| format!("{protocol} from {client} to {server}"))
+            })
         }));
         let failures = running.into_iter().filter_map(|thread| thread.join().unwrap().err());
         let failures = Vec::from_iter(failures.map(|error| format!("{error:#}")));
-        Ok(ensure!(failures.is_empty(), "{failures:#?}"))
+        ensure!(failures.is_empty(), "{failures:#?}");
+        Ok(())
     })
 }
 
@@ -97,7 +112,8 @@ fn policy(node: &Node, arguments: &str) -> Result<String> {
 
 /// The virtual addresses of a new service of the network `blue`.
 fn create_service(node: &Node, name: &str, flags: &[&str]) -> Result<Vec<IpAddr>> {
-    let service: serde_json::Value = node.ctl_json(&[&["service", "create", name, "--network", "blue"], flags].concat())?;
+    let service: serde_json::Value =
+        node.ctl_json(&[&["service", "create", name, "--network", "blue"], flags].concat())?;
     let vips = service["vips"].as_array().context("no virtual addresses")?;
     vips.iter().map(|vip| Ok(serde_json::from_value(vip["address"].clone())?)).collect()
 }

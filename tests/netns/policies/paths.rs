@@ -34,6 +34,32 @@ fn rules_hold_in_an_encrypted_cluster() {
     });
 }
 
+#[test]
+fn a_container_in_two_networks_is_the_same_in_both() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        lab.form_cluster()?;
+        create_network(n1, "blue", &[], &[n1, n2])?;
+        n1.ctl(&["network", "create", "back", "--internal"])?;
+        let (db, mut apis) = (lab.attach(n1, "back", "db", &[])?, Vec::new());
+        let _server = EchoServer::start(&db.netns, "db", 80)?;
+        for (node, name) in [(n1, "api1"), (n2, "api2")] {
+            let api = Container::start(lab, node, name, &[])?;
+            node.attach(&api.netns, "back", &format!("{name}-back"), &[])?;
+            apis.push(api);
+        }
+        let paths = Vec::from_iter(apis.iter().flat_map(|api| to(&api.netns, [db.ip4()], 80)));
+        policy(n1, "create | db | --for | name=db | --in | tag.role=api,network=back")?;
+        become_open(&paths)?;
+        n1.ctl(&["policy", "check", "tag.role=api", "db:80"])?;
+        policy(
+            n1,
+            "update | db | --in-rm | tag.role=api,network=back | --in-add | tag.role!=api | --in-add | network=blue",
+        )?;
+        are_closed(&paths)
+    });
+}
+
 fn rules_hold(lab: &Lab) -> Result<()> {
     let ([n1, n2], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
     create_network(n1, "blue", &[], &[n1, n2])?;

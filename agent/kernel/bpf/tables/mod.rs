@@ -6,6 +6,7 @@
 mod backends;
 mod counters;
 mod endpoints;
+mod floating;
 mod node;
 mod policies;
 mod ports;

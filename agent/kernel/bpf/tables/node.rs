@@ -155,6 +155,7 @@ impl Encode for Lookups {
             | flag(self.bound_ports, node_flag::BOUND_PORTS)
             | flag(self.underlay_clients, node_flag::UNDERLAY_CLIENTS)
             | flag(self.vpn_only, node_flag::VPN_ONLY)
+            | flag(self.floating, node_flag::FLOATING)
     }
 
     fn decode(raw: &u16) -> Result<Self> {
@@ -164,6 +165,7 @@ impl Encode for Lookups {
             bound_ports: raw & node_flag::BOUND_PORTS != 0,
             underlay_clients: raw & node_flag::UNDERLAY_CLIENTS != 0,
             vpn_only: raw & node_flag::VPN_ONLY != 0,
+            floating: raw & node_flag::FLOATING != 0,
         })
     }
 }

@@ -6,6 +6,7 @@ use hickory_proto::op::{Message, ResponseCode};
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::diagnosis::denial;
 use overlay_core::policies::{Identity, Selection, Talk, is_opened_by_name};
 use overlayd_kernel::bpf::NamedAddresses;
 use overlayd_kernel::clock;
@@ -35,6 +36,11 @@ impl Lookup {
 
     pub(super) fn is_denied(&self) -> bool {
         self.verdict == Verdict::Denied
+    }
+
+    /// Which policy denies the name, and what would allow it.
+    pub(super) fn denial(&self) -> Option<String> {
+        denial::of_lookup(&self.identity, &self.intent, &self.name).map(|end| end.message)
     }
 
     /// Tells the data path the addresses in a reply, also those behind aliases. The container must not have them before.

@@ -265,8 +265,14 @@ impl Resolver {
         }
         let response = draft.finish(reply, origin.transport);
         if let Source::Agent(live) = &self.source {
+            live.events.dns(|| {
+                let mut described = report::describe(origin.client, query, response.as_deref())?;
+                described
+                    .otherwise
+                    .extend(lookup.as_ref().and_then(|lookup| lookup.denial()).map(|why| format!(": {why}")));
+                Some(described)
+            });
             lookup.into_iter().for_each(|lookup| lookup.record(code, &live.events));
-            live.events.dns(|| report::describe(origin.client, query, response.as_deref()));
         }
         response
     }

@@ -102,7 +102,8 @@ impl Reconciler {
         observed: &OverlayDevices,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
-        let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty());
+        let published = self.services.as_ref().is_some_and(|services| !services.ports.is_empty())
+            || !input.floating.entries.is_empty();
         let ifindex = input.underlay.map(|underlay| underlay.ifindex);
         let underlay_is_awaited = input.underlay_is_awaited();
         let xdp_hook = input.underlay.map(|underlay| (Program::XdpEntry, underlay.device.clone()));

@@ -32,7 +32,7 @@ impl Reconciler {
             return Ok(());
         };
         pass.record(&"let the data path look up routes", host_settings::allow_route_lookups(&vxlan.name));
-        if !services.ports.is_empty() {
+        if !services.ports.is_empty() || services.lookups.floating {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
         let Some(access) = HostAccess::new(&vxlan.name, tables, services) else {

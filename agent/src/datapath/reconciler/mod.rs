@@ -7,6 +7,7 @@
 //! next pass tries it again.
 
 mod audit;
+mod floating;
 mod hooks;
 mod host_stack;
 mod links;
@@ -27,6 +28,7 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::desired;
+use overlay_core::datapath::reconcile::floating::DesiredFloating;
 use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::reconcile::plan::Planner;
@@ -36,6 +38,7 @@ use overlay_core::datapath::tunnel::SecretKey;
 use tracing::warn;
 
 pub use self::audit::Audit;
+pub use self::floating::Surroundings;
 use overlayd_kernel::bpf::DataPath;
 use overlayd_kernel::clock;
 use overlayd_kernel::firewall::Firewall;
@@ -63,6 +66,8 @@ pub struct ReconcileInput<'a> {
     pub reachability: &'a ReachabilityReport,
     /// The private key for the tunnel, if the cluster has one.
     pub tunnel_secret: Option<SecretKey>,
+    /// The floating addresses, as the elections have left them.
+    pub floating: &'a DesiredFloating,
     /// Whether the node comes back after its host's boot, and has not had its underlay since. It has no clients yet.
     pub is_booting: bool,
     /// The time since the Unix epoch, by this host's clock.
@@ -108,6 +113,8 @@ pub struct Reconciler {
     service_index: Option<(desired::ServiceIndex, BTreeMap<String, u32>)>,
     resyncs: Resyncs,
     policies: Policies,
+    /// The floating addresses whose routes are there.
+    floating: Option<DesiredFloating>,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
     mesh: Mesh,
@@ -159,6 +166,7 @@ impl Reconciler {
             service_index: None,
             resyncs: Resyncs::default(),
             policies: Policies::start(),
+            floating: None,
             left: Left::default(),
             failures,
             mesh,
@@ -259,6 +267,7 @@ impl Reconciler {
             pass.record_failure("read the service tables", &error);
             false
         });
+        self.floating(input.floating, pass).await?;
         self.mark_subnets(input, &observed.links, pass).await;
         self.host_stack(&observed.links, pass).await?;
         self.programs(input, &observed, pass)?;

@@ -8,7 +8,9 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
-use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, Tables};
+use overlay_core::datapath::reconcile::tables::{
+    AddressEntry, Program, ServiceAction, ServiceTables, Tables,
+};
 use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::repairs;
 use tracing::debug;
@@ -145,7 +147,8 @@ impl Reconciler {
         if self.left.services.take().is_some_and(|left| left != now) {
             repairs::report("the BPF maps of services");
         }
-        let addresses = self.host_addresses().await?;
+        let mut addresses = self.host_addresses().await?;
+        addresses.extend(input.floating.entries.keys().map(|ip| (*ip, AddressEntry::default())));
         let host = input.host(&self.config, self.mark);
         let found = desired::ObservedHost {
             ifindexes,

@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use overlay_api::model::{Network, NodeId, Service};
-use overlay_api::{ApiError, BackendRow, EncryptionState, EndpointRow, NodeConnections, NodeRow};
+use overlay_api::{
+    ApiError, BackendRow, EncryptionState, EndpointRow, FloatingRow, NodeConnections, NodeRow,
+};
+use overlay_core::addresses;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic;
 use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
@@ -102,8 +105,16 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
         "networks": networks.into_iter().map(|it| network(&intent, &rows, it)).collect::<Vec<_>>(),
         "services": services.into_iter().map(service).collect::<Vec<_>>(),
         "connections": connections,
+        "addresses": Vec::from_iter(intent.floating.values().map(|it| floating(&addresses::overview(it, &intent, &snapshot.view)))),
         "history": { "seconds": STEP.as_secs(), "steps": STEPS, "known": sums.steps },
     }))?)
+}
+
+fn floating(FloatingRow { address, nodes, reason, moved_at, .. }: &FloatingRow) -> Value {
+    let moved = reason
+        .zip(*moved_at)
+        .map(|(reason, at)| json!({"reason": reason, "seconds": clock::unix_seconds().saturating_sub(at)}));
+    json!({"name": address.name, "ips": address.ips, "announce": address.announce, "nodes": nodes, "move": moved})
 }
 
 /// The ways into and out of the nodes, and the endpoints with drops. Those with the most failures come first.

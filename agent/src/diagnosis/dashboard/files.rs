@@ -9,6 +9,7 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "/style.css" => ("text/css; charset=utf-8", include_str!("page/style.css")),
         "/icon.svg" => ("image/svg+xml", include_str!("page/icon.svg")),
         "/cluster.js" => (SCRIPT, include_str!("page/cluster.js")),
+        "/addresses.js" => (SCRIPT, include_str!("page/addresses.js")),
         "/connections.js" => (SCRIPT, include_str!("page/connections.js")),
         "/dom.js" => (SCRIPT, include_str!("page/dom.js")),
         "/findings.js" => (SCRIPT, include_str!("page/findings.js")),

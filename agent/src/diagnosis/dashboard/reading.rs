@@ -7,6 +7,7 @@ use anyhow::Result;
 use overlay_abi::DropReason;
 use overlay_api::model::{Network, Node, Service};
 use overlay_api::{BackendRow, EncryptionState, EndpointRow, Majority, Status};
+use overlay_core::addresses::overview;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::flows::FlowCount;
@@ -49,6 +50,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
     let (intent, rows, traffic) = (member.intent(), views.endpoints(member), connections.traffic()?);
     (reading.outside, reading.endpoint_drops) = (traffic.of_node.outside, traffic.of_node.drops.clone());
     let view = Arc::clone(&member.snapshot().view);
+    reading.floating = intent.floating.values().map(|it| overview(it, &intent, &view)).collect();
     reading.services = intent
         .services
         .values()

@@ -31,7 +31,7 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
         [member.log.leftovers().describe(), Recall::load(store).unwrap_or_default().describe(&intent)];
     let image_labels = state.attachments.values().filter_map(|it| {
         let keys = declared::used_from_image(&intent, &it.endpoint)?;
-        Some((it.endpoint.name.to_string(), keys.to_owned()))
+        Some((it.endpoint.name.to_string(), keys))
     });
     AgentObservation {
         not_the_node,

@@ -51,6 +51,10 @@ metrics! {
     ENCRYPTED: Gauge "encrypted" [] of cluster, "Whether all nodes encrypt their packets";
     ENDPOINTS: Gauge "endpoints" [] of node, "Endpoints on this node";
 
+    FLOATING_ANNOUNCED: Gauge "floating_address_announced" ["address"] of node, "Whether this node announces a floating address";
+    FLOATING_MOVED: Gauge "floating_address_moved_timestamp_seconds" ["address", "reason"] of cluster,
+        "When a floating address has last moved", "The reason is `new`, `handed-over`, `node-failed` or `agent-away`.";
+
     PEER_UP: Gauge "peer_up" ["peer"] of node, "Whether a peer's data path answers";
     PEER_ROUND_TRIP: Gauge "peer_round_trip_seconds" ["peer"] of node, "The latest round trip to a peer",
         "It is measured about every 15 seconds.";

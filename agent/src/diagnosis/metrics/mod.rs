@@ -18,6 +18,7 @@ pub(crate) fn encode(reading: &Reading) -> Result<String, std::fmt::Error> {
     let mut out = Families::new(&reading.node);
     node(&mut out, reading);
     findings(&mut out, reading);
+    floating(&mut out, reading);
     peers(&mut out, reading);
     services(&mut out, reading);
     backends(&mut out, reading);
@@ -64,6 +65,17 @@ fn findings(out: &mut Families, reading: &Reading) {
         let [network, service] =
             [&place.network, &place.service].map(|name| name.as_deref().unwrap_or_default());
         each.set([&finding.kind, name(finding.severity), &place.nodes.join(","), network, service], 1.0);
+    }
+}
+
+fn floating(out: &mut Families, reading: &Reading) {
+    let (announced, moved) = (out.gauge(&declared::FLOATING_ANNOUNCED), out.gauge(&declared::FLOATING_MOVED));
+    for row in &reading.floating {
+        let name = row.address.name.as_str();
+        announced.set([name], row.nodes.contains(&reading.node).into());
+        if let Some((reason, at)) = row.reason.zip(row.moved_at) {
+            moved.set([name, reason.as_str()], at as f64);
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
+use overlay_api::FloatingRow;
 use overlay_api::{BackendState, Counts, Finding, Majority, Outcomes, PathRow};
 use overlayd_kernel::bpf::MapUsage;
 
@@ -16,6 +17,7 @@ pub(crate) struct Reading {
     pub(crate) nodes_alive: usize,
     pub(crate) endpoints: usize,
     pub(crate) findings: Vec<Finding>,
+    pub(crate) floating: Vec<FloatingRow>,
     pub(crate) paths: Vec<PathRow>,
     pub(crate) is_encrypted: bool,
     /// The latest handshake with each peer in the tunnel, by its host name, in seconds since the Unix epoch.

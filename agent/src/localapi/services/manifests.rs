@@ -11,6 +11,7 @@ use overlay_core::services::manifest::{self, Manifest, Plan};
 use overlayd_cluster::follower::ProposeError;
 use tokio::task::spawn_blocking;
 
+use crate::addresses::inspection;
 use crate::error::internal;
 use crate::localapi::containers::{networks, ports};
 use crate::localapi::level::warning_of_rise;
@@ -41,7 +42,7 @@ pub(crate) async fn apply(
             check_on_nodes(&context, &member, &manifest, &mut plan).await?;
             plan.warnings.extend(warning_of_rise(member.intent().level(), plan.batch.level()));
         }
-        let Plan { batch, objects, policies, mut warnings, .. } = plan;
+        let Plan { batch, objects, policies, floating, mut warnings, .. } = plan;
         if changed && !dry_run {
             match member.log.propose(Command::Batch(batch)).await {
                 // The next plan finds the work done, or names the line that is in conflict now.
@@ -65,7 +66,7 @@ pub(crate) async fn apply(
             );
         }
         let mut applied = AppliedManifest::from(Applied { changed, dry_run, objects, warnings });
-        applied.policies = policies;
+        (applied.policies, applied.addresses) = (policies, floating);
         return Ok(applied);
     }
 }
@@ -96,7 +97,8 @@ async fn is_fulfilled(
         && plan(context, member, manifest, prune).await.is_ok_and(|plan| plan.batch == Batch::default())
 }
 
-/// Checks what the intent does not tell: that no container needs a network that goes, and that no process uses a new port.
+/// Checks what the intent does not tell: that no container needs a network that goes, that no machine has a new floating
+/// address, and that no process uses a new port.
 async fn check_on_nodes(
     context: &Context,
     member: &MemberHandle,
@@ -106,6 +108,10 @@ async fn check_on_nodes(
     for network in &plan.removed_networks {
         let unused = networks::check_unused(Keep::InDoubt, context, member, network).await;
         unused.map_err(|error| manifest.cannot_remove(network, error))?;
+    }
+    for address in &plan.batch.put_floating {
+        let checked = inspection::check(&context.events, member, address).await;
+        checked.map_err(|error| manifest.locate_floating(&address.name, error))?;
     }
     for opens in plan.opens.chunks(PORTS_PER_QUESTION) {
         let all: Vec<Publish> = opens.iter().map(|(_, port)| *port).collect();

@@ -338,6 +338,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         shuts_down: false,
         private: Vec::new(),
         ejected: BTreeSet::new(),
+        stances: [].into(),
         report: Report::default(),
     }
 }

@@ -5,7 +5,7 @@ use overlay_abi::services::{Backend, Flow, FlowKey, Port, scope, state};
 use overlay_abi::{Address, DropReason, LocalEndpoint, gateway_mac};
 use overlay_packet::transport::tcp;
 
-use super::{select, snat};
+use super::{floating, select, snat};
 use crate::clock::{MILLISECOND, since};
 use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::skb::{Outcome, Verdict};
@@ -317,6 +317,9 @@ pub fn send_reply(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalE
         return Ok(Verdict::Pass);
     }
     policy::leaves(ctx)?;
+    if !packet.flow.via.is_none() {
+        floating::follow_holder(packet);
+    }
     if !packet.flow.via.is_none() {
         return send_through_ingress(ctx, packet, endpoint);
     }

@@ -15,9 +15,11 @@
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
+//! | `floating` | answers for the addresses that belong to the cluster | ingress node |
 //! | `vip` | sends an endpoint's packet for a virtual address to a backend | endpoint's node |
 
 pub mod backend;
+pub mod floating;
 pub mod ingress;
 mod loopback;
 pub mod select;

@@ -64,6 +64,7 @@ mod record;
 mod report;
 mod restart;
 mod shards;
+mod stance;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -77,6 +78,7 @@ pub use node_view::NodeView;
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
+pub use stance::{Claim, Obstacle, Stance};
 pub use store::{FactStore, MergeOutcome, RETENTION};
 pub use view::View;
 pub use vteps::CheckedVteps;

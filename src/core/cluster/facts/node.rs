@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use overlay_api::model::{EndpointId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{RecordKey, Report};
+use super::{RecordKey, Report, Stance};
+use crate::cluster::intent::MAX_FLOATING;
 
 pub(super) const KIND: u8 = 1;
 pub(super) const KEY: RecordKey = RecordKey { kind: KIND, id: [0; 16] };
@@ -29,6 +30,8 @@ pub struct NodeFact {
     pub private: Vec<IpAddr>,
     /// Its backends that leave clients unanswered, and should get no new ones. Only the first 16 count.
     pub ejected: BTreeSet<EndpointId>,
+    /// What it says about the floating addresses, by the first IP address of each.
+    pub stances: BTreeMap<IpAddr, Stance>,
     /// What the node has found wrong. It travels in records of its own.
     pub report: Report,
 }
@@ -55,10 +58,13 @@ struct EncodedNode {
     private: Vec<IpAddr>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ejected: Vec<[u8; 16]>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stances: Vec<(IpAddr, Stance)>,
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
-    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, ejected, report: _ } = fact;
+    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, ejected, stances, report: _ } =
+        fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     super::encode(&EncodedNode {
         vtep: *vtep,
@@ -68,11 +74,12 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         shuts_down: *shuts_down,
         private: private.clone(),
         ejected: ejected.iter().take(MAX_EJECTED).map(|backend| *backend.as_bytes()).collect(),
+        stances: stances.clone().into_iter().collect(),
     })
 }
 
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
-    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down, mut private, ejected } =
+    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down, mut private, ejected, stances } =
         super::decode(body)?;
     private.truncate(MAX_PRIVATE);
     let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
@@ -85,6 +92,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         shuts_down,
         private,
         ejected,
+        stances: stances.into_iter().take(MAX_FLOATING).collect(),
         report: Report::default(),
     })
 }
@@ -105,6 +113,7 @@ mod tests {
             shuts_down: true,
             private: vec!["10.0.0.7".parse().unwrap()],
             ejected: [EndpointId::from_bytes([8; 16])].into(),
+            stances: [([192, 0, 2, 50].into(), Stance { announces: true, ..Stance::default() })].into(),
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -131,6 +140,7 @@ mod tests {
             shuts_down: false,
             private: Vec::new(),
             ejected: BTreeSet::new(),
+            stances: [].into(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

@@ -7,7 +7,7 @@ use overlay_api::model::{Network, NetworkId, NodeId};
 
 use super::{
     Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, batch, encryption,
-    levels, limits, members, networks, options, policies, services, trust,
+    floating, levels, limits, members, networks, options, policies, services, trust,
 };
 
 /// Applies a command to the managers' state.
@@ -46,6 +46,7 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
         Command::ForgetNodes(nodes) => Ok(members::forget(intent, nodes)),
         Command::SetWorkerPorts(ports) => limits::set_worker_ports(intent, ports.as_deref()),
         Command::SetOptions(change) => options::set(intent, change),
+        Command::Floating(command) => floating::execute(intent, command),
         Command::Policy(command) => policies::execute(intent, command),
         Command::SetRole { node, manager } => members::set_role(intent, *node, *manager),
         Command::UpdateNode { node, change, at } => members::update(intent, *node, change, *at),

@@ -1,10 +1,10 @@
-//! A batch changes several networks, services and policies in one command: all of them, or none.
+//! A batch changes several of the things that a manifest has in one command: all of them, or none.
 
-use overlay_api::model::{Labels, Name, NetworkId, NetworkOptions, Policy, ServiceId};
+use overlay_api::model::{FloatingAddress, Labels, Name, NetworkId, NetworkOptions, Policy, ServiceId};
 use serde::{Deserialize, Serialize};
 
 use super::taken::Taken;
-use super::{CreateNetwork, CreateService, Intent, IntentError, networks, policies, services};
+use super::{CreateNetwork, CreateService, Intent, IntentError, floating, networks, policies, services};
 
 /// The arguments of [`super::Command::Batch`]. Only the result must be valid: two services can swap their ports, and a
 /// service can move to a network that replaces its former one. A batch that arrives twice changes nothing the second time.
@@ -26,6 +26,12 @@ pub struct Batch {
     /// The policies to create or to replace.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub put_policies: Vec<Policy>,
+    /// The floating addresses to remove, if they exist.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remove_floating: Vec<Name>,
+    /// The floating addresses to create or to replace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub put_floating: Vec<FloatingAddress>,
 }
 
 /// The new options and labels of a network. Its endpoints have their routes already, so `internal` stays as it is.
@@ -50,6 +56,8 @@ pub enum BatchPart {
     Service(Name),
     /// This policy.
     Policy(Name),
+    /// This floating address.
+    Floating(Name),
 }
 
 impl Batch {
@@ -89,8 +97,11 @@ impl Batch {
         intent.policies.retain(|name, _| !self.remove_policies.contains(name));
         policies::put_all(&mut intent.policies, &self.put_policies)
             .map_err(|(name, error)| (BatchPart::Policy(name), Box::new(error.into())))?;
-        let is_changed = (&intent.networks, &intent.services, &intent.policies)
-            != (&before.networks, &before.services, &before.policies);
+        intent.floating.retain(|name, _| !self.remove_floating.contains(name));
+        floating::put_all(&mut intent, &self.put_floating)
+            .map_err(|(name, error)| (BatchPart::Floating(name), Box::new(error.into())))?;
+        let is_changed = (&intent.networks, &intent.services, &intent.policies, &intent.floating)
+            != (&before.networks, &before.services, &before.policies, &before.floating);
         intent.version = before.version + u64::from(is_changed);
         Ok(intent)
     }

@@ -11,7 +11,9 @@ use overlay_api::model::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Batch, Block, CaKeys, Cluster, PolicyCommand, SecretString, Secrets, SetTunnel, State};
+use super::{
+    Batch, Block, CaKeys, Cluster, FloatingCommand, PolicyCommand, SecretString, Secrets, SetTunnel, State,
+};
 
 /// A requested change of the managers' state. The proposer draws all random values in it, such as ids, because `apply`
 /// must be deterministic.
@@ -186,6 +188,8 @@ pub enum Command {
     SetOptions(ClusterOptions),
     /// Creates, changes or removes a policy.
     Policy(PolicyCommand),
+    /// Creates or removes a floating address.
+    Floating(FloatingCommand),
 }
 
 /// The arguments of [`Command::AdmitNode`].

@@ -19,7 +19,7 @@ impl Command {
             | Self::LocateNode { .. } => Level::FOURTH,
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
-            Self::Policy(_) => Level::FIFTH,
+            Self::Policy(_) | Self::Floating(_) => Level::FIFTH,
             Self::Batch(batch) => batch.level(),
             Self::CreateNetwork(request) => request.options.level(),
             Self::CreateService(request) => request.level(),
@@ -58,10 +58,11 @@ impl Batch {
         let created = self.create_networks.iter().map(|it| it.options.level());
         let services = self.put_services.iter().map(CreateService::level);
         let has_policies = !self.put_policies.is_empty() || !self.remove_policies.is_empty();
+        let has_floating = !self.put_floating.is_empty() || !self.remove_floating.is_empty();
         updated
             .chain(created)
             .chain(services)
-            .chain(has_policies.then_some(Level::FIFTH))
+            .chain((has_policies || has_floating).then_some(Level::FIFTH))
             .fold(Level::THIRD, Level::max)
     }
 }

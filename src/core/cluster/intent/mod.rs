@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `state`, `cluster` | the managers' state: the intent, the cluster's keys and certificates, the secrets |
 //! | `command` | the commands and their arguments |
-//! | `apply`, `members`, `networks`, `services`, `policies`, `trust` | the execution of the commands |
+//! | `apply`, `members`, `networks`, `services`, `policies`, `floating`, `trust` | the execution of the commands |
 //! | `batch` | several changes in one command |
 //! | `taken` | an index of the services' names, ports and virtual addresses |
 //! | `subnets` | the subnets of networks, and whether they overlap |
@@ -32,6 +32,7 @@ mod delta;
 mod drains;
 mod encryption;
 mod error;
+mod floating;
 mod levels;
 mod limits;
 mod members;
@@ -48,6 +49,7 @@ mod trust;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use overlay_api::model::FloatingAddress;
 use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, Subnet};
 use serde::{Deserialize, Serialize};
 
@@ -66,9 +68,11 @@ pub use drains::DrainState;
 pub use encryption::{Encryption, SetTunnel};
 pub use error::IntentError;
 pub use error::encryption::EncryptionError;
+pub use error::floating::FloatingError;
 pub use error::policy::PolicyError;
 pub use error::service::ServiceError;
 pub use error::trust::TrustError;
+pub use floating::{FloatingCommand, MAX_FLOATING};
 pub use members::MAX_MANAGERS;
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
 pub use recovery::{Leftovers, Recovered, Witness, recover};
@@ -97,6 +101,9 @@ pub struct Intent {
     /// The policies.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<Name, Policy>,
+    /// The floating addresses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub floating: BTreeMap<Name, FloatingAddress>,
 }
 
 impl Intent {

@@ -128,6 +128,7 @@ impl Update {
                 shuts_down,
                 private,
                 ejected,
+                stances: [].into(),
                 report,
             };
             let endpoints = endpoints.into_iter().map(|endpoint| (endpoint.id, endpoint)).collect();

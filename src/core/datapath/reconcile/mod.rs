@@ -6,6 +6,7 @@
 
 pub mod desired;
 mod display;
+pub mod floating;
 pub mod host_access;
 pub mod links;
 pub mod mesh;

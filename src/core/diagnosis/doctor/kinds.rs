@@ -167,6 +167,8 @@ kinds! {
         BackendWrongPort = "backend_wrong_port", Error, "A backend's program listens on another port than the target.";
         BackendUnhealthy = "backend_unhealthy", Error,
             "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
+        AddressUnannounced = "address_unannounced", Error, "No node announces a floating address.";
+        AddressContested = "address_contested", Error, "A machine outside the cluster answers for a floating address.";
         PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
         LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say.";
         ImageLabelsUsed = "image_labels_used", Warning,

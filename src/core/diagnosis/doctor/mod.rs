@@ -33,6 +33,7 @@ mod compat;
 mod constraints;
 mod endpoints;
 mod examination;
+mod floating;
 mod harm;
 mod history;
 mod host;
@@ -80,6 +81,7 @@ use crate::cluster::intent::Intent;
 pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     let mut of_settings = settings::findings(examination);
     of_settings.extend(constraints::findings(examination));
+    of_settings.extend(floating::findings(examination));
     of_settings.extend(versions::finding(examination));
     of_settings.extend(examination.announced.findings());
     let paths = examination.paths();

@@ -1,7 +1,7 @@
 //! Names the policy that stops a trace.
 
-use overlay_api::model::{Direction, Ports, Rule};
-use overlay_api::{EndVerdict, Verdict};
+use overlay_api::EndVerdict;
+use overlay_api::model::Ports;
 
 use super::evidence::ProbeSource;
 use super::plan::Plan;
@@ -9,7 +9,6 @@ use super::report::{Fault, Report};
 use super::sender::Sender;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::denial::{self, Party};
-use crate::policies::{OtherEnd, Selection};
 
 impl Report<'_> {
     /// Why policies drop the packet.
@@ -38,10 +37,7 @@ impl Report<'_> {
         let Sender::Container { node, endpoint, .. } = self.sender else { return None };
         let identity = self.roster.identity(ResolvedEndpoint { owner: node, endpoint });
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        let judgement = Selection::of(&identity, self.roster.intent).judge_lookup(&name);
-        let cure = Rule::new(OtherEnd::Outside(None, Some(&name)).as_peer(), None);
-        let is_denied = judgement.verdict == Verdict::Denied && name.contains('.');
-        is_denied.then(|| fault(&denial::explain(&identity, Direction::Out, &judgement, cure)))
+        denial::of_lookup(&identity, self.roster.intent, &name).as_ref().map(fault)
     }
 }
 

@@ -68,6 +68,8 @@ fn a_suggestion_has_a_policy_for_each_service_and_one_that_closes_the_rest() {
         ("shop/web", Out, "dns:api.example.com", 443, Allowed),
         ("shop/web", Out, "dns:db.example.com", 0, Allowed),
         ("shop/db", In, "project=shop,service=web", 5432, Allowed),
+        ("shop/db", In, "name=stranger", 5432, Verdict::Audited),
+        ("shop/web", Out, "project=shop,service=web", 80, Allowed),
         ("shop/db", Out, "203.0.113.9", 25, Denied),
     ]);
     ledger.follow(&learning(), [identity(9, "shop/cron")].into_iter(), NOW);
@@ -76,4 +78,23 @@ fn a_suggestion_has_a_policy_for_each_service_and_one_that_closes_the_rest() {
     let suggestion =
         suggest(&query, &learning(), &[ledger.report(&query.selector)], Vec::new(), NOW + 7200).unwrap();
     insta::assert_snapshot!(suggestion.manifest);
+}
+
+#[test]
+fn a_container_without_a_service_does_not_share_its_rights_with_the_services_that_have_its_tags() {
+    let (intent, mut ledger) =
+        (intent_with([policy("shop", "tag.app=shop", Learn, ["-", "-"])]), TalkLedger::default());
+    for (n, own, peer) in [(2, "cron", "dns:pay.example"), (3, "shop/web", "host")] {
+        let mut endpoint = super::endpoint(n, own);
+        endpoint.labels.insert("overlay.tag.app".to_owned(), "shop".to_owned());
+        let talk =
+            Talk { direction: Out, peer: peer.parse().unwrap(), ports: Some(Ports::one(Ports::TCP, 443)) };
+        ledger.add(&intent, crate::policies::Identity::of([&endpoint], &intent), talk, (Allowed, 1), NOW);
+    }
+    let mut query = SuggestionQuery::default();
+    query.selector = "tag.app=shop".parse().unwrap();
+    let manifest =
+        suggest(&query, &intent, &[ledger.report(&query.selector)], Vec::new(), NOW).unwrap().manifest;
+    let of_cron = manifest.split("for: ").find(|policy| policy.contains("pay.example")).unwrap();
+    assert!(of_cron.starts_with("\"service!=*,tag.app=shop\""), "{manifest}");
 }

@@ -3,6 +3,7 @@ use overlay_api::model::PolicyMode::{Audit, Enforce};
 use overlay_api::model::{CONNECTION_LABEL, Direction, IDENTITY_LABEL, Ports};
 
 use super::{endpoint, identity, intent_with, policy};
+use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::fixtures::node_id;
 use crate::policies::{Identity, NameList, OtherEnd, Population, Selection, is_opened_by_name};
@@ -73,10 +74,13 @@ fn an_address_keeps_its_latest_names() {
 
 #[test]
 fn a_selector_that_matches_nothing_gets_the_nearest_name() {
-    let endpoints = [endpoint(2, "shop/postgres"), endpoint(3, "blog/web")];
-    let population = Population::new(endpoints.iter().map(|it| (node_id(1), it)), &intent_with([]));
+    let mut view = View::default();
+    view.node_view_mut(node_id(2)).endpoints =
+        [endpoint(2, "shop/postgres"), endpoint(3, "blog/web")].map(|it| (it.id, it)).into();
+    let population = Population::new((node_id(1), &[].into()), &intent_with([]), &view);
     for (selector, ending) in [
         ("service=postgress", Some("did you mean service=postgres?")),
+        ("service=wbe", Some("did you mean service=web?")),
         ("service=shop", Some("did you mean project=shop?")),
         ("project=shop,service=web", Some("matches no running container")),
         ("project=blog,service!=db", None),

@@ -4,8 +4,8 @@ use overlay_api::ServiceCreate;
 use overlay_api::model::{Labels, Name, Service, ServiceOptions};
 
 use super::file::OWNER;
-use super::policies;
 use super::settings::{Settings, network_request, service_request};
+use super::{floating, policies};
 use crate::cluster::intent::Intent;
 use crate::services::declared;
 use crate::services::yaml::{self, Map, Value};
@@ -52,6 +52,14 @@ pub fn export(intent: &Intent, name: Option<&Name>) -> String {
     }
     // Earlier releases refuse the key.
     file.extend((!section.is_empty()).then(|| ("policies".to_owned(), Value::Map(section))));
+    let mut section = Map::new();
+    for mut address in intent.floating.values().cloned() {
+        section.extend(
+            is_chosen(&mut address.labels)
+                .then(|| (address.name.to_string(), Value::Map(floating::write(&address)))),
+        );
+    }
+    file.extend((!section.is_empty()).then(|| ("addresses".to_owned(), Value::Map(section))));
     yaml::write(&file)
 }
 

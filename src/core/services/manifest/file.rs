@@ -1,6 +1,6 @@
 //! A manifest, and the errors that point into its file.
 
-use overlay_api::model::{Name, Policy};
+use overlay_api::model::{FloatingAddress, Name, Policy};
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
 
 use crate::services::yaml::{self, Lines, YamlError};
@@ -17,6 +17,8 @@ pub struct Manifest {
     pub(super) services: Vec<ServiceCreate>,
     /// Its policies.
     pub policies: Vec<Policy>,
+    /// Its floating addresses.
+    pub floating: Vec<FloatingAddress>,
     pub(super) source: ManifestSource,
 }
 
@@ -25,9 +27,17 @@ pub struct Manifest {
 pub(super) struct ManifestSource {
     pub(super) file: String,
     pub(super) lines: Lines,
+    pub(super) text: String,
 }
 
 impl ManifestSource {
+    /// The line on which an item of a key's list begins.
+    pub(super) fn line(&self, keys: &[&str], item: Option<usize>) -> &str {
+        let item = item.map(|item| item.to_string());
+        let number = self.lines.of(&[keys, item.as_deref().as_slice()].concat());
+        self.text.lines().nth(number.saturating_sub(1)).unwrap_or_default()
+    }
+
     /// Puts the file, the line and the key in front of an error. `item` is a position in the list that the key has.
     pub(super) fn locate(&self, keys: &[&str], item: Option<usize>, error: ApiError) -> ApiError {
         let item = item.map(|item| item.to_string());

@@ -17,6 +17,7 @@ mod entry;
 mod existing;
 mod export;
 mod file;
+mod floating;
 mod plan;
 mod policies;
 mod read;

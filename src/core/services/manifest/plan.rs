@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Labels, Name, Network, NetworkId, Policy, Publish, Service, ServiceId};
+use overlay_api::model::{
+    FloatingAddress, Labels, Name, Network, NetworkId, Policy, Publish, Service, ServiceId,
+};
 use overlay_api::{
     ApiError, AppliedChange, AppliedObject, ApplyResult, Difference, ErrorCode, NetworkCreate, ObjectKind,
     ServiceCreate,
@@ -10,8 +12,9 @@ use overlay_api::{
 
 use super::existing::differs;
 use super::file::{Manifest, OWNER, invalid};
-use super::policies;
+use super::settings::item_differences;
 use super::settings::{Settings, completed, keep_owner, network_request, service_request};
+use super::{floating, policies};
 use crate::cluster::intent::{
     Batch, CreateNetwork, CreateService, Intent, UpdateNetwork, warning_of_docker_pool,
 };
@@ -27,6 +30,8 @@ pub struct Plan {
     pub objects: Vec<AppliedObject>,
     /// What happens to each policy.
     pub policies: Vec<AppliedChange>,
+    /// What happens to each floating address.
+    pub floating: Vec<AppliedChange>,
     /// The changes. It is empty if the cluster is as the manifest says.
     pub batch: Batch,
     /// The networks that are removed or replaced. No container may need them.
@@ -63,6 +68,7 @@ pub fn plan(
         planner.service(service, services.get(&service.name).copied(), &mut random)?;
     }
     manifest.policies.iter().try_for_each(|policy| planner.policy(policy))?;
+    manifest.floating.iter().try_for_each(|address| planner.floating(address))?;
     if prune {
         planner.prune()?;
     }
@@ -173,27 +179,55 @@ impl<'a> Planner<'a> {
         let (present, mut wanted) = (self.intent.policies.get(&request.name), request.clone());
         wanted.labels =
             present.map_or_else(|| request.labels.clone(), |it| keep_owner(&request.labels, &it.labels));
-        let differences = policies::differences(present, &wanted);
-        let result = match present {
-            None => ApplyResult::Created,
-            Some(_) if differences.is_empty() => ApplyResult::Unchanged,
-            Some(present) => {
-                self.check_owner(
-                    ["policies", request.name.as_str()],
-                    &request.labels,
-                    &present.labels,
-                    &differences,
-                )?;
-                ApplyResult::Changed
-            }
-        };
-        if result != ApplyResult::Unchanged {
+        let before = present.map(|it| (policies::settings(it), &it.labels));
+        let change =
+            self.compare(("policies", &request.name), &request.labels, before, &policies::settings(&wanted))?;
+        if change.result != ApplyResult::Unchanged {
             // So a manifest owns the policy that has learned its rules, once it has replaced that.
             wanted.labels = self.marked(&wanted.labels);
             self.plan.batch.put_policies.push(wanted);
         }
-        self.plan.policies.push(AppliedChange::new(request.name.clone(), result, differences));
+        self.plan.policies.push(change);
         Ok(())
+    }
+
+    fn floating(&mut self, request: &FloatingAddress) -> Result<(), ApiError> {
+        let (present, mut wanted) = (self.intent.floating.get(&request.name), request.clone());
+        wanted.labels =
+            present.map_or_else(|| request.labels.clone(), |it| keep_owner(&request.labels, &it.labels));
+        let before = present.map(|it| (floating::settings(it), &it.labels));
+        let change = self.compare(
+            ("addresses", &request.name),
+            &request.labels,
+            before,
+            &floating::settings(&wanted),
+        )?;
+        if change.result == ApplyResult::Created {
+            wanted.labels = self.marked(&wanted.labels);
+        }
+        self.plan.batch.put_floating.extend((change.result != ApplyResult::Unchanged).then_some(wanted));
+        self.plan.floating.push(change);
+        Ok(())
+    }
+
+    /// What happens to an object in a section, given its keys with their values.
+    fn compare(
+        &self,
+        (section, name): (&str, &Name),
+        labels: &Labels,
+        present: Option<(BTreeSet<(String, String)>, &Labels)>,
+        to: &BTreeSet<(String, String)>,
+    ) -> Result<AppliedChange, ApiError> {
+        let (from, owner) = present.unzip();
+        let differences = item_differences(&from.unwrap_or_default(), to);
+        let result = match owner {
+            None => ApplyResult::Created,
+            Some(_) if differences.is_empty() => ApplyResult::Unchanged,
+            Some(owner) => self
+                .check_owner([section, name.as_str()], labels, owner, &differences)
+                .map(|()| ApplyResult::Changed)?,
+        };
+        Ok(AppliedChange::new(name.clone(), result, differences))
     }
 
     fn warn_of_lost_backends(&mut self, service: &Service, networks: &[NetworkId]) {
@@ -253,6 +287,15 @@ impl<'a> Planner<'a> {
         let is_own = |labels: &Labels| {
             labels.get(OWNER).map(String::as_str) == manifest.name.as_ref().map(Name::as_str)
         };
+        let is_listed = |name: &Name| manifest.floating.iter().any(|it| it.name == *name);
+        for address in intent.floating.values().filter(|it| is_own(&it.labels) && !is_listed(&it.name)) {
+            self.plan.batch.remove_floating.push(address.name.clone());
+            self.plan.floating.push(AppliedChange::new(
+                address.name.clone(),
+                ApplyResult::Removed,
+                Vec::new(),
+            ));
+        }
         let listed: BTreeSet<&Name> = manifest.policies.iter().map(|policy| &policy.name).collect();
         for policy in intent.policies.values().filter(|it| is_own(&it.labels) && !listed.contains(&it.name)) {
             self.plan.batch.remove_policies.push(policy.name.clone());

@@ -7,6 +7,7 @@ use overlay_api::{ApiError, Difference};
 
 use super::entry::{Entry, labels_of};
 use super::file::{ManifestSource, not_yaml};
+use super::settings::item_differences;
 use crate::services::yaml::{self, Map, Value};
 
 const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
@@ -57,7 +58,29 @@ fn rules(entry: &Entry<'_>, direction: Direction) -> Result<Vec<Rule>, ApiError>
     if entry.text().is_ok_and(|text| text == Rule::NONE) {
         return Ok(Vec::new());
     }
+    check_commas(entry)?;
     Ok(entry.each(|item| rule(item, direction))?.concat())
+}
+
+/// In brackets, a comma ends an item. So `[project=shop,service=web]` would allow all of the project, and that service of any other.
+fn check_commas(list: &Entry<'_>) -> Result<(), ApiError> {
+    let texts = list.each(|item| Ok(item.text().unwrap_or_default()))?;
+    let key = |text: &str| text.split_once('=').map(|(key, _)| key.trim_end_matches('!').to_owned());
+    let is_suspect = |(_, pair): &(usize, &[&str])| {
+        !pair[0].contains(' ') && key(pair[0]).zip(key(pair[1])).is_some_and(|(one, other)| one != other)
+    };
+    for (place, pair) in texts.windows(2).enumerate().filter(is_suspect) {
+        let joined = pair.join(",");
+        if list.source.line(&list.keys, list.item.or(Some(place))).contains(&joined) {
+            let hint = format!(
+                "write \"{joined}\" in quotes if both must hold, or else put a space after the comma"
+            );
+            return Err(
+                list.error(format!("YAML reads {joined} as two items, of which each is enough"), hint)
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Reads a rule as the flags have it, or a mapping with one or several peers.
@@ -82,6 +105,7 @@ fn of_mapping(entry: &Entry<'_>, direction: Direction) -> Result<Vec<Rule>, ApiE
     }
     for (key, entry) in entry.settings(&[peer_key, "ports"])? {
         if key == peer_key {
+            check_commas(&entry)?;
             peers = entry.each(Entry::parse)?;
         } else {
             let lists =
@@ -98,19 +122,13 @@ fn of_mapping(entry: &Entry<'_>, direction: Direction) -> Result<Vec<Rule>, ApiE
     Ok(peers.into_iter().map(|peer| Rule::new(peer, ports.clone())).collect())
 }
 
-/// What must change, so that a policy is as wanted. Each rule that comes or goes is one difference, and their order means nothing.
+/// What must change, so that a policy is as wanted.
 pub(crate) fn differences(present: Option<&Policy>, wanted: &Policy) -> Vec<Difference> {
-    let (from, to) = (present.map(settings).unwrap_or_default(), settings(wanted));
-    let gone =
-        from.difference(&to).cloned().map(|(key, value)| Difference { key, from: Some(value), to: None });
-    let new =
-        to.difference(&from).cloned().map(|(key, value)| Difference { key, from: None, to: Some(value) });
-    let mut all = Vec::from_iter(gone.chain(new));
-    all.sort_by(|one, other| one.key.cmp(&other.key));
-    all
+    item_differences(&present.map(settings).unwrap_or_default(), &settings(wanted))
 }
 
-fn settings(policy: &Policy) -> BTreeSet<(String, String)> {
+/// Its keys with their values, one for each rule.
+pub(super) fn settings(policy: &Policy) -> BTreeSet<(String, String)> {
     let closed =
         DIRECTIONS.into_iter().filter(|direction| policy.rules(*direction).is_some_and(<[_]>::is_empty));
     let closed = closed.map(|direction| (direction.to_string(), Rule::NONE.to_owned()));

@@ -1,7 +1,8 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    IFNAME_PREFIX_OPTION, Name, NetworkOptions, Publish, ServiceOptions, check_ifname_prefix,
+    Bandwidth, Direction, IFNAME_PREFIX_OPTION, Name, NetworkOptions, Publish, ServiceOptions,
+    check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -10,8 +11,9 @@ use serde_json::Value as Json;
 
 use super::entry::{EXAMPLE, Entry, labels_of, usual_spelling};
 use super::file::{Manifest, ManifestSource, invalid, not_yaml};
-use super::policies;
 use super::settings::fields;
+use super::{floating, policies};
+use crate::services::bandwidth::{self, BandwidthChoice};
 use crate::services::reset_after;
 use crate::services::yaml::{self, Value};
 
@@ -25,20 +27,23 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
     if value == Value::Null {
         return Err(invalid(format!("{file}: the file is empty"), EXAMPLE));
     }
-    let mut source = ManifestSource { file: file.to_owned(), lines };
-    let (mut name, mut networks, mut services, mut policies) = Default::default();
+    let mut source = ManifestSource { file: file.to_owned(), lines, text: content.to_owned() };
+    let (mut name, mut networks, mut services, mut policies, mut floating) = Default::default();
     let top = Entry { source: &source, keys: Vec::new(), item: None, value: &value };
-    for (key, entry) in top.settings(&["name", "networks", "services", "policies"])? {
+    for (key, entry) in top.settings(&["name", "networks", "services", "policies", "addresses"])? {
         match key {
             "name" => name = Some(entry.parse()?),
             "networks" => networks = entry.entries()?.iter().map(network).collect::<Result<_, _>>()?,
+            "addresses" => {
+                floating = entry.entries()?.iter().map(floating::read).collect::<Result<_, _>>()?;
+            }
             "policies" => policies = entry.entries()?.iter().map(policies::read).collect::<Result<_, _>>()?,
             _ => services = entry.entries()?.iter().map(service).collect::<Result<_, _>>()?,
         }
     }
     // Later errors know only the usual spelling of a setting.
     source.lines.respell(2, &usual_spelling);
-    Ok(Manifest { name, networks, services, policies, source })
+    Ok(Manifest { name, networks, services, policies, floating, source })
 }
 
 fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
@@ -84,7 +89,8 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
     let mut service = ServiceCreate { name: entry.name()?, networks, publish, options, labels };
     let options = fields(&ServiceOptions::default());
     let own = ["networks", "publish", "labels", "constraints", "prefer", "reset_after"];
-    let known: Vec<&str> = own.into_iter().chain(options.keys().map(String::as_str)).collect();
+    let own = own.into_iter().chain(bandwidth::KEYS.map(|(key, _)| key));
+    let known: Vec<&str> = own.chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
         match key {
             "networks" => service.networks = entry.each(|it| Ok(it.parse::<Name>()?.to_string()))?,
@@ -93,6 +99,8 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             "reset_after" => {
                 drop(service.labels.insert(reset_after::LABEL.to_owned(), entry.text()?.to_owned()));
             }
+            "bandwidth_in" => service.labels.extend(entry.parse::<BandwidthChoice>()?.label(Direction::In)),
+            "bandwidth_out" => service.labels.extend(entry.parse::<BandwidthChoice>()?.label(Direction::Out)),
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "prefer" => service.options.prefer = entry.parse()?,
             "allow_from" => {
@@ -104,6 +112,8 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
     }
     reset_after::of_labels(&service.labels)
         .map_err(|error| entry.error(error, "write it as in `reset_after: 1m`"))?;
+    Bandwidth::check_labels(&service.labels)
+        .map_err(|error| entry.error(error, "write it as in `bandwidth_out: 10mbit`"))?;
     if service.networks.is_empty() {
         return Err(entry.error("the service is in no network", "add one, as in `networks: [mynet]`"));
     }

@@ -12,6 +12,11 @@ const MAX_CHANGES: usize = 2000;
 const MAX_BATCH_BYTES: usize = 1_000_000;
 
 impl Manifest {
+    /// Adds the line of a floating address to an error about it.
+    pub fn locate_floating(&self, name: &Name, error: ApiError) -> ApiError {
+        self.source.locate(&["addresses", name.as_str()], None, error)
+    }
+
     /// Checks that the managers will accept a batch.
     pub(super) fn check(&self, batch: &Batch, intent: &Intent) -> Result<(), ApiError> {
         if *batch == Batch::default() {
@@ -35,6 +40,7 @@ impl Manifest {
             },
             BatchPart::NewNetwork(name) => self.network_refused(&name, *error),
             BatchPart::Service(name) => self.service_refused(&name, *error),
+            BatchPart::Floating(name) => self.locate_floating(&name, (*error).into()),
             BatchPart::Policy(name) => {
                 self.source.locate(&["policies", name.as_str()], None, (*error).into())
             }

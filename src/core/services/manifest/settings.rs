@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
-use overlay_api::model::{Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
+use overlay_api::model::{Bandwidth, Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
 use overlay_api::{Difference, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::file::OWNER;
 use crate::cluster::intent::Intent;
+use crate::services::bandwidth;
 use crate::services::yaml::{Map, Value};
 
 /// The request that makes this network.
@@ -78,11 +79,17 @@ impl Settings {
 
     pub(super) fn of_service(service: &ServiceCreate) -> Self {
         let ports: Vec<String> = service.publish.iter().map(port).collect();
-        Self::new(
-            [("networks", list(&service.networks)), ("publish", list(&ports))],
-            &service.options,
-            &service.labels,
-        )
+        let (mut labels, mut limits) = (service.labels.clone(), Map::new());
+        for (key, direction) in bandwidth::KEYS {
+            if let Ok(Some(limit)) = Bandwidth::of_labels(&labels, direction) {
+                labels.remove(Bandwidth::label(direction));
+                limits.insert(key.to_owned(), limit.to_string().into());
+            }
+        }
+        let lists = [("networks", list(&service.networks)), ("publish", list(&ports))];
+        let mut settings = Self::new(lists, &service.options, &labels);
+        settings.all.extend(limits);
+        settings
     }
 
     fn new<T: Serialize + Default>(lists: [(&str, Value); 2], options: &T, labels: &Labels) -> Self {
@@ -174,4 +181,18 @@ fn port(port: &Publish) -> String {
     };
     let protocol = if protocol == Protocol::default() { String::new() } else { format!("/{protocol}") };
     format!("{address}{published}:{target}{protocol}")
+}
+
+/// Compares keys with their values. Each item of a list that comes or goes is one difference, and their order means nothing.
+pub(super) fn item_differences(
+    from: &BTreeSet<(String, String)>,
+    to: &BTreeSet<(String, String)>,
+) -> Vec<Difference> {
+    let gone =
+        from.difference(to).cloned().map(|(key, value)| Difference { key, from: Some(value), to: None });
+    let new =
+        to.difference(from).cloned().map(|(key, value)| Difference { key, from: None, to: Some(value) });
+    let mut all = Vec::from_iter(gone.chain(new));
+    all.sort_by(|one, other| one.key.cmp(&other.key));
+    all
 }

@@ -6,6 +6,7 @@ use proptest::sample::{select, subsequence};
 
 use super::settings::fields;
 use super::*;
+use crate::cluster::intent::MAX_POLICIES;
 use crate::cluster::intent::{Batch, Command, Intent, State};
 use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node, publish, service};
 use crate::services::declared::Members;
@@ -90,15 +91,19 @@ impl Cluster {
 
     /// Returns what has changed, as `NAME RESULT`.
     fn run(&mut self, file: &str, prune: bool) -> Result<String, String> {
-        let Plan { batch, objects, .. } = self.plan(file, prune)?;
+        let Plan { batch, objects, policies, .. } = self.plan(file, prune)?;
         let version = self.intent.version + u64::from(batch != Batch::default());
         // A proposal may arrive twice.
         for _ in 0..2 {
             apply(&mut self.intent, &Command::Batch(batch.clone())).unwrap();
             assert_eq!(self.intent.version, version);
         }
-        let changed = objects.iter().filter(|object| object.result != ApplyResult::Unchanged);
-        Ok(changed.map(|object| format!("{} {}", object.name, object.result)).collect::<Vec<_>>().join(", "))
+        let all = objects
+            .iter()
+            .map(|it| (&it.name, it.result))
+            .chain(policies.iter().map(|it| (&it.name, it.result)));
+        let changed = all.filter(|(_, result)| *result != ApplyResult::Unchanged);
+        Ok(changed.map(|(name, result)| format!("{name} {result}")).collect::<Vec<_>>().join(", "))
     }
 
     fn apply(&mut self, file: &str) -> Result<String, String> {
@@ -150,6 +155,21 @@ fn a_manifest_takes_constraints_away_but_not_the_preference_that_labels_have_cho
 }
 
 #[test]
+fn limits_on_bandwidth_are_keys_that_labels_store() {
+    let file = |keys| format!("networks: {{front: }}\nservices: {{web: {{networks: front, {keys}}}}}");
+    let mut cluster = Cluster::with(&file("bandwidth_in: 1.5gbit, labels: [overlay.bandwidth.out=2 Mbit]"));
+    let exported = export(&cluster.intent, None);
+    assert!(exported.ends_with("bandwidth_in: '1500mbit'\n    bandwidth_out: '2mbit'\n"), "{exported}");
+    assert_eq!(cluster.apply(&exported).unwrap(), "");
+    assert_eq!(cluster.apply(&file("bandwidth_in: none")).unwrap(), "web changed");
+    assert!(cluster.intent.services.values().all(|service| service.labels.is_empty()));
+    for keys in ["bandwidth_out: 10M", "labels: [overlay.bandwidth.in=10]"] {
+        let error = read("app.yaml", &file(keys)).unwrap_err().error;
+        assert!(error.contains("line 2") && error.contains("is not a bandwidth"), "{error}");
+    }
+}
+
+#[test]
 fn a_network_takes_the_driver_options_of_compose() {
     let file = |prefix| {
         let options = format!("{IFNAME_PREFIX_OPTION}: {prefix}, com.docker.network.driver.mtu: 1400");
@@ -196,6 +216,47 @@ fn an_error_names_the_file_the_line_and_the_key() {
     ];
     let mut cluster = Cluster::with(SHOP);
     insta::assert_snapshot!(errors.map(|file| cluster.apply(file).unwrap_err()).join("\n"));
+}
+
+#[test]
+fn policies_are_applied_exported_and_pruned() {
+    let file = "name: shop\npolicies:\n  db:\n    for: service=db\n    out: []\n    in:\n      - service=backup port 5432\n      \
+                - {from: [service=api, 'project=shop,tag.tier!=test'], ports: [5432, 8000-8999/udp]}\n  \
+                api: {for: service=api, mode: audit, out: [{to: 'dns:*.example.com'}, {to: 10.0.0.0/8 except 10.1.0.0/16}]}\n";
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.apply(file).unwrap(), "api created, db created");
+    assert_eq!(cluster.intent.level(), Level::FIFTH);
+    assert_eq!(cluster.intent.policy("db").unwrap().all_rules().count(), 3);
+    assert_eq!(Cluster::with(&export(&cluster.intent, None)).intent.policies, cluster.intent.policies);
+    assert_eq!(cluster.apply(&file.replace("audit", "enforce")).unwrap(), "api changed");
+    assert_eq!(cluster.run("name: blog", true).unwrap(), "");
+    assert_eq!(cluster.run("name: shop", true).unwrap(), "api removed, db removed");
+}
+
+#[test]
+fn a_policy_that_may_allow_more_than_its_author_means_is_refused() {
+    let errors = [
+        "in: []",
+        "for: service=db",
+        "for: db\n    in: []",
+        "for: all\n    in:",
+        "for: all\n    ingress: [{to: any}]",
+        "for: all\n    in: [{ports: [80]}]",
+        "for: all\n    in: [{from: project=shop,service=web}]",
+        "for: all\n    in: [project=shop,service=web port 80]",
+        "for: all\n    in: [{from: [project=shop,service=web]}]",
+        "for: all\n    in: [{from: any, prots: [80]}]",
+        "for: all\n    in: [{from: any, ports: [70000]}]",
+        "for: all\n    in: [{from: 'dns:example.com'}]",
+        "for: all\n    out: [{to: example.com}]",
+        "for: all\n    out: [{to: 'dns:a.*.com'}]",
+        "for: all\n    out: []\n    mode: learn",
+    ];
+    let mut cluster = Cluster::new();
+    let refuse = |policy| cluster.apply(&format!("policies:\n  p:\n    {policy}")).unwrap_err();
+    insta::assert_snapshot!(errors.map(refuse).join("\n"));
+    let many = String::from_iter((0..=MAX_POLICIES).map(|n| format!("  p{n}: {{for: all, in: []}}\n")));
+    assert!(cluster.apply(&format!("policies:\n{many}")).unwrap_err().contains(&MAX_POLICIES.to_string()));
 }
 
 #[test]

@@ -22,6 +22,7 @@ pub(super) enum Kind {
     Network,
     Service,
     Policy,
+    Floating,
     Endpoint,
     LocalEndpoint,
     Backend,
@@ -35,6 +36,7 @@ impl Kind {
         Some(match arg.get_value_names()?.first()?.as_str() {
             "NODE" => Self::Node,
             "NETWORK" => Self::Network,
+            "FLOATING" => Self::Floating,
             "POLICY" => Self::Policy,
             "SERVICE" => Self::Service,
             "ENDPOINT" if matches!(command, "detach" | "capture") => Self::LocalEndpoint,
@@ -58,6 +60,9 @@ impl Kind {
         Ok(match self {
             Self::Node => texts(client.call(routes::LIST_NODES.request())?.iter().map(|row| &row.hostname)),
             Self::Network => texts(client.call(routes::LIST_NETWORKS.request())?.iter().map(|it| &it.name)),
+            Self::Floating => {
+                texts(client.call(routes::LIST_FLOATING.request())?.iter().map(|row| &row.address.name))
+            }
             Self::Policy => {
                 texts(client.call(routes::LIST_POLICIES.request())?.iter().map(|row| &row.policy.name))
             }

@@ -1,17 +1,16 @@
 //! `overlayctl connections`
 
 use std::io::Write;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use overlay_api::model::{Seconds, Selector};
+use overlay_api::model::Selector;
 use overlay_api::{Connection, ConnectionQuery, Connections, routes};
 
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
-use crate::output::{Columns, ListFormat, TableArgs, json, warn};
+use crate::output::{Columns, ListFormat, TableArgs, ago, json, warn};
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -55,7 +54,7 @@ pub(crate) fn run(
     args.watch.show(client, args.shown.format, Repeat::OnChange, out, progress, |out, progress| {
         let Connections { connections, warnings, .. } = client.call(routes::LIST_CONNECTIONS.request(&query))?;
         warn(&warnings, progress)?;
-        if connections.is_empty() && args.shown.format == ListFormat::Table {
+        if connections.is_empty() && warnings.is_empty() && args.shown.format == ListFormat::Table {
             let selector = args.selector.as_ref().map_or_else(|| "project=NAME".to_owned(), |it| format!("'{it}'"));
             writeln!(progress, "Only containers that a policy selects are watched. To watch others: overlayctl policy learn {selector}")?;
         }
@@ -63,17 +62,15 @@ pub(crate) fn run(
         let text = match args.shown.format {
             ListFormat::Json => json(&connections)?,
             ListFormat::Table => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
                 let titles = ["FROM", "TO", "PORT", "VERDICT", "PER MINUTE", "TOTAL", "LAST"];
-                args.shown.table(Columns { titles, optional: &["TOTAL", "LAST"] }, connections.iter().map(|it| cells(it, now)))
+                args.shown.table(Columns { titles, optional: &["TOTAL", "LAST"] }, connections.iter().map(cells))
             }
         };
         Ok(out.write_all(text.as_bytes())?)
     })
 }
 
-fn cells(connection: &Connection, now: u64) -> [String; 7] {
-    let ago = u32::try_from(now.saturating_sub(connection.last_seen)).unwrap_or(u32::MAX);
+fn cells(connection: &Connection) -> [String; 7] {
     [
         connection.from.to_string(),
         connection.to.to_string(),
@@ -81,6 +78,6 @@ fn cells(connection: &Connection, now: u64) -> [String; 7] {
         connection.verdict.to_string(),
         format!("{:.0}", connection.per_minute),
         connection.count.to_string(),
-        format!("{} ago", Seconds(if ago > 600 { ago / 60 * 60 } else { ago })),
+        ago(connection.last_seen),
     ]
 }

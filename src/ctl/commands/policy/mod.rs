@@ -10,9 +10,10 @@ use std::io::Write;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::model::Direction;
-use overlay_api::{ErrorCode, PolicyCheck, PolicyRow, TraceQuery, Verdict, routes};
+use overlay_api::{PolicyCheck, PolicyRow, TraceQuery, Verdict, routes};
 use overlay_core::diagnosis::denial::cure;
 
+use super::existing::unless_older;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Label, Part, Word};
@@ -78,12 +79,8 @@ pub(crate) fn run(
     }
 }
 
-/// All policies. An agent of an earlier release has none.
 pub(super) fn all(client: &Client) -> Result<Vec<PolicyRow>, Error> {
-    match client.call(routes::LIST_POLICIES.request()) {
-        Err(Error::Api(error)) if error.code == ErrorCode::NotFound => Ok(Vec::new()),
-        rows => rows,
-    }
+    unless_older(client.call(routes::LIST_POLICIES.request()))
 }
 
 const LS_EXAMPLES: &str = "\

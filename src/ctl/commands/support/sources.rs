@@ -24,6 +24,7 @@ const OVERLAYCTL: &[(&str, &str)] = &[
     ("networks.json", "network ls"),
     ("endpoints.json", "endpoint ls"),
     ("services.json", "service ls"),
+    ("addresses.json", "address ls"),
     ("policies.json", "policy ls"),
     ("service-stats.json", "service stats"),
 ];

@@ -28,6 +28,7 @@ const documents = {
   'journal.json': { findings: [], changes: range(1000).map(n => [1.8e9 + n, `endpoint c${n} has come`]) },
   'overview.json': {
     node: 'node-0', version: '0.1.0', encryption: 'on', nodes, history: { seconds: 5, steps: 60, known: 60 },
+    addresses: [{ name: 'front', ips: ['10.1.0.250'], announce: 'arp', nodes: ['node-3'], move: { reason: 'node-failed', seconds: 90 } }],
     connections: { ways: nodes.map(node => ({ node: node.name, service: null, outcomes })), drops: [] },
     findings: [{
       kind: 'data_port_blocked', severity: 'error', place: { nodes: ['node-217'], network: null, service: null, endpoints: [] },

@@ -85,6 +85,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 shuts_down,
                 private,
                 ejected,
+                stances: [].into(),
                 report,
             });
             facts.endpoints.insert(endpoint.id, endpoint);

@@ -1,5 +1,6 @@
 // Loads the agent's documents again and again, and shows them. A page that nobody sees asks for nothing.
 
+import { addresses } from './addresses.js';
 import { cluster } from './cluster.js';
 import { connections } from './connections.js';
 import { show } from './dom.js';
@@ -44,6 +45,7 @@ function render() {
   if (matrix) showPaths(matrix, overview.nodes, view);
   showMap();
   show('services', services(overview, view));
+  show('addresses', addresses(overview, view));
   show('connections', connections(overview, view));
   show('journal', lastDay ? journal(lastDay, view) : []);
 }

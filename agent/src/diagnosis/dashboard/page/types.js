@@ -10,6 +10,7 @@
  * @property {Network[]} networks
  * @property {Service[]} services
  * @property {Connections} connections
+ * @property {{name: string, ips: string[], announce: string, nodes: string[], move: {reason: string, seconds: number} | null}[]} addresses
  * @property {History} history
  *
  * @typedef {object} History

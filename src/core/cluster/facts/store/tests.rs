@@ -13,6 +13,7 @@ fn first_delta(generation: u64) -> Delta {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        stances: [].into(),
         report: Default::default(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")

@@ -14,7 +14,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use overlay_api::model::{Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, serde_as_text};
+use overlay_api::model::{
+    FloatingAddress, Name, Network, NetworkId, Node, NodeId, Policy, Service, ServiceId, serde_as_text,
+};
 use serde::{Deserialize, Serialize};
 
 use self::changes::{MapDelta, SetDelta};
@@ -96,6 +98,8 @@ pub struct IntentDelta {
     services: MapDelta<ServiceId, Service>,
     #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
     policies: MapDelta<Name, Policy>,
+    #[serde(default, skip_serializing_if = "MapDelta::is_empty")]
+    floating: MapDelta<Name, FloatingAddress>,
 }
 
 impl IntentDelta {
@@ -112,6 +116,7 @@ impl IntentDelta {
             grants_gone: old.grants.keys().filter(|id| !new.grants.contains_key(id)).copied().collect(),
             services: MapDelta::between(&old.services, &new.services),
             policies: MapDelta::between(&old.policies, &new.policies),
+            floating: MapDelta::between(&old.floating, &new.floating),
         }
     }
 
@@ -147,6 +152,7 @@ impl IntentDelta {
         }
         self.services.apply_to(&mut intent.services);
         self.policies.apply_to(&mut intent.policies);
+        self.floating.apply_to(&mut intent.floating);
         Ok(())
     }
 }

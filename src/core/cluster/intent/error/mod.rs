@@ -1,6 +1,7 @@
 //! Errors of commands on networks, nodes and grants.
 
 pub(crate) mod encryption;
+pub(crate) mod floating;
 pub(crate) mod policy;
 pub(crate) mod service;
 pub(crate) mod trust;
@@ -12,7 +13,7 @@ use overlay_api::model::{Level, MacAddr, Name, NodeId, Subnet};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
-use super::{EncryptionError, PolicyError, ServiceError, TrustError, UnmetConstraint};
+use super::{EncryptionError, FloatingError, PolicyError, ServiceError, TrustError, UnmetConstraint};
 
 /// The reason why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -63,6 +64,9 @@ pub enum IntentError {
     /// An error about a policy.
     #[error(transparent)]
     Policy(#[from] PolicyError),
+    /// An error about a floating address.
+    #[error(transparent)]
+    Floating(#[from] FloatingError),
     /// Another network has that name.
     #[error("a network called {name} exists already")]
     NetworkExists { name: Name },
@@ -172,6 +176,7 @@ impl IntentError {
             Self::Trust(error) => error.code(),
             Self::Encryption(_) => ErrorCode::Conflict,
             Self::Policy(error) => error.code(),
+            Self::Floating(error) => error.code(),
             Self::Limit { .. } => ErrorCode::Forbidden,
             Self::NoSuchNetwork { .. } | Self::NoSuchNode { .. } | Self::NodeNotFound { .. } => {
                 ErrorCode::NotFound
@@ -219,6 +224,7 @@ impl IntentError {
             Self::Trust(error) => return error.hint(),
             Self::Encryption(error) => error.hint(),
             Self::Policy(error) => error.hint(),
+            Self::Floating(error) => error.hint(),
             Self::Limit { hint, .. } => hint,
             Self::AlreadyInitialized => "join it from another node with `overlayctl cluster join`",
             Self::NotInitialized => {

@@ -20,11 +20,12 @@ pub(super) fn check_level<T>(
     intent.check_level(level).map_err(|error| error.to_string())
 }
 
-/// Raises the level to that of the recovered networks, services and policies.
+/// Raises the level to that of all that was recovered.
 pub(super) fn raise_level(intent: &mut Intent) {
     let networks = intent.networks.values().map(|network| network.options.level());
     let services = intent.services.values().map(|service| service.options.level());
-    let needed = networks.chain(services).chain(intent.policies.values().map(|_| Level::FIFTH)).max();
+    let others = (!intent.policies.is_empty() || !intent.floating.is_empty()).then_some(Level::FIFTH);
+    let needed = networks.chain(services).chain(others).max();
     if let (Some(cluster), Some(needed)) = (&mut intent.cluster, needed.filter(|level| *level > Level::BASE))
     {
         cluster.level = cluster.level.max(needed);

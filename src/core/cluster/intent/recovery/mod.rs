@@ -60,7 +60,8 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     let services = sources.candidates(|intent| &intent.services);
     grants::recover(&mut intent, &sources, &services, &mut report);
     recover_services(&mut intent, &services, &mut report);
-    recover_policies(&mut intent, &sources, &mut report);
+    recover_whole(&mut intent.policies, |it| &it.policies, "policies", &sources, &mut report);
+    recover_whole(&mut intent.floating, |it| &it.floating, "floating addresses", &sources, &mut report);
     constraints::raise_level(&mut intent);
     constraints::recover_labels(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);
@@ -79,6 +80,7 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     compare(&mut report, "network", &old.networks, &intent.networks, |network| &network.name);
     compare(&mut report, "service", &old.services, &intent.services, |service| &service.name);
     compare(&mut report, "policy", &old.policies, &intent.policies, |policy| &policy.name);
+    compare(&mut report, "address", &old.floating, &intent.floating, |address| &address.name);
     let revisions = || sources.all().map(|source| Revision::of(source.intent));
     intent.version = revisions().map(|revision| revision.version).max().unwrap_or(old.version);
     let newest = revisions().max().unwrap_or_default();
@@ -142,17 +144,25 @@ fn recover_services(intent: &mut Intent, candidates: &[Candidate<'_, Service>], 
     }
 }
 
-/// One witness among several could open what was closed, or cut everybody off. So its word alone changes no policy.
-fn recover_policies(intent: &mut Intent, sources: &Sources<'_>, report: &mut RecoveryReport) {
+/// Recovers a part of the intent as one. One witness among several could open what was closed, cut everybody off, or have the nodes
+/// take another machine's address. So its word alone changes nothing here.
+fn recover_whole<T: Clone + PartialEq>(
+    part: &mut T,
+    of: fn(&Intent) -> &T,
+    what: &str,
+    sources: &Sources<'_>,
+    report: &mut RecoveryReport,
+) {
     let mut newest_first = Vec::from_iter(sources.all().map(|source| source.intent));
     newest_first.sort_by_key(|it| std::cmp::Reverse(Revision::of(it)));
-    let is_confirmed = |one: &&&Intent| sources.confirm(|other| other.policies == one.policies);
+    let is_confirmed = |one: &&&Intent| sources.confirm(|other| of(other) == of(one));
     if let Some(confirmed) = newest_first.iter().find(is_confirmed) {
-        intent.policies.clone_from(&confirmed.policies);
+        part.clone_from(of(confirmed));
     }
-    if newest_first.first().is_some_and(|newest| newest.policies != intent.policies) {
-        let text = "a change of policies that only one node knows of; check them with `overlayctl export`";
-        report.unrecovered.push(text.to_owned());
+    if newest_first.first().is_some_and(|newest| of(newest) != part) {
+        report.unrecovered.push(format!(
+            "a change of {what} that only one node knows of; check them with `overlayctl export`"
+        ));
     }
 }
 

@@ -14,7 +14,7 @@ use crate::cluster::facts::{NodeView, View};
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::links::BridgePort;
 use crate::datapath::reconcile::tables::{GuardEntry, PolicyTables};
-use crate::policies::{Class, Id, Identity, Rulebook, Selection};
+use crate::policies::{Class, Id, Identity, Rulebook, Selection, announced};
 
 /// How many compiled rules a node has at most.
 pub const MAX_COMPILED_RULES: usize = 1 << 18;
@@ -111,7 +111,7 @@ impl DesiredPolicies {
             let book = Rulebook::new(in_force.into_values().cloned().collect());
             *self = Self { book, networks, host_addresses: found.addresses, ..Self::default() };
         }
-        let own = self.classify(attachments.values().map(|it| &it.endpoint), intent);
+        let own = self.classify(announced(attachments, intent).iter(), intent);
         let has_changed = self.set_classes(host.me, NodeClasses { facts: None, classes: own });
         if self.follow_facts(host.me, intent, view) | has_changed | is_outdated {
             self.collect_classes();
@@ -180,13 +180,20 @@ impl DesiredPolicies {
         intent: &Intent,
     ) -> Vec<(Vni, IpAddr, Class)> {
         let mut classes = Vec::new();
-        for (vni, endpoint) in endpoints.filter_map(|it| Some((*self.networks.get(&it.network)?, it))) {
-            let identity = Identity::of([endpoint], intent);
-            classes.extend(
-                endpoint
-                    .addresses()
-                    .map(|address| (vni, address, self.book.class_of_endpoint(&identity, address))),
-            );
+        if self.networks.is_empty() {
+            return classes;
+        }
+        for (container, endpoints) in Identity::of_node(endpoints, intent) {
+            for (vni, endpoint) in
+                endpoints.into_iter().filter_map(|it| Some((*self.networks.get(&it.network)?, it)))
+            {
+                let identity = container.clone().through(endpoint, intent);
+                classes.extend(
+                    endpoint
+                        .addresses()
+                        .map(|address| (vni, address, self.book.class_of_endpoint(&identity, address))),
+                );
+            }
         }
         classes
     }

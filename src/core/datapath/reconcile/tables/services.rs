@@ -107,6 +107,8 @@ pub struct Lookups {
     /// Whether to look up no routes to peers, because the node's address is on a VPN. If that goes, the default route must not
     /// take its place.
     pub vpn_only: bool,
+    /// Whether there is a floating address to look up.
+    pub floating: bool,
 }
 
 /// A published port of this node.

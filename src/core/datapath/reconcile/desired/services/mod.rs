@@ -95,7 +95,7 @@ pub fn services(
     let mut desired = of_part(host, intent, view, attachments, found, complete, part);
     desired.limit_ports_and_clients();
     desired.open_ports_on(found.addresses);
-    desired.tables.lookups = lookups(host, &desired.tables, found.tables);
+    desired.tables.lookups = lookups(host, intent, &desired.tables, found.tables);
     desired
 }
 
@@ -203,7 +203,7 @@ fn of_part(
     desired
 }
 
-fn lookups(host: &Host<'_>, tables: &ServiceTables, observed: &ServiceTables) -> Lookups {
+fn lookups(host: &Host<'_>, intent: &Intent, tables: &ServiceTables, observed: &ServiceTables) -> Lookups {
     let ports = !tables.ports.is_empty();
     let is_open = match host.underlay {
         Some(underlay) => !host.config.is_unpublished(&underlay.device),
@@ -216,6 +216,7 @@ fn lookups(host: &Host<'_>, tables: &ServiceTables, observed: &ServiceTables) ->
         bound_ports: tables.ports.keys().any(|key| key.address.is_some()),
         underlay_clients: ports && is_open,
         vpn_only: host.underlay.map_or(observed.lookups.vpn_only, |underlay| underlay.is_vpn()),
+        floating: !intent.floating.is_empty(),
     }
 }
 

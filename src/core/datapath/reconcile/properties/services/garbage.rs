@@ -82,12 +82,8 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
             prop::option::of(2u32..4).prop_map(|vpn| AddressEntry { vpn }),
             0..3,
         ),
-        any::<[bool; 5]>().prop_map(|[vips, ports, bound_ports, underlay_clients, vpn_only]| Lookups {
-            vips,
-            ports,
-            bound_ports,
-            underlay_clients,
-            vpn_only,
+        any::<[bool; 6]>().prop_map(|[vips, ports, bound_ports, underlay_clients, vpn_only, floating]| {
+            Lookups { floating, vips, ports, bound_ports, underlay_clients, vpn_only }
         }),
     )
         .prop_map(|(ports, clients, vips, services, backends, local_backends, addresses, lookups)| {

@@ -351,8 +351,14 @@ fn published_ports_are_open_on_addresses_that_other_hosts_can_reach() {
         .collect();
     let published = after(&world, &ServiceTables::default());
     assert_eq!(published.addresses, reachable);
-    let lookups =
-        Lookups { vips: true, ports: true, bound_ports: false, underlay_clients: true, vpn_only: false };
+    let lookups = Lookups {
+        vips: true,
+        ports: true,
+        bound_ports: false,
+        underlay_clients: true,
+        vpn_only: false,
+        floating: false,
+    };
     assert_eq!(published.lookups, lookups);
 
     let bound = service_mut(&mut world, 1).publish[0].on_address(reachable_address()).unwrap();

@@ -1,0 +1,110 @@
+//! The routes and multicast groups of floating addresses. No device gets such an address, so none can be left behind as a duplicate.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv6Addr};
+
+use anyhow::{Context as _, Result};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
+use netlink_packet_route::route::{RouteMessage, RouteProtocol, RouteScope, RouteType};
+use overlay_core::datapath::reconcile::floating::{DesiredFloating, solicited_node_group};
+use rtnetlink::RouteMessageBuilder;
+
+use super::far_end::destination;
+use super::{Netlink, to_io_error};
+
+/// The routing table that a BGP daemon reads.
+const BGP_TABLE: u32 = 2853;
+/// Marks these routes. No routing daemon has this number.
+const PROTOCOL: RouteProtocol = RouteProtocol::Other(0x6f);
+const LOOPBACK: u32 = 1;
+
+impl Netlink {
+    /// Gives the host these routes and groups, and no others of the kind.
+    ///
+    /// # Errors
+    /// The kernel refuses one.
+    pub async fn set_floating(&self, desired: &DesiredFloating) -> Result<()> {
+        // The host's own processes reach the published ports over loopback. A route of the type `local` would make the kernel answer
+        // ARP, but not Neighbour Discovery; and IPv6 rejects what other routes lead to loopback.
+        let to_loopback = |ip: IpAddr| if ip.is_ipv4() { RouteType::Unicast } else { RouteType::Local };
+        self.set_routes(libc::RT_TABLE_LOCAL.into(), desired.entries.keys().copied().collect(), to_loopback)
+            .await?;
+        self.set_routes(BGP_TABLE, desired.for_bgp.clone(), |_| RouteType::BlackHole).await?;
+        self.set_groups(desired.groups.clone()).await
+    }
+
+    /// The addresses that the BGP daemon has a route for.
+    pub fn routes_for_bgp(&self) -> BTreeSet<IpAddr> {
+        self.floating_routes(BGP_TABLE).filter_map(|route| Some(destination(&route)?.addr())).collect()
+    }
+
+    fn floating_routes(&self, table: u32) -> impl Iterator<Item = RouteMessage> {
+        // A table without routes may not exist.
+        let routes = [AddressFamily::Inet, AddressFamily::Inet6]
+            .map(|family| self.dump_table(family, table).unwrap_or_default());
+        routes.into_iter().flatten().filter(|route| route.header.protocol == PROTOCOL)
+    }
+
+    async fn set_routes(
+        &self,
+        table: u32,
+        mut missing: BTreeSet<IpAddr>,
+        kind: fn(IpAddr) -> RouteType,
+    ) -> Result<()> {
+        for route in self.floating_routes(table) {
+            if !destination(&route).is_some_and(|it| missing.remove(&it.addr())) {
+                self.handle.route().del(route).execute().await.map_err(to_io_error)?;
+            }
+        }
+        for ip in missing {
+            let mut route = RouteMessageBuilder::<IpAddr>::new()
+                .destination_prefix(ip, if ip.is_ipv4() { 32 } else { 128 })?;
+            if kind(ip) != RouteType::BlackHole {
+                // With a narrower scope, IPv4 would choose 127.0.0.1 as the source.
+                route = route.output_interface(LOOPBACK).scope(if ip.is_ipv4() {
+                    RouteScope::Universe
+                } else {
+                    RouteScope::Host
+                });
+            }
+            let route = route.table_id(table).protocol(PROTOCOL).kind(kind(ip)).build();
+            let added = self.handle.route().add(route).replace().execute().await.map_err(to_io_error);
+            added.with_context(|| format!("adding a route for {ip} to the table {table}"))?;
+        }
+        Ok(())
+    }
+
+    /// An address with the flag `autojoin` keeps a card in a group without any process.
+    async fn set_groups(&self, mut missing: BTreeSet<(u32, Ipv6Addr)>) -> Result<()> {
+        for message in self.dump_addresses()? {
+            if group(&message).is_some_and(|group| !missing.remove(&(message.header.index, group))) {
+                self.handle.address().del(message).execute().await.map_err(to_io_error)?;
+            }
+        }
+        for (device, group) in missing {
+            let mut request = self.handle.address().add(device, group.into(), 128);
+            request.message_mut().attributes = vec![
+                AddressAttribute::Address(group.into()),
+                AddressAttribute::Flags(
+                    AddressFlags::Mcautojoin | AddressFlags::Noprefixroute | AddressFlags::Nodad,
+                ),
+            ];
+            request
+                .execute()
+                .await
+                .map_err(to_io_error)
+                .with_context(|| format!("joining the group {group}"))?;
+        }
+        Ok(())
+    }
+}
+
+fn group(message: &AddressMessage) -> Option<Ipv6Addr> {
+    message.attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::Address(IpAddr::V6(address)) if solicited_node_group(*address) == *address => {
+            Some(*address)
+        }
+        _ => None,
+    })
+}

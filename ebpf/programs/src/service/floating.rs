@@ -1,0 +1,157 @@
+//! Floating addresses. No device has one, so the programs do what the kernel would: they answer ARP, Neighbour Discovery and pings.
+
+use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::HashMap;
+use aya_ebpf::programs::TcContext;
+use overlay_abi::floating::Floating;
+use overlay_abi::floating::map::FLOATING_SIZE;
+use overlay_abi::services::node_flag;
+use overlay_abi::{Address, DropReason, Mac, VtepKey};
+use overlay_packet::{arp, ethernet, icmp, ip, ndp};
+
+use crate::maps;
+use crate::packet::context::{self, PacketContext};
+use crate::packet::skb::{self, Outcome, Verdict};
+use crate::reply::gateway;
+
+#[map]
+static FLOATING: HashMap<VtepKey, Floating> = HashMap::pinned(FLOATING_SIZE, BPF_F_NO_PREALLOC);
+
+/// What [`serve_floating`] returns. All other numbers are drop reasons.
+const PASS: u32 = 0;
+const REDIRECT: u32 = 1 << 8;
+const CONSUMED: u32 = 2 << 8;
+
+/// Takes the outcome of a program that has served the published ports. What is left for a floating address does not reach the host,
+/// which would forward it.
+#[inline(always)]
+pub fn finish(ctx: &TcContext, outcome: Outcome) -> Outcome {
+    if !matches!(outcome, Ok(Verdict::Pass)) || !exist() {
+        return outcome;
+    }
+    match serve_floating(ctx.skb.skb) {
+        PASS => Ok(Verdict::Pass),
+        REDIRECT => Ok(Verdict::Redirect),
+        CONSUMED => Ok(Verdict::Consumed),
+        _ => Err(DropReason::NotPublished),
+    }
+}
+
+/// Lets a reply that is to return through the ingress node go to the node that has the address by now. The former one may be dead, and
+/// in a download its client sends nothing that would tell the new way.
+#[inline(never)]
+pub fn follow_holder(packet: &mut PacketContext) {
+    // With SNAT, only the ingress node knows the client.
+    let Some(node) = maps::node().filter(|_| exist() && packet.change.address != packet.ip().destination())
+    else {
+        return;
+    };
+    match find(&packet.change.address) {
+        Some(entry) if entry.holder == node.vtep => packet.flow.via = Address::NONE,
+        Some(entry) if !entry.holder.is_none() => packet.flow.via = entry.holder.copy_by_words(),
+        _ => {}
+    }
+}
+
+#[inline(always)]
+fn exist() -> bool {
+    maps::node().is_some_and(|node| node.flags & node_flag::FLOATING != 0)
+}
+
+#[inline(always)]
+fn find(address: &Address) -> Option<&'static mut Floating> {
+    // SAFETY: the key consists of the address. The map is not preallocated, so the entry stays whole until the program ends.
+    unsafe { FLOATING.get_ptr_mut(&*core::ptr::from_ref(address).cast::<VtepKey>()).map(|entry| &mut *entry) }
+}
+
+/// See [`crate::packet::global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn serve_floating(skb: *mut __sk_buff) -> u32 {
+    match serve(&TcContext::new(skb)) {
+        Ok(Verdict::Pass) => PASS,
+        Ok(Verdict::Redirect) => REDIRECT,
+        Ok(Verdict::Consumed) => CONSUMED,
+        Err(reason) => reason as u32,
+    }
+}
+
+#[inline(always)]
+fn serve(ctx: &TcContext) -> Outcome {
+    let Some(packet) = context::spare().filter(|_| !skb::is_in_vlan(ctx)) else { return Ok(Verdict::Pass) };
+    if packet.read(ctx, 0).is_err() {
+        let is_arp = skb::load(ctx, ethernet::LEN - 2).map(u16::from_be_bytes) == Ok(ethernet::ARP);
+        return if is_arp { serve_arp(ctx) } else { Ok(Verdict::Pass) };
+    }
+    if packet.ip().protocol() == ip::protocol::ICMPV6
+        && packet.ip().hop_limit() == u8::MAX
+        && let Ok([kind @ (icmp::v6::NEIGHBOUR_SOLICITATION | icmp::v6::NEIGHBOUR_ADVERTISEMENT)]) =
+            skb::load(ctx, ethernet::LEN + ip::V6_LEN)
+    {
+        return serve_discovery(ctx, packet, kind == icmp::v6::NEIGHBOUR_SOLICITATION);
+    }
+    if !is_for_floating(packet) {
+        return Ok(Verdict::Pass);
+    }
+    let verdict =
+        gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NotPublished)?;
+    if skb::metadata(ctx).ifindex == skb::LOOPBACK {
+        // This drops the route of the request.
+        skb::redirect_to_ingress(skb::LOOPBACK);
+    }
+    Ok(verdict)
+}
+
+#[inline(never)]
+fn is_for_floating(packet: &PacketContext) -> bool {
+    find(&packet.ip().destination()).is_some()
+}
+
+#[inline(never)]
+fn serve_arp(ctx: &TcContext) -> Outcome {
+    let Some(packet) = skb::load(ctx, 0).ok().and_then(|frame| arp::parse(&frame)) else {
+        return Ok(Verdict::Pass);
+    };
+    if let Some(entry) = find(&packet.sender) {
+        hear(ctx, entry, packet.sender_mac);
+        return Ok(Verdict::Pass);
+    }
+    let Some(entry) = find(&packet.target).filter(|entry| packet.request && answers(ctx, entry)) else {
+        return Ok(Verdict::Pass);
+    };
+    skb::store(ctx, 0, &arp::reply(&packet, entry.mac))?;
+    Ok(skb::redirect_back(ctx))
+}
+
+#[inline(never)]
+fn serve_discovery(ctx: &TcContext, packet: &PacketContext, is_solicitation: bool) -> Outcome {
+    let Ok(target) = skb::load(ctx, ndp::TARGET_AT).map(Address) else { return Ok(Verdict::Pass) };
+    let Some(entry) = find(&target) else { return Ok(Verdict::Pass) };
+    let (sender, sender_mac) = (packet.ip().source(), packet.headers.ethernet.source);
+    if !is_solicitation {
+        hear(ctx, entry, sender_mac);
+        return Ok(Verdict::Pass);
+    }
+    if !answers(ctx, entry) || sender.is_none() {
+        return Ok(Verdict::Consumed);
+    }
+    skb::resize(ctx, ndp::ADVERTISEMENT_LEN)?;
+    let mut reply = [0; ndp::ADVERTISEMENT_LEN];
+    ndp::write_advertisement(&mut reply, sender_mac, &sender, &target, entry.mac, false);
+    skb::store(ctx, 0, &reply)?;
+    Ok(skb::redirect_back(ctx))
+}
+
+#[inline(always)]
+fn answers(ctx: &TcContext, entry: &Floating) -> bool {
+    entry.device == skb::metadata(ctx).ifindex && entry.rival == [0; 6]
+}
+
+/// Another node may have taken the address while this node's agent is away, or cannot hear it.
+#[inline(always)]
+fn hear(ctx: &TcContext, entry: &mut Floating, announcer: Mac) {
+    if answers(ctx, entry) && announcer != entry.mac {
+        entry.rival = announcer;
+    }
+}

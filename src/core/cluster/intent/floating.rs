@@ -1,0 +1,90 @@
+//! Creates and removes floating addresses.
+
+use overlay_api::model::{FloatingAddress, Name};
+use serde::{Deserialize, Serialize};
+
+use super::{FloatingError, Intent, IntentError};
+
+/// How many floating addresses a cluster has at most. What a node says about them travels in one record.
+pub const MAX_FLOATING: usize = 16;
+
+/// The arguments of [`super::Command::Floating`]. One that arrives twice changes nothing the second time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FloatingCommand {
+    /// Creates an address, unless it exists exactly like this.
+    Create(FloatingAddress),
+    /// Removes an address, if it exists.
+    Remove(Name),
+}
+
+impl Intent {
+    /// Finds a floating address by its name, or by one of its IP addresses.
+    ///
+    /// # Errors
+    /// [`FloatingError::NoSuchAddress`].
+    pub fn floating_address(&self, reference: &str) -> Result<&FloatingAddress, IntentError> {
+        let is_meant = |it: &&FloatingAddress| {
+            it.name.as_str() == reference || reference.parse().is_ok_and(|ip| it.ips.contains(&ip))
+        };
+        self.floating
+            .values()
+            .find(is_meant)
+            .ok_or_else(|| FloatingError::NoSuchAddress { name: reference.to_owned() }.into())
+    }
+
+    /// Checks that a floating address could be created.
+    ///
+    /// # Errors
+    /// The reason why it could not.
+    pub fn check_new_floating(&self, address: &FloatingAddress) -> Result<(), IntentError> {
+        if self.floating.get(&address.name).is_some_and(|it| it != address) {
+            return Err(FloatingError::Exists { name: address.name.clone() }.into());
+        }
+        Ok(check(self, address)?)
+    }
+}
+
+/// Returns whether anything has changed.
+pub(super) fn execute(intent: &mut Intent, command: &FloatingCommand) -> Result<bool, IntentError> {
+    match command {
+        FloatingCommand::Remove(name) => Ok(intent.floating.remove(name).is_some()),
+        FloatingCommand::Create(address) => {
+            intent.check_new_floating(address)?;
+            Ok(intent.floating.insert(address.name.clone(), address.clone()).is_none())
+        }
+    }
+}
+
+/// Creates or replaces addresses. Returns the one that is refused, and why.
+pub(super) fn put_all(
+    intent: &mut Intent,
+    addresses: &[FloatingAddress],
+) -> Result<(), (Name, FloatingError)> {
+    // They may swap their IP addresses.
+    intent.floating.retain(|name, _| addresses.iter().all(|it| it.name != *name));
+    for address in addresses {
+        check(intent, address).map_err(|error| (address.name.clone(), error))?;
+        intent.floating.insert(address.name.clone(), address.clone());
+    }
+    Ok(())
+}
+
+fn check(intent: &Intent, address: &FloatingAddress) -> Result<(), FloatingError> {
+    address.check().map_err(|invalid| FloatingError::Invalid { what: invalid.to_string() })?;
+    let others = || intent.floating.values().filter(|other| other.name != address.name);
+    for &ip in &address.ips {
+        let node =
+            intent.nodes.values().find(|it| it.addr == ip).map(|it| format!("the node {}", it.hostname));
+        let network = intent
+            .networks
+            .values()
+            .find(|it| it.subnet_of(ip).is_some())
+            .map(|it| format!("the network {}", it.name));
+        let other =
+            others().find(|it| it.ips.contains(&ip)).map(|it| format!("the floating address {}", it.name));
+        if let Some(holder) = node.or(network).or(other) {
+            return Err(FloatingError::Taken { ip, holder });
+        }
+    }
+    if others().count() >= MAX_FLOATING { Err(FloatingError::TooMany { max: MAX_FLOATING }) } else { Ok(()) }
+}

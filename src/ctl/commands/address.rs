@@ -1,0 +1,183 @@
+//! `overlayctl address …`
+
+use std::io::Write;
+use std::net::IpAddr;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
+use overlay_api::model::{Announcement, Constraint, FloatingAddress, Name};
+use overlay_api::{FloatingRow, routes};
+
+use super::existing::unless_older;
+use super::for_each;
+use crate::client::Client;
+use crate::error::Error;
+use crate::list::Comparison::{Address, Label, Part, Whole, Word};
+use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
+use crate::output::{ListArgs, StatusFormat, ago, json, listing, printable, warn};
+use crate::parse::{self, words};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AddressCommand {
+    /// Create a floating address
+    ///
+    /// All published ports answer there. If the node that announces it fails, another one takes over.
+    #[command(after_help = CREATE_EXAMPLES)]
+    Create(CreateArgs),
+    /// List floating addresses, with who has each and why it last moved
+    #[command(visible_alias = "list", after_help = LS_EXAMPLES)]
+    Ls(LsArgs<FloatingRow>),
+    /// Show the details of floating addresses, as a JSON array
+    #[command(after_help = INSPECT_EXAMPLES)]
+    Inspect(AddressInspectArgs),
+    /// Remove floating addresses
+    #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
+    Rm(RmArgs),
+}
+
+pub(crate) fn run(
+    client: &Client,
+    command: &AddressCommand,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    match command {
+        AddressCommand::Create(args) => create(client, args, out, progress),
+        AddressCommand::Ls(args) => args.show(client, out, progress, || {
+            let (rows, titles) =
+                (args.filters.select(all(client)?), ["NAME", "ADDRESSES", "ANNOUNCE", "NODES", "LAST MOVE"]);
+            // A name is not shortened as an id is.
+            let list = ListArgs { no_trunc: args.list.no_trunc || args.list.quiet, ..args.list };
+            Ok(listing(&rows, list, titles, |row| row.address.name.to_string(), |row, _| cells(row))?)
+        }),
+        AddressCommand::Inspect(args) => args.shown.show(client, &args.addresses, out, progress),
+        AddressCommand::Rm(args) => {
+            let remove = |address: &str| {
+                client.call(routes::REMOVE_FLOATING.request(address))?;
+                Ok(writeln!(out, "{address}")?)
+            };
+            for_each(&args.addresses, remove).1
+        }
+    }
+}
+
+pub(super) fn all(client: &Client) -> Result<Vec<FloatingRow>, Error> {
+    unless_older(client.call(routes::LIST_FLOATING.request()))
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Name of the address: letters, digits, "_", "." and "-"
+    name: Name,
+    /// An IPv4 address, an IPv6 address, or one of each
+    #[arg(required = true, value_name = "IP")]
+    ips: Vec<IpAddr>,
+    /// How the network learns where it is: by ARP and Neighbour Discovery on a LAN, by the program in the nodes' setting
+    /// address_hook in a cloud, or by the hosts' BGP daemons
+    #[arg(long, default_value = "arp", value_parser = words::<Announcement>(Announcement::VALUES))]
+    announce: Announcement,
+    /// Condition that a node must meet to announce it, such as node.labels.edge==1; may be repeated, and all must hold
+    #[arg(long = "constraint", value_name = "CONSTRAINT")]
+    constraints: Vec<Constraint>,
+    /// Label for your own use; may be repeated
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
+    labels: Vec<(String, String)>,
+    /// Output format; the text is the name
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+const CREATE_EXAMPLES: &str = "\
+Examples:
+  overlayctl address create front 192.0.2.50
+  overlayctl address create front 192.0.2.50 2001:db8::50 --constraint node.labels.edge==1
+  overlayctl address create front 203.0.113.7 --announce hook";
+
+fn create(
+    client: &Client,
+    args: &CreateArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut address = FloatingAddress::new(args.name.clone(), args.ips.iter().copied(), args.announce);
+    (address.constraints, address.labels) =
+        (args.constraints.iter().cloned().collect(), args.labels.iter().cloned().collect());
+    let row = client.call(routes::CREATE_FLOATING.request(&address))?;
+    if row.nodes.is_empty() {
+        let first = row
+            .obstacles
+            .iter()
+            .next()
+            .map(|(node, obstacle)| format!(": {node} {obstacle}"))
+            .unwrap_or_default();
+        warn(&[format!("no node announces {} yet{first}", args.name)], progress)?;
+    }
+    match args.format {
+        StatusFormat::Text => Ok(writeln!(out, "{}", args.name)?),
+        StatusFormat::Json => Ok(out.write_all(json(&row)?.as_bytes())?),
+    }
+}
+
+const LS_EXAMPLES: &str = "\
+Examples:
+  overlayctl address ls
+  overlayctl address ls --filter node=n1 --watch";
+
+impl Filtered for FloatingRow {
+    const KEYS: &[Key<Self>] = &[
+        Key("name", Part, |row| texts([&row.address.name])),
+        Key("address", Address, |row| texts(&row.address.ips)),
+        Key("announce", Word(&["arp", "hook", "bgp"]), |row| texts([row.address.announce])),
+        Key("node", Whole, |row| texts(&row.nodes)),
+        Key("label", Label, |row| labels(&row.address.labels)),
+    ];
+}
+
+fn cells(FloatingRow { address, nodes, reason, moved_at, .. }: &FloatingRow) -> [String; 5] {
+    [
+        address.name.to_string(),
+        texts(&address.ips).join(", "),
+        address.announce.to_string(),
+        if nodes.is_empty() { "(none)".to_owned() } else { printable(&nodes.join(", ")) },
+        reason.zip(*moved_at).map_or_else(|| "-".to_owned(), |(reason, at)| format!("{reason}, {}", ago(at))),
+    ]
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddressInspectArgs {
+    /// Floating address: its name, or one of its IP addresses
+    #[arg(required_unless_present = "filter", value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
+    addresses: Vec<String>,
+    #[command(flatten)]
+    shown: InspectArgs<FloatingRow>,
+}
+
+const INSPECT_EXAMPLES: &str = "\
+Examples:
+  overlayctl address inspect front
+  overlayctl address inspect front | jq '.[].obstacles'";
+
+impl Inspected for FloatingRow {
+    type Detail = Self;
+
+    fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
+        Ok(texts(filters.select(all(client)?).iter().map(|row| &row.address.name)))
+    }
+
+    fn inspect(client: &Client, reference: &str) -> Result<(String, Self), Error> {
+        client
+            .call(routes::INSPECT_FLOATING.request(reference))
+            .map(|row| (row.address.name.to_string(), row))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RmArgs {
+    /// Floating address: its name, or one of its IP addresses
+    #[arg(required = true, value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
+    addresses: Vec<String>,
+}
+
+const RM_EXAMPLES: &str = "\
+Examples:
+  overlayctl address rm front";
