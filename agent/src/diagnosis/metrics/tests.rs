@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use overlay_abi::map::DROPS_SIZE;
+use overlay_api::FloatingRow;
+use overlay_api::model::{Announcement, FloatingAddress, MoveReason};
 use overlay_api::{Finding, Outcomes, Place};
 use overlayd_kernel::bpf::MapUsage;
 
@@ -45,7 +47,14 @@ fn reading(size: usize) -> Reading {
     };
     let subnet =
         |network| SubnetReading { network, net: "10.0.0.0/24".parse().unwrap(), used: 1, size: 253.0 };
+    let mut front = FloatingRow::from(FloatingAddress::new(
+        "front".parse().unwrap(),
+        [[192, 0, 2, 50].into()],
+        Announcement::Arp,
+    ));
+    (front.reason, front.moved_at) = (Some(MoveReason::NodeFailed), Some(1_800_000_000));
     Reading {
+        floating: vec![front],
         node: from.to_owned(),
         findings: names("n").map(finding).collect(),
         paths: names("n")

@@ -224,8 +224,8 @@ fn policies_are_applied_exported_and_pruned() {
                 - {from: [service=api, 'project=shop,tag.tier!=test'], ports: [5432, 8000-8999/udp]}\n  \
                 api: {for: service=api, mode: audit, out: [{to: 'dns:*.example.com'}, {to: 10.0.0.0/8 except 10.1.0.0/16}]}\n";
     let mut cluster = Cluster::new();
-    assert_eq!(cluster.apply(file).unwrap(), "api created, db created");
-    assert_eq!(cluster.intent.level(), Level::FIFTH);
+    assert_eq!(cluster.plan(file, false).unwrap().batch.level(), Level::FIFTH);
+    assert_eq!(cluster.apply(file).unwrap(), "db created, api created");
     assert_eq!(cluster.intent.policy("db").unwrap().all_rules().count(), 3);
     assert_eq!(Cluster::with(&export(&cluster.intent, None)).intent.policies, cluster.intent.policies);
     assert_eq!(cluster.apply(&file.replace("audit", "enforce")).unwrap(), "api changed");
@@ -239,7 +239,6 @@ fn a_policy_that_may_allow_more_than_its_author_means_is_refused() {
         "in: []",
         "for: service=db",
         "for: db\n    in: []",
-        "for: all\n    in:",
         "for: all\n    ingress: [{to: any}]",
         "for: all\n    in: [{ports: [80]}]",
         "for: all\n    in: [{from: project=shop,service=web}]",

@@ -127,7 +127,7 @@ fn revisions_are_ordered_by_epoch_first() {
 fn fields_of_later_versions_are_skipped() {
     let delta = IntentDelta::between(&Intent::default(), &intent(&sample()));
     let mut later = serde_json::to_value(&delta).unwrap();
-    later["policies"] = 1.into();
+    later["of_a_later_version"] = 1.into();
     later["networks"]["moved"] = 1.into();
     later["removed"]["moved"] = 1.into();
     assert_eq!(serde_json::from_value::<IntentDelta>(later).unwrap(), delta);
