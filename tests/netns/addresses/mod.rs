@@ -26,6 +26,10 @@ struct Site {
 impl Site {
     fn start(lab: &Lab) -> Result<Self> {
         let (external, nodes) = (ExternalNetwork::of(lab)?, Vec::from_iter(lab.all_nodes()));
+        // Unlike a card, a veth takes frames for other MAC addresses. So all nodes would serve what is flooded to a dead one.
+        for node in &nodes {
+            lab.switch()?.ip(&format!("link set {} type bridge_slave flood off", node.name()))?;
+        }
         lab.form_cluster()?;
         create_network(nodes[0], "blue", &[], &nodes)?;
         let ports = ["--publish=8080:80", "--publish=8080:80/udp", "--publish=8082:82"];

@@ -8,8 +8,15 @@ use overlay_harness::{Lab, Node, binaries, command};
 use serde_json::{Value, json};
 
 /// An object of the lab for each kind of path.
-const REFERENCES: [(&str, &str); 5] =
-    [("nodes", "n1"), ("networks", "blue"), ("endpoints", "web1"), ("services", "web"), ("stats", "web")];
+const REFERENCES: [(&str, &str); 7] = [
+    ("policies", "web"),
+    ("floating-addresses", "front"),
+    ("nodes", "n1"),
+    ("networks", "blue"),
+    ("endpoints", "web1"),
+    ("services", "web"),
+    ("stats", "web"),
+];
 
 /// The paths whose `POST` only reads, and needs no body.
 const QUERIES: [&str; 2] = ["/v1/doctor", "/v1/flows"];
@@ -20,6 +27,8 @@ pub(super) fn responses_match(lab: &Lab, node: &Node) -> Result<()> {
         serde_json::from_slice(&fs::read(binaries::workspace().join("docs/reference/openapi.json"))?)?;
     let mut schema = json!({"$schema": "https://json-schema.org/draft/2020-12/schema", "components": document["components"]});
     forbid_other_fields(&mut schema["components"]["schemas"]);
+    node.ctl(&["policy", "create", "web", "--for=service=web", "--in=outside port 80", "--mode=audit"])?;
+    node.ctl(&["address", "create", "front", "198.51.100.50"])?;
     let mut responses = json!({});
     for (path, item) in document["paths"].as_object().context("no paths")? {
         let method = if QUERIES.contains(&path.as_str()) { "post" } else { "get" };
@@ -36,6 +45,8 @@ pub(super) fn responses_match(lab: &Lab, node: &Node) -> Result<()> {
             serde_json::from_str(&command::output(curl.arg(format!("http://localhost{path}")))?)?;
         schema["properties"][&path] = expected.clone();
     }
+    node.ctl(&["policy", "rm", "web"])?;
+    node.ctl(&["address", "rm", "front"])?;
     ensure!(responses["/v1/services/web"]["backends"][0]["name"] == "web1", "{responses:#}");
     let (schema_file, responses_file) =
         (lab.folder().join("schema.json"), lab.folder().join("responses.json"));
