@@ -12,6 +12,7 @@ use ipnet::IpNet;
 use overlay_api::model::{Announcement, FloatingAddress, Node};
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode};
+use overlay_core::addresses::is_candidate;
 use overlay_core::config::Config;
 use overlayd_kernel::netlink::Netlink;
 use serde::{Deserialize, Serialize};
@@ -85,9 +86,7 @@ pub(crate) async fn check(
     if address.announce != Announcement::Arp || ips.is_empty() {
         return Ok(());
     }
-    let candidates = Vec::from_iter(
-        intent.nodes.values().filter(|node| address.constraints.iter().all(|it| it.is_met_by(node))),
-    );
+    let candidates = Vec::from_iter(intent.nodes.values().filter(|node| is_candidate(address, node)));
     for nodes in candidates.chunks(AT_ONCE) {
         let of_node = async |node: &&Node| {
             (node.hostname.clone(), ask(events, member, node.id, Inspect { ips: ips.clone() }).await)

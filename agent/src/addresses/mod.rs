@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Announcement, Availability, FloatingAddress, NodeId};
-use overlay_core::addresses::{Circle, Election, Situation, key};
+use overlay_core::addresses::{Circle, Election, Situation, is_candidate, key};
 use overlay_core::cluster::facts::{Claim, Obstacle, Stance, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Liveness;
@@ -241,8 +241,7 @@ impl Tended {
     ) {
         let (announce, announces) = (self.address.announce, self.election.announces());
         let holder = self.election.claim().and_then(|claim| Some(intent.nodes.get(&claim.holder)?.addr));
-        let is_candidate =
-            intent.nodes.get(me).is_some_and(|me| self.address.constraints.iter().all(|it| it.is_met_by(me)));
+        let may_hold = intent.nodes.get(me).is_some_and(|me| is_candidate(&self.address, me));
         for &ip in &self.address.ips {
             desired.for_bgp.extend((announce == Announcement::Bgp && announces).then_some(ip));
             // The host keeps what it serves on an address of its own.
@@ -252,7 +251,7 @@ impl Tended {
             let lan = host.lans.get(&ip).filter(|_| announce == Announcement::Arp);
             let answers_on = lan.filter(|_| announces).map(|lan| (lan.device, lan.mac));
             desired.entries.insert(ip, FloatingEntry { holder, answers_on, rival: None });
-            if let (IpAddr::V6(ip), Some(lan)) = (ip, lan.filter(|_| is_candidate)) {
+            if let (IpAddr::V6(ip), Some(lan)) = (ip, lan.filter(|_| may_hold)) {
                 desired.groups.insert((lan.device, solicited_node_group(ip)));
             }
         }

@@ -103,6 +103,7 @@ impl Fellow {
     }
 }
 
-pub(super) fn is_candidate(address: &FloatingAddress, node: &Node) -> bool {
+/// Whether the node meets the constraints of the address.
+pub fn is_candidate(address: &FloatingAddress, node: &Node) -> bool {
     address.constraints.iter().all(|constraint| constraint.is_met_by(node))
 }

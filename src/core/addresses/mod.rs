@@ -17,7 +17,7 @@ use std::net::IpAddr;
 
 use overlay_api::model::FloatingAddress;
 
-pub use self::circle::{Circle, Fellow};
+pub use self::circle::{Circle, Fellow, is_candidate};
 pub use self::election::{Election, Situation};
 pub use self::overview::overview;
 
