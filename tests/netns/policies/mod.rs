@@ -3,6 +3,7 @@
 mod bandwidth;
 mod bridges;
 mod connections;
+#[cfg(feature = "long")]
 mod cyclonus;
 mod explanations;
 mod learning;
