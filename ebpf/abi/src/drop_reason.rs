@@ -144,6 +144,10 @@ reasons! {
         "A policy does not allow a packet's connection; `overlayctl connections` lists what is denied, and `overlayctl policy check` names the rule that would allow it.";
     Bandwidth = 58, "bandwidth",
         "A container sent or got more than its limit on bandwidth allows; this is how the limit works, and TCP slows down.";
+    NoExit = 59, "no_exit",
+        "A container must leave from a floating address that does not exist, that lacks the packet's address family, or that no node has at the moment; see `overlayctl address ls`.";
+    BesideExit = 60, "beside_exit",
+        "A container must leave from a floating address, but its route to the outside leads over a bridge; take it out of that network, or give its network of Overlay the highest `gw_priority`.";
 }
 
 #[cfg(test)]

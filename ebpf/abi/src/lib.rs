@@ -212,6 +212,14 @@ pub mod gateway_port {
     pub const FIRST_CLIENT: u16 = 49_152;
 }
 
+/// Bits of [`LocalEndpoint::flags`].
+pub mod endpoint_flag {
+    /// It forwards packets for others. Its source IP addresses are not checked.
+    pub const FORWARDS: u8 = 1;
+    /// Its interface is in the host's own namespace. The host may forward what it gets there.
+    pub const OF_HOST: u8 = 2;
+}
+
 /// The priority that the host's firewall gives to a reply between two of its processes if the client's port is published.
 /// `tc_client` lets such a packet pass. Any number that no traffic class has would do.
 pub const OWN_REPLY_PRIORITY: u32 = 0x6f76_6f76;
@@ -228,6 +236,8 @@ pub mod node_local {
     pub const V4_PREFIX: u8 = 240;
     /// The first of the IPv6 addresses, fd6f:7665:726c:6179::/96.
     pub const V6_PREFIX: Address = Address(*b"\xfdoverlay\0\0\0\0\0\0\0\0");
+    /// The addresses that end with this number or a higher one are not those of devices, but of [`crate::floating::Guest`]s.
+    pub const FIRST_GUEST: u32 = 1 << 23;
 
     /// The address of the endpoint behind a host device. `None` if the device's index does not fit into an IPv4 address.
     #[inline(always)]
@@ -361,8 +371,8 @@ shared! {
         vni: u32 = 0,
         /// Its MAC address.
         mac: Mac = 4,
-        /// 1 if it forwards packets for others. Its source IP addresses are then not checked.
-        forward: u8 = 10,
+        /// See [`endpoint_flag`].
+        flags: u8 = 10,
         /// 1 if it is a service's backend.
         serves: u8 = 11,
         /// Its IPv4 address, or [`Address::NONE`].

@@ -1,6 +1,6 @@
 //! What the programs know of policies and of limits on bandwidth.
 //!
-//! A *guarded* device is one of a container that a policy selects, or that has a limit. Its connections are flows of the scope
+//! A *guarded* device is one of a container that a policy selects, or that has a limit or an exit. Its connections are flows of the scope
 //! [`crate::services::scope::GUARDED`]. The large maps are tries, which take no memory while they are empty.
 
 use crate::Address;
@@ -106,7 +106,7 @@ pub const CLASS_BITS: u32 = 8 * core::mem::offset_of!(ClassKey, address) as u32;
 
 shared! {
     /// A guarded device.
-    Guard: 28 {
+    Guard: 36 {
         /// The policies that select its container.
         subject: Id = 0,
         /// The set of classes that their rules refer to.
@@ -119,10 +119,14 @@ shared! {
         endpoint: u32 = 20,
         /// The [`mode`] of each [`direction`].
         modes: [u8; 2] = 24,
-        /// 1 if a policy selects the container.
+        /// 1 if its connections are followed and judged.
         is_watched: u8 = 26,
         /// 1 if the container is in LIMITS.
         is_limited: u8 = 27,
+        /// The number of the [`crate::floating::Exit`] by which the container must leave, or 0.
+        exit: u32 = 28,
+        /// 1 if its connections are counted in OPENINGS.
+        is_recorded: u32 = 32,
     }
 
     /// An endpoint's address, or a subnet.
@@ -140,7 +144,9 @@ shared! {
         /// Their hash.
         id: Id = 0,
         /// 1 for an address of this host.
-        is_host: u32 = 8,
+        is_host: u16 = 8,
+        /// 1 if packets for the address stay on this host: it is the host's own, or on the bridge of a container runtime.
+        is_near: u16 = 10,
     }
 
     /// Connections that are allowed. The prefix may end before the protocol, or anywhere in the port.

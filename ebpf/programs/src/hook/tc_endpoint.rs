@@ -4,14 +4,14 @@
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::Way;
-use overlay_abi::{Destination, DropReason, LocalEndpoint, gateway_mac};
+use overlay_abi::{Destination, DropReason, LocalEndpoint, endpoint_flag, gateway_mac};
 use overlay_packet::{ethernet, icmp, ip};
 
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, mss};
 use crate::reply::{gateway, neighbour};
-use crate::service::{backend, vip};
+use crate::service::{backend, exit, vip};
 use crate::state::attempts;
 use crate::tunnel::{encap, host};
 use crate::{maps, policy};
@@ -105,7 +105,10 @@ fn send_to_gateway(ctx: &TcContext, packet: &mut PacketContext, endpoint: &Local
         return gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NoEgress);
     }
     policy::leaves(ctx)?;
-    host::send(ctx, packet, endpoint)
+    match exit::of(ctx, packet) {
+        0 => host::send(ctx, packet, endpoint),
+        number => exit::send(ctx, packet, endpoint, number),
+    }
 }
 
 /// Corrects the destination MAC address of a packet whose IP address has moved to another endpoint. The sender's neighbour table
@@ -160,7 +163,7 @@ fn check_source(endpoint: &LocalEndpoint, header: &ip::Header) -> Result<(), Dro
         Ok(())
     } else if claimed.is_link_local6() {
         Err(DropReason::LinkLocalSource)
-    } else if endpoint.forward != 0 {
+    } else if endpoint.flags & endpoint_flag::FORWARDS != 0 {
         Ok(())
     } else {
         Err(DropReason::SpoofedAddress)

@@ -4,8 +4,8 @@
 use aya_ebpf::programs::TcContext;
 use overlay_abi::{DropReason, Mac, vni_of_gateway};
 
-use crate::maps;
 use crate::packet::skb::{self, Outcome};
+use crate::{maps, policy};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -13,7 +13,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     let vni = vni_of_gateway(source).ok_or(DropReason::NotGateway)?;
     match maps::destination(vni, destination) {
         Some(destination) if destination.ifindex != 0 => {
-            Ok(skb::redirect_to_endpoint(ctx, destination.ifindex))
+            let verdict = skb::redirect_to_endpoint(ctx, destination.ifindex);
+            policy::redirect_if_of_host(destination.ifindex);
+            Ok(verdict)
         }
         _ => Err(DropReason::UnknownDestination),
     }

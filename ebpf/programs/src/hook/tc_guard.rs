@@ -11,6 +11,7 @@ use crate::maps;
 use crate::packet::context;
 use crate::packet::extension::{self, UpperLayer};
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::service::exit;
 use crate::state::next_hop;
 use crate::tunnel::wireguard;
 
@@ -37,6 +38,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
+    }
+    if skb::origin(ctx) == skb::FOR_EXIT {
+        exit::check_leaving(ctx, packet)?;
     }
     check::<{ ethernet::LEN }>(ctx, node, packet.ip())
 }

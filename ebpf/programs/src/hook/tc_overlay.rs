@@ -8,7 +8,7 @@ use overlay_abi::{Address, DropReason, Node};
 
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::{backend, vip};
+use crate::service::{backend, exit, vip};
 use crate::tunnel::decap::{self, Kind};
 use crate::{maps, service};
 
@@ -19,6 +19,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if skb::take_from_endpoint(ctx) {
         packet.read(ctx, 0)?;
         return service::receive_from_outside(ctx, node, packet);
+    }
+    if skb::origin(ctx) == skb::FOR_EXIT {
+        return Ok(Verdict::Pass);
     }
     receive_from_peer(ctx, node, packet)
 }
@@ -37,6 +40,9 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
         return Err(DropReason::Vlan);
     }
     packet.set_arrival();
+    if vni == exit::VNI {
+        return exit::receive(ctx, node, packet, peer);
+    }
     let inner = decap::check(ctx, packet, 0, vni, peer)?;
     let changed = match inner.kind {
         Kind::EndpointToEndpoint => vip::reverse(ctx, packet, vni)?,

@@ -4,7 +4,7 @@
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
 //! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
 //! can remove the tunnel's marks from merged packets. The endpoint's own network stack never looks at them, but a device that the
-//! endpoint forwards to might. If the host has IPsec policies for VXLAN, that device handles all of it.
+//! endpoint forwards to might. That device also handles the packets of exits, and all packets if the host has IPsec policies for VXLAN.
 
 use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
@@ -16,7 +16,7 @@ use overlay_packet::{ethernet, ip, vxlan};
 use crate::packet::context::{self, PacketContext};
 use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::{backend, vip};
+use crate::service::{backend, exit, vip};
 use crate::tunnel::decap::{self, Kind};
 use crate::tunnel::{echo, wireguard};
 use crate::{maps, service};
@@ -46,6 +46,10 @@ pub fn run(ctx: &TcContext) -> Outcome {
         let vni = vxlan::vni(&udp_or_vxlan(ctx, &packet.headers, 1)?).ok_or(DropReason::NoVni)?;
         if vni == overlay_packet::echo::VNI {
             return echo::receive(ctx, inner_offset(packet.ip()), packet.ip());
+        }
+        if vni == exit::VNI {
+            skb::set_origin(ctx, skb::FROM_UNDERLAY);
+            return Ok(Verdict::Pass);
         }
         // The kernel drops the packet if a policy demands IPsec.
         return if node.ipsec != 0 { Ok(Verdict::Pass) } else { decapsulate(ctx, packet, vni) };

@@ -15,7 +15,7 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
 use crate::state::{events, flow, flow_table};
 
-/// Checks a packet of a device that a policy watches. `way` has its direction, and perhaps [`OWN`].
+/// Checks a packet of a watched device. `way` has its direction, and perhaps [`OWN`].
 #[inline(always)]
 pub(super) fn check(
     ctx: &TcContext,
@@ -31,7 +31,8 @@ pub(super) fn check(
     }
     // What belongs to no connection passes only where all would.
     let unless_enforced = |reason| {
-        if guard.modes[way as usize & 1] == mode::ENFORCE && way & OWN == 0 { Err(reason) } else { Ok(()) }
+        let is_closed = guard.modes[way as usize & 1] == mode::ENFORCE || is_beside_exit(guard, way as u8);
+        if is_closed && way & OWN == 0 { Err(reason) } else { Ok(()) }
     };
     if let Err(reason) = read {
         return unless_enforced(reason);
@@ -42,7 +43,19 @@ pub(super) fn check(
         0 => open_connection(device, way, backend),
         judged => judged,
     };
-    if judged as u8 & judged::VERDICT == judged::DENIED { Err(DropReason::Policy) } else { Ok(()) }
+    if judged as u8 & judged::VERDICT == judged::DENIED {
+        Err(DropReason::Policy)
+    } else if is_beside_exit(guard, judged as u8) && !rules::is_near(guard, &packet.key.destination) {
+        Err(DropReason::BesideExit)
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether a container that has an exit uses a bridge in this direction to go out.
+#[inline(always)]
+fn is_beside_exit(guard: &Guard, judged: u8) -> bool {
+    guard.exit != 0 && guard.vni == 0 && judged & judged::DIRECTION == direction::OUT
 }
 
 #[inline(never)]

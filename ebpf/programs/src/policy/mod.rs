@@ -17,10 +17,11 @@ use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap};
 use aya_ebpf::programs::TcContext;
-use overlay_abi::DropReason;
 use overlay_abi::policies::map::GUARDS_SIZE;
 use overlay_abi::policies::{Guard, direction};
+use overlay_abi::{Address, DropReason, endpoint_flag};
 
+use crate::maps;
 use crate::packet::{global, skb};
 
 #[map]
@@ -49,6 +50,18 @@ pub fn enters(ctx: &TcContext, device: u32, is_own: bool) -> Result<(), DropReas
     check(ctx, device, u32::from(direction::IN) | if is_own { OWN } else { 0 }, 0)
 }
 
+/// The number of the exit by which the container behind a device must leave, or 0.
+#[inline(always)]
+pub fn exit(device: u32) -> u32 {
+    if generation() == 0 { 0 } else { guard(device).map_or(0, |guard| guard.exit) }
+}
+
+/// Whether what the container behind a guarded device sends to this address stays on this host.
+#[inline(always)]
+pub fn is_near(device: u32, address: &Address) -> bool {
+    guard(device).is_some_and(|guard| rules::is_near(guard, address))
+}
+
 /// Without a guarded device on the node, a packet costs the reading of one number.
 #[inline(always)]
 fn check(ctx: &TcContext, device: u32, way: u32, backend: u32) -> Result<(), DropReason> {
@@ -70,7 +83,19 @@ extern "C" fn guard_packet(skb: *mut __sk_buff, device: u32, way: u32, backend: 
     {
         return reason as u32;
     }
+    if way as u8 & 1 == direction::IN && guard.is_recorded == 0 {
+        redirect_if_of_host(device);
+    }
     if guard.is_limited == 0 { 0 } else { global::to_number(bandwidth::admit(ctx, guard.container, way)) }
+}
+
+/// Corrects the redirect to an endpoint of the host itself, which always has a guard. The kernel's short way into a veth pair leads
+/// only into other namespaces.
+#[inline(always)]
+pub fn redirect_if_of_host(device: u32) {
+    if maps::endpoint(device).is_some_and(|endpoint| endpoint.flags & endpoint_flag::OF_HOST != 0) {
+        skb::redirect_to(device);
+    }
 }
 
 #[inline(always)]

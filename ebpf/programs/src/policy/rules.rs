@@ -53,7 +53,7 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
         _ => judged::DENIED,
     };
     (packet.flow.judged, packet.flow.generation) = (packet.flow.judged | verdict, generation);
-    if verdict != before & judged::VERDICT && before & judged::GUESSED == 0 {
+    if verdict != before & judged::VERDICT && before & judged::GUESSED == 0 && guard.is_recorded != 0 {
         count(packet);
     }
     1
@@ -63,6 +63,13 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
 fn class(guard: &Guard, packet: &PacketContext) -> Option<&'static Class> {
     let vni = if packet.flow.judged & judged::ENDPOINT != 0 { guard.vni } else { 0 };
     CLASSES.get(&whole(ClassKey { epoch: guard.epoch, vni, address: packet.flow.address.copy_by_words() }))
+}
+
+/// See [`Class::is_near`].
+#[inline(never)]
+pub(super) fn is_near(guard: &Guard, address: &Address) -> bool {
+    let key = ClassKey { epoch: guard.epoch, vni: 0, address: address.copy_by_words() };
+    CLASSES.get(&whole(key)).is_some_and(|class| class.is_near != 0)
 }
 
 #[inline(never)]

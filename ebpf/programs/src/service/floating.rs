@@ -8,6 +8,7 @@ use overlay_abi::floating::Floating;
 use overlay_abi::floating::map::FLOATING_SIZE;
 use overlay_abi::services::node_flag;
 use overlay_abi::{Address, DropReason, Mac, VtepKey};
+use overlay_packet::transport::tcp;
 use overlay_packet::{arp, ethernet, icmp, ip, ndp};
 
 use crate::maps;
@@ -54,6 +55,12 @@ pub fn follow_holder(packet: &mut PacketContext) {
     }
 }
 
+/// Whether this is a floating address.
+#[inline(always)]
+pub fn has(address: &Address) -> bool {
+    find(address).is_some()
+}
+
 #[inline(always)]
 fn exist() -> bool {
     maps::node().is_some_and(|node| node.flags & node_flag::FLOATING != 0)
@@ -91,7 +98,7 @@ fn serve(ctx: &TcContext) -> Outcome {
     {
         return serve_discovery(ctx, packet, kind == icmp::v6::NEIGHBOUR_SOLICITATION);
     }
-    if !is_for_floating(packet) {
+    if !is_for_floating(ctx, packet) {
         return Ok(Verdict::Pass);
     }
     let verdict =
@@ -103,9 +110,26 @@ fn serve(ctx: &TcContext) -> Outcome {
     Ok(verdict)
 }
 
+/// On the holder, the host's own network stack gets what may be a reply to a guest of the exit. Its rules drop the rest.
 #[inline(never)]
-fn is_for_floating(packet: &PacketContext) -> bool {
-    find(&packet.ip().destination()).is_some()
+fn is_for_floating(ctx: &TcContext, packet: &PacketContext) -> bool {
+    find(&packet.ip().destination()).is_some_and(|entry| {
+        let is_here = maps::node().is_some_and(|node| entry.holder == node.vtep);
+        !is_here || skb::metadata(ctx).ifindex == skb::LOOPBACK || opens(ctx, packet.ip())
+    })
+}
+
+/// Whether it is a SYN or an echo request.
+#[inline(always)]
+fn opens(ctx: &TcContext, header: &ip::Header) -> bool {
+    let byte = |at: usize| skb::load(ctx, ethernet::LEN + header.length() + at).map_or(0, |[byte]| byte);
+    !header.is_later_fragment()
+        && match header.protocol() {
+            ip::protocol::TCP => byte(tcp::FLAGS_AT) & (tcp::SYN | tcp::ACK) == tcp::SYN,
+            ip::protocol::ICMP => byte(0) == icmp::v4::ECHO_REQUEST,
+            ip::protocol::ICMPV6 => byte(0) == icmp::v6::ECHO_REQUEST,
+            _ => false,
+        }
 }
 
 #[inline(never)]

@@ -16,9 +16,11 @@
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
 //! | `floating` | answers for the addresses that belong to the cluster | ingress node |
+//! | `exit` | lets containers leave from such an address | endpoint's node, holder |
 //! | `vip` | sends an endpoint's packet for a virtual address to a backend | endpoint's node |
 
 pub mod backend;
+pub mod exit;
 pub mod floating;
 pub mod ingress;
 mod loopback;

@@ -5,7 +5,7 @@
 //! behind the VXLAN device.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{Address, DropReason, gateway_mac, ingress_mac};
+use overlay_abi::{Address, DropReason, endpoint_flag, gateway_mac, ingress_mac};
 use overlay_packet::{ethernet, ip};
 
 use crate::maps;
@@ -162,5 +162,8 @@ fn ends_at(ifindex: u32, header: &ip::Header, present: usize, from_outside: bool
     let own = if header.is_v4() { &endpoint.ip4 } else { &endpoint.ip6 };
     let whole = header.total_length() == 0 || header.total_length() == present;
     let for_it = from_outside || header.destination() == *own;
-    endpoint.forward == 0 && whole && header.protocol() == ip::protocol::TCP && for_it
+    endpoint.flags & (endpoint_flag::FORWARDS | endpoint_flag::OF_HOST) == 0
+        && whole
+        && header.protocol() == ip::protocol::TCP
+        && for_it
 }

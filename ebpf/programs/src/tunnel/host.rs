@@ -24,16 +24,39 @@ const DNS: u16 = 53;
 /// Hands an endpoint's packet to the host.
 #[inline(always)]
 pub fn send(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) -> Outcome {
+    admit(ctx, packet, endpoint)?;
+    address::replace(ctx, packet)?;
+    packet.headers.ethernet.source = gateway_mac(endpoint.vni);
+    hand_over(ctx, packet, skb::FROM_ENDPOINT)
+}
+
+/// Lets an endpoint's packet go out, and fills in the change of its source to the node-local address.
+#[inline(always)]
+pub fn admit(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    endpoint: &LocalEndpoint,
+) -> Result<(), DropReason> {
     address::find_upper_layer(ctx, packet)?;
     check(ctx, packet, endpoint)?;
     attempts::leaves(ctx, &packet.headers, Some(Way::Outside), 0);
-    address::replace(ctx, packet)?;
-    let ethernet = &mut packet.headers.ethernet;
-    (ethernet.destination, ethernet.source) = (HOST_MAC, gateway_mac(endpoint.vni));
+    Ok(())
+}
+
+/// Lets the host's network stack receive the packet from the VXLAN device.
+#[inline(always)]
+pub fn hand_over(ctx: &TcContext, packet: &mut PacketContext, origin: u32) -> Outcome {
+    packet.headers.ethernet.destination = HOST_MAC;
     packet.headers.write(ctx)?;
-    skb::set_origin(ctx, skb::FROM_ENDPOINT);
+    skb::set_origin(ctx, origin);
     skb::redirect_to_ingress(maps::node().map_or(0, |node| node.vxlan_ifindex));
     Ok(Verdict::Redirect)
+}
+
+/// Whether the cloud's metadata service has this address.
+#[inline(always)]
+pub fn is_metadata(address: &Address) -> bool {
+    *address == METADATA4 || *address == METADATA6
 }
 
 /// Checks that the endpoint may send the packet to the host or to the outside, and fills in the change of its source.
@@ -53,7 +76,7 @@ fn check(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint) 
     if port == node.data_port && (to == node.vtep || maps::vtep(to).is_some()) {
         return Err(DropReason::ForeignSender);
     }
-    if (to == METADATA4 || to == METADATA6) && network.metadata == 0 && port != DNS {
+    if is_metadata(&to) && network.metadata == 0 && port != DNS {
         return Err(DropReason::Metadata);
     }
     let node_local = node_local::address(skb::metadata(ctx).ifindex, header.is_v4());
