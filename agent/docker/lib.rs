@@ -52,7 +52,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
-use overlay_api::model::{Bandwidth, Direction, IDENTITY_LABEL, TAG_LABEL};
+use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, IDENTITY_LABEL, TAG_LABEL};
 use overlay_api::model::{
     FIRST_LABEL, IFNAME_PREFIX_LABEL, IFNAME_PREFIX_OPTION, INHERITED_LABEL, LEASE_LABEL, STATIC_LABEL,
 };
@@ -90,6 +90,7 @@ pub const LABELS: &[&str] = &[
     TAG_LABEL,
     Bandwidth::label(Direction::In),
     Bandwidth::label(Direction::Out),
+    EGRESS_LABEL,
     STATIC_LABEL,
     FIRST_LABEL,
     LEASE_LABEL,

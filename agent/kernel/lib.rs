@@ -17,6 +17,7 @@ pub mod ports;
 pub mod preflight;
 pub mod process;
 pub mod repairs;
+pub mod resolved;
 mod solicitation;
 pub mod tap;
 pub mod wireguard;

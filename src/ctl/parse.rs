@@ -1,5 +1,6 @@
 //! Parsers for the values of arguments. Their errors show an example of a correct value.
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -29,6 +30,16 @@ pub(crate) fn with_hint(cause: impl Into<String>, hint: &str) -> String {
 /// Parses a subnet in CIDR notation.
 pub(crate) fn subnet(text: &str) -> Result<IpNet, String> {
     text.parse().map_err(|_| "expected a subnet such as 10.1.0.0/16 or fd00:1::/64".to_owned())
+}
+
+/// Parses a subnet, or a single address.
+pub(crate) fn address_or_subnet(text: &str) -> Result<IpNet, String> {
+    text.trim().parse::<IpAddr>().map(IpNet::from).or_else(|_| subnet(text.trim())).map(|net| net.trunc())
+}
+
+/// Parses a name, or a wildcard such as `*.app.test`.
+pub(crate) fn alias(text: &str) -> Result<String, Invalid> {
+    text.strip_prefix("*.").unwrap_or(text).parse::<Name>().map(|_| text.to_owned())
 }
 
 /// Parses a label, `KEY=VALUE`. As in Docker, a key alone has an empty value.

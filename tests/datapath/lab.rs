@@ -176,6 +176,7 @@ impl LabNode {
             ip6: Some(ip6),
             forward: false,
             serves: true,
+            is_host: false,
         };
         self.apply(TableAction::PutSource(ifindex, source));
         self.apply(TableAction::PutFdb(vni(), mac(index), Destination::Local { ifindex }));

@@ -216,6 +216,7 @@ impl TestNode {
                     ip6: None,
                     forward: false,
                     serves: true,
+                    is_host: false,
                 },
                 _ => Source {
                     vni,
@@ -224,6 +225,7 @@ impl TestNode {
                     ip6: Some(ip6),
                     forward: index == 4,
                     serves: true,
+                    is_host: false,
                 },
             };
             actions.push(TableAction::PutSource(ifindex(DEVICES[index]), source));

@@ -43,7 +43,15 @@ impl TestServices {
 
     fn on(mut node: TestNode) -> Self {
         let (ip4, ip6) = endpoint_addresses(1);
-        let source = Source { vni: lab::vni(), mac: lab::mac(1), ip4, ip6, forward: false, serves: true };
+        let source = Source {
+            vni: lab::vni(),
+            mac: lab::mac(1),
+            ip4,
+            ip6,
+            forward: false,
+            serves: true,
+            is_host: false,
+        };
         node.data_path.apply(&TableAction::PutSource(node.netns.ifindex("ep1"), source)).unwrap();
         let mut services =
             Self { node, source_ip: SourceIp::Preserve, restricted: false, address: None, tables: 0 };

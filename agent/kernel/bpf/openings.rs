@@ -81,8 +81,8 @@ fn decode(raw: &abi::Opening, count: u64) -> Result<Opening> {
         direction: Direction::decode(&(raw.judged & judged::DIRECTION))?,
         peer: match raw.judged & (judged::ENDPOINT | judged::HOST) {
             judged::ENDPOINT => OpeningPeer::Endpoint(address),
-            judged::HOST => OpeningPeer::Host(known),
-            _ => OpeningPeer::Outside(known),
+            0 => OpeningPeer::Outside(known),
+            _ => OpeningPeer::Host(known),
         },
         ports: Ports::one(raw.protocol, raw.port),
         verdict: match raw.judged & judged::VERDICT {

@@ -12,7 +12,7 @@ use crate::netns::{self, NetnsRules};
 const TABLE: &str = "overlay_policy";
 
 /// The kinds of interfaces that lead out of a namespace by themselves. The packets of a tunnel take one of these.
-pub const KINDS: [&str; 3] = ["veth", "macvlan", "ipvlan"];
+const KINDS: [&str; 3] = ["veth", "macvlan", "ipvlan"];
 
 /// The interfaces of a container that stay open.
 #[derive(Debug, Clone, PartialEq, Eq)]

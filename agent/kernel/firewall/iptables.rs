@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use std::io::ErrorKind;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use overlay_core::datapath::firewall::{Family, Place, Table, TunnelChange, iptables};
+use overlay_core::datapath::firewall::{Family, OwnRules, Place, Table, TunnelChange, iptables};
 
 use crate::process::host_program;
 
@@ -77,8 +77,8 @@ impl Iptables {
     ///
     /// # Errors
     /// The program refuses.
-    pub(super) fn write(&self, table: &Table, device: &str, places: &[Place]) -> Result<()> {
-        self.restore(&iptables::script(self.name, table, device, places))
+    pub(super) fn write(&self, table: &Table, own: OwnRules<'_>, places: &[Place]) -> Result<()> {
+        self.restore(&iptables::script(self.name, table, own, places))
     }
 
     /// Changes the agent's rules for the tunnel.

@@ -87,7 +87,7 @@ pub struct Firewall {
     thread: Option<(mpsc::Sender<Request>, watch::Receiver<Report>)>,
     /// The latest request.
     request: Request,
-    /// The number of the first request since nothing was wanted for endpoints.
+    /// The number of the first request since nothing was wanted for endpoints, or since other machines were let in or shut out.
     first: u64,
     /// Whether the kernel had the table for source ports when this handle first looked.
     had_source_ports: Option<bool>,
@@ -112,7 +112,8 @@ impl Firewall {
         if self.request.wanted.egress == egress {
             return Ok(());
         }
-        if self.egress().is_none() {
+        let routed = |egress: Option<&Egress>| egress.map(|it| it.access.routed.clone());
+        if routed(self.egress()) != routed(egress.as_ref()) {
             self.first = self.request.number + 1;
         }
         self.send(Wanted { egress, ..self.request.wanted.clone() }, devices.collect())

@@ -8,7 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
+use overlay_abi::floating::exit_mac;
 use overlay_abi::node_local;
+use overlay_core::containers::exposure::IFNAME_PREFIX;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tracing::warn;
 
@@ -21,6 +23,10 @@ pub(super) const INSIDE: [IpNet; 2] = [
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(node_local::V4_PREFIX, 0, 0, 0)), 8),
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::from_octets(node_local::V6_PREFIX.0)), 96),
 ];
+
+/// Those of the guests of exits.
+const GUESTS: [&str; 2] = ["240.128.0.0/9", "fd6f:7665:726c:6179::80:0/105"];
+const _: () = assert!(node_local::FIRST_GUEST == 0x80_0000);
 
 /// Whether the host forwards packets.
 const FORWARD4: &str = "/proc/sys/net/ipv4/ip_forward";
@@ -180,6 +186,8 @@ impl OwnTable {
         let too_many = refuse(CONNECTION_COUNT, "add", "connections", format!("ct count over {limit}"));
         let too_fast =
             refuse(RATE, "update", "opened", format!("limit rate over {rate}/second burst {burst} packets"));
+        let [guests4, guests6] = GUESTS;
+        let (to_exits, from_exits, routed) = (to_exits(access), from_exits(access), routed(access));
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
@@ -195,6 +203,7 @@ impl OwnTable {
                 counter {REFUSED} {{ comment \"connections of endpoints that had too many\"; }}
                 chain from_endpoints {{
                     type nat hook prerouting priority -199
+                    {to_exits}
                     iifname != \"{device}\" accept
                     {too_many}
                     meta l4proto != tcp accept
@@ -206,8 +215,14 @@ impl OwnTable {
                     ct direction reply ct status dnat return
                     ct status confirmed drop
                 }}
+                chain exposed {{
+                    iifname \"{device}\" drop
+                    {routed}
+                    drop
+                }}
                 chain forward {{
                     type filter hook forward priority filter - 5
+                    oifname \"{IFNAME_PREFIX}*\" ct direction original goto exposed
                     iifname \"{device}\" ct state invalid drop
                     ip saddr {inside4} oifname != \"{device}\" jump leaving
                     ip6 saddr {inside6} oifname != \"{device}\" jump leaving
@@ -218,8 +233,20 @@ impl OwnTable {
                     meta nfproto ipv4 iifname @closed4 drop
                     meta nfproto ipv6 iifname @closed6 drop
                 }}
+                chain from_guests {{
+                    type nat hook input priority 0
+                    ip saddr {guests4} drop
+                    ip6 saddr {guests6} drop
+                }}
+                chain exits {{
+                    type nat hook postrouting priority srcnat - 10
+                    {from_exits}
+                    ip saddr {guests4} drop
+                    ip6 saddr {guests6} drop
+                }}
                 chain source_nat {{
                     type nat hook postrouting priority srcnat
+                    oifname \"{IFNAME_PREFIX}*\" masquerade
                     {masquerade4}
                     {masquerade6}
                 }}
@@ -228,6 +255,44 @@ impl OwnTable {
             masquerade6 = masquerade("ip6", &inside6),
         )
     }
+}
+
+/// The rules that let only replies come in to the addresses of exits. The data path has taken what is for published ports.
+fn to_exits(HostAccess { device, exits, .. }: &HostAccess) -> String {
+    let rule =
+        |ip: &IpAddr| format!("{} daddr {ip} iifname != {{ \"lo\", \"{device}\" }} drop\n", family(*ip));
+    exits.keys().map(rule).collect()
+}
+
+/// The rules that give guests the address of their exit, which the data path names by the source MAC address.
+fn from_exits(HostAccess { device, tcp_ports, udp_ports, exits, .. }: &HostAccess) -> String {
+    let mut rules = String::new();
+    for (&ip, exit) in exits {
+        let mac = exit_mac(exit.0.get()).map(|byte| format!("{byte:02x}")).join(":");
+        let family = family(ip);
+        let guests = format!(
+            "{family} saddr {} oifname != \"{device}\" ether saddr {mac}",
+            GUESTS[usize::from(ip.is_ipv6())]
+        );
+        let host = if ip.is_ipv4() { ip.to_string() } else { format!("[{ip}]") };
+        for (protocol, ports) in [("tcp", tcp_ports), ("udp", udp_ports)] {
+            rules += &format!("{guests} meta l4proto {protocol} snat {family} to {host}:{ports}\n");
+        }
+        rules += &format!("{guests} snat {family} to {ip}\n");
+    }
+    rules
+}
+
+/// The rules for the other machines that may enter exposed networks.
+fn routed(access: &HostAccess) -> String {
+    let rule = |(device, net): &(String, IpNet)| {
+        format!("oifname \"{device}\" {} saddr {net} accept\n", family(net.addr()))
+    };
+    access.routed.iter().map(rule).collect()
+}
+
+const fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
 /// A kernel without IPv6 has no setting for it.

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use overlay_api::text::Hinted;
-use overlay_core::datapath::firewall::{Family, Route};
+use overlay_core::datapath::firewall::{Family, OwnRules, Route};
 
 use super::iptables::{self, Backend, Listing};
 use super::table::{Table, TableOwner};
@@ -38,9 +38,10 @@ pub(super) fn accept(Egress { access, outside }: &Egress, problems: &mut Vec<Hin
             places = table.rules.places(&routes);
             if !places.is_empty() {
                 // Rules that only move follow those of others, which is no repair.
-                repairs::check(table.own_rules(), 0, !table.rules.has_own_rules_at(&[]));
+                repairs::check(table.own_rules(), 0, table.rules.has_own_rules());
             }
-            if let Err(error) = table.write(device, &places) {
+            if let Err(error) = table.write(OwnRules { device, lets_in: !access.routed.is_empty() }, &places)
+            {
                 places.clear();
                 result = result.and(Err(error));
             }
@@ -61,7 +62,8 @@ pub(super) fn accept(Egress { access, outside }: &Egress, problems: &mut Vec<Hin
 /// A program fails.
 pub(super) fn remove(device: &str) -> Result<()> {
     let tables = read(device, &mut Vec::new())?;
-    tables.iter().filter(|table| table.is_writable()).try_for_each(|table| table.write(device, &[]))?;
+    let own = OwnRules { device, lets_in: false };
+    tables.iter().filter(|table| table.is_writable()).try_for_each(|table| table.write(own, &[]))?;
     firewalld::remove(&tables, device)
 }
 

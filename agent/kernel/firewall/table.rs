@@ -3,7 +3,7 @@
 use anyhow::Result;
 use overlay_api::text::Hinted;
 use overlay_core::datapath::firewall::nftables::{self, TableName};
-use overlay_core::datapath::firewall::{self, Blocker, Family, Place, RuleId, TunnelChange};
+use overlay_core::datapath::firewall::{self, Blocker, Family, OwnRules, Place, RuleId, TunnelChange};
 
 use super::iptables::Iptables;
 use super::nft;
@@ -33,14 +33,14 @@ impl Table {
     ///
     /// # Errors
     /// The program refuses.
-    pub(super) fn write(&self, device: &str, places: &[Place]) -> Result<()> {
-        if self.rules.has_own_rules_at(places) {
+    pub(super) fn write(&self, own: OwnRules<'_>, places: &[Place]) -> Result<()> {
+        if self.rules.has_own_rules_at(own, places) {
             return Ok(());
         }
         match &self.source {
-            TableOwner::Iptables(program) => program.write(&self.rules, device, places),
+            TableOwner::Iptables(program) => program.write(&self.rules, own, places),
             TableOwner::Nftables { name, .. } => {
-                nft::apply(&nftables::script(name, &self.rules, device, places))
+                nft::apply(&nftables::script(name, &self.rules, own, places))
             }
         }
     }

@@ -4,10 +4,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
-use netlink_packet_route::route::{RouteAttribute, RouteMetric, RouteScope};
+use ipnet::IpNet;
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope};
 use overlay_abi::{HOST_MAC, node_local};
 use rtnetlink::{LinkUnspec, RouteMessageBuilder};
 
+use super::far_end::destination;
 use super::{Netlink, is_errno, to_io_error};
 use crate::repairs;
 
@@ -41,6 +44,22 @@ impl Netlink {
             }
         }
         Ok(())
+    }
+
+    /// The destinations of the main table's routes, each with the name of its device. Default routes and markers are left out.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub async fn routed_subnets(&self) -> Result<Vec<(IpNet, String)>> {
+        let (routes, devices) = (self.dump_routes(AddressFamily::Unspec, None)?, self.devices().await?);
+        let routes =
+            routes.iter().filter(|it| it.header.table == RouteHeader::RT_TABLE_MAIN && it.header.tos == 0);
+        let with_device = |route: &RouteMessage| {
+            let device =
+                devices.iter().find(|it| route.attributes.contains(&RouteAttribute::Oif(it.index)))?;
+            Some((destination(route)?, device.name.clone()))
+        };
+        Ok(routes.filter_map(with_device).collect())
     }
 
     async fn add_host_route(&self, index: u32, prefix: IpAddr, length: u8, mtu: u16) -> io::Result<()> {

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use overlay_api::model::{Attachment, TunnelStage};
 use overlay_api::text::Hinted;
 use overlay_core::config::Config;
+use overlay_core::containers::exposure;
 use overlay_core::datapath::reconcile::floating::Lan;
 use overlay_core::datapath::reconcile::links::{
     BridgePort, GatewayDevice, HostDevice, Links, TunnelDevice, USUAL_GSO_MAX_SIZE, Underlay, Uplink, Veth,
@@ -361,6 +362,7 @@ fn is_overlays(name: &str, config: &Config) -> bool {
         || name == config.gateway_device
         || name == config.tunnel_device
         || Attachment::is_host_ifname(name, &config.veth_prefix)
+        || name.starts_with(exposure::IFNAME_PREFIX)
 }
 
 fn is_link_local(address: IpAddr) -> bool {

@@ -4,6 +4,7 @@
 //! wrong namespace.
 
 mod follower;
+mod own;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 pub use follower::{Follower, NetnsRules, RulesByNetns};
+pub use own::OwnNamespace;
 pub use watch::{MountWatch, ProcessWatch};
 
 /// The directory where `ip netns` mounts named namespaces.
@@ -96,7 +98,7 @@ fn path_here_or_on_host(host: &Path, path: PathBuf) -> PathBuf {
 
 /// Returns whether the path still leads to the same namespace.
 pub fn exists(netns: &NetnsRef) -> bool {
-    fs::metadata(&netns.path).is_ok_and(|metadata| id_of(&metadata) == netns.id)
+    netns.is_host() || fs::metadata(&netns.path).is_ok_and(|metadata| id_of(&metadata) == netns.id)
 }
 
 /// Returns the namespace that a path leads to, unless that is the agent's own.
@@ -112,6 +114,12 @@ pub fn root_and_name(path: &Path) -> Option<(&'static Path, &OsStr)> {
     };
     let named = ["run/netns", "var/run/netns"].map(Path::new);
     named.contains(&below.parent()?).then_some((Path::new(root), below.file_name()?))
+}
+
+/// Whether the agent is in the network namespace of the host's first process, and so of its services.
+pub(crate) fn is_shared_with_init() -> bool {
+    let id = |path| fs::metadata(path).map(|it| id_of(&it)).ok();
+    id("/proc/1/ns/net").is_some_and(|first| id(OWN_NETNS) == Some(first))
 }
 
 /// Describes the namespace at `path` for people.
@@ -166,6 +174,9 @@ where
 /// # Errors
 /// The namespace is gone.
 pub(super) fn open(netns: &NetnsRef) -> anyhow::Result<OwnedFd> {
+    if netns.is_host() {
+        return Ok(File::open(OWN_NETNS)?.into());
+    }
     let gone = || format!("the network namespace that {} led to is gone", netns.path.display());
     let file = open_path(&netns.path).with_context(gone)?.with_context(gone)?;
     ensure!(id_of(&file.metadata()?) == netns.id, gone());

@@ -45,6 +45,7 @@ impl Question for Inspect {
 
     async fn answer(self, _: &Arc<Events>, _: Asker) -> Result<Finding> {
         let interfaces = Netlink::open()?.interfaces().await?;
+        // The settings could only rename devices that have no address in a LAN.
         let subnets = interfaces.subnets(&Config::default());
         let look = async |ip: &IpAddr| match interfaces.lan_of(*ip, &Config::default()) {
             _ if subnets.iter().any(|net| is_reserved(net, *ip)) => {

@@ -14,12 +14,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Announcement, Availability, FloatingAddress, NodeId};
-use overlay_core::addresses::{Circle, Election, Situation, is_candidate, key};
+use overlay_core::addresses::{Circle, Election, ExitId, Situation, is_candidate, key};
 use overlay_core::cluster::facts::{Claim, Obstacle, Stance, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Liveness;
 use overlay_core::config::Config;
-use overlay_core::datapath::reconcile::floating::{DesiredFloating, FloatingEntry, solicited_node_group};
+use overlay_core::datapath::reconcile::floating::{
+    DesiredFloating, ExitEntry, FloatingEntry, solicited_node_group,
+};
+use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::clock;
 use tokio::sync::Notify;
@@ -27,6 +30,7 @@ use tracing::{info, warn};
 
 use self::duty::{Duty, Worker};
 use crate::datapath::reconciler::Surroundings;
+use crate::node::attachments::Endpoints;
 
 /// The elections of this node.
 pub(crate) struct Addresses {
@@ -60,6 +64,8 @@ pub(crate) struct ElectionInput<'a> {
     pub(crate) is_serving: bool,
     pub(crate) shuts_down: bool,
     pub(crate) host: Surroundings,
+    pub(crate) underlay: Option<&'a Underlay>,
+    pub(crate) attachments: &'a Endpoints,
 }
 
 impl Addresses {
@@ -165,12 +171,14 @@ impl Tended {
         let ElectionInput { me, intent, host, .. } = input;
         let (circle, findings) =
             (Circle::of(&self.address, *me, intent, input.view, input.liveness), self.worker.findings());
-        let obstacle = self.obstacle(&circle, input).or(findings.obstacle);
+        let (is_exit_here, is_exit) = self.is_exit_by_bgp(input);
+        let obstacle = self.obstacle(&circle, input, is_exit).or(findings.obstacle);
         let before = (self.election.claim(), self.election.announces());
         self.election.step(&Situation {
             me: *me,
             circle: &circle,
             announce: self.address.announce,
+            is_exit,
             obstacle,
             is_settled: input.is_settled,
             is_free_on_lan: findings.is_free,
@@ -194,11 +202,13 @@ impl Tended {
             claim: claim.filter(|_| self.is_witness || is_holder),
             announces: announces && (self.address.announce != Announcement::Hook || findings.is_routed_here),
             rival: findings.rival.filter(|_| is_holder),
+            is_exit: is_exit_here,
         };
         // A holder whose agent has just started would seem to hand over.
         let is_informed = input.is_settled || !is_holder;
-        self.stance = Some(stance)
-            .filter(|_| is_informed && (self.is_witness || is_holder || circle.is_candidate(*me)));
+        self.stance = Some(stance).filter(|_| {
+            is_informed && (self.is_witness || is_holder || is_exit_here || circle.is_candidate(*me))
+        });
 
         let lans =
             Vec::from_iter(self.address.ips.iter().filter_map(|ip| Some((*ip, host.lans.get(ip)?.device))));
@@ -213,7 +223,21 @@ impl Tended {
         };
     }
 
-    fn obstacle(&self, circle: &Circle, input: &ElectionInput<'_>) -> Option<Obstacle> {
+    /// For an address that BGP announces: whether containers of this node leave from it, and whether any do or are meant to.
+    fn is_exit_by_bgp(
+        &self,
+        ElectionInput { intent, view, attachments, .. }: &ElectionInput<'_>,
+    ) -> (bool, bool) {
+        if self.address.announce != Announcement::Bgp {
+            return (false, false);
+        }
+        let exit = Some(ExitId::of(&self.address));
+        let is_here = attachments.values().any(|it| ExitId::of_container(&[&it.endpoint], intent) == exit);
+        let mut stances = view.nodes().filter_map(|(_, fact)| fact.stances.get(&key(&self.address)));
+        (is_here, is_here || stances.any(|it| it.is_exit) || intent.leaving_from(&self.address).is_some())
+    }
+
+    fn obstacle(&self, circle: &Circle, input: &ElectionInput<'_>, is_exit: bool) -> Option<Obstacle> {
         let (ips, host) = (|| self.address.ips.iter(), &input.host);
         let [is_arp, is_hook, is_bgp] =
             [Announcement::Arp, Announcement::Hook, Announcement::Bgp].map(|it| it == self.address.announce);
@@ -229,7 +253,7 @@ impl Tended {
                 Obstacle::Drained,
                 input.intent.nodes.get(&input.me).is_some_and(|it| it.availability == Availability::Drain),
             ),
-            (Obstacle::NoBackend, is_bgp && !host.has_backend),
+            (Obstacle::NoBackend, is_bgp && !is_exit && !host.has_backend),
         ];
         all.into_iter().find_map(|(obstacle, holds)| holds.then_some(obstacle))
     }
@@ -237,10 +261,15 @@ impl Tended {
     fn add_to(
         &self,
         desired: &mut DesiredFloating,
-        ElectionInput { intent, host, me, .. }: &ElectionInput<'_>,
+        ElectionInput { intent, host, me, underlay, .. }: &ElectionInput<'_>,
     ) {
         let (announce, announces) = (self.address.announce, self.election.announces());
-        let holder = self.election.claim().and_then(|claim| Some(intent.nodes.get(&claim.holder)?.addr));
+        let vtep =
+            |node| if node == *me { underlay.map(|it| it.vtep) } else { Some(intent.nodes.get(&node)?.addr) };
+        let (exit, holder) =
+            (ExitId::of(&self.address), self.election.claim().and_then(|claim| vtep(claim.holder)));
+        let families = [true, false].map(|v4| self.address.ips.iter().any(|ip| ip.is_ipv4() == v4));
+        desired.exits.extend(holder.map(|holder| (exit, ExitEntry { holder, families })));
         let may_hold = intent.nodes.get(me).is_some_and(|me| is_candidate(&self.address, me));
         for &ip in &self.address.ips {
             desired.for_bgp.extend((announce == Announcement::Bgp && announces).then_some(ip));
@@ -251,6 +280,7 @@ impl Tended {
             let lan = host.lans.get(&ip).filter(|_| announce == Announcement::Arp);
             let answers_on = lan.filter(|_| announces).map(|lan| (lan.device, lan.mac));
             desired.entries.insert(ip, FloatingEntry { holder, answers_on, rival: None });
+            desired.sources.extend(may_hold.then_some((ip, exit)));
             if let (IpAddr::V6(ip), Some(lan)) = (ip, lan.filter(|_| may_hold)) {
                 desired.groups.insert((lan.device, solicited_node_group(ip)));
             }

@@ -60,7 +60,7 @@ impl EventLoop {
             Ok(AttachDecision::Ready(mut attachment)) => {
                 self.select_labels(&mut attachment.endpoint);
                 let is_new = !self.attachments.present().contains_key(&attachment.endpoint.id);
-                if is_new {
+                if is_new || attachment.netns.is_host() {
                     self.attachments.insert(attachment.clone());
                 }
                 return changes.attached.push(PendingAttach { attachment, is_new, reply });
@@ -283,7 +283,9 @@ impl EventLoop {
         self.resolv_conf.update(resolvers, &self.config);
 
         let mut routes = docker_dns::Routes::new();
-        for Attachment { endpoint, netns, ifname, .. } in present.filter(|it| !it.awaits_handover) {
+        for Attachment { endpoint, netns, ifname, .. } in
+            present.filter(|it| !it.awaits_handover && !it.endpoint.is_of_host())
+        {
             // Any gateway of a container answers for all of its networks.
             if let (Some(address), Some(IpAddr::V4(gateway))) =
                 (endpoint.ip4, gateways(endpoint).find(IpAddr::is_ipv4))

@@ -98,6 +98,8 @@ impl EventLoop {
                     is_serving: self.is_serving,
                     shuts_down: self.shuts_down,
                     host,
+                    underlay: self.underlay.as_ref(),
+                    attachments: self.attachments.present(),
                 });
             }
             let input = ReconcileInput {

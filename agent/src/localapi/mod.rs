@@ -53,6 +53,7 @@ pub(crate) struct Context {
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
+    visitors: Arc<containers::proxy::Visitors>,
     /// Locked while this node creates or joins a cluster.
     entering: Arc<Mutex<()>>,
     /// Why this node has not joined by itself, if its settings ask for that.
@@ -158,7 +159,7 @@ impl LocalApi {
         (connections, events, readiness): (Arc<Connections>, Arc<Events>, Arc<Readiness>),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
-        let (grant_lock, entering, first_join, stopping) = Default::default();
+        let (grant_lock, visitors, entering, first_join, stopping) = Default::default();
         let context = Context {
             config,
             store,
@@ -169,6 +170,7 @@ impl LocalApi {
             events,
             readiness,
             grant_lock,
+            visitors,
             entering,
             first_join,
             stopping,

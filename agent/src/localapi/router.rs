@@ -12,7 +12,7 @@ use super::cluster::{
     addresses, encryption, managers, membership, membership_check, nodes, recovery, rotation, set_address,
     settings,
 };
-use super::containers::{deployments, endpoints, networks, steps};
+use super::containers::{deployments, endpoints, exposure, networks, proxy, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
@@ -102,6 +102,10 @@ fn routes(
         .route(ENDPOINT_INTERFACE, endpoints::interface)
         .route(TAKE_CONTAINER_STEP, steps::take)
         .route(LIST_LOCAL_NETWORKS, networks::list_local)
+        .route(EXPOSE_NETWORK, exposure::expose)
+        .route(UNEXPOSE_NETWORK, exposure::unexpose)
+        .route(PREPARE_PROXY, proxy::prepare)
+        .route(CONNECT_BY_PROXY, proxy::connect)
         .route(UPDATE_BACKEND, manage::drain)
         .route(CONFIRM, manage::confirm)
         .route(CONFIRM_ENDPOINTS, deployments::confirm)

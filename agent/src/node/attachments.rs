@@ -44,7 +44,7 @@ impl Attachments {
         // namespace. Only the endpoint's interface proves that the namespace is the same.
         let (mut kept, mut forgotten): (Vec<_>, Vec<_>) = stored
             .into_iter()
-            .partition(|attachment| attachment.netns.can_return() || has_interface(attachment));
+            .partition(|it| it.netns.can_return() || it.netns.is_host() || has_interface(it));
         kept.extend(forgotten.extract_if(.., Attachment::reserve));
         forgotten.iter().for_each(log_forgotten);
         // What a check has found before a reboot says nothing about the program that runs now.

@@ -150,6 +150,16 @@ impl NetnsRef {
         self.path.as_os_str().is_empty()
     }
 
+    /// The host's own namespace, whatever identity it has after a boot. To 0.1.0, it is that of a process which has ended.
+    pub fn host() -> Self {
+        Self { path: "/proc/host/ns/net".into(), id: NetnsId { dev: 0, ino: 1 } }
+    }
+
+    /// Whether this is [`NetnsRef::host`].
+    pub fn is_host(&self) -> bool {
+        self.id.dev == 0 && *self == Self::host()
+    }
+
     /// Whether the path may lead to a new namespace after this one is gone, like a name of `ip netns`. The path of a
     /// process does not. Names that a container runtime makes for one run of a container don't either: those of Docker,
     /// and those that end in a UUID (Podman, CNI).

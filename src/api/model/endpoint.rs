@@ -10,6 +10,13 @@ use super::{
     ServiceMembership,
 };
 
+/// The label of an endpoint through which a host reaches the network. Its value lists the subnets of other machines that may use it
+/// too, separated by commas.
+pub const HOST_LABEL: &str = "overlay.host";
+
+/// The label of an endpoint that lists its aliases such as `*.app.test`, separated by commas.
+pub const WILDCARDS_LABEL: &str = "overlay.wildcard-aliases";
+
 /// Returns the first IPv4 and the first IPv6 address.
 pub fn by_family(addresses: &[IpAddr]) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let ip4 = addresses.iter().find_map(|address| match address {
@@ -65,9 +72,16 @@ impl Endpoint {
         self.labels.contains_key(CONNECTION_LABEL)
     }
 
-    /// Returns [`ContainerInfo::dns_names`].
+    /// Whether it stands for its host: see [`HOST_LABEL`].
+    pub fn is_of_host(&self) -> bool {
+        self.labels.contains_key(HOST_LABEL)
+    }
+
+    /// Returns [`ContainerInfo::dns_names`], and then the aliases in [`WILDCARDS_LABEL`].
     pub fn dns_names(&self) -> impl Iterator<Item = &str> {
-        self.container_info.iter().flat_map(|info| &info.dns_names).map(String::as_str)
+        let wildcards = self.labels.get(WILDCARDS_LABEL).into_iter().flat_map(|list| list.split(','));
+        let wildcards = wildcards.filter(|alias| alias.starts_with("*."));
+        self.container_info.iter().flat_map(|info| &info.dns_names).map(String::as_str).chain(wildcards)
     }
 
     /// Whether the endpoint is able to serve the clients of its service, as far as known.

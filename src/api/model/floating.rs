@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Constraint, Invalid, Labels, Name, text_enum};
 
+/// The label of a container, an endpoint or a service that names the floating address from which it reaches the outside.
+pub const EGRESS_LABEL: &str = "overlay.egress";
+
 /// An address that belongs to the cluster, and not to one of its hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]

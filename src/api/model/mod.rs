@@ -36,8 +36,8 @@ pub use bandwidth::Bandwidth;
 pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
-pub use endpoint::{Endpoint, by_family};
-pub use floating::{Announcement, FloatingAddress, MoveReason};
+pub use endpoint::{Endpoint, HOST_LABEL, WILDCARDS_LABEL, by_family};
+pub use floating::{Announcement, EGRESS_LABEL, FloatingAddress, MoveReason};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
 pub use level::{Level, UnsupportedLevel};
 pub use name::Name;
@@ -57,7 +57,7 @@ pub use service::options::{
 };
 pub use service::publish::{PortRange, Protocol, Publish, PublishMode};
 pub use service::publish_text::split_protocol;
-pub use service::{Service, ServiceMembership, Vip, Weight};
+pub use service::{Service, ServiceMembership, VIP_LABEL, Vip, Weight};
 pub use severity::Severity;
 pub use tunnel::{Nat, Tunnel, TunnelKey, TunnelStage};
 

@@ -85,10 +85,10 @@ impl Network {
         endpoint.addresses().filter_map(with_prefix).collect()
     }
 
-    /// Returns the gateways of the endpoint's default routes. An internal network has none.
+    /// Returns the gateways of the endpoint's default routes. An internal network has none, and neither has a host's endpoint.
     pub fn default_gateways(&self, endpoint: &Endpoint) -> Vec<IpAddr> {
-        let gateway =
-            |address| self.subnet_of(address).filter(|_| !self.options.internal).map(|net| net.gateway);
+        let leads_out = !self.options.internal && !endpoint.is_of_host();
+        let gateway = |address| self.subnet_of(address).filter(|_| leads_out).map(|net| net.gateway);
         endpoint.addresses().filter_map(gateway).collect()
     }
 

@@ -10,6 +10,7 @@ mod doctor;
 mod encryption;
 mod endpoint;
 mod event;
+mod exposure;
 mod floating;
 mod flow;
 mod manifest;
@@ -38,6 +39,6 @@ macro_rules! export {
 }
 
 export!(
-    capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event, flow,
-    floating, manifest, network, node, policy, service, stats, status, trace
+    capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event,
+    exposure, flow, floating, manifest, network, node, policy, service, stats, status, trace
 );

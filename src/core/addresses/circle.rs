@@ -20,7 +20,7 @@ pub struct Circle(pub(super) Vec<Fellow>);
 
 /// What one node knows of another, or of itself.
 #[derive(Debug, Clone)]
-pub struct Fellow {
+pub(super) struct Fellow {
     pub(super) node: NodeId,
     pub(super) is_candidate: bool,
     /// Whether its data path answers, if that is known.

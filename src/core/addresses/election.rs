@@ -43,6 +43,8 @@ pub struct Situation<'a> {
     pub circle: &'a Circle,
     /// How the address is announced.
     pub announce: Announcement,
+    /// Whether containers leave from it. Their replies must come to one node, also with BGP.
+    pub is_exit: bool,
     /// Why this node should not have it.
     pub obstacle: Option<Obstacle>,
     /// Whether this node has had the time to hear of all others.
@@ -86,11 +88,10 @@ impl Election {
     /// Decides anew.
     pub fn step(&mut self, situation: &Situation<'_>) {
         (self.needs_probe, self.next_step) = (false, None);
-        if situation.announce == Announcement::Bgp {
-            *self = Self::resume(
-                None,
-                if situation.is_settled { situation.obstacle.is_none() } else { self.announces },
-            );
+        let is_bgp = situation.announce == Announcement::Bgp;
+        let as_one_of_all = if situation.is_settled { situation.obstacle.is_none() } else { self.announces };
+        if is_bgp && !situation.is_exit {
+            *self = Self::resume(self.claim.filter(|_| !situation.is_settled), as_one_of_all);
             return;
         }
         if let Some(heard) = situation.circle.highest_claim().filter(|heard| Some(*heard) > self.claim) {
@@ -99,7 +100,8 @@ impl Election {
         if self.claim.is_some_and(|claim| claim.holder == situation.me) {
             self.announces = self.holds(situation);
         } else {
-            self.announces = false;
+            // The routers keep their ways until the first node has claimed.
+            self.announces = is_bgp && self.claim.is_none() && as_one_of_all;
             self.stand_by(situation);
         }
     }
@@ -112,8 +114,8 @@ impl Election {
     fn holds(&mut self, situation: &Situation<'_>) -> bool {
         let Situation { me, circle, obstacle, announce, now: (now, _), .. } = *situation;
         let present = 2 * situation.present_witnesses().count();
-        if announce == Announcement::Hook {
-            // Without half of the witnesses, another node may have claimed, and the two programs would undo each other's work.
+        if announce != Announcement::Arp {
+            // Without half of the witnesses, another node may have claimed, and the two would undo each other's work.
             let is_backed = present >= circle.witnesses().len();
             return obstacle != Some(Obstacle::NoHook)
                 && if situation.is_settled { is_backed } else { self.announces };

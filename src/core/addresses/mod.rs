@@ -5,10 +5,12 @@
 //! |---|---|
 //! | `circle` | says which nodes take part for an address, and what this node knows of them |
 //! | `election` | decides who has it |
+//! | `exit` | says which containers must leave from it |
 //! | `overview` | tells where it is, and what is wrong |
 
 mod circle;
 mod election;
+mod exit;
 mod overview;
 #[cfg(test)]
 mod simulation;
@@ -17,8 +19,9 @@ use std::net::IpAddr;
 
 use overlay_api::model::FloatingAddress;
 
-pub use self::circle::{Circle, Fellow, is_candidate};
+pub use self::circle::{Circle, is_candidate};
 pub use self::election::{Election, Situation};
+pub use self::exit::{ExitId, wanted_exit};
 pub use self::overview::overview;
 
 /// The IP address under which nodes announce their stances.

@@ -7,7 +7,8 @@ use overlay_api::model::{Announcement, MoveReason};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::{Circle, Election, Fellow, Situation};
+use super::circle::Fellow;
+use super::{Circle, Election, Situation};
 use crate::cluster::facts::{Claim, Obstacle, Stance};
 use crate::fixtures::node_id;
 
@@ -116,6 +117,7 @@ impl Cluster {
         node.ticks_probing =
             if node.election.needs_probe() && !is_answered { node.ticks_probing + 1 } else { 0 };
         node.election.step(&Situation {
+            is_exit: false,
             me: node_id(me as u8),
             circle: &circle,
             announce: self.announce,
@@ -129,7 +131,7 @@ impl Cluster {
         let (claim, announces) = (node.election.claim(), node.election.announces());
         let is_news = announces && (!node.answers || self.ticks.is_multiple_of(100));
         (node.answers, node.is_silenced) = (announces, false);
-        node.own.stance = Some(Stance { obstacle, claim, announces, rival: None });
+        node.own.stance = Some(Stance { obstacle, claim, announces, ..Stance::default() });
         self.claims.extend(claim.filter(|claim| !self.claims.contains(claim)));
         for other in (0..self.nodes.len())
             .filter(|other| is_news && *other != me && self.announce == Announcement::Arp)

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
+//! | [`exposure`] | the endpoint through which a host reaches a network |
 //! | [`life`] | the life of a Docker container in a network, as a state machine |
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`own_data`] | whether a container of Compose keeps data on its own host |
@@ -14,6 +15,7 @@
 pub mod attach;
 pub mod catalog;
 pub mod compose;
+pub mod exposure;
 pub mod life;
 pub mod names;
 pub mod own_data;

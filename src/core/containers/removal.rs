@@ -48,14 +48,15 @@ pub fn need(
 ) -> Option<Need> {
     let has_answered = matches!(docker, DockerAnswer::Containers(_));
     let endpoints = attachments.iter().map(|attachment| &attachment.endpoint);
-    let of_endpoints = endpoints.filter(|endpoint| endpoint.network == network).filter_map(|endpoint| {
-        match [CONNECTION_LABEL, CONTAINER_LABEL].map(|label| endpoint.labels.contains_key(label)) {
-            // Docker knows better: a reservation outlives its container for a moment.
-            [true, _] if has_answered => None,
-            [_, true] => Some(Need::Container(endpoint.name.to_string())),
-            _ => Some(Need::Endpoint(endpoint.name.clone())),
-        }
-    });
+    let of_endpoints =
+        endpoints.filter(|it| it.network == network && !it.is_of_host()).filter_map(|endpoint| {
+            match [CONNECTION_LABEL, CONTAINER_LABEL].map(|label| endpoint.labels.contains_key(label)) {
+                // Docker knows better: a reservation outlives its container for a moment.
+                [true, _] if has_answered => None,
+                [_, true] => Some(Need::Container(endpoint.name.to_string())),
+                _ => Some(Need::Endpoint(endpoint.name.clone())),
+            }
+        });
     let of_docker = match docker {
         DockerAnswer::Absent => None,
         DockerAnswer::Containers(names) => names.into_iter().min().map(Need::Container),

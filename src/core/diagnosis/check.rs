@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use overlay_api::model::{Ports, Selector, SelectorKey, Term};
+use overlay_api::model::{Network, Ports, Selector, SelectorKey, Term};
 use overlay_api::{ApiError, ErrorCode, PolicyCheck, TraceQuery};
 
 use super::denial::{Pair, Party, number};
@@ -99,7 +99,8 @@ fn can_meet(client: Party<'_>, server: Party<'_>) -> bool {
     }
 }
 
-/// What a word stands for: `host`, `outside`, an address, a selector, or any name or id of containers.
+/// What a word stands for: `host`, `outside`, an address, a selector, or any name or id of containers. The name of a
+/// network may follow a name, as in DNS.
 fn parties<'a>(roster: &Roster<'a>, word: &str) -> Result<Option<Vec<Party<'a>>>, ApiError> {
     let address = word.parse::<IpAddr>().ok();
     let selector = word.contains('=').then(|| word.parse::<Selector>()).transpose().map_err(|error| {
@@ -119,6 +120,20 @@ fn parties<'a>(roster: &Roster<'a>, word: &str) -> Result<Option<Vec<Party<'a>>>
         ("outside", _) | (_, Some(_)) => return Ok(Some(vec![Party::Outside(address, None)])),
         _ => found
             .extend(resolve_endpoint(word, roster.me, roster.intent, roster.view, roster.attachments).ok()),
+    }
+    let in_network =
+        |network: &Network| Some((word.strip_suffix(network.name.as_str())?.strip_suffix('.')?, network.id));
+    if let Some((name, network)) = roster
+        .intent
+        .networks
+        .values()
+        .find_map(in_network)
+        .filter(|(name, _)| found.is_empty() && !name.contains('.'))
+    {
+        found.extend(parties(roster, name)?.into_iter().flatten().filter_map(|party| match party {
+            Party::Endpoint(it) if it.endpoint.network == network => Some(it),
+            _ => None,
+        }));
     }
     if found.len() > MAX_CONTAINERS {
         let mut seen = BTreeSet::new();

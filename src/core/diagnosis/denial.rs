@@ -134,10 +134,16 @@ impl<'a> Roster<'a> {
         let (own, other) =
             if direction == Direction::Out { (pair.client, pair.server) } else { (pair.server, pair.client) };
         let Party::Endpoint(own) = own else { return None };
+        if own.endpoint.is_of_host() {
+            return None;
+        }
         let (identity, of_other);
         let other = match other {
             // It has asked its own service.
             Party::Endpoint(other) if direction == Direction::In && other == own => return None,
+            Party::Endpoint(other) if other.endpoint.is_of_host() => {
+                OtherEnd::Host(address(other.endpoint, pair.is_ipv6))
+            }
             Party::Endpoint(other) => {
                 of_other = self.identity(other).through(other.endpoint, self.intent);
                 OtherEnd::Endpoint(&of_other, address(other.endpoint, pair.is_ipv6)?)

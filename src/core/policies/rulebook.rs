@@ -28,6 +28,8 @@ pub struct Class {
     pub id: Id,
     /// Whether the host has it. No name opens such an address.
     pub is_host: bool,
+    /// Whether packets for it stay on the host: it is the host's, or on one of its bridges.
+    pub is_near: bool,
 }
 
 /// Connections that are allowed.
@@ -148,11 +150,17 @@ impl Rulebook {
         let candidates = keys.filter_map(|key| self.selectors.get(&key)).flatten().copied();
         let matches = |number: &usize| matches!(&self.peers[*number], Peer::Containers(it) if identity.matches(it) == Some(true));
         let numbers = candidates.filter(matches).chain(self.subnets_around(address.into())).collect();
-        Class { id: self.class(&numbers), is_host: false }
+        Class { id: self.class(&numbers), is_host: false, is_near: false }
+    }
+
+    /// The class of an endpoint through which any node's host reaches the network.
+    pub fn class_of_host(&mut self, address: IpAddr) -> Class {
+        let numbers = self.subnets_around(address.into()).chain([self.numbers[&Peer::Host]]).collect();
+        Class { id: self.class(&numbers), is_host: true, is_near: false }
     }
 
     /// The classes of all that is no endpoint. The longest prefix counts.
-    pub fn classes_outside(&mut self, host: impl IntoIterator<Item = IpAddr>) -> BTreeMap<IpNet, Class> {
+    pub fn classes_outside(&mut self, host: &BTreeSet<IpAddr>, bridges: &[IpNet]) -> BTreeMap<IpNet, Class> {
         let mut prefixes =
             BTreeMap::from([Ipv4Net::default().into(), Ipv6Net::default().into()].map(|all| (all, false)));
         for peer in &self.peers {
@@ -160,11 +168,13 @@ impl Rulebook {
                 prefixes.extend(except.iter().chain([net]).map(|net| (*net, false)));
             }
         }
-        prefixes.extend(host.into_iter().map(|address| (address.into(), true)));
-        let class = |(prefix, is_host)| {
+        prefixes.extend(bridges.iter().map(|subnet| (*subnet, false)));
+        prefixes.extend(host.iter().map(|address| ((*address).into(), true)));
+        let class = |(prefix, is_host): (IpNet, bool)| {
             let kind = self.numbers[if is_host { &Peer::Host } else { &Peer::Outside }];
             let numbers = self.subnets_around(prefix).chain([kind]).collect();
-            (prefix, Class { id: self.class(&numbers), is_host })
+            let is_near = is_host || bridges.iter().any(|subnet| subnet.contains(&prefix));
+            (prefix, Class { id: self.class(&numbers), is_host, is_near })
         };
         prefixes.into_iter().map(class).collect()
     }

@@ -7,16 +7,16 @@
 //! | [`health`] | whether a backend is able to serve clients |
 //! | [`stand_in`] | a service that hides the replacement of containers from those who know them by an alias |
 //! | [`preference`] | which backends a node prefers: its own, or the nearest |
-//! | [`bandwidth`] | the limits that a service gives its backends |
+//! | [`labelled`] | the options of a service that its labels store |
 //! | [`reset_after`] | how long connections outlast a silence of their backend's node |
 //! | [`lb`] | load balancing: Maglev tables, and the allocation of slots and regions in the BPF arrays |
 //! | [`manifest`] | files that describe networks and services: reading, planning the changes, export |
 //! | [`yaml`] | YAML for stack files and manifests, and its limits |
 
 pub mod backends;
-pub mod bandwidth;
 pub mod declared;
 pub mod health;
+pub mod labelled;
 pub mod lb;
 pub mod manifest;
 pub mod preference;

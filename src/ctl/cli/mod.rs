@@ -15,7 +15,7 @@ use crate::VERSION;
 use crate::client::{Client, dial_stdio};
 use crate::commands::{
     address, capture, cluster, compose, convert_stack, dashboard, doctor, endpoint, flow, manifest, monitor,
-    network, node, policy, service, status, support, trace, version,
+    network, node, policy, proxy, service, status, support, trace, version,
 };
 use crate::error::Error;
 use crate::output::warn;
@@ -58,7 +58,7 @@ enum Command {
     Endpoint(endpoint::EndpointCommand),
     /// Create, show, change and remove services, and drain their backends
     #[command(subcommand, disable_help_subcommand = true)]
-    Service(service::ServiceCommand),
+    Service(Box<service::ServiceCommand>),
     /// Run a Compose file on all hosts
     ///
     /// The file stays as it is. This machine needs Docker's command line with Compose, and a login by SSH on each host.
@@ -75,6 +75,11 @@ enum Command {
     /// It shows the containers that policies select; "policy learn" makes one that only watches. Replicas count as one. On
     /// a manager, it shows the containers of all nodes; on a worker, those of that node.
     Connections(policy::connections::ConnectionsArgs),
+    /// Open a port on this machine that leads to a container or a service
+    ///
+    /// It goes through the agent of a manager, so with --host it needs nothing but SSH. Policies see the connections as those of
+    /// "host".
+    Proxy(proxy::ProxyArgs),
     /// Show and delete the flows of this node
     #[command(subcommand, disable_help_subcommand = true)]
     Flow(flow::FlowCommand),
@@ -169,6 +174,7 @@ fn dispatch(client: &Client, cli: &Cli, out: &mut dyn Write, progress: &mut dyn 
         Command::Address(args) => address::run(client, args, out, progress),
         Command::Policy(args) => policy::run(client, args, out, progress),
         Command::Connections(args) => policy::connections::run(client, args, out, progress),
+        Command::Proxy(args) => proxy::run(client, args, out, progress),
         Command::Flow(args) => flow::run(client, args, out, progress),
         Command::Status(args) => status::run(client, args, out, progress),
         Command::Trace(args) => trace::run(client, args, out),

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use overlay_api::http::{Call, Upgrade};
 
-use super::{Client, decode};
+use super::{Client, HttpResponse, decode};
 use crate::error::Error;
 
 /// The most bytes of the response before the other protocol begins.
-const MAX_HEAD: usize = 4096;
+const MAX_RESPONSE: usize = 8192;
 
 /// Longer than the agent keeps such a connection, so it only ends the wait for one that is frozen.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,20 +22,18 @@ impl Client {
         let request = format!(
             "{method} {target} HTTP/1.1\r\nHost: overlayd\r\nConnection: upgrade\r\nUpgrade: {protocol}\r\n\r\n"
         );
-        let (mut stream, mut head) = (self.send(request.as_bytes())?, Vec::new());
-        let mut read_head = || -> io::Result<_> {
-            // A larger read could take bytes of the other protocol.
+        let (mut stream, mut response) = (self.send(request.as_bytes())?, Vec::new());
+        let mut read = || -> io::Result<_> {
+            // A larger read could take bytes of the other protocol. A refusal has a body.
             let mut byte = [0];
-            while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_HEAD {
+            while matches!(decode(&response), Err(Error::Truncated { .. })) && response.len() < MAX_RESPONSE {
                 stream.read_exact(&mut byte)?;
-                head.extend(byte);
+                response.extend(byte);
             }
             stream.set_read_timeout(Some(IDLE_TIMEOUT))
         };
-        read_head().map_err(|source| self.connection_error(source))?;
-        match decode(&head)?.status {
-            101 => Ok(stream),
-            status => Err(call.error(status, &[]).into()),
-        }
+        read().map_err(|source| self.connection_error(source))?;
+        let HttpResponse { status, body, .. } = decode(&response)?;
+        if status == 101 { Ok(stream) } else { Err(call.error(status, body).into()) }
     }
 }

@@ -1,13 +1,14 @@
 //! `overlayctl dashboard`. It passes the bytes of browsers on to the agent's dashboard, and interprets none of them.
 
 use std::io::{self, Read as _, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::thread;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_api::{ApiError, DASHBOARD_PROTOCOL, Dashboard, ErrorCode, routes};
+use overlay_api::{DASHBOARD_PROTOCOL, Dashboard, routes};
 
+use super::listen::{RETRY_INTERVAL, bind};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -15,9 +16,6 @@ const DEFAULT_PORT: u16 = 7948;
 
 /// How long the agent may take to accept a connection, and a browser to take bytes.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The pause after a connection could not be accepted, mostly for lack of file descriptors.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const UNAVAILABLE: &str =
     "HTTP/1.0 503 Service Unavailable\r\nContent-Type: text/plain; charset=utf-8\r\n\r\n";
@@ -47,7 +45,7 @@ pub(crate) fn run(
     if let (Some(url), None, None) = (url, args.listen, client.session()) {
         return Ok(writeln!(out, "{url}")?);
     }
-    let listener = bind(args.listen)?;
+    let listener = bind(args.listen, DEFAULT_PORT)?;
     writeln!(out, "http://{}/", listener.local_addr()?)?;
     out.flush()?;
     writeln!(
@@ -64,15 +62,6 @@ pub(crate) fn run(
             thread::sleep(RETRY_INTERVAL);
         }
     }
-}
-
-fn bind(wanted: Option<SocketAddr>) -> Result<TcpListener, Error> {
-    let defaults = [DEFAULT_PORT, 0].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let candidates = wanted.as_ref().map_or(&defaults[..], std::slice::from_ref);
-    TcpListener::bind(candidates).map_err(|error| {
-        let error = ApiError::new(ErrorCode::Invalid, format!("cannot listen on {}: {error}", candidates[0]));
-        error.hint("give --listen an address of this host and a free port").into()
-    })
 }
 
 /// Copies both directions until the agent closes the connection, which it does after one response or a timeout.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, Subcommand};
-use overlay_api::model::{MacAddr, Name, Publish, Weight};
+use overlay_api::model::{MacAddr, Name, Publish, WILDCARDS_LABEL, Weight};
 use overlay_api::{BackendRow, BackendState, BackendUpdate, EndpointAttach, EndpointRow, ErrorCode, routes};
 
 use super::for_each;
@@ -88,9 +88,9 @@ pub(crate) struct AttachArgs {
     /// Name of the interface in the namespace [default: the first free name of eth0, eth1, …; with --container ovl0, ovl1, …]
     #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
     ifname: Option<String>,
-    /// Additional name, which other endpoints may have as well; may be repeated
-    #[arg(long = "alias", value_name = "NAME")]
-    aliases: Vec<Name>,
+    /// Additional name, which other endpoints may have as well, or a wildcard such as '*.app.test'; may be repeated
+    #[arg(long = "alias", value_name = "NAME", value_parser = parse::alias)]
+    aliases: Vec<String>,
     /// Label for your own use; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     labels: Vec<(String, String)>,
@@ -132,14 +132,17 @@ fn attach(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let name = args.name.as_ref().or(args.container.as_ref()).expect("one of them is required");
+    let wildcards =
+        Vec::from_iter(args.aliases.iter().map(String::as_str).filter(|it| it.starts_with('*'))).join(",");
+    let wildcards = (!wildcards.is_empty()).then(|| (WILDCARDS_LABEL.to_owned(), wildcards));
     let request = EndpointAttach {
         container: args.container.as_ref().map(ToString::to_string),
         ip: args.ip,
         ip6: args.ip6,
         mac: args.mac,
         ifname: args.ifname.clone(),
-        aliases: args.aliases.clone(),
-        labels: args.labels.iter().cloned().collect(),
+        aliases: args.aliases.iter().filter_map(|alias| alias.parse().ok()).collect(),
+        labels: args.labels.iter().cloned().chain(wildcards).collect(),
         forward: args.forward,
         service: args.service.clone(),
         weight: args.weight,

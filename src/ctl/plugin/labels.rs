@@ -1,15 +1,16 @@
-//! The tags and the limits on bandwidth that a runtime gives a container. They have the keys of Docker's labels.
+//! The tags, the limits on bandwidth and the exit that a runtime gives a container. They have the keys of Docker's labels.
 
-use overlay_api::model::{Bandwidth, Direction, Labels, TAG_LABEL};
+use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, TAG_LABEL};
 use overlay_api::text::Hinted;
 use overlay_core::services::declared::check_identity;
 
 /// The keys, for hints.
-pub(super) const KEYS: &str = "overlay.tag.KEY, overlay.bandwidth.in and overlay.bandwidth.out";
+pub(super) const KEYS: &str =
+    "overlay.tag.KEY, overlay.egress, overlay.bandwidth.in and overlay.bandwidth.out";
 
 /// Whether a key is meant as one of these labels. It may still be misspelled.
 pub(super) fn is_meant(key: &str) -> bool {
-    key.starts_with("overlay.tag") || key.starts_with("overlay.bandwidth")
+    key.starts_with("overlay.tag") || key.starts_with("overlay.bandwidth") || key.starts_with(EGRESS_LABEL)
 }
 
 /// Picks the labels from all that a runtime tells. Of several limits for one direction, the lowest counts.
@@ -26,7 +27,7 @@ pub(super) fn pick<'a>(told: impl IntoIterator<Item = (&'a str, &'a str)>) -> Re
                 .map_err(|error| Hinted::new(format!("{key}: {error}"), "correct or remove it"))?;
             let earlier = Bandwidth::of_labels(&labels, direction).ok().flatten();
             labels.insert(key.to_owned(), earlier.unwrap_or(limit).min(limit).to_string());
-        } else if !key.starts_with(TAG_LABEL) {
+        } else if !key.starts_with(TAG_LABEL) && key != EGRESS_LABEL {
             return Err(Hinted::new(format!("Overlay has no label {key:?}"), format!("use {KEYS}")));
         } else if let Some(other) = labels.insert(key.to_owned(), value.to_owned()).filter(|it| it != value) {
             let cause = format!("the label {key:?} is both {other:?} and {value:?}");

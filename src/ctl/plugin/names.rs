@@ -46,7 +46,7 @@ impl Names {
             Err(_) if is_dns_name(text) => self.dns_names.push(text.to_owned()),
             Err(_) => {
                 return Err(format!(
-                    "{text:?} is not a valid name: it must have 1 to {MAX_DNS_NAME} letters, digits, '_', '.' or '-'"
+                    "{text:?} is not a valid name: it must have 1 to {MAX_DNS_NAME} letters, digits, '_', '.' or '-', and may start with '*.'"
                 ));
             }
         }
@@ -71,7 +71,12 @@ fn shortened(id: &str) -> &str {
 
 fn is_dns_name(text: &str) -> bool {
     (1..=MAX_DNS_NAME).contains(&text.len())
-        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+        && text != "*."
+        && text
+            .strip_prefix("*.")
+            .unwrap_or(text)
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
 }
 
 #[cfg(test)]
@@ -90,7 +95,7 @@ mod tests {
 
     #[test]
     fn text_that_is_no_name_is_refused() {
-        for text in ["", "two words", "ä", &"x".repeat(254)] {
+        for text in ["", "*", "*.", "a.*.b", "two words", "ä", &"x".repeat(254)] {
             assert!(Names::new("c1", Some("web"), [text]).is_err(), "{text}");
         }
     }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use anyhow::{Error, Result};
+use overlay_abi::endpoint_flag::{FORWARDS, OF_HOST};
 use overlay_abi::map::{ENDPOINTS, FDB, NEIGHBOURS, NETWORKS, PEER_VPNS, VTEPS};
 use overlay_abi::{self as abi, Neighbour, VtepKey};
 use overlay_api::model::{MacAddr, Vni};
@@ -133,7 +134,7 @@ impl Encode for Source {
         abi::LocalEndpoint {
             vni: self.vni.encode(),
             mac: self.mac.encode(),
-            forward: self.forward.into(),
+            flags: (u8::from(self.forward) * FORWARDS) | (u8::from(self.is_host) * OF_HOST),
             serves: self.serves.into(),
             ip4: encode_optional(self.ip4),
             ip6: encode_optional(self.ip6),
@@ -146,7 +147,8 @@ impl Encode for Source {
             mac: MacAddr::decode(&raw.mac)?,
             ip4: decode_optional(raw.ip4)?,
             ip6: decode_optional(raw.ip6)?,
-            forward: raw.forward != 0,
+            forward: raw.flags & FORWARDS != 0,
+            is_host: raw.flags & OF_HOST != 0,
             serves: raw.serves != 0,
         })
     }

@@ -1,13 +1,14 @@
-//! The map of floating addresses.
+//! The maps of floating addresses and of their exits.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::Result;
-use overlay_abi::floating::Floating;
-use overlay_abi::floating::map::FLOATING;
+use overlay_abi::floating::map::{EXITS, FLOATING};
+use overlay_abi::floating::{Exit, Floating};
 use overlay_abi::{Address, VtepKey};
-use overlay_core::datapath::reconcile::floating::FloatingEntry;
+use overlay_core::addresses::ExitId;
+use overlay_core::datapath::reconcile::floating::{ExitEntry, FloatingEntry};
 
 use super::entries;
 use crate::bpf::DataPath;
@@ -32,6 +33,21 @@ impl DataPath {
             Some(entry) => self.insert(FLOATING, key, entry.encode()),
             None => self.remove::<_, Floating>(FLOATING, key),
         }
+    }
+
+    /// Makes these the exits, and no others.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn set_exits(&mut self, desired: &BTreeMap<ExitId, ExitEntry>) -> Result<()> {
+        let mut observed = entries(&self.ebpf, EXITS, |id: &u32| Ok(*id), |raw: &Exit| Ok(*raw))?;
+        for (ExitId(id), ExitEntry { holder, families: [v4, v6] }) in desired {
+            let wanted = Exit { holder: holder.encode(), has_v4: (*v4).into(), has_v6: (*v6).into() };
+            if observed.remove(&id.get()) != Some(wanted) {
+                self.insert(EXITS, id.get(), wanted)?;
+            }
+        }
+        observed.into_keys().try_for_each(|id| self.remove::<_, Exit>(EXITS, id))
     }
 }
 

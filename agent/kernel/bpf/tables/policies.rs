@@ -1,6 +1,7 @@
 //! The maps of policies and of limits on bandwidth.
 
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 
 use anyhow::{Context as _, Error, Result, bail};
 use aya::maps::MapData;
@@ -10,6 +11,7 @@ use ipnet::IpNet;
 use overlay_abi::policies::map::{CLASSES, GENERATION, GUARDS, LIMITS, RULES};
 use overlay_abi::policies::{self as abi, CLASS_BITS, ClassKey, RULE_BITS, RuleKey, direction, mode};
 use overlay_api::model::{Direction, PolicyMode, Vni};
+use overlay_core::addresses::ExitId;
 use overlay_core::datapath::reconcile::tables::{
     Classes, Entries, GuardEntry, Guards, Limits, Rules, Set, Store, Table,
 };
@@ -165,11 +167,11 @@ impl Encode for Class {
     type Raw = abi::Class;
 
     fn encode(&self) -> abi::Class {
-        abi::Class { id: self.id.0, is_host: self.is_host.into() }
+        abi::Class { id: self.id.0, is_host: self.is_host.into(), is_near: self.is_near.into() }
     }
 
     fn decode(raw: &abi::Class) -> Result<Self> {
-        Ok(Self { id: Id(raw.id), is_host: raw.is_host != 0 })
+        Ok(Self { id: Id(raw.id), is_host: raw.is_host != 0, is_near: raw.is_near != 0 })
     }
 }
 
@@ -203,6 +205,8 @@ impl Encode for GuardEntry {
             }),
             is_watched: self.is_watched.into(),
             is_limited: self.is_limited.into(),
+            exit: self.exit.map_or(0, |exit| exit.0.get()),
+            is_recorded: self.is_recorded.into(),
         }
     }
 
@@ -222,6 +226,8 @@ impl Encode for GuardEntry {
             modes: [out?, into?],
             is_watched: raw.is_watched != 0,
             is_limited: raw.is_limited != 0,
+            exit: NonZeroU32::new(raw.exit).map(ExitId),
+            is_recorded: raw.is_recorded != 0,
         })
     }
 }

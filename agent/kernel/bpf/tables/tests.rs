@@ -61,7 +61,7 @@ fn decoding_returns_the_encoded_entry() {
             });
         }
         for (forward, serves) in [(false, true), (true, false)] {
-            assert_round_trip(&Source { vni, mac, ip4, ip6, forward, serves });
+            assert_round_trip(&Source { vni, mac, ip4, ip6, forward, serves, is_host: serves });
         }
     }
 }

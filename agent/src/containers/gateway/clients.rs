@@ -138,13 +138,16 @@ impl Clients {
             |endpoint: &&Endpoint| endpoint.is_joined_by_docker() && endpoint.dns_names().next().is_none();
         let mut by_id = endpoints.to_vec();
         by_id.sort_by_key(|endpoint| endpoint.id);
-        let identity = (!self.intent.policies.is_empty()).then(|| Identity::of(by_id, &self.intent));
+        // The host's resolvers may ask here themselves.
+        let is_host = endpoints.iter().any(|endpoint| endpoint.is_of_host());
+        let identity =
+            (!self.intent.policies.is_empty() && !is_host).then(|| Identity::of(by_id, &self.intent));
         Client {
             watched: identity.filter(|identity| Selection::of(identity, &self.intent).is_watched()),
             netns: netns.clone(),
             asker: Asker::new(me, endpoints, &self.intent),
             asker_in_docker: Asker::in_docker(me, endpoints, &self.intent, &self.docker),
-            has_egress: networks.any(|network| !network.options.internal),
+            has_egress: !is_host && networks.any(|network| !network.options.internal),
             has_own_resolvers: container.is_some_and(|container| container.has_own_resolvers),
             is_introduced: id.is_none() || (container.is_some() && !endpoints.iter().any(lacks_names)),
             usage,

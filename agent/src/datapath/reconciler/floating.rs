@@ -65,6 +65,7 @@ impl Reconciler {
                 );
             }
         }
+        pass.record(&"write the exits", self.data_path.set_exits(&desired.exits));
         if self.is_resync() || self.floating.as_ref() != Some(desired) {
             let set = self.netlink.set_floating(desired).await;
             self.floating = set.is_ok().then(|| desired.clone());

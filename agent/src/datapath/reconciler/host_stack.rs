@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use ipnet::IpNet;
 use overlay_api::FirewallProblem;
+use overlay_api::model::Attachment;
 use overlay_api::text::Hinted;
+use overlay_core::containers::exposure::Forwarding;
 use overlay_core::datapath::firewall::TunnelInput;
 use overlay_core::datapath::reconcile::host_access::{HostAccess, PortClash};
 use overlay_core::datapath::reconcile::links::Links;
 use overlayd_kernel::firewall::{Egress, SourcePorts};
-use overlayd_kernel::host_settings;
+use overlayd_kernel::{host_settings, resolved};
 
 use super::{Pass, ReconcileInput, Reconciler};
 
@@ -21,7 +23,12 @@ const STEP: &str = "let endpoints reach the host and the outside";
 
 impl Reconciler {
     /// Prepares the host's own network stack for endpoints.
-    pub(super) async fn host_stack(&mut self, observed: &Links, pass: &mut Pass) -> anyhow::Result<()> {
+    pub(super) async fn host_stack(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        observed: &Links,
+        pass: &mut Pass,
+    ) -> anyhow::Result<()> {
         if let Some(services) = &self.services {
             let clashes = PortClash::all(services, host_settings::first_ephemeral_port());
             let ports = SourcePorts { clashes, data_port: self.config.data_port };
@@ -35,7 +42,8 @@ impl Reconciler {
         if !services.ports.is_empty() || services.lookups.floating {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
-        let Some(access) = HostAccess::new(&vxlan.name, tables, services) else {
+        let (exits, attachments) = (&input.floating.sources, input.attachments.values());
+        let Some(access) = HostAccess::new(&vxlan.name, (tables, services), exits, attachments) else {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want_egress(None, std::iter::empty());
         };
@@ -49,6 +57,19 @@ impl Reconciler {
         }
         pass.record(&STEP, self.firewall.egress_outcome().result());
         Ok(())
+    }
+
+    /// Lets systemd-resolved, if it runs, ask the gateways of exposed networks for their names.
+    pub(super) fn host_names(&self, input: &ReconcileInput<'_>) {
+        let link = |it: &Attachment| {
+            let (network, index) = (
+                input.intent.networks.get(&it.endpoint.network)?,
+                self.interfaces.as_ref()?.index_of(&it.ifname)?,
+            );
+            Some((index, Forwarding::of(network, &self.config.dns_zone)?))
+        };
+        let links = input.attachments.values().filter(|it| it.netns.is_host()).filter_map(link).collect();
+        self.resolved.update(resolved::Links::wanted(links));
     }
 
     /// Keeps the host's Docker, if it has one, from choosing the subnet of a network for a bridge.

@@ -2,9 +2,9 @@
 //! A thread of its own keeps the firewall's rules as the reconciler asks.
 //!
 //! One pass handles devices, then policies, tables, services and hooks, in this order. The tables name devices by their index, an
-//! endpoint gets its entries only after its guard, and a program is attached to a device only after the tables are complete. The program of a new endpoint is attached
-//! before the services are written, because services send clients to the endpoint. A step that fails is stored, and the
-//! next pass tries it again.
+//! endpoint gets its entries only after its guard, and a program is attached to a device only after the tables are complete. The
+//! program of a new endpoint is attached before the services are written, because services send clients to the endpoint. A step
+//! that fails is stored, and the next pass tries it again.
 
 mod audit;
 mod floating;
@@ -40,9 +40,10 @@ use tracing::warn;
 pub use self::audit::Audit;
 pub use self::floating::Surroundings;
 use overlayd_kernel::bpf::DataPath;
-use overlayd_kernel::clock;
 use overlayd_kernel::firewall::Firewall;
 use overlayd_kernel::netlink::{Interfaces, Netlink};
+use overlayd_kernel::netns::Follower;
+use overlayd_kernel::{clock, resolved};
 
 use self::observation::ToNodes;
 use self::policies::Policies;
@@ -121,6 +122,7 @@ pub struct Reconciler {
     /// The index of an underlay device on which XDP does not work, and the reason.
     xdp_failure: Option<(u32, String)>,
     firewall: Firewall,
+    resolved: Follower<resolved::Links>,
     /// The subnets that Docker was last told to avoid.
     marked_subnets: Option<BTreeSet<ipnet::Ipv4Net>>,
     tunnel: Tunnel,
@@ -172,6 +174,7 @@ impl Reconciler {
             mesh,
             xdp_failure,
             firewall,
+            resolved: Follower::start(),
             marked_subnets: None,
             tunnel: Tunnel::default(),
             veths,
@@ -269,7 +272,8 @@ impl Reconciler {
         });
         self.floating(input.floating, pass).await?;
         self.mark_subnets(input, &observed.links, pass).await;
-        self.host_stack(&observed.links, pass).await?;
+        self.host_stack(input, &observed.links, pass).await?;
+        self.host_names(input);
         self.programs(input, &observed, pass)?;
         self.gates();
         self.tunnel_peers(input, &observed, pass);

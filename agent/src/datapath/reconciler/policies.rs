@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
 use ipnet::IpNet;
-use overlay_api::model::NetnsId;
+use overlay_api::model::{Attachment, NetnsId};
 use overlay_api::text::list;
 use overlay_core::datapath::reconcile::desired::{
     DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id,
@@ -13,7 +13,7 @@ use overlay_core::datapath::reconcile::desired::{
 use overlay_core::datapath::reconcile::links::BridgePort;
 use overlay_core::datapath::reconcile::plan::plan_policies;
 use overlay_core::datapath::reconcile::scope::Resyncs;
-use overlay_core::datapath::reconcile::tables::{GuardEntry, PolicyAction, PolicyTables, Program};
+use overlay_core::datapath::reconcile::tables::{PolicyAction, PolicyTables, Program};
 use overlayd_kernel::firewall::gate::{self, Gate};
 use overlayd_kernel::netns::{self, Follower};
 use overlayd_kernel::{ports, repairs};
@@ -63,10 +63,11 @@ impl Policies {
 
     /// Whether a device has a guard that enforces at least as much as it should.
     fn is_covered(&self, device: u32) -> bool {
-        let is_enforced =
-            |tables: &PolicyTables| tables.guards.get(&device).is_some_and(GuardEntry::is_enforced);
-        !is_enforced(self.desired.tables())
-            || self.observed.as_ref().is_some_and(|it| it.is_on && is_enforced(it))
+        let Some(wanted) = self.desired.tables().guards.get(&device).filter(|it| it.is_enforced()) else {
+            return true;
+        };
+        let present = self.observed.as_ref().filter(|it| it.is_on).and_then(|it| it.guards.get(&device));
+        present.is_some_and(|it| it.is_enforced() && (it.exit.is_some() || wanted.exit.is_none()))
     }
 }
 
@@ -151,6 +152,7 @@ impl Reconciler {
         let found = PolicyHost {
             ifindexes,
             addresses,
+            bridge_subnets: interfaces.bridge_subnets(),
             bridges_beside: &|index| interfaces.bridges_beside(index, &self.config),
         };
         let host = input.host(&self.config, self.mark);
@@ -187,12 +189,14 @@ impl Reconciler {
             |tables: &PolicyTables, device| tables.guards.get(device).is_some_and(|it| it.is_watched);
         let mut all = Vec::new();
         for GuardedContainer { netns, endpoints, bridges, .. } in self.policies.desired.containers() {
-            let is_newly_watched = endpoints.iter().any(|(device, attachment)| {
-                let ifname = attachment.host_ifname(&self.config.veth_prefix);
-                is_watched(self.policies.desired.tables(), device)
-                    && !is_watched(observed, device)
-                    && self.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
-            });
+            let is_running = |it: &Attachment| {
+                let ifname = it.host_ifname(&self.config.veth_prefix);
+                self.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
+            };
+            let is_new =
+                |device| is_watched(self.policies.desired.tables(), device) && !is_watched(observed, device);
+            let mut devices = endpoints.keys().chain(bridges.iter().map(|port| &port.ifindex));
+            let is_newly_watched = devices.any(is_new) && endpoints.values().any(is_running);
             if !is_newly_watched {
                 continue;
             }
@@ -209,7 +213,7 @@ impl Reconciler {
         all
     }
 
-    /// Lets each container with an enforced policy use the interfaces that are guarded by now, and no others.
+    /// Lets each container with an enforced policy or an exit use the interfaces that are guarded by now, and no others.
     pub(super) fn gates(&self) {
         let (Policies { desired, gates, .. }, Some(interfaces)) = (&self.policies, &self.interfaces) else {
             return;

@@ -6,11 +6,11 @@ use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Attachment, HealthState};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
-use overlay_core::diagnosis::doctor::{Depth, EndpointObservation};
+use overlay_core::diagnosis::doctor::{Depth, EndpointObservation, without_exit};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{netns, ports};
 
-use crate::node::state::AgentState;
+use crate::node::state::{AgentState, MemberHandle};
 
 /// How many namespaces are entered at a time.
 const MAX_CONCURRENT: usize = 8;
@@ -31,10 +31,12 @@ pub(super) async fn observe(
     };
     let without_link = netlink.veths_without_link().await.unwrap_or_default();
     let named: BTreeSet<&String> = before.symptoms.iter().flat_map(|symptom| &symptom.endpoints).collect();
+    let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
     let is_suspect = |it: &Attachment| {
         let health = it.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
         health.is_some_and(|health| health.state != HealthState::Healthy || !health.closed_ports.is_empty())
             || without_link.contains(&it.host_ifname(&config.veth_prefix))
+            || without_exit(&intent, &it.endpoint).is_some()
             || named.contains(&it.endpoint.name.to_string())
     };
     let chosen = state

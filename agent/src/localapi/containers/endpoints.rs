@@ -1,6 +1,6 @@
 //! Attaches and detaches endpoints of this node, and lists the endpoints of all nodes.
 
-use overlay_api::model::{Attachment, Endpoint, NetnsRef, NodeId};
+use overlay_api::model::{Attachment, Endpoint, Level, NetnsRef, NodeId, WILDCARDS_LABEL};
 use overlay_api::{
     ApiError, EndpointAttach, EndpointInterface, EndpointLocal, EndpointRow, EndpointUpdate, ErrorCode,
 };
@@ -38,6 +38,10 @@ pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Res
     attached::complete(&mut request).await?;
     check_identity(&request.labels)
         .map_err(|it| ApiError::new(ErrorCode::Invalid, it.cause).hint(it.hint))?;
+    if request.labels.contains_key(WILDCARDS_LABEL) {
+        // Older nodes would not find the names.
+        member.intent().check_level(Level::FIFTH)?;
+    }
     // The node may have got a label just now. A reservation is checked later.
     let network = consistency::find_local_first(&member, |intent| {
         let network = intent.network(&request.network)?;
@@ -58,13 +62,23 @@ pub(crate) async fn attach(context: Context, mut request: EndpointAttach) -> Res
     ports::check_ports_of_endpoint(&member, &request).await?;
     let netns =
         if request.netns.is_empty() { NetnsRef::reservation() } else { netns::resolve(&request.netns)? };
+    attach_to(&context, &member, &request, netns).await
+}
+
+/// Attaches a namespace for a request that has passed its checks.
+pub(super) async fn attach_to(
+    context: &Context,
+    member: &MemberHandle,
+    request: &EndpointAttach,
+    netns: NetnsRef,
+) -> Result<EndpointRow, ApiError> {
     let random = Random { id: rand::random(), mac: rand::random() };
-    let mut attempts = Attempts::new(&context, &member);
+    let mut attempts = Attempts::new(context, member);
     loop {
         let ifnames = interfaces_in(&netns).await?;
         let params = AttachRequest { endpoint: request.clone(), netns: netns.clone(), ifnames, random };
         match context.ask(|reply| Request::Attach(Box::new(params), reply)).await? {
-            AttachOutcome::Attached(attachment) => return row_of(&context, &member, &attachment),
+            AttachOutcome::Attached(attachment) => return row_of(context, member, &attachment),
             AttachOutcome::Retry(error) => attempts.pause(error).await?,
             AttachOutcome::NeedsGrant(command) => attempts.get_grant(*command).await?,
         }

@@ -4,6 +4,8 @@ mod attempts;
 pub(crate) mod declared;
 pub(crate) mod deployments;
 pub(crate) mod endpoints;
+pub(crate) mod exposure;
 pub(crate) mod networks;
 pub(crate) mod ports;
+pub(crate) mod proxy;
 pub(crate) mod steps;

@@ -108,7 +108,9 @@ pub(crate) async fn check_unused(
     member: &MemberHandle,
     network: &Network,
 ) -> Result<(), ApiError> {
-    let rows = rows_of(context, member, network);
+    let mut rows = rows_of(context, member, network);
+    // These go with their network.
+    rows.retain(|row| !row.endpoint.is_of_host());
     if let Some(first) = rows.first() {
         return Err(in_use(network, first, rows.len()));
     }

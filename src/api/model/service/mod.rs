@@ -20,6 +20,9 @@ use super::{
     Publish, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 
+/// The label of a service that lists the virtual addresses which a user has chosen, separated by commas.
+pub const VIP_LABEL: &str = "overlay.vip";
+
 /// A service. It does not list its backends: each endpoint names the service that it is a backend of
 /// ([`ServiceMembership`]).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -19,6 +19,9 @@ pub struct Stance {
     /// The MAC address of another machine that answers for the address.
     #[serde(rename = "r", skip_serializing_if = "Option::is_none")]
     pub rival: Option<[u8; 6]>,
+    /// Whether one of its containers leaves from the address, if that is announced by BGP.
+    #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
+    pub is_exit: bool,
 }
 
 /// A node's claim to an address. The highest wins.

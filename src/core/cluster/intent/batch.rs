@@ -1,6 +1,6 @@
 //! A batch changes several of the things that a manifest has in one command: all of them, or none.
 
-use overlay_api::model::{FloatingAddress, Labels, Name, NetworkId, NetworkOptions, Policy, ServiceId};
+use overlay_api::model::{FloatingAddress, Labels, Name, NetworkId, NetworkOptions, Policy, ServiceId, Vip};
 use serde::{Deserialize, Serialize};
 
 use super::taken::Taken;
@@ -75,7 +75,14 @@ impl Batch {
             if let Some(service) = intent.services.get_mut(&request.id) {
                 service.publish.clear();
                 service.networks.clear();
-                service.vips.retain(|vip| request.networks.contains(&vip.network));
+                let chosen = services::chosen_vips(before, &request.labels).unwrap_or_default();
+                let is_replaced = |vip: &Vip| {
+                    let subnet = before.networks.get(&vip.network).and_then(|it| it.subnet_of(vip.address));
+                    chosen
+                        .iter()
+                        .any(|it| *it != vip.address && subnet.is_some_and(|subnet| subnet.net.contains(it)))
+                };
+                service.vips.retain(|vip| request.networks.contains(&vip.network) && !is_replaced(vip));
             }
         }
         for &id in self.remove_networks.iter().filter(|id| before.networks.contains_key(id)) {
@@ -90,16 +97,30 @@ impl Batch {
             networks::create(&mut intent, request).map_err(|error| (part(), Box::new(error)))?;
         }
         let mut taken = Taken::of(&intent);
-        for request in &self.put_services {
+        // No other service must be given an address that one of these has chosen.
+        let (choosing, others): (Vec<_>, Vec<_>) = self.put_services.iter().partition(|request| {
+            services::chosen_vips(before, &request.labels).is_ok_and(|chosen| !chosen.is_empty())
+        });
+        for request in choosing.into_iter().chain(others) {
             services::put(&mut intent, &mut taken, request)
                 .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
         intent.policies.retain(|name, _| !self.remove_policies.contains(name));
         policies::put_all(&mut intent.policies, &self.put_policies)
             .map_err(|(name, error)| (BatchPart::Policy(name), Box::new(error.into())))?;
-        intent.floating.retain(|name, _| !self.remove_floating.contains(name));
+        for name in &self.remove_floating {
+            intent
+                .check_unused_floating(name)
+                .map_err(|error| (BatchPart::Floating(name.clone()), Box::new(error.into())))?;
+            intent.floating.remove(name);
+        }
         floating::put_all(&mut intent, &self.put_floating)
             .map_err(|(name, error)| (BatchPart::Floating(name), Box::new(error.into())))?;
+        for request in &self.put_services {
+            intent
+                .check_egress(&request.labels)
+                .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
+        }
         let is_changed = (&intent.networks, &intent.services, &intent.policies, &intent.floating)
             != (&before.networks, &before.services, &before.policies, &before.floating);
         intent.version = before.version + u64::from(is_changed);

@@ -1,6 +1,6 @@
 //! Creates and removes floating addresses.
 
-use overlay_api::model::{FloatingAddress, Name};
+use overlay_api::model::{EGRESS_LABEL, FloatingAddress, Labels, Level, Name, Service};
 use serde::{Deserialize, Serialize};
 
 use super::{FloatingError, Intent, IntentError};
@@ -32,6 +32,26 @@ impl Intent {
             .ok_or_else(|| FloatingError::NoSuchAddress { name: reference.to_owned() }.into())
     }
 
+    /// A service that leaves from this address.
+    pub fn leaving_from(&self, address: &FloatingAddress) -> Option<&Service> {
+        let names_it =
+            |text: &String| self.floating_address(text.trim()).is_ok_and(|it| it.name == address.name);
+        self.services.values().find(|service| service.labels.get(EGRESS_LABEL).is_some_and(names_it))
+    }
+
+    /// Checks that the address exists from which a service with these labels is to leave.
+    pub(super) fn check_egress(&self, labels: &Labels) -> Result<(), IntentError> {
+        let named = labels.get(EGRESS_LABEL).filter(|_| self.level() >= Level::FIFTH);
+        named.map_or(Ok(()), |text| self.floating_address(text.trim()).map(drop))
+    }
+
+    /// Checks that no service leaves from the address with this name.
+    pub(super) fn check_unused_floating(&self, name: &Name) -> Result<(), FloatingError> {
+        let service = self.floating.get(name).and_then(|address| self.leaving_from(address));
+        service
+            .map_or(Ok(()), |it| Err(FloatingError::InUse { name: name.clone(), service: it.name.clone() }))
+    }
+
     /// Checks that a floating address could be created.
     ///
     /// # Errors
@@ -47,7 +67,10 @@ impl Intent {
 /// Returns whether anything has changed.
 pub(super) fn execute(intent: &mut Intent, command: &FloatingCommand) -> Result<bool, IntentError> {
     match command {
-        FloatingCommand::Remove(name) => Ok(intent.floating.remove(name).is_some()),
+        FloatingCommand::Remove(name) => {
+            intent.check_unused_floating(name)?;
+            Ok(intent.floating.remove(name).is_some())
+        }
         FloatingCommand::Create(address) => {
             intent.check_new_floating(address)?;
             Ok(intent.floating.insert(address.name.clone(), address.clone()).is_none())

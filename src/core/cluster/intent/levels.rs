@@ -2,7 +2,8 @@
 //! is an entry of the log, so the entries before it keep their meaning.
 
 use overlay_api::model::{
-    Bandwidth, Direction, Labels, Level, NetworkOptions, Node, Preference, Service, ServiceOptions,
+    Bandwidth, Direction, EGRESS_LABEL, Labels, Level, NetworkOptions, Node, Preference, Service,
+    ServiceOptions, VIP_LABEL,
 };
 
 use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
@@ -89,12 +90,15 @@ impl NeedsLevel for ServiceOptions {
     }
 }
 
-/// The labels of a service. Older nodes would ignore its limits on bandwidth.
+/// The labels of a service. Older nodes would ignore the options among them.
 impl NeedsLevel for Labels {
     fn level(&self) -> Level {
-        let has_limit =
-            [Direction::In, Direction::Out].iter().any(|it| self.contains_key(Bandwidth::label(*it)));
-        if has_limit { Level::FIFTH } else { Level::BASE }
+        let limits = [Direction::In, Direction::Out].map(Bandwidth::label);
+        if limits.iter().chain(&[EGRESS_LABEL, VIP_LABEL]).any(|key| self.contains_key(*key)) {
+            Level::FIFTH
+        } else {
+            Level::BASE
+        }
     }
 }
 

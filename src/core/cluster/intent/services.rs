@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    EndpointId, EndpointMode, NetworkId, Node, PortRange, Protocol, Publish, Seconds, Service, ServiceId, Vip,
+    EndpointId, EndpointMode, Labels, Level, Network, NetworkId, Node, PortRange, Protocol, Publish, Seconds,
+    Service, ServiceId, Subnet, VIP_LABEL, Vip,
 };
 
 use super::error::service::PortUse;
@@ -16,6 +17,7 @@ use super::{CreateService, Grants, Intent, IntentError, Reply, ServiceChange, Se
 pub(crate) const MAX_PUBLISHED: usize = 100;
 
 pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
+    intent.check_egress(&request.labels)?;
     create_beside(intent, &mut Taken::of(intent), request)
 }
 
@@ -70,6 +72,7 @@ pub(super) fn update(
     change: &ServiceChange,
 ) -> Result<Reply, IntentError> {
     let mut service = find(intent, id)?.clone();
+    intent.check_egress(&change.labels_add)?;
     service.networks.retain(|network| !change.networks_rm.contains(network));
     service.networks.extend(&change.networks_add);
     service.networks = deduplicated(&service.networks);
@@ -124,6 +127,10 @@ pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Repl
             && intent.block_of(*network, *address).is_none()
             && intent.service_with_vip(*network, *address).is_none()
     });
+    let is_kept = |address: &IpAddr| service.vips.iter().any(|vip| vip.address == *address);
+    if !chosen_vips(intent, &service.labels).is_ok_and(|chosen| chosen.iter().all(is_kept)) {
+        service.labels.remove(VIP_LABEL);
+    }
     check_and_store(intent, &mut Taken::of(intent), service)
 }
 
@@ -236,26 +243,75 @@ fn port_of_node(node: &Node, publish: &Publish) -> Option<(Protocol, u16, PortUs
         .find(|(protocol, port, _)| publish.protocol() == *protocol && publish.published().contains(*port))
 }
 
-/// Chooses the service's virtual addresses, one in each subnet of its networks. Existing addresses stay.
-fn vips(intent: &Intent, taken: &mut Taken, service: &Service) -> Result<Vec<Vip>, ServiceError> {
-    let mut vips = Vec::new();
-    if service.options.endpoint_mode == EndpointMode::Dnsrr {
-        return Ok(vips);
+/// The virtual addresses that a user has chosen for a service with these labels.
+pub(super) fn chosen_vips(intent: &Intent, labels: &Labels) -> Result<BTreeSet<IpAddr>, ServiceError> {
+    let list = labels.get(VIP_LABEL).filter(|_| intent.level() >= Level::FIFTH);
+    let read = |text: &str| {
+        text.trim()
+            .parse()
+            .map_err(|_| ServiceError::InvalidVip { what: format!("{text:?} is no IP address") })
+    };
+    list.into_iter().flat_map(|list| list.split(',')).map(read).collect()
+}
+
+/// Checks that a service can have the address that a user has chosen in this subnet.
+fn check_vip(
+    intent: &Intent,
+    service: &Service,
+    (network, subnet): (&Network, &Subnet),
+    address: IpAddr,
+) -> Result<IpAddr, ServiceError> {
+    if let Some(other) = intent.service_with_vip(network.id, address).filter(|other| other.id != service.id) {
+        return Err(ServiceError::AddressIsVip {
+            address,
+            network: network.name.clone(),
+            service: other.name.clone(),
+        });
     }
-    for network in service.networks.iter().filter_map(|id| intent.networks.get(id)) {
+    let owner = match intent.block_of(network.id, address) {
+        Some(block) => format!("set aside for the containers of {}", intent.hostname(block.node)),
+        None if subnet.is_endpoint(address) => return Ok(address),
+        None => "that of the gateway or of the subnet itself".to_owned(),
+    };
+    let grants = intent.grants.get(&network.id).cloned().unwrap_or_default();
+    let free = grants.free_ranges(subnet, &intent.vips_in(network.id));
+    Err(ServiceError::VipTaken { address, network: network.name.clone(), owner, free })
+}
+
+/// Chooses the service's virtual addresses, one in each subnet of its networks. Existing addresses stay, unless a user has chosen
+/// others.
+fn vips(intent: &Intent, taken: &mut Taken, service: &Service) -> Result<Vec<Vip>, ServiceError> {
+    let (mut vips, chosen) = (Vec::new(), chosen_vips(intent, &service.labels)?);
+    let networks = service.networks.iter().filter(|_| service.options.endpoint_mode == EndpointMode::Vip);
+    for network in networks.filter_map(|id| intent.networks.get(id)) {
         let no_grants = Grants::default();
         let grants = intent.grants.get(&network.id).unwrap_or(&no_grants);
         for subnet in &network.subnets {
             let kept = service.vips_in(network.id).find(|address| subnet.net.contains(address));
-            let address = kept.or_else(|| taken.free_vip(network.id, subnet, grants)).ok_or_else(|| {
-                ServiceError::NoVipLeft {
-                    subnet: subnet.net,
-                    network: network.name.clone(),
-                    service: service.name.clone(),
-                }
-            })?;
+            let wanted = chosen.iter().find(|address| subnet.net.contains(*address));
+            let wanted =
+                wanted.map(|address| check_vip(intent, service, (network, subnet), *address)).transpose()?;
+            let address =
+                wanted.or(kept).or_else(|| taken.free_vip(network.id, subnet, grants)).ok_or_else(|| {
+                    ServiceError::NoVipLeft {
+                        subnet: subnet.net,
+                        network: network.name.clone(),
+                        service: service.name.clone(),
+                    }
+                })?;
             vips.push(Vip { network: network.id, address });
         }
     }
-    Ok(vips)
+    let Some(unused) = chosen.iter().find(|address| vips.iter().all(|vip| vip.address != **address)) else {
+        return Ok(vips);
+    };
+    let what = match service.options.endpoint_mode {
+        EndpointMode::Dnsrr => {
+            format!("a service with the endpoint mode dnsrr has no virtual address such as {unused}")
+        }
+        EndpointMode::Vip => {
+            format!("{unused} is in no subnet of the networks of {}, or is the second in one", service.name)
+        }
+    };
+    Err(ServiceError::InvalidVip { what })
 }

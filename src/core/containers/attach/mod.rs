@@ -13,9 +13,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, MacAddr, NetnsRef,
-    Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership, Subnet,
-    by_family, check_ifname,
+    Attachment, Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, HOST_LABEL, MacAddr,
+    NetnsRef, Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership,
+    Subnet, by_family, check_ifname,
 };
 
 use self::names::Names;
@@ -96,7 +96,13 @@ pub fn plan(
     if let Some(attachment) = context.find_existing(network, &netns, request, service.as_ref()) {
         return Ok(AttachDecision::Ready(attachment.clone()));
     }
-    if !context.comes_back && !keeps_address {
+    let is_exposure =
+        |it: &&Attachment| netns.is_host() && it.netns == netns && it.endpoint.network == network.id;
+    if let Some(mut attachment) = context.attachments.values().find(is_exposure).cloned() {
+        attachment.endpoint.labels.clone_from(&request.labels);
+        return Ok(AttachDecision::Ready(attachment));
+    }
+    if !context.comes_back && !keeps_address && !request.labels.contains_key(HOST_LABEL) {
         context.check_node()?;
     }
     context.check_netns(network, &netns)?;

@@ -8,7 +8,7 @@
 use std::iter;
 
 use overlay_api::EndpointAttach;
-use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, Endpoint, Name, Network, NodeId};
+use overlay_api::model::{CONNECTION_LABEL, ContainerInfo, Endpoint, HOST_LABEL, Name, Network, NodeId};
 
 use super::{AttachContext, AttachError};
 
@@ -28,7 +28,7 @@ enum Role {
 impl<'a> AttachContext<'a> {
     /// Returns the names that the endpoint gets.
     pub(super) fn names(&self, network: &Network, request: &EndpointAttach) -> Result<Names, AttachError> {
-        if request.labels.contains_key(CONNECTION_LABEL) {
+        if [CONNECTION_LABEL, HOST_LABEL].iter().any(|label| request.labels.contains_key(*label)) {
             return Ok(self.free_names(network, request));
         }
         let EndpointAttach { name, aliases, container_info, .. } = request.clone();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::net::IpAddr;
 
-use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, Name, NetworkId, NodeId, Service};
+use overlay_api::model::{CONTAINER_LABEL, Endpoint, EndpointId, Name, Network, NetworkId, NodeId, Service};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::intent::Intent;
@@ -82,6 +82,14 @@ impl Asker {
             services: endpoints.iter().filter_map(service).collect(),
             joining: endpoints.iter().filter(|endpoint| !endpoint.is_healthy()).filter_map(service).collect(),
         }
+    }
+
+    /// Somebody on this node who has no endpoint, and looks into a network.
+    pub(super) fn from_outside(node: NodeId, network: &Network) -> Self {
+        let name = network.name.as_str().to_ascii_lowercase();
+        let scopes = vec![Scope { name, source: NameSource::Cluster(network.id), links: BTreeMap::new() }];
+        let (endpoints, services, joining) = Default::default();
+        Self { node, scopes, endpoints, services, joining }
     }
 
     /// The container with these endpoints, when it asks Docker's resolver. It has its links and its bridges too, and searches

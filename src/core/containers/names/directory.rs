@@ -22,7 +22,7 @@ type Index<K> = BTreeSet<(NetworkId, K, Holder)>;
 /// All names and addresses of a cluster, as one node knows them.
 #[derive(Default)]
 pub struct Directory {
-    me: NodeId,
+    pub(super) me: NodeId,
     pub(super) intent: Arc<Intent>,
     /// How far the other nodes are, for services that prefer the nearest backends.
     pub round_trips: Arc<RoundTrips>,

@@ -40,12 +40,16 @@ pub struct ServicePort {
 
 impl Directory {
     /// Returns the addresses that `name` leads to, in no particular order, or `None` if nothing has this name. What is in
-    /// several networks of the asker is taken from the first.
+    /// several networks of the asker is taken from the first. A wildcard counts only if nothing has the name itself.
     pub fn addresses(&self, asker: &Asker, name: &str) -> Option<Vec<IpAddr>> {
-        asker.search(name, |scope, name| match &scope.source {
+        let exactly = |scope: &Scope, name: &str| match &scope.source {
             NameSource::Cluster(network) => self.addresses_in(*network, name, asker),
             NameSource::Bridge(names) => names.get(name).cloned(),
-        })
+        };
+        let by_wildcard = |scope: &Scope, name: &str| {
+            name.match_indices('.').find_map(|(dot, _)| exactly(scope, &format!("*{}", &name[dot..])))
+        };
+        asker.search(name, exactly).or_else(|| asker.search(name, by_wildcard))
     }
 
     /// Returns the ports that the service `name` publishes for `protocol`, with the name of the host that serves each.
@@ -131,7 +135,8 @@ impl Directory {
         let service = self.service_of(named.first()?.1).filter(|service| stand_in::has_aliases(service))?;
         let is_alias_of_backend = |(_, endpoint): &(NodeId, &Endpoint)| {
             let mut own_names = endpoint.dns_names().chain([endpoint.name.as_str()]);
-            service.is_backend(endpoint) && !own_names.any(|name| name.eq_ignore_ascii_case(alias))
+            service.is_backend(endpoint)
+                && (alias.starts_with('*') || !own_names.any(|name| name.eq_ignore_ascii_case(alias)))
         };
         named.iter().all(is_alias_of_backend).then_some(service)
     }

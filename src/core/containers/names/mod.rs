@@ -11,12 +11,14 @@
 //! | `knowledge` | all that a node knows about names, and the updates for a copy of it |
 //! | `lookup` | the rules by which a name leads to addresses |
 //! | `resolv_conf` | the host's settings for all other names |
+//! | `target` | what a name leads to from outside the networks |
 
 mod asker;
 mod directory;
 mod knowledge;
 mod lookup;
 mod resolv_conf;
+mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -373,3 +373,20 @@ fn an_alias_leads_others_to_the_service_that_stands_in_for_its_containers() {
     let member = Asker::new(lookups.world.me, &[&replica(20, "api-1").endpoint], &lookups.world.intent);
     assert_eq!(lookups.found_by(&member, "api"), containers);
 }
+
+#[test]
+fn the_nearest_wildcard_answers_for_names_that_nothing_has() {
+    let mut world = World::new();
+    let mynet = world.network("mynet");
+    let names = [&["any", "*.test", "*.mynet"][..], &["app", "*.App.test"], &["www", "www.app.test"]];
+    for (number, names) in (1..).zip(names) {
+        world.add_remote(2, of_docker(names, attachment(number, &mynet, [10, 1, 0, number])));
+    }
+    let lookups = Lookups::new(world);
+    for (name, last) in
+        [("app.test", 1), ("a.app.test", 2), ("a.b.APP.test", 2), ("www.app.test", 3), ("www.mynet", 3)]
+    {
+        assert_eq!(lookups.addresses(&["mynet"], name), some(&[&format!("10.1.0.{last}")]), "{name}");
+    }
+    assert_eq!([lookups.addresses(&["mynet"], "test"), lookups.addresses(&[], "a.test")], [None, None]);
+}

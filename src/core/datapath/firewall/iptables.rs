@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 
 use super::{
-    Action, Hook, Match, OwnRule, Place, Rule, RuleId, TUNNEL_COMMENT, Table, Test, TunnelChange,
+    Action, Hook, Match, OwnRule, OwnRules, Place, Rule, RuleId, TUNNEL_COMMENT, Table, Test, TunnelChange,
     address_range,
 };
+use crate::containers::exposure::IFNAME_PREFIX;
 
 /// Reads a table. `device` is the one that the agent's rules name. What is not understood may match any packet.
 pub fn parse(listing: &str, device: &str) -> Table {
@@ -29,9 +30,12 @@ pub fn parse(listing: &str, device: &str) -> Table {
                 _ => None,
             };
         } else if *command == "-A" {
-            // One of the two rules alone is somebody else's.
-            let own = own_rules(device).map(|rule| format!("-A {name} {rule}"));
-            if line == own[0] && lines.next_if_eq(&own[1].as_str()).is_some() {
+            // One rule of a pair alone is somebody else's.
+            let pairs = own_rules(device).map(|pair| pair.map(|rule| format!("-A {name} {rule}")));
+            let mut pairs = pairs.into_iter();
+            if let Some(own) =
+                pairs.find(|own| line == own[0] && lines.next_if_eq(&own[1].as_str()).is_some())
+            {
                 let place = Place { chain: (*name).to_owned(), index: chain.rules.len() };
                 table.own.extend(own.map(|line| OwnRule { place: place.clone(), id: RuleId::Line(line) }));
             } else {
@@ -46,11 +50,11 @@ pub fn parse(listing: &str, device: &str) -> Table {
 }
 
 /// The input for `iptables-restore --noflush` that moves the agent's rules to these places, in one step.
-pub fn script(name: &str, table: &Table, device: &str, places: &[Place]) -> String {
+pub fn script(name: &str, table: &Table, own: OwnRules<'_>, places: &[Place]) -> String {
     let mut script = format!("*{name}\n");
     script.extend(table.own.iter().filter_map(|rule| deletion(&rule.id)));
     for Place { chain, index } in places {
-        for (number, rule) in (index + 1..).zip(own_rules(device)) {
+        for (number, rule) in (index + 1..).zip(&own_rules(own.device).as_flattened()[..own.count()]) {
             script += &format!("-I {chain} {number} {rule}\n");
         }
     }
@@ -78,11 +82,14 @@ fn deletion(rule: &RuleId) -> Option<String> {
     Some(format!("{}\n", line.replacen("-A", "-D", 1)))
 }
 
-fn own_rules(device: &str) -> [String; 2] {
-    [
-        format!("-i {device} -j ACCEPT"),
-        format!("-o {device} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
-    ]
+fn own_rules(device: &str) -> [[String; 2]; 2] {
+    let pair = |requests: &str, replies: &str, device: &str| {
+        [
+            format!("{requests} {device} -j ACCEPT"),
+            format!("{replies} {device} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"),
+        ]
+    };
+    [pair("-i", "-o", device), pair("-o", "-i", &format!("{IFNAME_PREFIX}+"))]
 }
 
 /// Splits a line at the spaces outside of quotes.

@@ -52,6 +52,21 @@ pub struct Place {
     pub index: usize,
 }
 
+/// The rules that the agent adds at each place: a pair that lets endpoints out, and perhaps one that lets other machines in.
+#[derive(Debug, Clone, Copy)]
+pub struct OwnRules<'a> {
+    /// The device behind which the host sees endpoints.
+    pub device: &'a str,
+    /// Whether other machines reach exposed networks through the host. The agent's own table decides which.
+    pub lets_in: bool,
+}
+
+impl OwnRules<'_> {
+    const fn count(self) -> usize {
+        if self.lets_in { 4 } else { 2 }
+    }
+}
+
 /// A rule that the agent has added.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct OwnRule {
@@ -151,11 +166,16 @@ impl Table {
         })
     }
 
-    /// Whether the agent's two rules are at each of these places, and nowhere else.
-    pub fn has_own_rules_at(&self, places: &[Place]) -> bool {
+    /// Whether it has any of the agent's rules for endpoints.
+    pub const fn has_own_rules(&self) -> bool {
+        !self.own.is_empty()
+    }
+
+    /// Whether these rules are at each of these places, and nowhere else.
+    pub fn has_own_rules_at(&self, rules: OwnRules<'_>, places: &[Place]) -> bool {
         let mut own: Vec<&Place> = self.own.iter().map(|rule| &rule.place).collect();
         own.sort_unstable();
-        own.into_iter().eq(places.iter().flat_map(|place| [place, place]))
+        own.into_iter().eq(places.iter().flat_map(|place| std::iter::repeat_n(place, rules.count())))
     }
 
     fn rules(&self) -> impl Iterator<Item = &Rule> {

@@ -8,9 +8,10 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use super::{
-    Action, Family, Hook, Match, OwnRule, Place, Rule, RuleId, TUNNEL_COMMENT, Table, Test, TunnelChange,
-    address_range,
+    Action, Family, Hook, Match, OwnRule, OwnRules, Place, Rule, RuleId, TUNNEL_COMMENT, Table, Test,
+    TunnelChange, address_range,
 };
+use crate::containers::exposure::IFNAME_PREFIX;
 
 /// The comment of the agent's rules for endpoints.
 const COMMENT: &str = "overlayd";
@@ -98,7 +99,7 @@ pub fn parse(json: &str) -> Result<BTreeMap<TableName, Listed>, serde_json::Erro
 }
 
 /// The script that moves the agent's rules to these places.
-pub fn script(name: &TableName, table: &Table, device: &str, places: &[Place]) -> String {
+pub fn script(name: &TableName, table: &Table, own: OwnRules<'_>, places: &[Place]) -> String {
     let mut script: String =
         table.own.iter().filter_map(|rule| deletion(name, &rule.place.chain, &rule.id)).collect();
     for place in places {
@@ -106,9 +107,15 @@ pub fn script(name: &TableName, table: &Table, device: &str, places: &[Place]) -
             Some(RuleId::Handle(handle)) => format!("insert rule {name} {} position {handle}", place.chain),
             _ => format!("add rule {name} {}", place.chain),
         };
-        script += &format!("{command} iifname \"{device}\" accept comment \"{COMMENT}\"\n");
-        script += &format!(
-            "{command} oifname \"{device}\" ct state established,related accept comment \"{COMMENT}\"\n"
+        let (device, replies) = (own.device, "ct state established,related");
+        let rules = [
+            format!("iifname \"{device}\""),
+            format!("oifname \"{device}\" {replies}"),
+            format!("oifname \"{IFNAME_PREFIX}*\""),
+            format!("iifname \"{IFNAME_PREFIX}*\" {replies}"),
+        ];
+        script.extend(
+            rules[..own.count()].iter().map(|it| format!("{command} {it} accept comment \"{COMMENT}\"\n")),
         );
     }
     script

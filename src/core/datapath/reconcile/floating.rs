@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
+use crate::addresses::ExitId;
+
 /// A card of the host, in whose subnet an address is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lan {
@@ -25,12 +27,25 @@ pub struct FloatingEntry {
     pub rival: Option<[u8; 6]>,
 }
 
+/// What the data path knows of an exit that a node has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExitEntry {
+    /// The VTEP of that node.
+    pub holder: IpAddr,
+    /// Whether it has an IPv4 address, and an IPv6 address.
+    pub families: [bool; 2],
+}
+
 /// The entries, and the kernel's routes and multicast groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredFloating {
     /// The IP addresses that this node serves.
     pub entries: BTreeMap<IpAddr, FloatingEntry>,
-    /// Those that the host's BGP daemon should announce.
+    /// The exits that have a holder.
+    pub exits: BTreeMap<ExitId, ExitEntry>,
+    /// The IP addresses of the exits that this node may come to have. Its rules are there before.
+    pub sources: BTreeMap<IpAddr, ExitId>,
+    /// The IP addresses that the host's BGP daemon should announce.
     pub for_bgp: BTreeSet<IpAddr>,
     /// The groups in which solicitations arrive, with the indexes of their cards.
     pub groups: BTreeSet<(u32, Ipv6Addr)>,

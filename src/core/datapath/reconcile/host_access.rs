@@ -1,9 +1,18 @@
 //! What the host's own network stack does for endpoints: it routes, filters and masquerades their packets to the host
 //! and to the outside. It also keeps the host's own connections off the published ports.
 
-use overlay_api::model::{PortRange, Protocol};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use overlay_api::model::{Attachment, PortRange, Protocol};
 
 use super::tables::{PortKey, ServiceTables, Tables};
+use crate::addresses::ExitId;
+use crate::containers::exposure;
+
+/// The MTU of Ethernet, and so of the outside.
+const USUAL_MTU: u16 = 1500;
 
 /// The parameters of the host's network stack for endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,15 +26,38 @@ pub struct HostAccess {
     pub tcp_ports: PortRange,
     /// The same for UDP.
     pub udp_ports: PortRange,
+    /// The IP addresses that the guests of each exit get.
+    pub exits: BTreeMap<IpAddr, ExitId>,
+    /// The host's interfaces in exposed networks, each with the machines that may use it too.
+    pub routed: BTreeSet<(String, IpNet)>,
 }
 
 impl HostAccess {
-    /// Computes the parameters from the tables. Without an endpoint on this node, the host needs nothing.
-    pub fn new(device: &str, tables: &Tables, services: &ServiceTables) -> Option<Self> {
-        let mtu = tables.networks.values().map(|network| network.mtu).min()?;
+    /// Computes the parameters. Without an endpoint or an exit on this node, the host needs nothing.
+    pub fn new<'a>(
+        device: &str,
+        (tables, services): (&Tables, &ServiceTables),
+        exits: &BTreeMap<IpAddr, ExitId>,
+        attachments: impl Iterator<Item = &'a Attachment>,
+    ) -> Option<Self> {
+        let of_guests =
+            tables.vteps.values().map(|peer| peer.mtu).chain([USUAL_MTU]).filter(|_| !exits.is_empty());
+        let of_networks = tables.networks.values().map(|network| network.mtu).min();
+        // A network's MTU is that of the narrowest path already.
+        let mtu = of_networks.or_else(|| of_guests.min())?;
+        let routed = attachments.filter(|it| it.netns.is_host()).flat_map(|it| {
+            exposure::allowed(&it.endpoint).into_iter().map(|subnet| (it.ifname.clone(), subnet))
+        });
         let ports = |protocol| largest_gap(published(services, protocol, PortRange::UNPRIVILEGED.first()));
         let (tcp_ports, udp_ports) = (ports(Protocol::Tcp), ports(Protocol::Udp));
-        Some(Self { device: device.to_owned(), mtu, tcp_ports, udp_ports })
+        Some(Self {
+            device: device.to_owned(),
+            mtu,
+            tcp_ports,
+            udp_ports,
+            exits: exits.clone(),
+            routed: routed.collect(),
+        })
     }
 }
 

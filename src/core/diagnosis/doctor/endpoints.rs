@@ -13,6 +13,7 @@ use overlay_api::model::{Direction, PolicyMode};
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use super::text::list;
+use crate::addresses::wanted_exit;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
 use crate::policies::{Identity, Selection};
@@ -80,6 +81,7 @@ impl EndpointObservation {
                 .chain(interface.symptom(network, endpoint))
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
                 .chain(interface.closed_by_policy(intent, endpoint))
+                .chain(without_exit(intent, endpoint))
                 .chain(of_backend(intent, me, endpoint, listeners, now))
                 .min_by_key(|symptom| Reverse(symptom.severity)),
         };
@@ -123,9 +125,20 @@ fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint)
     })
 }
 
+/// The symptom of a container that is to leave from a floating address which does not exist.
+pub fn without_exit(intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
+    let name = wanted_exit(&[endpoint], intent).filter(|name| intent.floating_address(name).is_err())?;
+    let texts = [
+        &format!("a container is to leave from the floating address {name:?}, which does not exist"),
+        "that container reaches nothing outside the cluster",
+        "create it with `overlayctl address create`, or correct the label overlay.egress",
+    ];
+    Some(symptom(FindingKind::EgressMissing, texts))
+}
+
 impl Interface {
     fn closed_by_policy(&self, intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
-        let selection = (!self.unguardable.is_empty())
+        let selection = (!self.unguardable.is_empty() && !endpoint.is_of_host())
             .then(|| Selection::of(&Identity::of([endpoint], intent), intent))?;
         let is_enforced = [Direction::In, Direction::Out]
             .into_iter()

@@ -180,6 +180,7 @@ kinds! {
             mild if "only the default route is missing";
         InterfaceUnguarded = "interface_unguarded", Warning,
             "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
+        EgressMissing = "egress_missing", Error, "A container is to leave from a floating address that does not exist.";
         NamespaceMissing = "namespace_missing", Warning, "An endpoint waits for its network namespace.";
         EndpointRejected = "endpoint_rejected", Error,
             "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",

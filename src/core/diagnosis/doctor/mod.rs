@@ -58,7 +58,7 @@ use self::absent::{Absence, Absent};
 pub use self::agent::{AgentObservation, Certificate, ManagerContact};
 pub use self::announced::AnnouncedFaults;
 pub use self::compat::findings_in;
-pub use self::endpoints::{EndpointObservation, Interface, Listener};
+pub use self::endpoints::{EndpointObservation, Interface, Listener, without_exit};
 pub use self::examination::Examination;
 use self::examination::Paths;
 pub use self::harm::{Complaint, Scene, is_cured};

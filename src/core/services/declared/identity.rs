@@ -1,13 +1,17 @@
-//! The labels that hold for a container whether it declares a service or not: its identity for policies, and its limits on bandwidth.
+//! The labels that hold for a container whether it declares a service or not: its identity for policies, its limits on bandwidth,
+//! and its exit.
 
-use overlay_api::model::{Bandwidth, Direction, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
+use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
 use overlay_api::text::Hinted;
+
+use crate::services::labelled::LabelledOption;
 
 /// The size of a container's tags in bytes. They travel in the record of each of its endpoints.
 const MAX_TAG_BYTES: usize = 400;
 
-/// The labels of limits.
-pub(super) const LIMITS: [&str; 2] = [Bandwidth::label(Direction::In), Bandwidth::label(Direction::Out)];
+/// The labels that restrict what a container sends and gets.
+pub(super) const LIMITS: [&str; 3] =
+    [Bandwidth::label(Direction::In), Bandwidth::label(Direction::Out), EGRESS_LABEL];
 
 /// Compose gives a container these, and none to the images that it builds.
 pub(super) const OF_COMPOSE: [&str; 2] = ["com.docker.compose.oneoff", "com.docker.compose.config-hash"];
@@ -42,6 +46,11 @@ pub(super) fn labels<'a>(
 pub fn check_identity(labels: &Labels) -> Result<(), Hinted> {
     Bandwidth::check_labels(labels)
         .map_err(|error| Hinted::new(error.to_string(), "correct or remove it"))?;
+    if let Some(text) = labels.get(EGRESS_LABEL) {
+        let hint = "give it the name of a floating address, as `overlayctl address ls` shows it";
+        let choice = LabelledOption::EGRESS.choose(text);
+        choice.map_err(|error| Hinted::new(format!("the label {EGRESS_LABEL}: {error}"), hint))?;
+    }
     let tags = || labels.iter().filter_map(|(key, value)| Some((key.strip_prefix(TAG_LABEL)?, value)));
     if let Some((key, _)) = tags().find(|(key, value)| !Selector::is_word(key) || !Selector::is_word(value)) {
         let cause =

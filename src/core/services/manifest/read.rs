@@ -1,8 +1,7 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    Bandwidth, Direction, IFNAME_PREFIX_OPTION, Name, NetworkOptions, Publish, ServiceOptions,
-    check_ifname_prefix,
+    Bandwidth, IFNAME_PREFIX_OPTION, Name, NetworkOptions, Publish, ServiceOptions, check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -13,7 +12,7 @@ use super::entry::{EXAMPLE, Entry, labels_of, usual_spelling};
 use super::file::{Manifest, ManifestSource, invalid, not_yaml};
 use super::settings::fields;
 use super::{floating, policies};
-use crate::services::bandwidth::{self, BandwidthChoice};
+use crate::services::labelled::LabelledOption;
 use crate::services::reset_after;
 use crate::services::yaml::{self, Value};
 
@@ -89,9 +88,14 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
     let mut service = ServiceCreate { name: entry.name()?, networks, publish, options, labels };
     let options = fields(&ServiceOptions::default());
     let own = ["networks", "publish", "labels", "constraints", "prefer", "reset_after"];
-    let own = own.into_iter().chain(bandwidth::KEYS.map(|(key, _)| key));
+    let own = own.into_iter().chain(LabelledOption::ALL.map(|option| option.key));
     let known: Vec<&str> = own.chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
+        if let Some(option) = LabelledOption::ALL.iter().find(|option| option.key == key) {
+            let choice = option.choose(&entry.each(Entry::text)?.join(","));
+            service.labels.extend(choice.map_err(|error| entry.invalid_value(error))?.label());
+            continue;
+        }
         match key {
             "networks" => service.networks = entry.each(|it| Ok(it.parse::<Name>()?.to_string()))?,
             "publish" => service.publish = entry.each(port)?,
@@ -99,8 +103,6 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             "reset_after" => {
                 drop(service.labels.insert(reset_after::LABEL.to_owned(), entry.text()?.to_owned()));
             }
-            "bandwidth_in" => service.labels.extend(entry.parse::<BandwidthChoice>()?.label(Direction::In)),
-            "bandwidth_out" => service.labels.extend(entry.parse::<BandwidthChoice>()?.label(Direction::Out)),
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "prefer" => service.options.prefer = entry.parse()?,
             "allow_from" => {

@@ -30,7 +30,12 @@ impl Manifest {
             );
             return Err(invalid(cause, "split the file, or add its parts one after the other"));
         }
-        batch.result(intent).map_err(|(part, error)| match part {
+        // The managers raise the level first, and some labels mean nothing below it.
+        let mut risen = intent.clone();
+        if let Some(cluster) = &mut risen.cluster {
+            cluster.level = cluster.level.max(batch.level());
+        }
+        batch.result(&risen).map_err(|(part, error)| match part {
             BatchPart::Network(id) => match intent.networks.get(&id) {
                 Some(network) if batch.remove_networks.contains(&id) => {
                     self.cannot_remove(network, (*error).into())

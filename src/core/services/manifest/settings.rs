@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
-use overlay_api::model::{Bandwidth, Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
+use overlay_api::model::{Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
 use overlay_api::{Difference, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::file::OWNER;
 use crate::cluster::intent::Intent;
-use crate::services::bandwidth;
+use crate::services::labelled::LabelledOption;
 use crate::services::yaml::{Map, Value};
 
 /// The request that makes this network.
@@ -79,16 +79,16 @@ impl Settings {
 
     pub(super) fn of_service(service: &ServiceCreate) -> Self {
         let ports: Vec<String> = service.publish.iter().map(port).collect();
-        let (mut labels, mut limits) = (service.labels.clone(), Map::new());
-        for (key, direction) in bandwidth::KEYS {
-            if let Ok(Some(limit)) = Bandwidth::of_labels(&labels, direction) {
-                labels.remove(Bandwidth::label(direction));
-                limits.insert(key.to_owned(), limit.to_string().into());
+        let (mut labels, mut labelled) = (service.labels.clone(), Map::new());
+        for option in LabelledOption::ALL {
+            if let Some(value) = option.of_labels(&labels) {
+                labels.remove(option.label);
+                labelled.insert(option.key.to_owned(), value.into());
             }
         }
         let lists = [("networks", list(&service.networks)), ("publish", list(&ports))];
         let mut settings = Self::new(lists, &service.options, &labels);
-        settings.all.extend(limits);
+        settings.all.extend(labelled);
         settings
     }
 

@@ -92,6 +92,7 @@ impl Cluster {
     /// Returns what has changed, as `NAME RESULT`.
     fn run(&mut self, file: &str, prune: bool) -> Result<String, String> {
         let Plan { batch, objects, policies, .. } = self.plan(file, prune)?;
+        apply(&mut self.intent, &Command::RaiseLevel(batch.level())).unwrap();
         let version = self.intent.version + u64::from(batch != Batch::default());
         // A proposal may arrive twice.
         for _ in 0..2 {
@@ -459,4 +460,36 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn a_chosen_virtual_address_is_checked_and_two_services_can_swap_theirs() {
+    let file = |web, api| {
+        format!(
+            "networks: {{front: {{subnets: 10.1.0.0/24}}}}\nservices:\n  api: {{networks: front, {api}}}\n  web: {{networks: front, {web}}}"
+        )
+    };
+    let vips = |cluster: &Cluster| {
+        ["web", "api"].map(|name| cluster.intent.service(name).unwrap().vips[0].address.to_string())
+    };
+    // The first address that a service gets by itself.
+    let mut cluster = Cluster::with(&file("vip: 10.1.0.127", ""));
+    assert_eq!(vips(&cluster), ["10.1.0.127", "10.1.0.126"]);
+    cluster.apply(&file("vip: [10.1.0.126]", "vip: 10.1.0.127")).unwrap();
+    assert_eq!(vips(&cluster), ["10.1.0.126", "10.1.0.127"]);
+    assert_eq!(cluster.apply(&export(&cluster.intent, None)).unwrap(), "");
+    for (web, words) in [
+        ("vip: 10.1.0.127", "is the virtual address of the service api"),
+        ("vip: 10.1.0.1", "that of the gateway"),
+        ("vip: 10.2.0.9", "is in no subnet"),
+        ("vip: [10.1.0.8, 10.1.0.9]", "the second in one"),
+        ("vip: 10.1.0.9, endpoint_mode: dnsrr", "has no virtual address"),
+        ("vip: ten", "not an IP address"),
+        ("egress: front", "no floating address is called"),
+    ] {
+        let error = cluster.apply(&file(web, "vip: 10.1.0.127")).unwrap_err();
+        assert!(error.contains(words), "{web}: {error}");
+    }
+    cluster.apply(&file("vip: auto", "")).unwrap();
+    assert_eq!(vips(&cluster), ["10.1.0.126", "10.1.0.127"]);
 }

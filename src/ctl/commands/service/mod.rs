@@ -215,7 +215,8 @@ const UPDATE_EXAMPLES: &str = "\
 Examples:
   overlayctl service update web --publish-add 8443:443
   overlayctl service update web --publish-rm 8080 --source-ip snat
-  overlayctl service update web --bandwidth-out 10mbit --bandwidth-in none";
+  overlayctl service update web --bandwidth-out 10mbit --bandwidth-in none
+  overlayctl service update api --egress front";
 
 fn update(
     client: &Client,

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 
 use clap::Args;
 use overlay_api::model::{
-    Affinity, AllowFrom, Bandwidth, Direction, EndpointMode, HealthCheck, Preference, ReturnPath, Seconds,
-    ServiceOptionsChange, SourceIp, Unavailable,
+    Affinity, AllowFrom, EndpointMode, HealthCheck, Preference, ReturnPath, Seconds, ServiceOptionsChange,
+    SourceIp, Unavailable,
 };
-use overlay_core::services::bandwidth::BandwidthChoice;
+use overlay_core::services::labelled::{Choice, LabelledOption};
 use overlay_core::services::reset_after;
 
 use crate::parse::words;
@@ -49,11 +49,19 @@ pub(crate) struct OptionArgs {
     reset_after: Option<Seconds>,
     /// Most bits per second that each backend receives, such as 500kbit, 10mbit or 1gbit, or "none" (the default). It is stored
     /// as the label overlay.bandwidth.in
-    #[arg(long, value_name = "RATE")]
-    bandwidth_in: Option<BandwidthChoice>,
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| LabelledOption::BANDWIDTH_IN.choose(text))]
+    bandwidth_in: Option<Choice>,
     /// Most bits per second that each backend sends, or "none" (the default). It is stored as the label overlay.bandwidth.out
-    #[arg(long, value_name = "RATE")]
-    bandwidth_out: Option<BandwidthChoice>,
+    #[arg(long, value_name = "RATE", value_parser = |text: &str| LabelledOption::BANDWIDTH_OUT.choose(text))]
+    bandwidth_out: Option<Choice>,
+    /// Floating address from which the backends reach the outside, or "none" (the default) for the addresses of their hosts. It is
+    /// stored as the label overlay.egress
+    #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| LabelledOption::EGRESS.choose(text))]
+    egress: Option<Choice>,
+    /// Virtual addresses, at most one for each subnet and separated by commas, or "auto" (the default) for free ones. It is stored
+    /// as the label overlay.vip
+    #[arg(long, value_name = "IPS", value_parser = |text: &str| LabelledOption::VIP.choose(text))]
+    vip: Option<Choice>,
     /// What happens to clients while no backend is healthy: the connection is refused (reject, the default), the packets
     /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
     #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
@@ -81,19 +89,17 @@ pub(crate) struct OptionArgs {
 impl OptionArgs {
     /// The options that are stored as labels.
     pub(super) fn labels(&self) -> impl Iterator<Item = (String, String)> {
-        let limits = self.limits().filter_map(|(direction, choice)| choice.label(direction));
-        limits.chain(self.reset_after.map(|time| (reset_after::LABEL.to_owned(), time.to_string())))
+        let chosen = self.choices().filter_map(Choice::label);
+        chosen.chain(self.reset_after.map(|time| (reset_after::LABEL.to_owned(), time.to_string())))
     }
 
     /// The keys of the labels whose options are taken away.
     pub(super) fn removed_labels(&self) -> impl Iterator<Item = String> {
-        let removed = self.limits().filter(|(_, choice)| choice.0.is_none());
-        removed.map(|(direction, _)| Bandwidth::label(direction).to_owned())
+        self.choices().filter(|Choice(_, value)| value.is_none()).map(|Choice(key, _)| (*key).to_owned())
     }
 
-    fn limits(&self) -> impl Iterator<Item = (Direction, BandwidthChoice)> {
-        let both = [(Direction::In, self.bandwidth_in), (Direction::Out, self.bandwidth_out)];
-        both.into_iter().filter_map(|(direction, choice)| Some((direction, choice?)))
+    fn choices(&self) -> impl Iterator<Item = &Choice> {
+        [&self.bandwidth_in, &self.bandwidth_out, &self.egress, &self.vip].into_iter().flatten()
     }
 
     pub(super) fn change(&self) -> ServiceOptionsChange {

@@ -22,6 +22,9 @@ pub enum FloatingError {
     /// Something else in the cluster has one of its IP addresses.
     #[error("{ip} belongs to {holder}")]
     Taken { ip: IpAddr, holder: String },
+    /// A service leaves from it.
+    #[error("the service {service} leaves from the floating address {name}")]
+    InUse { name: Name, service: Name },
     /// The cluster would have too many.
     #[error("a cluster has at most {max} floating addresses")]
     TooMany { max: usize },
@@ -32,7 +35,7 @@ impl FloatingError {
     pub const fn code(&self) -> ErrorCode {
         match self {
             Self::NoSuchAddress { .. } => ErrorCode::NotFound,
-            Self::Exists { .. } | Self::Taken { .. } => ErrorCode::Conflict,
+            Self::Exists { .. } | Self::Taken { .. } | Self::InUse { .. } => ErrorCode::Conflict,
             Self::Invalid { .. } | Self::TooMany { .. } => ErrorCode::Invalid,
         }
     }
@@ -45,6 +48,7 @@ impl FloatingError {
             Self::Invalid { .. } | Self::Taken { .. } => {
                 "choose an address that clients can reach, and that no machine has"
             }
+            Self::InUse { .. } => "run `overlayctl service update SERVICE --egress none` first",
             Self::TooMany { .. } => "let several services share one, on different ports or behind a proxy",
         }
     }

@@ -55,6 +55,12 @@ pub enum ServiceError {
     /// The address is the virtual address of a service.
     #[error("{address} of the network {network} is the virtual address of the service {service}")]
     AddressIsVip { address: IpAddr, network: Name, service: Name },
+    /// The virtual addresses that a user has chosen make no sense.
+    #[error("{what}")]
+    InvalidVip { what: String },
+    /// One of them is not free.
+    #[error("{address} of the network {network} is {owner}")]
+    VipTaken { address: IpAddr, network: Name, owner: String, free: Vec<(IpAddr, IpAddr)> },
     /// The network can't be removed, because a service is in it.
     #[error("the network {network} is in use by the service {service}")]
     NetworkInUse { network: Name, service: Name },
@@ -95,10 +101,12 @@ impl ServiceError {
             | Self::NodePortPublished { .. }
             | Self::NoVipLeft { .. }
             | Self::AddressIsVip { .. }
+            | Self::VipTaken { .. }
             | Self::NetworkInUse { .. } => ErrorCode::Conflict,
             Self::AmbiguousService { .. }
             | Self::NoNetwork { .. }
             | Self::NoTime { .. }
+            | Self::InvalidVip { .. }
             | Self::TooManyPorts { .. }
             | Self::PortTwice { .. }
             | Self::NotPublished { .. } => ErrorCode::Invalid,
@@ -140,6 +148,14 @@ impl ServiceError {
             }
             Self::AddressIsVip { .. } => {
                 "choose another address, or leave it out to get a free one".to_owned()
+            }
+            Self::InvalidVip { .. } => {
+                "give --vip at most one address of each subnet that `overlayctl network ls` shows, or \"auto\"".to_owned()
+            }
+            Self::VipTaken { free, .. } if free.is_empty() => "use a network with a larger subnet".to_owned(),
+            Self::VipTaken { free, .. } => {
+                let ranges = Vec::from_iter(free.iter().map(|(first, last)| format!("{first} to {last}")));
+                format!("choose a free address: {}", ranges.join(", "))
             }
             Self::NetworkInUse { service, .. } => format!(
                 "remove the service first with `overlayctl service rm {service}`, or take it out of the network \

@@ -117,14 +117,16 @@ fn the_agents_rules_move_behind_a_rule_that_was_appended() {
     let own = "-A FORWARD -i overlay0 -j ACCEPT
 -A FORWARD -o overlay0 -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT\n";
     let routes = [route("240.0.0.0/8")];
+    let rules = OwnRules { device: DEVICE, lets_in: false };
     let table = iptables::parse(&format!("-P FORWARD DROP\n{own}"), DEVICE);
-    assert!(table.has_own_rules_at(&table.places(&routes)));
+    assert!(table.has_own_rules_at(rules, &table.places(&routes)));
+    assert!(!table.has_own_rules_at(OwnRules { lets_in: true, ..rules }, &table.places(&routes)));
     let table = iptables::parse(&format!("-P FORWARD DROP\n{own}-A FORWARD -d 192.0.2.1/32 -j DROP"), DEVICE);
     let places = table.places(&routes);
-    assert!(!table.has_own_rules_at(&places));
+    assert!(!table.has_own_rules_at(rules, &places));
     let inserted = own.replacen("-A FORWARD", "-I FORWARD 2", 1).replacen("-A FORWARD", "-I FORWARD 3", 1);
     let expected = format!("*filter\n{}{inserted}COMMIT\n", own.replace("-A ", "-D "));
-    assert_eq!(iptables::script("filter", &table, DEVICE, &places), expected);
+    assert_eq!(iptables::script("filter", &table, rules, &places), expected);
 }
 
 fn nft_table(rules: &[&str]) -> Table {

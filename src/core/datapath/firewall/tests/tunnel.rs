@@ -92,7 +92,7 @@ fn the_rule_stays_until_it_is_passed_over_or_wrong_or_unwanted() {
 #[test]
 fn the_rules_for_endpoints_and_for_the_tunnel_leave_each_other_alone() {
     let (table, routes) = (table("DROP", OWN), [super::route("240.0.0.0/8")]);
-    assert!(table.has_own_rules_at(&[]));
+    assert!(!table.has_own_rules());
     assert_eq!(table.places(&routes), [Place { chain: "FORWARD".to_owned(), index: 0 }]);
     assert_eq!(table.blockers(&routes[0], &table.places(&routes)), []);
 }

@@ -5,11 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ipnet::IpNet;
 use overlay_api::model::{
-    Attachment, Bandwidth, Direction, Endpoint, EndpointId, Name, NetnsRef, NetworkId, NodeId, Policy, Vni,
+    Attachment, Bandwidth, Direction, Endpoint, EndpointId, Name, NetnsRef, NetworkId, NodeId, Policy,
+    PolicyMode, Vni,
 };
 
 use super::Host;
+use crate::addresses::ExitId;
 use crate::cluster::facts::{NodeView, View};
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::links::BridgePort;
@@ -30,6 +33,7 @@ pub struct DesiredPolicies {
     /// The networks in which classes are needed.
     networks: BTreeMap<NetworkId, Vni>,
     host_addresses: BTreeSet<IpAddr>,
+    bridge_subnets: Vec<IpNet>,
     nodes: BTreeMap<NodeId, NodeClasses>,
     /// The subjects and the number of classes for which the rules were compiled.
     compiled_for: (BTreeSet<Id>, usize),
@@ -56,8 +60,17 @@ pub struct PolicyHost<'a> {
     pub ifindexes: &'a BTreeMap<String, u32>,
     /// The host's addresses.
     pub addresses: BTreeSet<IpAddr>,
+    /// The subnets of the bridges that container runtimes have made.
+    pub bridge_subnets: Vec<IpNet>,
     /// Finds the other veth pairs that lead into the same namespace as the one with this index.
     pub bridges_beside: &'a (dyn Fn(u32) -> Vec<BridgePort> + Sync),
+}
+
+/// What a container gets a guard for.
+struct Restrictions<'a> {
+    selection: Selection<'a>,
+    rates: [u64; 2],
+    exit: Option<ExitId>,
 }
 
 #[derive(Debug)]
@@ -70,7 +83,12 @@ struct NodeClasses {
 impl DesiredPolicies {
     /// Whether any container may need a guard.
     pub fn are_needed(intent: &Intent, attachments: &BTreeMap<EndpointId, Attachment>) -> bool {
-        !intent.policies.is_empty() || attachments.values().any(|it| limits(&[it], intent) != [0; 2])
+        let needs_one = |it: &Attachment| {
+            it.endpoint.is_of_host()
+                || limits(&[it], intent) != [0; 2]
+                || ExitId::of_container(&[&it.endpoint], intent).is_some()
+        };
+        !intent.policies.is_empty() || attachments.values().any(needs_one)
     }
 
     /// Updates the tables. The result depends only on the arguments, but for rules of classes that nobody has any more.
@@ -82,45 +100,56 @@ impl DesiredPolicies {
         attachments: &BTreeMap<EndpointId, Attachment>,
         found: PolicyHost<'_>,
     ) {
+        let index = |it: &Attachment| found.ifindexes.get(&it.host_ifname(&host.config.veth_prefix)).copied();
+        let (of_host, of_containers): (Vec<_>, Vec<_>) =
+            attachments.values().partition(|it| it.endpoint.is_of_host());
         let mut guarded = Vec::new();
-        for (identity, all) in Identity::of_local(attachments.values(), intent) {
-            let (selection, rates) = (Selection::of(&identity, intent), limits(&all, intent));
-            let with_index = |it: &&Attachment| {
-                Some((*found.ifindexes.get(&it.host_ifname(&host.config.veth_prefix))?, (*it).clone()))
+        for (identity, all) in Identity::of_local(of_containers, intent) {
+            let restrictions = Restrictions {
+                selection: Selection::of(&identity, intent),
+                rates: limits(&all, intent),
+                exit: ExitId::of_container(&Vec::from_iter(all.iter().map(|it| &it.endpoint)), intent),
             };
-            if selection.is_watched() || rates != [0; 2] {
-                let endpoints: BTreeMap<_, _> = all.iter().filter_map(with_index).collect();
+            if restrictions.selection.is_watched()
+                || restrictions.rates != [0; 2]
+                || restrictions.exit.is_some()
+            {
+                let endpoints =
+                    BTreeMap::from_iter(all.iter().filter_map(|it| Some((index(it)?, (*it).clone()))));
                 let bridges = BTreeSet::from_iter(endpoints.keys().copied().flat_map(found.bridges_beside));
                 let (netns, bridges) = (all[0].netns.clone(), bridges.into_iter().collect());
-                guarded.push((GuardedContainer { netns, identity, endpoints, bridges }, selection, rates));
+                guarded.push((GuardedContainer { netns, identity, endpoints, bridges }, restrictions));
             }
         }
-        let in_force =
-            guarded.iter().flat_map(|(_, it, _)| DIRECTIONS.into_iter().flat_map(|way| it.in_force(way)));
+        let in_force = guarded
+            .iter()
+            .flat_map(|(_, it)| DIRECTIONS.into_iter().flat_map(|way| it.selection.in_force(way)));
         let in_force: BTreeMap<&Name, &Policy> = in_force.map(|policy| (&policy.name, policy)).collect();
         let restricted =
-            guarded.iter().filter(|(_, it, _)| DIRECTIONS.iter().any(|way| it.mode(*way).is_some()));
+            guarded.iter().filter(|(_, it)| DIRECTIONS.iter().any(|way| it.selection.mode(*way).is_some()));
         let networks = restricted
             .flat_map(|(it, ..)| it.endpoints.values())
             .filter_map(|it| intent.networks.get(&it.endpoint.network));
         let networks = networks.map(|network| (network.id, network.vni)).collect();
         let is_outdated = self.tables.classes.is_empty()
             || !self.book.has(in_force.values().copied())
-            || (&networks, &found.addresses) != (&self.networks, &self.host_addresses);
+            || (&networks, &found.addresses) != (&self.networks, &self.host_addresses)
+            || found.bridge_subnets != self.bridge_subnets;
         if is_outdated {
             let book = Rulebook::new(in_force.into_values().cloned().collect());
-            *self = Self { book, networks, host_addresses: found.addresses, ..Self::default() };
+            let (host_addresses, bridge_subnets) = (found.addresses, found.bridge_subnets);
+            *self = Self { book, networks, host_addresses, bridge_subnets, ..Self::default() };
         }
         let own = self.classify(announced(attachments, intent).iter(), intent);
         let has_changed = self.set_classes(host.me, NodeClasses { facts: None, classes: own });
         if self.follow_facts(host.me, intent, view) | has_changed | is_outdated {
             self.collect_classes();
         }
-        self.compile(guarded.iter().map(|(_, selection, _)| selection));
+        self.compile(guarded.iter().map(|(_, it)| &it.selection));
         (self.tables.guards, self.tables.limits) = Default::default();
-        guarded
-            .iter()
-            .for_each(|(container, selection, rates)| self.guard(container, selection, *rates, intent));
+        guarded.iter().for_each(|(container, restrictions)| self.guard(container, restrictions, intent));
+        let of_host = of_host.into_iter().filter_map(|it| Some((index(it)?, it)));
+        of_host.for_each(|(device, attachment)| self.guard_host(device, attachment, intent));
         self.tables.is_on = !self.tables.guards.is_empty();
         self.containers = guarded.into_iter().map(|(container, ..)| container).collect();
     }
@@ -188,11 +217,14 @@ impl DesiredPolicies {
                 endpoints.into_iter().filter_map(|it| Some((*self.networks.get(&it.network)?, it)))
             {
                 let identity = container.clone().through(endpoint, intent);
-                classes.extend(
-                    endpoint
-                        .addresses()
-                        .map(|address| (vni, address, self.book.class_of_endpoint(&identity, address))),
-                );
+                for address in endpoint.addresses() {
+                    let class = if endpoint.is_of_host() {
+                        self.book.class_of_host(address)
+                    } else {
+                        self.book.class_of_endpoint(&identity, address)
+                    };
+                    classes.push((vni, address, class));
+                }
             }
         }
         classes
@@ -201,7 +233,7 @@ impl DesiredPolicies {
     /// If two endpoints claim one address, that with the lowest ids comes last and wins, as it does in the neighbour table.
     fn collect_classes(&mut self) {
         let epoch = self.book.epoch();
-        let outside = self.book.classes_outside(self.host_addresses.iter().copied());
+        let outside = self.book.classes_outside(&self.host_addresses, &self.bridge_subnets);
         let outside = outside.into_iter().map(|(prefix, class)| ((epoch, None, prefix), class));
         let endpoints = self.nodes.values().flat_map(|node| &node.classes).rev();
         let endpoints =
@@ -235,13 +267,8 @@ impl DesiredPolicies {
         self.tables.rules = rules.into_iter().collect();
     }
 
-    fn guard(
-        &mut self,
-        container: &GuardedContainer,
-        selection: &Selection<'_>,
-        rates: [u64; 2],
-        intent: &Intent,
-    ) {
+    fn guard(&mut self, container: &GuardedContainer, restrictions: &Restrictions<'_>, intent: &Intent) {
+        let Restrictions { ref selection, rates, exit } = *restrictions;
         let Some(&endpoint) = container.endpoints.keys().next() else { return };
         let subject = self.book.subject(selection);
         let on_bridge = GuardEntry {
@@ -251,15 +278,38 @@ impl DesiredPolicies {
             vni: None,
             endpoint,
             modes: DIRECTIONS.map(|direction| selection.mode(direction)),
-            is_watched: selection.is_watched(),
+            // On a bridge, only a connection's first packet tells a reply from a way out beside the exit.
+            is_watched: selection.is_watched() || exit.is_some(),
+            is_recorded: selection.is_watched(),
+            exit,
             is_limited: rates != [0; 2],
         };
         for (&endpoint, attachment) in &container.endpoints {
             let vni = intent.networks.get(&attachment.endpoint.network).map(|network| network.vni);
-            self.tables.guards.insert(endpoint, GuardEntry { vni, endpoint, ..on_bridge });
+            self.tables.guards.insert(
+                endpoint,
+                GuardEntry { vni, endpoint, is_watched: selection.is_watched(), ..on_bridge },
+            );
         }
         self.tables.guards.extend(container.bridges.iter().map(|port| (port.ifindex, on_bridge)));
         self.tables.limits.extend(on_bridge.is_limited.then_some((container.id(), rates)));
+    }
+
+    /// No policy selects a host's endpoint, and nobody opens a connection to it.
+    fn guard_host(&mut self, device: u32, attachment: &Attachment, intent: &Intent) {
+        let guard = GuardEntry {
+            subject: Id::ANYBODY,
+            epoch: self.book.epoch(),
+            container: container_id(&attachment.netns),
+            vni: intent.networks.get(&attachment.endpoint.network).map(|network| network.vni),
+            endpoint: device,
+            modes: [None, Some(PolicyMode::Enforce)],
+            is_watched: true,
+            is_recorded: false,
+            exit: None,
+            is_limited: false,
+        };
+        self.tables.guards.insert(device, guard);
     }
 }
 

@@ -87,6 +87,7 @@ impl DesiredTables {
                     endpoint: &attachment.endpoint,
                     ifindex,
                     serves: attachment.serves(),
+                    is_host: attachment.netns.is_host(),
                 })
             })
             .collect();
@@ -224,6 +225,7 @@ struct LocalEndpoint<'a> {
     endpoint: &'a Endpoint,
     ifindex: Option<u32>,
     serves: bool,
+    is_host: bool,
 }
 
 impl LocalEndpoint<'_> {
@@ -235,6 +237,7 @@ impl LocalEndpoint<'_> {
             ip6: self.endpoint.ip6,
             forward: self.endpoint.forward,
             serves: self.serves,
+            is_host: self.is_host,
         };
         Some((self.ifindex?, source))
     }

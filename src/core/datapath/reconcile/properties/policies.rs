@@ -188,6 +188,7 @@ fn compile(desired: &mut DesiredPolicies, policies: &[PlainPolicy], tags: &[Tags
     let found = PolicyHost {
         ifindexes: &ifindexes,
         addresses: [HOST.into()].into(),
+        bridge_subnets: Vec::new(),
         bridges_beside: &|_| Vec::new(),
     };
     desired.update(&host, &world.intent, &world.view, &world.attachments, found);

@@ -179,4 +179,6 @@ pub struct Source {
     pub forward: bool,
     /// Whether the endpoint has published ports, and so may send replies to outside clients.
     pub serves: bool,
+    /// Whether its interface is in the host's own namespace.
+    pub is_host: bool,
 }

@@ -4,6 +4,7 @@ use ipnet::IpNet;
 use overlay_api::model::{PolicyMode, Vni};
 
 use super::table::{Entries, tables};
+use crate::addresses::ExitId;
 use crate::policies::{Class, Id, RuleEntry};
 
 tables! {
@@ -48,7 +49,7 @@ tables! {
     }
 }
 
-/// A device of a container that a policy selects, or that has a limit.
+/// A device of a container that a policy selects, or that has a limit or an exit; or that of a host's own endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardEntry {
     /// The container's rules.
@@ -63,15 +64,19 @@ pub struct GuardEntry {
     pub endpoint: u32,
     /// What becomes of connections without a rule that the container opens, and of those that others open.
     pub modes: [Option<PolicyMode>; 2],
-    /// Whether a policy selects the container.
+    /// Whether its connections are followed and judged.
     pub is_watched: bool,
+    /// Whether they are counted, because a policy selects the container.
+    pub is_recorded: bool,
+    /// The exit by which the container must leave.
+    pub exit: Option<ExitId>,
     /// Whether the container has a limit.
     pub is_limited: bool,
 }
 
 impl GuardEntry {
-    /// Whether a policy drops any of its connections.
+    /// Whether any of its connections would be dropped, so that the container must use no device without a guard.
     pub fn is_enforced(&self) -> bool {
-        self.modes.contains(&Some(PolicyMode::Enforce))
+        self.modes.contains(&Some(PolicyMode::Enforce)) || self.exit.is_some()
     }
 }

@@ -1,5 +1,7 @@
 //! `overlayctl network …`
 
+mod exposure;
+
 use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -45,6 +47,13 @@ pub(crate) enum NetworkCommand {
     /// run. Prints each network that was removed. If one network cannot be removed, the command continues with the others.
     #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
     Rm(RmArgs),
+    /// Let this host reach a network's containers, and find their names
+    ///
+    /// The host gets an address in the network, also after a reboot. Containers cannot open connections to it, and their policies see
+    /// it as "host". Run the command again to change --allow-from.
+    Expose(exposure::ExposeArgs),
+    /// Take this host out of networks that it has exposed
+    Unexpose(exposure::UnexposeArgs),
 }
 
 pub(crate) fn run(
@@ -60,6 +69,8 @@ pub(crate) fn run(
         }
         NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, out, progress),
         NetworkCommand::Rm(args) => rm(client, args, out),
+        NetworkCommand::Expose(args) => exposure::expose(client, args, out),
+        NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, out),
     }
 }
 
