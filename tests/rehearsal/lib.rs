@@ -9,6 +9,7 @@
 //! | `application` | nginx, PostgreSQL and the writers, started by Compose |
 //! | `load` | the clients |
 //! | `intruder` | a container that policies must shut out |
+//! | `partner` | a server outside that must see only the floating address |
 //! | `doctor` | checks what `overlayctl doctor` says |
 //! | `tally`, `budget`, `table` | count, judge and print the results; they do no I/O |
 
@@ -18,6 +19,7 @@ mod doctor;
 mod intruder;
 mod load;
 mod package;
+mod partner;
 mod stage;
 mod steps;
 mod table;
@@ -68,6 +70,8 @@ fn rehearse(lab: &Lab, steps: &[Step], rows: &mut Vec<Row>) -> Result<()> {
     for (step, number) in steps.iter().zip(1..) {
         progress(&format!("step {number} of {}: {}", steps.len(), step.name));
         let done = (step.run)(&mut stage).and_then(|()| doctor::expect_quiet(&stage.hosts));
+        let done =
+            done.and_then(|()| stage.partner.iter().try_for_each(|it| it.expect_one_source(&stage.hosts)));
         let counted = stage.load.finish_step(&stage.hosts).map(|tally| {
             let mut faults = step.may_lose.exceeded_by(&tally);
             faults.extend(done.is_err().then(|| "the step did not finish".to_owned()));

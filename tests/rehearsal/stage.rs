@@ -1,6 +1,6 @@
 //! What steps work with: three hosts that run applications, under load.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use crate::intruder::Intruder;
 use crate::load::requests::ask_for_page;
 use crate::load::{HEALTH_PORT, Load};
 use crate::package::Build;
+use crate::partner::Partner;
 use crate::progress;
 
 /// How long the rehearsal waits for a condition, on a busy machine.
@@ -20,18 +21,24 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 /// The operator's own line in the settings, which an upgrade must keep.
 pub(crate) const OWN_SETTING: &str = "restart_hold = 150";
 
+/// A free address of the hosts' LAN.
+pub(crate) const FLOATING_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 50));
+
 /// The cluster with which steps begin.
 pub(crate) struct Scene {
     build: Build,
     /// The first hosts are managers, and the others workers.
     managers: usize,
     applications: &'static [&'static Application],
+    /// Whether clients and a partner know only a floating address.
+    is_floating: bool,
 }
 
-pub(crate) static FORMER: Scene = Scene { build: Build::Former, managers: 3, applications: &[&SHOP] };
+pub(crate) static FORMER: Scene =
+    Scene { build: Build::Former, managers: 3, applications: &[&SHOP], is_floating: false };
 pub(crate) static UPGRADED: Scene = Scene { build: Build::Current, ..FORMER };
-pub(crate) static SIDE_BY_SIDE: Scene =
-    Scene { build: Build::Current, managers: 1, applications: &[&BLOG, &CHAT] };
+pub(crate) static FLOATING: Scene = Scene { is_floating: true, ..UPGRADED };
+pub(crate) static SIDE_BY_SIDE: Scene = Scene { managers: 1, applications: &[&BLOG, &CHAT], ..UPGRADED };
 pub(crate) static ON_MANAGERS: Scene = Scene { managers: 3, ..SIDE_BY_SIDE };
 pub(crate) static FROM_LAPTOP: Scene = Scene { applications: &[&STORE], ..SIDE_BY_SIDE };
 
@@ -45,6 +52,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) laptop: Option<Machine>,
     pub(crate) outside: ExternalNetwork,
     pub(crate) intruder: Option<Intruder>,
+    pub(crate) partner: Option<Partner>,
     applications: &'static [&'static Application],
     /// How often steps have changed the cluster.
     pub(crate) changes: u16,
@@ -82,7 +90,13 @@ impl<'a> Stage<'a> {
             }
             wait_for_port(&outside, &hosts, application.port, |address| ask_for_page(application, address))?;
         }
-        let load = Load::start(outside.client(), &hosts, scene.applications)?;
+        let partner = scene.is_floating.then(|| float(lab, &hosts, &outside)).transpose()?;
+        let load = Load::start(
+            outside.client(),
+            &hosts,
+            scene.is_floating.then_some(FLOATING_ADDRESS),
+            scene.applications,
+        )?;
         let applications = scene.applications;
         Ok(Self {
             lab,
@@ -92,6 +106,7 @@ impl<'a> Stage<'a> {
             laptop,
             outside,
             intruder: None,
+            partner,
             applications,
             changes: 0,
         })
@@ -104,6 +119,16 @@ impl<'a> Stage<'a> {
             application.wait_for_servers(&self.hosts, application.webs.len())?;
             application.wait_for_database(&self.hosts)
         })
+    }
+
+    /// The place of the host that has the floating address.
+    pub(crate) fn holder(&self) -> Result<usize> {
+        let rows: serde_json::Value =
+            serde_json::from_str(&self.hosts[0].run("overlayctl address ls --format json")?)?;
+        self.hosts
+            .iter()
+            .position(|host| rows[0]["nodes"][0] == host.name())
+            .with_context(|| format!("no holder in {rows}"))
     }
 
     /// Waits until a client outside succeeds with `attempt` at this port of each host.
@@ -123,6 +148,17 @@ pub(crate) fn prepare(host: &Machine, build: Build) -> Result<()> {
     }
     host.run(&format!("echo '{OWN_SETTING}' >>/etc/overlay/overlayd.toml; systemctl restart overlayd"))?;
     application::import_image(host)
+}
+
+fn float(lab: &Lab, hosts: &[Machine], outside: &ExternalNetwork) -> Result<Partner> {
+    progress("creating a floating address");
+    // Unlike a card, a veth takes frames for other MAC addresses. So all hosts would serve what is flooded to a dead one.
+    for host in hosts {
+        lab.switch()?.ip(&format!("link set {} type bridge_slave flood off", host.name()))?;
+    }
+    hosts[0].run(&format!("overlayctl address create front {FLOATING_ADDRESS}"))?;
+    let partner = Partner::start(hosts, outside)?;
+    partner.expect_one_source(hosts).map(|()| partner)
 }
 
 fn wait_for_port<T: Send>(

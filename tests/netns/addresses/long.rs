@@ -8,8 +8,9 @@ use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, ask_often};
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Netns, Topology, binaries, eventually};
+use overlay_harness::{Lab, Netns, Topology, Tunnel, binaries, eventually};
 
+use super::egress::{LABEL, Partner};
 use super::lan::{CREATE, IPS};
 use super::{Running, Site, front, others, targets, wait_for_holder, wait_until_served};
 use crate::steps::TIMEOUT;
@@ -77,6 +78,21 @@ fn a_router_spreads_clients_over_the_nodes_that_bird_announces() {
         };
         is_spread_over(3)?;
         ensure!(front(n2)?.nodes == ["n1", "n2", "n3"]);
+
+        let (partner, caller) =
+            (Partner::start(lab, &site.external, ips)?, lab.attach(n2, "blue", "caller", &LABEL)?);
+        eventually("one node announces an exit", 4 * TIMEOUT, || {
+            ensure!(
+                front(n1)?.nodes.len() == 1
+                    && router.ip(&format!("route show {}", ips[0]))?.matches("via ").count() == 1
+            );
+            Ok(())
+        })?;
+        partner.carries_everything(&caller.netns)?;
+        partner.has_seen_no_stranger()?;
+        n2.ctl(&["endpoint", "detach", "caller"])?;
+        is_spread_over(3)?;
+
         n3.stop()?;
         n1.ctl(&["node", "update", "n2", "--availability", "drain"])?;
         is_spread_over(2)?;
@@ -122,6 +138,49 @@ fn loss_a_broken_path_and_a_node_that_is_cut_off_move_nothing() {
             wait_for_holder(lab, other, "agent-away", Some(holder))
         })?;
         site.external.router().ip("neighbour flush dev eth0")?;
+        wait_until_served(site.external.client(), &IPS)
+    });
+}
+
+#[test]
+fn an_address_is_served_and_left_from_with_xdp_over_ipv6_and_through_the_tunnel() {
+    for (topology, is_encrypted) in [
+        (Topology::of(2).for_xdp().config("mesh_hook = \"xdp\"\n"), false),
+        (Topology::of(2).over_ipv6(), false),
+        (Topology::of(2), true),
+    ] {
+        Lab::run(topology, |lab| {
+            let _tunnels = is_encrypted.then(|| Tunnel::on_all(lab)).transpose()?;
+            let ([n1, n2], mut site) = (lab.nodes(), Site::start(lab)?);
+            if is_encrypted {
+                n1.ctl(&["cluster", "encryption", "on"])?;
+            }
+            n1.ctl(&[&CREATE[..], &["--constraint", "node.hostname==n1"]].concat())?;
+            site.add_backend(lab, n2)?;
+            wait_until_served(site.external.client(), &IPS)?;
+            let (partner, caller) =
+                (Partner::start(lab, &site.external, IPS)?, lab.attach(n2, "blue", "caller", &LABEL)?);
+            partner.carries_everything(&caller.netns)?;
+            partner.has_seen_no_stranger()
+        });
+    }
+}
+
+#[test]
+fn a_holder_that_loses_its_router_hands_the_address_over() {
+    Lab::run(Topology::of(3), |lab| {
+        let ([n1, ..], mut site) = (lab.nodes::<3>(), Site::start(lab)?);
+        n1.ctl(&CREATE)?;
+        let holder = wait_for_holder(lab, n1, "new", None)?;
+        site.add_backend(lab, others(lab, holder)[0])?;
+        let rules = format!(
+            "table bridge fault {{\nchain forward {{\ntype filter hook forward priority 0\niifname router oifname {} drop\n}}\n}}",
+            holder.name()
+        );
+        lab.switch()?.output(Command::new("nft").arg(rules))?;
+        eventually("the address moves", 6 * TIMEOUT, || {
+            wait_for_holder(lab, n1, "handed-over", Some(holder))
+        })?;
         wait_until_served(site.external.client(), &IPS)
     });
 }

@@ -1,5 +1,6 @@
 //! Floating addresses.
 
+mod egress;
 mod hook;
 mod lan;
 #[cfg(feature = "long")]

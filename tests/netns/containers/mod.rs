@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod catalog;
 pub(crate) mod cni;
+pub(crate) mod exposure;
 pub(crate) mod forwarding_endpoints;
 pub(crate) mod names;
 pub(crate) mod names_after_restart;

@@ -55,6 +55,16 @@ fn three_rented_servers_follow_the_readme() {
         }
         check("install from a boot script, join and publish", &servers)?;
 
+        on_each(&servers, |_| "overlayctl network expose mynet")?;
+        let check = |step: &str, servers: &[Machine]| {
+            let fetch = |server: &Machine| server.run("curl -sSf -m 2 http://web.mynet.overlay.internal/");
+            servers.iter().try_for_each(|it| {
+                eventually("the host finds a service", 6 * TIMEOUT, || fetch(it)).map(drop)
+            })?;
+            check(step, servers)
+        };
+        check("expose the network", &servers)?;
+
         on_each(&servers, Image::reload_firewall)?;
         check("reload the firewall", &servers)?;
         on_each(&servers, Image::reload_network)?;

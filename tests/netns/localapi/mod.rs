@@ -5,6 +5,7 @@ pub(crate) mod errors;
 pub(crate) mod former_api;
 pub(crate) mod invalid_input;
 mod lists;
+mod proxy;
 mod running;
 mod sizes;
 mod ssh;

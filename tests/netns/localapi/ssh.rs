@@ -116,7 +116,7 @@ fn streams_end_with_the_connection(lab: &Lab, desk: &Desk<'_>, n1: &Node) -> Res
 }
 
 /// A user whose settings of SSH call the other host `server`.
-struct Desk<'a> {
+pub(super) struct Desk<'a> {
     node: &'a Node,
     /// It has a folder for each side, which is that side's home and the start of its `PATH`.
     folder: PathBuf,
@@ -124,7 +124,7 @@ struct Desk<'a> {
 }
 
 impl<'a> Desk<'a> {
-    fn new(lab: &Lab, host: &Node, node: &'a Node) -> Result<Self> {
+    pub(super) fn new(lab: &Lab, host: &Node, node: &'a Node) -> Result<Self> {
         let folder = lab.folder().join("ssh");
         let at = folder.display();
         // sshd demands the last one for its unprivileged processes.
@@ -166,7 +166,7 @@ impl<'a> Desk<'a> {
         Ok(Self { node, folder, sshd })
     }
 
-    fn overlayctl(&self, line: &str) -> Result<Command> {
+    pub(super) fn overlayctl(&self, line: &str) -> Result<Command> {
         let (mut command, home) = (Command::new(binaries::overlayctl()?), self.folder.join("desk"));
         let path = format!("{}:{}", home.display(), std::env::var("PATH")?);
         command.args(line.split_whitespace()).env("PATH", path).current_dir(home).stdin(Stdio::null());
@@ -174,7 +174,7 @@ impl<'a> Desk<'a> {
     }
 
     /// Runs `overlayctl`, which must exit with `code` and print `text`. Returns both of its outputs.
-    fn expect(&self, line: &str, code: i32, text: &str) -> Result<String> {
+    pub(super) fn expect(&self, line: &str, code: i32, text: &str) -> Result<String> {
         let output = self.node.netns().run(|| Ok(self.overlayctl(line)?.output()?))?;
         let said = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(

@@ -42,6 +42,8 @@ const AFTERMATH: Duration = Duration::from_secs(6);
 /// Dropping it stops the clients outside.
 pub(crate) struct Load {
     applications: &'static [&'static Application],
+    /// Whether the clients know only a floating address, and nothing of the hosts.
+    is_floating: bool,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Result<()>>>,
     ledger: Ledger,
@@ -51,21 +53,24 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Returns when the long connections are open.
+    /// Returns when the long connections are open. A floating address gets the clients of all hosts.
     pub(crate) fn start(
         client: &Netns,
         hosts: &[Machine],
+        floating: Option<IpAddr>,
         applications: &'static [&Application],
     ) -> Result<Self> {
         let mut load = Self {
             applications,
+            is_floating: floating.is_some(),
             shared: Arc::default(),
             threads: Vec::new(),
             ledger: Ledger::default(),
             step_start: SystemTime::now(),
             failure: None,
         };
-        hosts.iter().try_for_each(|host| load.set_host_up(host, true))?;
+        let address = |host: &Machine| floating.map_or_else(|| host.address().parse(), Ok);
+        load.shared.lock().hosts = hosts.iter().map(address).collect::<Result<_, _>>()?;
         applications.iter().try_for_each(|application| load.set_port(application, Some(application.port)))?;
         load.threads.push(requests::start(client, &load.shared));
         load.threads.extend(connections::start(client, &load.shared));
@@ -75,20 +80,23 @@ impl Load {
 
     /// Tells the client whether a host is up, as a load balancer would. Only such hosts get new connections.
     pub(crate) fn set_host_up(&self, host: &Machine, is_up: bool) -> Result<()> {
-        self.shared.lock().set_host_up(host.address().parse()?, is_up);
+        if !self.is_floating {
+            self.shared.lock().set_host_up(host.address().parse()?, is_up);
+        }
         Ok(())
     }
 
     /// Lets the health check of a host decide whether it is up, until the result is dropped.
-    pub(crate) fn follow_health_check(&self, client: &Netns, host: &Machine) -> Result<Balancer> {
-        Ok(Balancer::start(client, &self.shared, host.address().parse()?))
+    pub(crate) fn follow_health_check(&self, client: &Netns, host: &Machine) -> Result<Option<Balancer>> {
+        let address = host.address().parse()?;
+        Ok((!self.is_floating).then(|| Balancer::start(client, &self.shared, address)))
     }
 
     /// Waits until the host is up.
     pub(crate) fn wait_for_host(&self, host: &Machine) -> Result<()> {
         let address: IpAddr = host.address().parse()?;
         eventually("the host passes its health check", TIMEOUT, || {
-            ensure!(self.shared.lock().hosts.contains(&address), "it does not");
+            ensure!(self.is_floating || self.shared.lock().hosts.contains(&address), "it does not");
             Ok(())
         })
     }

@@ -8,7 +8,7 @@ use overlay_harness::eventually;
 use crate::stage::{Stage, TIMEOUT};
 use crate::{doctor, progress};
 
-/// Reboots each host in turn, and so the leader, too. The client follows the host's health check.
+/// Reboots each host in turn, and so the leader, too. A client without a floating address follows the host's health check.
 pub(super) fn reboot_each(stage: &mut Stage) -> Result<()> {
     for index in 0..stage.hosts.len() {
         let (host, node) = (&mut stage.hosts[index], &stage.lab.all_nodes()[index]);

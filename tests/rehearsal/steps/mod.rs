@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result};
 
 use crate::application::{BLOG, CHAT};
 use crate::budget::Budget;
-use crate::stage::{FORMER, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
+use crate::stage::{FLOATING, FORMER, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
 
 pub(crate) struct Step {
     pub(crate) name: &'static str,
@@ -71,13 +71,13 @@ static COMPOSE: &[Step] = &[
 ];
 
 static HOSTS: &[Step] = &[
-    step("reboot", &UPGRADED, Budget::REBOOT, maintenance::reboot_each),
-    step("agent-away", &UPGRADED, Budget::NOTHING, maintenance::agent_away),
-    step("clone", &UPGRADED, Budget::NOTHING, maintenance::clone),
-    step("restore", &UPGRADED, Budget::NOTHING, backup::restore),
-    step("power-off", &UPGRADED, Budget::FAILURE, outage::power_off),
-    step("blip", &UPGRADED, Budget::FAILURE, outage::blip),
-    step("blocked-port", &UPGRADED, Budget::FAILURE, outage::block_data_port),
+    step("reboot", &FLOATING, Budget::REBOOT, maintenance::reboot_each),
+    step("agent-away", &FLOATING, Budget::NOTHING, maintenance::agent_away),
+    step("clone", &FLOATING, Budget::NOTHING, maintenance::clone),
+    step("restore", &FLOATING, Budget::NOTHING, backup::restore),
+    step("power-off", &FLOATING, Budget::FAILURE, outage::power_off),
+    step("blip", &FLOATING, Budget::FAILURE, outage::blip),
+    step("blocked-port", &FLOATING, Budget::FAILURE, outage::block_data_port),
 ];
 
 static ENCRYPTION: &[Step] = &[

@@ -13,17 +13,16 @@ use crate::{doctor, progress};
 /// Longer than clients wait.
 const OUTAGE: Duration = Duration::from_secs(10);
 
-/// Takes the power of a host with a web server and a writer, and gives it back.
+/// Takes the power of the host that has the floating address, and gives it back.
 pub(super) fn power_off(stage: &mut Stage) -> Result<()> {
-    let ([other, host, _], node) = (&mut stage.hosts, &stage.lab.all_nodes()[1]);
+    let holder = stage.holder()?;
+    let [host, other] = stage.hosts.get_disjoint_mut([holder, (holder + 1) % 3])?;
+    let node = &stage.lab.all_nodes()[holder];
     progress(&format!("  switching {} off for {OUTAGE:?}", host.name()));
-    stage.load.set_host_up(host, false)?;
     stage.load.suffer(OUTAGE, || stage.lab.disconnect(node).map(|()| host.switch_off()))?;
     doctor::expect_finding(other, "node_down", &[host.name()])?;
     stage.lab.reconnect(node)?;
-    let _balancer = stage.load.follow_health_check(stage.outside.client(), host)?;
     host.switch_on()?;
-    stage.load.wait_for_host(host)?;
     stage.wait_until_whole()
 }
 
@@ -49,14 +48,12 @@ pub(super) fn blip(stage: &mut Stage) -> Result<()> {
     others.iter().try_for_each(|host| in_writer(host, "--detach", SESSION).map(drop))?;
     expect_answer("1")?;
     progress(&format!("  cutting {} off for {BLIP:?}", host.name()));
-    stage.load.set_host_up(host, false)?;
     stage.load.suffer(BLIP, || stage.lab.disconnect(node))?;
     stage.lab.reconnect(node)?;
     others.iter().try_for_each(|host| in_writer(host, "", "touch /tmp/enough").map(drop))?;
     expect_answer("2")?;
     progress("  the sessions with the database have gone on");
-    stage.wait_until_whole()?;
-    stage.load.set_host_up(host, true)
+    stage.wait_until_whole()
 }
 
 /// Lets the switch drop VXLAN from the second host to the third. Both go on getting clients.

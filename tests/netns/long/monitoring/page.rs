@@ -41,6 +41,11 @@ fn the_page_changes_when_a_backend_dies_or_a_path_breaks() {
             Ok(())
         })?;
 
+        n1.ctl(&["address", "create", "front", "198.51.100.50", "--constraint", "node.hostname==n2"])?;
+        browser.wait_for("#addresses td:nth-child(4)", "n2")?;
+        browser.wait_for("#addresses td:nth-child(5)", "New")?;
+        n1.ctl(&["address", "rm", "front"])?;
+
         application.servers.pop();
         browser.wait_for(".service tr.error", "web-3")?;
         browser.wait_for(".service", "2 of 3 backends active")?;

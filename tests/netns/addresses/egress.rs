@@ -1,0 +1,198 @@
+//! Floating addresses as the source of what containers send to the outside.
+
+use std::net::{IpAddr, SocketAddr};
+
+use anyhow::{Result, ensure};
+use overlay_api::model::Protocol;
+use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
+use overlay_harness::firewall::{enable_ufw, load_nftables};
+use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::traffic::{Ping, tcp_transfer};
+use overlay_harness::{Capture, EchoServer, ExternalNetwork, Lab, Netns, Topology, World, eventually};
+
+use super::lan::{CREATE, IPS};
+use super::{Site, others, wait_for_finding, wait_for_holder};
+use crate::steps::{TIMEOUT, create_network, expect_error};
+
+pub(super) const LABEL: [&str; 2] = ["--label", "overlay.egress=front"];
+const PORT: u16 = 443;
+const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
+
+/// A server outside, and a record of what reaches it from other addresses than those of the exit.
+pub(super) struct Partner<'a> {
+    external: &'a ExternalNetwork,
+    allowed: [IpAddr; 2],
+    strangers: Capture,
+    _server: EchoServer,
+}
+
+impl<'a> Partner<'a> {
+    pub(super) fn start(lab: &Lab, external: &'a ExternalNetwork, [v4, v6]: [&str; 2]) -> Result<Self> {
+        let (filter, file) =
+            (format!("dst port {PORT} and not src {v4} and not src {v6}"), lab.folder().join("partner"));
+        Ok(Self {
+            external,
+            allowed: [v4.parse()?, v6.parse()?],
+            strangers: Capture::start(external.client(), "eth0", &filter, &file)?,
+            _server: EchoServer::start(external.client(), "partner", PORT)?,
+        })
+    }
+
+    fn targets(&self) -> impl Iterator<Item = (Protocol, SocketAddr, IpAddr)> {
+        let target = |source: IpAddr| SocketAddr::new(self.external.address(source.is_ipv6()), PORT);
+        self.allowed
+            .into_iter()
+            .flat_map(move |source| PROTOCOLS.map(|protocol| (protocol, target(source), source)))
+    }
+
+    /// The first attempt works.
+    fn serves(&self, client: &Netns) -> Result<()> {
+        self.targets().try_for_each(|(protocol, target, source)| {
+            let conversation = client.run(|| Conversation::open(protocol, target, TIMEOUT / 5))?;
+            conversation.expecting(ExpectedSource::Address(source)).exchange(&[b'x'; 1000]).map(drop)
+        })
+    }
+
+    pub(super) fn comes_to_serve(&self, client: &Netns) -> Result<()> {
+        eventually(&format!("the partner serves {client}"), 3 * TIMEOUT, || self.serves(client))
+    }
+
+    fn is_out_of_reach(&self, client: &Netns) -> Result<()> {
+        self.targets().try_for_each(|(protocol, target, _)| {
+            ensure!(is_closed(client, protocol, target)?, "{client} reaches {target}");
+            Ok(())
+        })
+    }
+
+    /// Pings, large datagrams and large streams pass in both directions.
+    pub(super) fn carries_everything(&self, client: &Netns) -> Result<()> {
+        self.comes_to_serve(client)?;
+        for (protocol, target, _) in self.targets() {
+            if protocol == Protocol::Tcp {
+                Ping::to(target.ip()).all_answered(client)?;
+                tcp_transfer(client, self.external.client(), target.ip(), 3_000_017)?;
+            }
+            // A first large datagram may only teach the path's MTU.
+            let exchange =
+                || client.run(|| Conversation::open(protocol, target, TIMEOUT / 10))?.exchange(&[b'x'; 5000]);
+            eventually(&format!("large messages of {protocol} pass to {target}"), TIMEOUT, exchange)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_seen_no_stranger(self) -> Result<()> {
+        let frames = self.strangers.stop()?;
+        ensure!(
+            frames.is_empty(),
+            "{} packets had another source; the first: {:02x?}",
+            frames.len(),
+            frames[0]
+        );
+        Ok(())
+    }
+}
+
+#[test]
+fn a_partner_sees_one_address_from_a_containers_first_packet_and_across_a_failover() {
+    Lab::run(Topology::of(3), |lab| {
+        let ([n1, ..], site) = (lab.nodes::<3>(), Site::start(lab)?);
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        expect_error(n1, &["service", "update", "web", "--egress", "front"], &["no floating address"])?;
+        n1.ctl(&CREATE)?;
+        let holder = wait_for_holder(lab, n1, "new", None)?;
+        let [one, other] = others(lab, holder)[..] else { unreachable!() };
+        n1.ctl(&["service", "update", "web", "--egress", "front"])?;
+        expect_error(n1, &["address", "rm", "front"], &["the service web leaves from"])?;
+        let backend = lab.attach(one, "blue", "backend", &["--service", "web"])?;
+        partner.carries_everything(&backend.netns)?;
+
+        let (near, far) =
+            (lab.attach(holder, "blue", "near", &LABEL)?, lab.attach(other, "blue", "far", &LABEL)?);
+        partner.serves(&far.netns)?;
+        partner.carries_everything(&near.netns)?;
+        // The container's own host, and the ports of the address, are as they were.
+        Ping::to(other.addr()).all_answered(&far.netns)?;
+        let _of_holder = EchoServer::start(holder.netns(), "holder", 2222)?;
+        for (protocol, _, ip) in partner.targets() {
+            Ping::to(ip).all_answered(site.external.client())?;
+            ensure!(
+                is_closed(site.external.client(), protocol, (ip, 2222).into())?,
+                "{ip} leads into the holder"
+            );
+        }
+
+        lab.disconnect(holder)?;
+        [&backend, &far].iter().try_for_each(|it| partner.comes_to_serve(&it.netns))?;
+        lab.reconnect(holder)?;
+        partner.comes_to_serve(&near.netns)?;
+        partner.has_seen_no_stranger()
+    });
+}
+
+#[test]
+fn nothing_leaves_while_the_address_or_the_holders_rules_are_missing() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], site) = (lab.nodes(), Site::start(lab)?);
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        enable_ufw(lab, n1, 4789)?;
+        let early = lab.attach(n2, "blue", "early", &LABEL)?;
+        partner.is_out_of_reach(&early.netns)?;
+        wait_for_finding(n2, "egress_missing", "front")?;
+        n1.ctl(&[&CREATE[..], &["--constraint", "node.hostname==n1"]].concat())?;
+        partner.comes_to_serve(&early.netns)?;
+
+        [n1, n2].iter().try_for_each(|node| node.stop())?;
+        partner.serves(&early.netns)?;
+        let blanket = "flush ruleset\ntable inet nat {\nchain out {\ntype nat hook postrouting priority 100\nmasquerade\n}\n}";
+        load_nftables(lab, n1, blanket)?;
+        partner.is_out_of_reach(&early.netns)?;
+        [n1, n2].iter().try_for_each(|node| node.start())?;
+        n1.wait_ready(READY_TIMEOUT)?;
+        partner.comes_to_serve(&early.netns)?;
+        partner.has_seen_no_stranger()
+    });
+}
+
+#[test]
+fn a_bridge_is_no_way_past_the_address_but_serves_its_neighbours_and_clients() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([node], external) = (lab.nodes(), World::Docker.prepare(lab)?);
+        lab.form_cluster()?;
+        create_network(node, "blue", &[], &[node])?;
+        node.ctl(&CREATE)?;
+        let (partner, app) = (Partner::start(lab, &external, IPS)?, lab.attach(node, "blue", "app", &LABEL)?);
+        let neighbour = overlay_harness::world::add_docker_container(lab, node)?;
+        let _servers =
+            [EchoServer::start(&neighbour, "neighbour", 80)?, EchoServer::start(&app.netns, "app", 80)?];
+        node.netns().ip(&format!(
+            "link add veth3 master docker0 up type veth peer name bridged netns {}",
+            app.netns
+        ))?;
+        app.netns.ip_batch(
+            "address add 172.17.0.3/16 dev bridged\nlink set bridged up\nroute add default via 172.17.0.1\n",
+        )?;
+        external.route_via("172.17.0.3".parse()?, node)?;
+        node.netns().output(std::process::Command::new("iptables").args([
+            "-I",
+            "FORWARD",
+            "-d",
+            "172.17.0.3",
+            "-j",
+            "ACCEPT",
+        ]))?;
+
+        for protocol in PROTOCOLS {
+            for (client, server) in [(&app.netns, "172.17.0.2:80"), (external.client(), "172.17.0.3:80")] {
+                eventually(&format!("{client} reaches {server}"), TIMEOUT, || {
+                    ensure!(!is_closed(client, protocol, server.parse()?)?);
+                    Ok(())
+                })?;
+            }
+            ensure!(is_closed(&app.netns, protocol, (external.address(false), PORT).into())?);
+        }
+        ensure!(node.ctl(&["status"])?.contains("gw_priority"), "no drop is explained");
+        app.netns.ip("route delete default via 172.17.0.1")?;
+        partner.comes_to_serve(&app.netns)?;
+        partner.has_seen_no_stranger()
+    });
+}

@@ -1,0 +1,141 @@
+//! The ways into a network for its hosts, and for the machines around them.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use anyhow::{Context as _, Result, ensure};
+use overlay_api::Exposure;
+use overlay_api::model::Protocol;
+use overlay_harness::client::is_closed;
+use overlay_harness::dns::DnsClient;
+use overlay_harness::firewall::{NFTABLES, enable_ufw, load_nftables};
+use overlay_harness::lab::READY_TIMEOUT;
+use overlay_harness::traffic::{Ping, tcp_transfer};
+use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, Topology, eventually};
+
+use crate::steps::{SUBNETS, TIMEOUT, create_network, expect_error, wait_for_endpoints};
+
+const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 200);
+
+/// The service `web` with a chosen virtual address, whose one backend has a wildcard.
+fn start_web(lab: &Lab, manager: &Node, node: &Node) -> Result<(LabEndpoint, EchoServer)> {
+    create_network(manager, "blue", &[], &Vec::from_iter(lab.all_nodes()))?;
+    manager.ctl(&[
+        "service",
+        "create",
+        "web",
+        "--network=blue",
+        "--health=none",
+        "--vip",
+        &VIP.to_string(),
+    ])?;
+    let web = lab.attach(node, "blue", "web1", &["--service", "web", "--alias", "*.app.test"])?;
+    let server = EchoServer::start(&web.netns, "web", 80)?;
+    Ok((web, server))
+}
+
+/// Waits until TCP and UDP pass to the port 80 of all these addresses, or of none.
+fn expect_open(is_open: bool, client: &Netns, servers: &[IpAddr]) -> Result<()> {
+    let all =
+        servers.iter().flat_map(|ip| [Protocol::Tcp, Protocol::Udp].map(|it| (it, SocketAddr::new(*ip, 80))));
+    all.into_iter().try_for_each(|(protocol, server)| {
+        let check = || {
+            ensure!(is_closed(client, protocol, server)? != is_open, "{protocol} from {client} to {server}");
+            Ok(())
+        };
+        if is_open { eventually("the way is open", 2 * TIMEOUT, check) } else { check() }
+    })
+}
+
+fn expect_names(client: &Netns, exposure: &Exposure, web: &LabEndpoint) -> Result<()> {
+    let dns = DnsClient::new(client, (exposure.resolver.context("no resolver")?, 53).into(), TIMEOUT / 2)?;
+    let find = |name: &str| dns.addresses(&format!("{name}.{}.", exposure.domain));
+    ensure!(find("web")? == [VIP] && find("a.b.app.test")? == [web.ip4()], "{:?}", find("a.b.app.test"));
+    ensure!(dns.addresses("example.com.").unwrap_or_default().is_empty());
+    Ok(())
+}
+
+#[test]
+fn a_host_reaches_an_exposed_network_and_no_container_gains_anything() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        lab.form_cluster()?;
+        let (web, _server) = start_web(lab, n1, n1)?;
+        let servers = [web.ip4(), web.ip6(), VIP.into()];
+        let exposure: Exposure = n2.ctl_json(&["network", "expose", "blue"])?;
+        expect_open(true, n2.netns(), &servers)?;
+        expect_names(n2.netns(), &exposure, &web)?;
+        ensure!(!n2.netns().ip("route")?.contains("default"));
+
+        n1.ctl(&["network", "create", "green", "--subnet", "10.78.0.0/24"])?;
+        let (stranger, _of_host) =
+            (lab.attach(n2, "green", "stranger", &[])?, EchoServer::start(n2.netns(), "host", 80)?);
+        expect_open(false, &web.netns, &exposure.addresses)?;
+        expect_open(false, &stranger.netns, &[web.ip4()])?;
+        ensure!(n2.ctl_output(&["doctor"])?.status.success(), "{:?}", n2.ctl_output(&["doctor"])?);
+
+        n1.ctl(&["policy", "create", "all", "--for", "network=blue", "--in", "name=nobody", "--wait"])?;
+        expect_open(false, n2.netns(), &[web.ip4()])?;
+        n1.ctl(&[
+            "policy",
+            "create",
+            "admin",
+            "--for",
+            "service=web",
+            "--in",
+            "host port 80,80/udp",
+            "--wait",
+        ])?;
+        expect_open(true, n2.netns(), &servers)?;
+
+        // As after a boot.
+        n2.stop()?;
+        n2.netns().ip(&format!("link delete {}", exposure.interface))?;
+        n2.start().and_then(|()| n2.wait_ready(READY_TIMEOUT))?;
+        expect_open(true, n2.netns(), &servers)?;
+        ensure!(n2.ctl_json::<Exposure>(&["network", "expose", "blue"])? == exposure);
+
+        n2.ctl(&["network", "unexpose", "blue"])?;
+        ensure!(!n2.netns().interfaces()?.contains(&exposure.interface));
+        n2.netns().ip("route add 10.77.0.128/25 dev eth0")?;
+        expect_error(n2, &["network", "expose", "blue"], &["overlaps this host's route to 10.77.0.128/25"])?;
+
+        n1.ctl(&["network", "expose", "green"])?;
+        n2.ctl(&["endpoint", "detach", "stranger"])?;
+        wait_for_endpoints(&[n1], &["blue/web1", "green/host-n1"])?;
+        n1.ctl(&["network", "rm", "green"])?;
+        eventually("the interface goes with its network", TIMEOUT, || {
+            ensure!(n1.netns().interfaces()?.iter().all(|name| !name.starts_with("overlay-h")));
+            Ok(())
+        })
+    });
+}
+
+#[test]
+fn allowed_machines_enter_through_a_host_with_a_firewall_by_the_printed_route() {
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
+        lab.form_cluster()?;
+        enable_ufw(lab, n1, 4789)?;
+        load_nftables(lab, n1, NFTABLES)?;
+        let (web, _server) = start_web(lab, n1, n2)?;
+        let servers = [web.ip4(), web.ip6(), VIP.into()];
+        let allowed = format!("192.0.2.0/24,{}", external.address(true));
+        let expose = ["network", "expose", "blue", "--allow-from", &allowed];
+        let printed = n1.ctl(&expose)?;
+        let routes = Vec::from_iter(printed.lines().filter_map(|line| line.trim().strip_prefix("ip ")));
+        ensure!(
+            routes.len() == SUBNETS.len() && printed.contains("server=/blue.overlay.internal/10.77.0.1"),
+            "{printed}"
+        );
+        routes.iter().try_for_each(|route| external.router().ip(route).map(drop))?;
+
+        expect_open(true, external.client(), &servers)?;
+        expect_names(external.client(), &n1.ctl_json(&expose)?, &web)?;
+        tcp_transfer(external.client(), &web.netns, web.ip4(), 1_000_003)?;
+        Ping::to(web.ip4()).none_answered(external.router())?;
+
+        n1.ctl(&["network", "expose", "blue"])?;
+        expect_open(false, external.client(), &servers[..2])?;
+        expect_open(true, n1.netns(), &servers)
+    });
+}
