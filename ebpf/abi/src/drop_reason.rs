@@ -41,7 +41,7 @@ reasons! {
     SpoofedAddress = 6, "spoofed_address",
         "An endpoint sent from an IP address that is not its own; use the address that Overlay has assigned. If the endpoint is a router, masquerade the packets in it, or attach it with `--forward`.";
     LinkLocalSource = 7, "link_local_source",
-        "An endpoint sent from an IPv6 link-local address, which the overlay does not carry; make the program use the address that Overlay has assigned.";
+        "An endpoint sent from an IPv6 link-local address, which only a network with `--multicast` carries, and only if it derives from the MAC address; make the program use the address that Overlay has assigned.";
     SpoofedNeighbour = 8, "spoofed_neighbour",
         "An endpoint claimed an address that is not its own in ARP or Neighbour Discovery; find the program in it that does so.";
     NotIp = 9, "not_ip",
@@ -49,9 +49,9 @@ reasons! {
     Vlan = 10, "vlan",
         "A packet had a VLAN tag, which the overlay does not carry; create a network for each VLAN instead.";
     Broadcast = 11, "broadcast",
-        "An endpoint sent a broadcast, which the overlay does not carry; if it was for DHCP, turn that off, because Overlay assigns the addresses.";
+        "An endpoint sent a broadcast, which only a network with `--multicast` carries; if it was for DHCP, turn that off, because Overlay assigns the addresses.";
     Multicast = 12, "multicast",
-        "A packet was for a multicast address, and the overlay carries no multicast; this is usually harmless (mDNS, IGMP).";
+        "A packet was for a multicast address, which only a network with `--multicast` carries; if a program needs that, run `overlayctl network update NETWORK --multicast`.";
     RouterSolicitation = 13, "router_solicitation",
         "An endpoint searched for IPv6 routers; this is harmless, because Overlay sets its addresses and routes.";
     RouterAdvertisement = 14, "router_advertisement",
@@ -148,6 +148,10 @@ reasons! {
         "A container must leave from a floating address that does not exist, that lacks the packet's address family, or that no node has at the moment; see `overlayctl address ls`.";
     BesideExit = 60, "beside_exit",
         "A container must leave from a floating address, but its route to the outside leads over a bridge; take it out of that network, or give its network of Overlay the highest `gw_priority`.";
+    MulticastRate = 61, "multicast_rate",
+        "A container's broadcasts and multicasts needed more copies on this node than the setting `multicast_rate` allows; find the program that sends so much, or raise the setting.";
+    TooManyReceivers = 62, "too_many_receivers",
+        "A broadcast or multicast was for more than 256 containers on this node, or for more than 256 other nodes, and the rest did not get it; split the network.";
 }
 
 #[cfg(test)]

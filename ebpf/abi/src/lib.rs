@@ -42,6 +42,7 @@ pub mod events;
 pub mod floating;
 pub mod flow_table;
 pub mod layout;
+pub mod multicast;
 mod pinned;
 pub mod policies;
 pub mod services;
@@ -97,7 +98,7 @@ pub mod map {
     use crate::pinned::pinned_maps;
     pub use crate::pinned::{Group, Pinned};
     pub use crate::services::map::*;
-    use crate::{floating, policies, services};
+    use crate::{floating, multicast, policies, services};
 
     pinned_maps! {
         /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
@@ -137,11 +138,12 @@ pub mod map {
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 
-    const LISTS: [&[Pinned]; 4] =
-        [PINNED, services::map::PINNED, policies::map::PINNED, floating::map::PINNED];
+    const LISTS: [&[Pinned]; 5] =
+        [PINNED, services::map::PINNED, policies::map::PINNED, floating::map::PINNED, multicast::map::PINNED];
 
     /// The names of all pinned maps.
-    pub const ALL: [&str; LISTS[0].len() + LISTS[1].len() + LISTS[2].len() + LISTS[3].len()] =
+    pub const ALL: [&str;
+        LISTS[0].len() + LISTS[1].len() + LISTS[2].len() + LISTS[3].len() + LISTS[4].len()] =
         crate::pinned::names(&LISTS);
 
     /// All pinned maps.

@@ -104,6 +104,25 @@ impl Address {
         self.0[0] == 0xfe && self.0[1] & 0xc0 == 0x80
     }
 
+    /// The MAC address from which a link-local address derives, if it does (RFC 4291, appendix A).
+    #[inline(always)]
+    pub const fn link_local_mac(&self) -> Option<crate::Mac> {
+        match self.0 {
+            [0xfe, 0x80, 0, 0, 0, 0, 0, 0, a, b, c, 0xff, 0xfe, d, e, f] => Some([a ^ 0x02, b, c, d, e, f]),
+            _ => None,
+        }
+    }
+
+    /// Whether it is a group that never leaves its link, and that switches give to everybody (RFC 4541, sections 2.1.2 and 3).
+    #[inline(always)]
+    pub fn is_group_of_link(&self) -> bool {
+        if self.is_v4() {
+            matches!(self.v4_octets(), [224, 0, 0, _])
+        } else {
+            matches!(self.0, [0xff, 0x02, ..])
+        }
+    }
+
     /// The address by which a host's processes reach their own host.
     #[inline(always)]
     pub const fn loopback(v4: bool) -> Self {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `hook` | the programs, one file for each |
 //! | `service` | published ports, virtual addresses |
+//! | `multicast` | broadcasts and multicasts |
 //! | `policy` | policies, limits on bandwidth |
 //! | `tunnel` | VXLAN, and the way to the host's own network stack |
 //! | `reply` | ICMP errors, resets, ARP and Neighbour Discovery |
@@ -24,6 +25,7 @@ mod bench;
 mod clock;
 mod hook;
 mod maps;
+mod multicast;
 mod packet;
 mod policy;
 mod reply;
@@ -37,6 +39,7 @@ use aya_ebpf::programs::{RawTracePointContext, TcContext, XdpContext};
 use overlay_abi::events::origin;
 
 use hook::{delivery, report};
+use multicast::copies;
 use packet::skb::{Outcome, Verdict};
 use service::floating;
 
@@ -44,19 +47,21 @@ use service::floating;
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::ENDPOINT);
     let count = |reason: &_| state::attempts::count_drop(packet::skb::metadata(&ctx).ifindex, *reason);
-    conclude(&ctx, delivery::finish(&ctx, hook::tc_endpoint::run(&ctx).inspect_err(count)))
+    let outcome = copies::of_endpoint(&ctx, hook::tc_endpoint::run(&ctx));
+    conclude(&ctx, delivery::finish(&ctx, outcome.inspect_err(count)))
 }
 
 #[classifier]
 pub fn tc_underlay(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::DEVICE);
-    conclude(&ctx, floating::finish(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx))))
+    let outcome = floating::finish(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx)));
+    conclude(&ctx, copies::of_peer(&ctx, outcome))
 }
 
 #[classifier]
 pub fn tc_overlay(ctx: TcContext) -> i32 {
     report::before(&ctx, origin::TUNNEL);
-    conclude(&ctx, delivery::finish(&ctx, hook::tc_overlay::run(&ctx)))
+    conclude(&ctx, copies::of_peer(&ctx, delivery::finish(&ctx, hook::tc_overlay::run(&ctx))))
 }
 
 #[classifier]
@@ -161,7 +166,7 @@ fn verdict(outcome: Outcome) -> i32 {
         // At a tcx hook, "unspecified" means that the next program runs.
         Ok(Verdict::Pass) => TC_ACT_UNSPEC,
         Ok(Verdict::Redirect) => TC_ACT_REDIRECT as i32,
-        Ok(Verdict::Consumed) => TC_ACT_SHOT as i32,
+        Ok(Verdict::Consumed | Verdict::Copy) => TC_ACT_SHOT as i32,
         Err(reason) => {
             state::events::count_drop(reason);
             TC_ACT_SHOT as i32

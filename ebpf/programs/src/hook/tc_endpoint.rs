@@ -1,20 +1,22 @@
 //! Handles everything that an endpoint sends. The program checks that the endpoint sends from its own addresses, replies to ARP
-//! and Neighbour Discovery, and delivers the packet: to another endpoint, to a service, or to the outside. It floods nothing, and
-//! no packet reaches the host's own network stack but those for its published ports.
+//! and Neighbour Discovery, and delivers the packet: to another endpoint, to a group, to a service, or to the outside.
+//! No packet reaches the host's own network stack but those for its published ports.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::Way;
 use overlay_abi::{Destination, DropReason, LocalEndpoint, endpoint_flag, gateway_mac};
 use overlay_packet::{ethernet, icmp, ip};
 
 use crate::packet::context::{self, PacketContext};
+use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::packet::{extension, mss};
+use crate::packet::{extension, global, mss};
 use crate::reply::{gateway, neighbour};
 use crate::service::{backend, exit, vip};
-use crate::state::attempts;
+use crate::state::{attempts, groups};
 use crate::tunnel::{encap, host};
-use crate::{maps, policy};
+use crate::{maps, multicast, policy};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -30,31 +32,15 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if skb::metadata(ctx).vlan_present != 0 {
         return Err(DropReason::Vlan);
     }
-    if packet.headers.ethernet.ethertype() == ethernet::ARP {
-        return neighbour::reply_to_arp(ctx, endpoint);
+    if packet.headers.ethernet.ethertype() != ethernet::ARP {
+        packet.headers.check(ctx, 0)?;
     }
-    packet.headers.check(ctx, 0)?;
-    let header = packet.ip();
-    if !header.is_v4() {
-        if header.protocol() == ip::protocol::ICMPV6 {
-            match skb::load::<1>(ctx, ethernet::LEN + ip::V6_LEN)?[0] {
-                icmp::v6::NEIGHBOUR_SOLICITATION => {
-                    return neighbour::reply_to_solicitation(ctx, endpoint, &packet.headers.ethernet, header);
-                }
-                icmp::v6::NEIGHBOUR_ADVERTISEMENT => {
-                    return neighbour::check_advertisement(ctx, endpoint, header);
-                }
-                icmp::v6::ROUTER_SOLICITATION => return Err(DropReason::RouterSolicitation),
-                icmp::v6::ROUTER_ADVERTISEMENT => return Err(DropReason::RouterAdvertisement),
-                icmp::v6::REDIRECT => return Err(DropReason::MalformedNeighbour),
-                _ => {}
-            }
-        } else if extension::is_extension(header.protocol()) {
-            check_behind_extensions(ctx, header)?;
+    if !is_usual(&packet.headers, endpoint) {
+        match global::outcome_from_number(inspect_packet(ctx.skb.skb))? {
+            Verdict::Pass => {}
+            decided => return Ok(decided),
         }
     }
-    check_not_group(&packet.headers.ethernet, header)?;
-    check_source(endpoint, header)?;
     let is_for_gateway = packet.headers.ethernet.destination == gateway_mac(endpoint.vni);
     attempts::leaves(ctx, &packet.headers, (!is_for_gateway).then_some(Way::Inside), 0);
     if is_for_gateway {
@@ -84,6 +70,63 @@ pub fn run(ctx: &TcContext) -> Outcome {
             Ok(skb::redirect_to_endpoint(ctx, local))
         }
     }
+}
+
+/// Whether a packet is unicast from the endpoint's own address, and surely no Neighbour Discovery.
+#[inline(always)]
+fn is_usual(Headers { ethernet, ip: header, .. }: &Headers, endpoint: &LocalEndpoint) -> bool {
+    ethernet.ethertype() != ethernet::ARP
+        && (header.is_v4() || matches!(header.protocol(), ip::protocol::TCP | ip::protocol::UDP))
+        && check_not_group(ethernet, header).is_ok()
+        && has_own_source(endpoint, header)
+}
+
+/// See [`global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn inspect_packet(skb: *mut __sk_buff) -> u32 {
+    global::outcome_to_number(inspect(&TcContext::new(skb)))
+}
+
+/// Decides on a packet that is not [usual](is_usual). One with [`Verdict::Pass`] goes on as if it were.
+#[inline(always)]
+fn inspect(ctx: &TcContext) -> Outcome {
+    let endpoint = maps::endpoint(skb::metadata(ctx).ifindex).ok_or(DropReason::UnknownSource)?;
+    let Headers { ethernet, ip: header, .. } = &context::get().ok_or(DropReason::NoNode)?.headers;
+    if ethernet.ethertype() == ethernet::ARP {
+        return neighbour::reply_to_arp(ctx, endpoint);
+    }
+    if !header.is_v4() {
+        if header.protocol() == ip::protocol::ICMPV6 {
+            match skb::load::<1>(ctx, ethernet::LEN + ip::V6_LEN)?[0] {
+                icmp::v6::NEIGHBOUR_SOLICITATION => {
+                    return neighbour::reply_to_solicitation(ctx, endpoint, ethernet, header);
+                }
+                icmp::v6::NEIGHBOUR_ADVERTISEMENT => {
+                    return neighbour::check_advertisement(ctx, endpoint, header);
+                }
+                icmp::v6::ROUTER_SOLICITATION => return Err(DropReason::RouterSolicitation),
+                icmp::v6::ROUTER_ADVERTISEMENT => return Err(DropReason::RouterAdvertisement),
+                icmp::v6::REDIRECT => return Err(DropReason::MalformedNeighbour),
+                _ => {}
+            }
+        } else if extension::is_extension(header.protocol()) {
+            match check_behind_extensions(ctx, header) {
+                Err(reason @ DropReason::MulticastListener) => {
+                    return multicast::admit(ctx, endpoint, header, reason);
+                }
+                checked => checked?,
+            }
+        }
+    }
+    let verdict = match check_not_group(ethernet, header) {
+        Ok(()) => Verdict::Pass,
+        Err(refusal) => multicast::admit(ctx, endpoint, header, refusal)?,
+    };
+    if !matches!(verdict, Verdict::Redirect) && !has_own_source(endpoint, header) {
+        check_other_source(endpoint, header, ethernet.destination == gateway_mac(endpoint.vni))?;
+    }
+    Ok(verdict)
 }
 
 /// Handles a packet that the endpoint sends to its gateway, because its destination is outside of the subnet.
@@ -127,7 +170,7 @@ fn readdress(
 }
 
 /// Neighbour Discovery behind extension headers would reach the other endpoint's kernel unchecked (RFC 7113). Multicast listener
-/// reports always have one (RFC 3810, section 5), and are dropped, too.
+/// reports always have one (RFC 3810, section 5), and reach no endpoint either.
 #[inline(never)]
 fn check_behind_extensions(ctx: &TcContext, header: &ip::Header) -> Result<(), DropReason> {
     match extension::follow::<{ ethernet::LEN }>(ctx, header)? {
@@ -142,7 +185,7 @@ fn check_behind_extensions(ctx: &TcContext, header: &ip::Header) -> Result<(), D
     }
 }
 
-/// The overlay carries neither broadcasts nor multicasts.
+/// Returns the reason for which a network without multicast drops a broadcast or a multicast.
 #[inline(always)]
 fn check_not_group(ethernet: &ethernet::Header, header: &ip::Header) -> Result<(), DropReason> {
     if ethernet.destination == [0xff; 6] {
@@ -157,14 +200,25 @@ fn check_not_group(ethernet: &ethernet::Header, header: &ip::Header) -> Result<(
 }
 
 #[inline(always)]
-fn check_source(endpoint: &LocalEndpoint, header: &ip::Header) -> Result<(), DropReason> {
-    let (claimed, own) = (header.source(), if header.is_v4() { &endpoint.ip4 } else { &endpoint.ip6 });
-    if claimed == *own && !own.is_none() {
+fn has_own_source(endpoint: &LocalEndpoint, header: &ip::Header) -> bool {
+    let own = if header.is_v4() { &endpoint.ip4 } else { &endpoint.ip6 };
+    header.source() == *own && !own.is_none()
+}
+
+/// The further addresses of a network with multicast hold only inside of its subnets.
+#[inline(never)]
+fn check_other_source(
+    endpoint: &LocalEndpoint,
+    header: &ip::Header,
+    is_for_gateway: bool,
+) -> Result<(), DropReason> {
+    let claimed = header.source();
+    if !claimed.is_link_local6() && endpoint.flags & endpoint_flag::FORWARDS != 0
+        || !is_for_gateway && groups::may_use(endpoint.vni, &claimed, &endpoint.mac)
+    {
         Ok(())
     } else if claimed.is_link_local6() {
         Err(DropReason::LinkLocalSource)
-    } else if endpoint.flags & endpoint_flag::FORWARDS != 0 {
-        Ok(())
     } else {
         Err(DropReason::SpoofedAddress)
     }

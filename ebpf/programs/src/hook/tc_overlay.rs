@@ -43,13 +43,20 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
     if vni == exit::VNI {
         return exit::receive(ctx, node, packet, peer);
     }
-    let inner = decap::check(ctx, packet, 0, vni, peer)?;
+    packet.vni = vni;
+    let inner = match decap::check(ctx, packet, 0, vni, peer) {
+        Err(DropReason::NotIp) if decap::may_be_shared_arp(packet, vni) => {
+            return decap::check_arp(ctx, vni, peer).map(|()| Verdict::Copy);
+        }
+        checked => checked?,
+    };
     let changed = match inner.kind {
         Kind::EndpointToEndpoint => vip::reverse(ctx, packet, vni)?,
         Kind::ClientToBackend => {
             backend::receive_from_peer(ctx, packet, vni, inner.slot, peer)?;
             true
         }
+        Kind::EndpointToGroup => return Ok(Verdict::Copy),
         Kind::BackendToClient => {
             return service::forward_reply(ctx, packet, vni, peer).map(|()| Verdict::Redirect);
         }

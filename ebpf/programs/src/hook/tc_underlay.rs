@@ -4,7 +4,7 @@
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
 //! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
 //! can remove the tunnel's marks from merged packets. The endpoint's own network stack never looks at them, but a device that the
-//! endpoint forwards to might. That device also handles the packets of exits, and all packets if the host has IPsec policies for VXLAN.
+//! endpoint forwards to might. That device also handles ARP, the packets of exits, and all packets if the host has IPsec policies for VXLAN.
 
 use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
@@ -67,7 +67,9 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
     let (peer, ecn, offset) = (packet.ip().source(), packet.ip().ecn(), inner_offset(packet.ip()));
     let inner = decap::check(ctx, packet, offset, vni, &peer);
     // tc_overlay counts what is wrong with a merged packet: there, it is one drop for each packet on the wire.
-    if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint) {
+    if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint)
+        || matches!(inner, Err(DropReason::NotIp)) && decap::may_be_shared_arp(packet, vni)
+    {
         skb::set_origin(ctx, skb::FROM_UNDERLAY);
         return Ok(Verdict::Pass);
     }
@@ -82,6 +84,10 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
         Kind::EndpointToEndpoint => drop(vip::reverse(ctx, packet, vni)?),
         Kind::ClientToBackend => backend::receive_from_peer(ctx, packet, vni, inner.slot, &peer)?,
         Kind::BackendToClient => service::forward_reply(ctx, packet, vni, &peer)?,
+        Kind::EndpointToGroup => {
+            packet.vni = vni;
+            return packet.headers.write(ctx).map(|()| Verdict::Copy);
+        }
     }
     if inner.kind != Kind::BackendToClient {
         packet.headers.write(ctx)?;

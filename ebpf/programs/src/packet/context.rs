@@ -45,6 +45,8 @@ pub struct PacketContext {
     pub snat_port: u16,
     /// Index of the host device of the endpoint that gets the packet, or 0. The program's last step takes it.
     pub receiver: u32,
+    /// The network of a packet from a peer whose verdict is [`super::skb::Verdict::Copy`].
+    pub vni: u32,
 }
 
 /// One end of a packet.

@@ -19,6 +19,8 @@ pub enum Verdict {
     Redirect,
     /// The packet was for the program itself.
     Consumed,
+    /// The packet has passed the checks of a network with multicast, and [`crate::multicast::copies`] delivers it.
+    Copy,
 }
 
 pub type Outcome = Result<Verdict, DropReason>;
@@ -213,6 +215,13 @@ pub fn redirect_to(ifindex: u32) -> Verdict {
     // SAFETY: the helper takes plain numbers. If the device is gone, the kernel drops the frame.
     unsafe { bpf_redirect(ifindex, 0) };
     Verdict::Redirect
+}
+
+/// Sends a copy of the frame out of a device. The programs on that device run before this returns.
+#[inline(always)]
+pub fn copy_to(ctx: &TcContext, ifindex: u32) {
+    // A device that is gone or full loses its copy, and the others still get theirs.
+    let _ = ctx.clone_redirect(ifindex, 0);
 }
 
 /// Sends the frame back out of the device that it came in through.

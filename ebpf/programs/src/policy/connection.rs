@@ -3,17 +3,18 @@
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::events::{FIRST_PROBE_PORT, kind};
+use overlay_abi::multicast::EVERYBODY;
 use overlay_abi::policies::{Guard, direction, judged, mode};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_abi::{DropReason, gateway_mac};
-use overlay_packet::ip;
 use overlay_packet::transport::tcp;
+use overlay_packet::{ethernet, ip};
 
 use super::{OWN, ends, rules};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
-use crate::state::{events, flow, flow_table};
+use crate::state::{events, flow, flow_table, groups};
 
 /// Checks a packet of a watched device. `way` has its direction, and perhaps [`OWN`].
 #[inline(always)]
@@ -26,7 +27,7 @@ pub(super) fn check(
 ) -> Result<(), DropReason> {
     let packet = context::spare().ok_or(DropReason::NoNode)?;
     let read = ends::read(ctx, packet, device);
-    if guard.vni == 0 && ends::is_of_link(ctx, packet) {
+    if ends::is_of_link(ctx, packet) {
         return Ok(());
     }
     // What belongs to no connection passes only where all would.
@@ -63,6 +64,10 @@ fn set_key(packet: &mut PacketContext, device: u32, direction: u8) {
     let (from, to) = (packet.source(), packet.destination());
     let (own, other) = if direction == direction::OUT { (from, to) } else { (to, from) };
     packet.key = FlowKey::new(scope::GUARDED, device, packet.transport.protocol, own, other);
+    // Otherwise a subnet's broadcast would pass for the outside.
+    if direction == direction::OUT && packet.headers.ethernet.destination[0] == 0xff {
+        packet.key.destination = EVERYBODY;
+    }
 }
 
 /// Returns [`Flow::judged`] if the packet belongs to a known connection, and otherwise 0.
@@ -140,10 +145,16 @@ fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, backend:
     let ethernet = &packet.headers.ethernet;
     let mac = if direction == direction::OUT { &ethernet.destination } else { &ethernet.source };
     let is_endpoint = backend != 0
-        || *mac != gateway_mac(guard.vni) && maps::neighbour(guard.vni, packet.key.destination) == Some(mac);
+        || *mac != gateway_mac(guard.vni)
+            && (maps::neighbour(guard.vni, packet.key.destination) == Some(mac)
+                || groups::may_use(guard.vni, &packet.key.destination, mac));
     // Gossip may not have told of a new endpoint yet. Nobody must learn that it is the outside.
-    let is_unknown =
-        || guard.vni != 0 && *mac != gateway_mac(guard.vni) && maps::destination(guard.vni, *mac).is_none();
+    let is_unknown = || {
+        guard.vni != 0
+            && *mac != gateway_mac(guard.vni)
+            && !ethernet::is_multicast_or_broadcast(mac)
+            && maps::destination(guard.vni, *mac).is_none()
+    };
     let kind = if is_endpoint {
         judged::ENDPOINT
     } else if is_unknown() {

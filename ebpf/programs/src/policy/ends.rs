@@ -27,7 +27,7 @@ pub fn read(ctx: &TcContext, packet: &mut PacketContext, device: u32) -> Result<
     Ok(())
 }
 
-/// Whether a packet that has been read keeps a bridge's link working: ARP, Neighbour Discovery, or a report of multicast groups.
+/// Whether a packet that has been read keeps the link working: ARP, Neighbour Discovery, or a report of multicast groups.
 #[inline(never)]
 pub fn is_of_link(ctx: &TcContext, packet: &PacketContext) -> bool {
     let header = packet.ip();
@@ -53,7 +53,7 @@ pub fn is_of_link(ctx: &TcContext, packet: &PacketContext) -> bool {
 }
 
 /// The length of a neighbour solicitation with a MAC address and a nonce.
-const MAX_NEIGHBOUR_LENGTH: usize = ip::V6_LEN + 40;
+pub const MAX_NEIGHBOUR_LENGTH: usize = ip::V6_LEN + 40;
 
 /// See [`global`].
 #[unsafe(no_mangle)]

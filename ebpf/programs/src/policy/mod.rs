@@ -21,6 +21,7 @@ use overlay_abi::policies::map::GUARDS_SIZE;
 use overlay_abi::policies::{Guard, direction};
 use overlay_abi::{Address, DropReason, endpoint_flag};
 
+pub use self::ends::MAX_NEIGHBOUR_LENGTH;
 use crate::maps;
 use crate::packet::{global, skb};
 

@@ -117,11 +117,11 @@ fn service(packet: &PacketContext) -> (u8, u16) {
 #[inline(never)]
 fn count(packet: &PacketContext) {
     let (judged, address) = (packet.flow.judged, &packet.flow.address);
+    let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;
     // Others on a bridge send these to everybody.
-    if packet.key.source.is_multicast_or_broadcast() {
+    if is_client && packet.key.source.is_multicast_or_broadcast() {
         return;
     }
-    let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;
     let (protocol, port) = service(packet);
     let peer = if is_client { Address::NONE } else { address.copy_by_words() };
     let opening = Opening { device: packet.key.vni, peer, port, protocol, judged };

@@ -1,27 +1,21 @@
 //! What a network's gateway does: it replies to pings, also for virtual addresses, and to packets that do not fit. The agent
 //! serves the rest, such as DNS, behind the gateway device.
 
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::LruHashMap;
 use aya_ebpf::programs::TcContext;
-use overlay_abi::map::ENDPOINTS_SIZE;
 use overlay_abi::{DropReason, LocalEndpoint, gateway_mac, gateway_port};
 use overlay_packet::reply::ReplyAddresses;
 use overlay_packet::{checksum, ethernet, icmp, ip};
 
 use super::reject;
-use crate::clock::{self, SECOND};
+use crate::clock::SECOND;
 use crate::maps;
 use crate::packet::skb::{self, Outcome, Verdict};
+use crate::state::pace;
 
 /// The packets per second that the agent gets from one endpoint on average.
 const RATE: u64 = 20_000;
 /// The packets that it gets in a burst: queries for both addresses of 1,000 names. The gateway device holds several such bursts.
 const BURST: u64 = 2048;
-
-/// When the next packet of each endpoint would come if all came at the average distance, by the endpoint's host device.
-#[map]
-static NEXT_ARRIVALS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(ENDPOINTS_SIZE, 0);
 
 /// Whether the packet is for the network's gateway itself.
 #[inline(never)]
@@ -48,21 +42,8 @@ pub fn is_served(ctx: &TcContext, header: &ip::Header) -> bool {
 /// Hands the packet to the agent, unless the endpoint sends too many: the others have a right to be served, too.
 #[inline(never)]
 pub fn deliver(ctx: &TcContext) -> Outcome {
-    let (endpoint, now) = (skb::metadata(ctx).ifindex, clock::now());
-    let earliest = now.saturating_sub(BURST * SECOND / RATE);
-    match NEXT_ARRIVALS.get_ptr_mut(&endpoint) {
-        Some(next) => {
-            // SAFETY: a number of this size is read and written at once. Two CPUs may count one packet instead of two.
-            let arrival = unsafe { next.read_volatile() }.max(earliest);
-            if arrival > now {
-                return Err(DropReason::GatewayBusy);
-            }
-            // SAFETY: as above.
-            unsafe { next.write_volatile(arrival + SECOND / RATE) };
-        }
-        None => {
-            let _ = NEXT_ARRIVALS.insert(&endpoint, &earliest, 0);
-        }
+    if !pace::admit(skb::metadata(ctx).ifindex.into(), SECOND / RATE, BURST * SECOND / RATE) {
+        return Err(DropReason::GatewayBusy);
     }
     match maps::node() {
         Some(node) if node.gateway_ifindex != 0 => Ok(skb::redirect_to(node.gateway_ifindex)),

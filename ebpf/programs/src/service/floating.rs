@@ -13,16 +13,12 @@ use overlay_packet::{arp, ethernet, icmp, ip, ndp};
 
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
+use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::gateway;
 
 #[map]
 static FLOATING: HashMap<VtepKey, Floating> = HashMap::pinned(FLOATING_SIZE, BPF_F_NO_PREALLOC);
-
-/// What [`serve_floating`] returns. All other numbers are drop reasons.
-const PASS: u32 = 0;
-const REDIRECT: u32 = 1 << 8;
-const CONSUMED: u32 = 2 << 8;
 
 /// Takes the outcome of a program that has served the published ports. What is left for a floating address does not reach the host,
 /// which would forward it.
@@ -31,12 +27,7 @@ pub fn finish(ctx: &TcContext, outcome: Outcome) -> Outcome {
     if !matches!(outcome, Ok(Verdict::Pass)) || !exist() {
         return outcome;
     }
-    match serve_floating(ctx.skb.skb) {
-        PASS => Ok(Verdict::Pass),
-        REDIRECT => Ok(Verdict::Redirect),
-        CONSUMED => Ok(Verdict::Consumed),
-        _ => Err(DropReason::NotPublished),
-    }
+    global::outcome_from_number(serve_floating(ctx.skb.skb)).map_err(|_| DropReason::NotPublished)
 }
 
 /// Lets a reply that is to return through the ingress node go to the node that has the address by now. The former one may be dead, and
@@ -72,16 +63,11 @@ fn find(address: &Address) -> Option<&'static mut Floating> {
     unsafe { FLOATING.get_ptr_mut(&*core::ptr::from_ref(address).cast::<VtepKey>()).map(|entry| &mut *entry) }
 }
 
-/// See [`crate::packet::global`].
+/// See [`global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn serve_floating(skb: *mut __sk_buff) -> u32 {
-    match serve(&TcContext::new(skb)) {
-        Ok(Verdict::Pass) => PASS,
-        Ok(Verdict::Redirect) => REDIRECT,
-        Ok(Verdict::Consumed) => CONSUMED,
-        Err(reason) => reason as u32,
-    }
+    global::outcome_to_number(serve(&TcContext::new(skb)))
 }
 
 #[inline(always)]

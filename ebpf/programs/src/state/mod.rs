@@ -10,6 +10,8 @@
 //! | `nat` | the ports that NAT has given to flows |
 //! | `next_hop` | the MAC addresses of next hops |
 //! | `route` | the devices that the host's routes choose |
+//! | `groups` | the members of multicast groups, and shared addresses |
+//! | `pace` | how much work each sender has caused |
 //! | `attempts` | what becomes of attempts to open a connection |
 //! | `events` | what the agent wants to hear of, and the flows that it has heard of |
 
@@ -19,8 +21,10 @@ pub mod events;
 pub mod flow;
 pub mod flow_table;
 pub mod fragment;
+pub mod groups;
 pub mod handshake;
 pub mod nat;
 pub mod next_hop;
+pub mod pace;
 pub mod route;
 pub mod xdp_sent;

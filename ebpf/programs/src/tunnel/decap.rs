@@ -5,12 +5,13 @@
 //! behind the VXLAN device.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::{Address, DropReason, endpoint_flag, gateway_mac, ingress_mac};
-use overlay_packet::{ethernet, ip};
+use overlay_abi::{Address, DropReason, Mac, endpoint_flag, gateway_mac, ingress_mac};
+use overlay_packet::{arp, ethernet, ip};
 
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::skb;
+use crate::state::groups;
 
 /// An inner packet that has passed the checks.
 pub struct Inner {
@@ -35,6 +36,8 @@ pub enum Kind {
     /// From a backend to a client outside that came to this node. Its flow decides whether the source is right, so that is not
     /// checked here.
     BackendToClient,
+    /// From an endpoint to a group, in a network with multicast.
+    EndpointToGroup,
 }
 
 /// Reads and checks the inner frame at `offset`, which `peer` has sent in the network `vni`.
@@ -78,6 +81,8 @@ fn check_inner(
         Kind::BackendToClient
     } else if ethernet.source == gateway || ethernet.source == ingress_mac(vni) {
         Kind::ClientToBackend
+    } else if ethernet::is_multicast_or_broadcast(&ethernet.destination) && groups::has_multicast(vni) {
+        Kind::EndpointToGroup
     } else {
         Kind::EndpointToEndpoint
     };
@@ -91,6 +96,7 @@ fn check_inner(
             backend(vni, ethernet, header)?
         }
         Kind::BackendToClient => (0, 0),
+        Kind::EndpointToGroup => check_source(vni, peer, ethernet, header).map(|()| (0, 0))?,
     };
     // This matters for merged packets alone, so others are spared the lookup.
     let present = (ctx.len() as usize).saturating_sub(offset + ethernet::LEN);
@@ -117,9 +123,30 @@ fn check_source(
         }
         _ => return Err(DropReason::NotOwner),
     }
-    match maps::neighbour(vni, header.source()) {
-        Some(mac) if *mac == ethernet.source => Ok(()),
-        _ => Err(DropReason::SpoofedInner),
+    check_address(vni, &header.source(), &ethernet.source)
+}
+
+#[inline(always)]
+fn check_address(vni: u32, address: &Address, mac: &Mac) -> Result<(), DropReason> {
+    let is_valid = maps::neighbour(vni, *address) == Some(mac) || groups::may_use(vni, address, mac);
+    if is_valid { Ok(()) } else { Err(DropReason::SpoofedInner) }
+}
+
+/// Whether a frame that [`check`] has refused is one for [`check_arp`].
+#[inline(always)]
+pub fn may_be_shared_arp(packet: &PacketContext, vni: u32) -> bool {
+    packet.headers.ethernet.ethertype() == ethernet::ARP && groups::has_multicast(vni)
+}
+
+/// Checks that ARP comes from an endpoint of the peer, and claims only what that may use. The frame has no outer headers.
+#[inline(never)]
+pub fn check_arp(ctx: &TcContext, vni: u32, peer: &Address) -> Result<(), DropReason> {
+    let packet = arp::parse(&skb::load(ctx, 0)?).ok_or(DropReason::MalformedNeighbour)?;
+    match maps::destination(vni, packet.sender_mac) {
+        Some(owner) if owner.ifindex == 0 && owner.vtep == *peer => {
+            check_address(vni, &packet.sender, &packet.sender_mac)
+        }
+        _ => Err(DropReason::NotOwner),
     }
 }
 

@@ -180,6 +180,28 @@ fn send_by_device(
     flags: u64,
 ) -> Result<(), DropReason> {
     packet.headers.write(ctx)?;
+    skb::redirect_to(set_tunnel_key(ctx, vni, peer, flags)?);
+    Ok(())
+}
+
+/// Prepares any frame, or a copy of it, for a peer. Returns the index of the VXLAN device, which must send it. No sender of a
+/// multicast learns that a packet is too big, so the outer packet is fragmented.
+#[inline(never)]
+pub fn address_copy(ctx: &TcContext, vni: u32, peer: &Address) -> Result<u32, DropReason> {
+    let node = maps::node().ok_or(DropReason::NoNode)?;
+    let fits = skb::bytes(ctx) <= maps::vtep(*peer).ok_or(DropReason::UnknownVtep)?.mtu.into();
+    if !fits && !node.vtep.is_v4() && !skb::is_gso(ctx) {
+        return Err(DropReason::TooBig);
+    }
+    if route::bypasses_vpn(ctx, node, peer) {
+        return Err(DropReason::NoRoute);
+    }
+    set_tunnel_key(ctx, vni, peer, if fits { BPF_F_DONT_FRAGMENT.into() } else { 0 })
+}
+
+/// Tells the VXLAN device where the packet goes, and returns the device's index.
+#[inline(always)]
+fn set_tunnel_key(ctx: &TcContext, vni: u32, peer: &Address, flags: u64) -> Result<u32, DropReason> {
     let node = maps::node().ok_or(DropReason::NoNode)?;
     if node.vxlan_ifindex == 0 {
         return Err(DropReason::EncapFailed);
@@ -209,8 +231,7 @@ fn send_by_device(
         return Err(DropReason::EncapFailed);
     }
     ctx.set_mark(if node.sends_into_tunnel() { mark_for_tunnel(node.mark) } else { node.mark });
-    skb::redirect_to(node.vxlan_ifindex);
-    Ok(())
+    Ok(node.vxlan_ifindex)
 }
 
 /// Whether the packet fits `mtu` bytes, or, if the kernel has yet to cut it, each of its segments.
