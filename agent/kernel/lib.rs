@@ -7,6 +7,7 @@ pub mod clock;
 pub mod docker_dns;
 mod driver;
 pub mod firewall;
+pub mod groups;
 pub mod host_access;
 pub mod host_settings;
 pub mod ipsec;

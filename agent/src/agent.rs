@@ -154,7 +154,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         named,
     )?;
     let recorder = tokio::spawn(recorder.run(state.clone(), stop_requested()));
-    let gateway = tokio::spawn(gateway.run(stop_requested()));
+    let gateway = tokio::spawn(gateway.run(events.group_reports(), stop_requested()));
     tokio::spawn(attached::follow(requests.clone(), state.clone()));
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {

@@ -10,6 +10,7 @@
 //! | [`node`] | what this node is and has: its membership, its endpoints, and the state that all modules read |
 //! | [`datapath`] | keeps the kernel as the core plans it, and listens to the BPF programs |
 //! | `addresses` | decides with the other nodes who announces the floating addresses |
+//! | `multicast` | finds the groups that containers have joined |
 //! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
 //! | `policies` | records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
@@ -28,5 +29,6 @@ pub mod error;
 pub mod eventloop;
 mod files;
 pub mod localapi;
+mod multicast;
 pub mod node;
 mod policies;

@@ -55,6 +55,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         stances: [].into(),
+        groups: Default::default(),
         report: Default::default(),
     }
 }

@@ -10,6 +10,7 @@
 //! | [`cluster`] | what the nodes share: the intent, the facts, and who reaches whom |
 //! | [`services`] | which services there are, and which backends get clients |
 //! | [`addresses`] | who announces the floating addresses |
+//! | [`multicast`] | which groups a node's containers have joined |
 //! | [`policies`] | who may talk to whom, and who does |
 //! | [`containers`] | endpoints, their names, and what runtimes see of them |
 //! | [`datapath`] | what the kernel should hold, and the steps that lead there |
@@ -22,6 +23,7 @@ pub mod config;
 pub mod containers;
 pub mod datapath;
 pub mod diagnosis;
+pub mod multicast;
 pub mod policies;
 pub mod services;
 

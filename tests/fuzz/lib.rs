@@ -566,6 +566,7 @@ fn delta() -> Delta {
         private: Vec::new(),
         ejected: Default::default(),
         stances: [].into(),
+        groups: Default::default(),
         report: Default::default(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")

@@ -54,6 +54,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         stances: [].into(),
+        groups: Default::default(),
         report: Default::default(),
     }
 }

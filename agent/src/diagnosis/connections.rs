@@ -69,6 +69,11 @@ impl Connections {
         self.books.lock().ledger.sufferings(clock::since_boot())
     }
 
+    /// The endpoints whose broadcasts and multicasts keep being dropped, with the reasons.
+    pub(super) fn lasting_drops(&self) -> Vec<(EndpointId, &'static str)> {
+        self.books.lock().ledger.streaks.lasting()
+    }
+
     /// Changes whenever harm begins or ends.
     pub(super) fn watch_harm(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
         self.harmed.subscribe()

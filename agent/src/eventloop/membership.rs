@@ -79,6 +79,7 @@ impl EventLoop {
             reachability: &ReachabilityReport::default(),
             tunnel_secret: None,
             floating: self.addresses.desired(),
+            memberships: &self.groups.memberships,
             is_booting: false,
             now: clock::since_epoch(),
         };

@@ -32,6 +32,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::addresses::Addresses;
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::{Audit, Reconciler};
+use crate::multicast::{Groups, Reports};
 use crate::node::attachments::Attachments;
 use crate::node::member::Member;
 use crate::node::resolv_conf::NetnsFiles;
@@ -132,6 +133,7 @@ pub struct EventLoop {
     member: Option<Member>,
     attachments: Attachments,
     addresses: Addresses,
+    groups: Groups,
     /// For the membership, which may start later.
     peer_routes: axum::Router,
     resolv_conf: NetnsFiles,
@@ -182,6 +184,7 @@ impl EventLoop {
         let this = Self {
             config,
             addresses: Addresses::new(store.clone()),
+            groups: Groups::default(),
             store,
             reconciler,
             monitor,
@@ -210,6 +213,11 @@ impl EventLoop {
         // Readers need the membership even before the first pass is done.
         this.publish();
         (this, receiver)
+    }
+
+    /// Where the gateway leaves the containers' reports about multicast groups.
+    pub(crate) fn group_reports(&self) -> Reports {
+        self.groups.reports.clone()
     }
 
     /// Runs until the sender of `ended` is dropped. The data path stays in place.
@@ -248,6 +256,11 @@ impl EventLoop {
                 () = self.monitor.changed() => {}
                 () = self.attachments.changed() => {}
                 () = self.addresses.changed() => {}
+                () = self.groups.wait() => {
+                    if !self.follow_groups().await {
+                        continue;
+                    }
+                }
                 () = self.reconciler.firewall_changed() => {}
                 () = sleep_until(self.next_pass) => {}
                 _ = tick.tick() => {

@@ -63,9 +63,16 @@ impl EventLoop {
         self.publish();
     }
 
+    /// Returns whether the multicast groups of this node's containers have changed.
+    pub(super) async fn follow_groups(&mut self) -> bool {
+        let intent = self.member.as_ref().map(Member::intent).unwrap_or_default();
+        self.groups.follow(&intent, self.attachments.present()).await
+    }
+
     /// Runs one pass of the reconciler, and announces this node's facts.
     async fn pass(&mut self) {
         self.find_underlay().await;
+        self.follow_groups().await;
         if let Some(member) = &self.member {
             let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::since_epoch());
             self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
@@ -112,6 +119,7 @@ impl EventLoop {
                 reachability: &reachability,
                 tunnel_secret: keys::for_tunnel(&self.store, &intent, member.node()),
                 floating: self.addresses.desired(),
+                memberships: &self.groups.memberships,
                 is_booting: self.is_booting,
                 now,
             };
@@ -211,6 +219,7 @@ impl EventLoop {
             // A short pass leaves the tunnel alone.
             tunnel_secret: None,
             floating: self.addresses.desired(),
+            memberships: &self.groups.memberships,
             is_booting: self.is_booting,
             now: clock::since_epoch(),
         };
@@ -237,6 +246,7 @@ impl EventLoop {
             ejected: self.ejected.clone(),
             stances: self.addresses.stances(),
             report: self.examined.history.announced(),
+            groups: self.groups.memberships.announced(),
             ..node_fact(underlay, self.monitor.unreached_since())
         };
         member.gossip().announce(fact, endpoints);
@@ -261,6 +271,7 @@ impl EventLoop {
                 is_serving: self.is_serving,
                 shuts_down: self.shuts_down,
                 examined: Arc::clone(&self.examined),
+                in_too_many_groups: self.groups.memberships.with_too_many(),
                 guarded: Arc::clone(self.reconciler.guarded()),
             },
         };

@@ -60,6 +60,7 @@ fn routes(
         .route(LIST_NETWORKS, networks::list)
         .route(CREATE_NETWORK, networks::create)
         .route(INSPECT_NETWORK, networks::inspect)
+        .route(UPDATE_NETWORK, networks::update)
         .route(REMOVE_NETWORK, networks::remove)
         .route(REMOVE_UNUSED_NETWORK, networks::remove_unused)
         .route(LIST_FLOATING, floating::list)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use overlay_abi::DropReason;
-use overlay_api::model::{NodeId, TunnelKey};
+use overlay_api::model::{EndpointId, NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent};
@@ -87,6 +87,8 @@ pub struct LocalState {
     pub examined: Arc<Examinations>,
     /// The containers that policies select, or that have limits.
     pub guarded: Arc<Guarded>,
+    /// The endpoints that have joined more multicast groups than count.
+    pub in_too_many_groups: BTreeSet<EndpointId>,
 }
 
 /// The containers that have guards in the data path.

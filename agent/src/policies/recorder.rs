@@ -234,7 +234,11 @@ impl Moment {
     fn identity(&self, network: NetworkId, address: IpAddr) -> Option<Identity> {
         let (own, mut all) =
             (&self.state.attachments, self.view.endpoints_with(self.me, &self.state.attachments));
-        let found = all.find(|(_, it)| it.network == network && it.addresses().any(|own| own == address))?;
+        let multicast = self.intent.networks.get(&network)?.multicast();
+        let found = all.find(|(_, it)| {
+            let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(it));
+            it.network == network && it.addresses().chain(further).any(|own| own == address)
+        })?;
         Some(
             Identity::of_container(found, (self.me, own), &self.intent, &self.view)
                 .through(found.1, &self.intent),

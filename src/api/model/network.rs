@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Constraint, Endpoint, MacAddr, Name, NetworkId, Subnet, UnderlayFamily, Vni};
+use super::{Constraint, Endpoint, MacAddr, Multicast, Name, NetworkId, Subnet, UnderlayFamily, Vni};
 
 /// Key-value pairs that users attach to an object. Overlay stores them and does not interpret them.
 pub type Labels = BTreeMap<String, String>;
@@ -54,6 +54,11 @@ impl Network {
     /// The value of [`IFNAME_PREFIX_OPTION`], if the network has one.
     pub fn ifname_prefix(&self) -> Option<&str> {
         self.labels.get(IFNAME_PREFIX_OPTION).map(String::as_str).filter(|prefix| !prefix.is_empty())
+    }
+
+    /// What it allows, if it carries broadcasts and multicasts.
+    pub fn multicast(&self) -> Option<Multicast> {
+        Multicast::of_labels(&self.labels).ok().flatten()
     }
 
     /// Returns the subnet that contains `address`.

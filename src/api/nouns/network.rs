@@ -1,5 +1,6 @@
 //! Requests and responses about networks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -22,6 +23,8 @@ routes! {
         takes Json<NetworkCreate, NetworkCreateBody>, gives Json<Network, NetworkBody>;
     /// Returns a network with its endpoints and services.
     INSPECT_NETWORK: GET "/v1/networks/{reference}", gives Json<NetworkDetail>;
+    /// Changes a network, which keeps its endpoints.
+    UPDATE_NETWORK: POST "/v1/networks/{reference}/update", takes Json<NetworkUpdate>, gives Json<Network, NetworkBody>;
     /// Removes a network.
     REMOVE_NETWORK: DELETE "/v1/networks/{reference}", gives Json<Network, NetworkBody>;
     /// Removes a network, but only if every node says that it has no use for it.
@@ -44,6 +47,20 @@ pub struct NetworkCreate {
     pub options: NetworkOptions,
     /// The user's labels.
     pub labels: Labels,
+}
+
+/// Changes a network.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NetworkUpdate {
+    /// Whether it carries broadcasts and multicasts.
+    pub multicast: Option<bool>,
+    /// Addresses that the backends of a service may pass among themselves, each with the service's name.
+    #[schemars(with = "BTreeMap<String, Name>")]
+    pub shared_addresses_add: BTreeMap<IpAddr, Name>,
+    /// Addresses that are no longer shared.
+    pub shared_addresses_rm: BTreeSet<IpAddr>,
 }
 
 /// A network with its endpoints and services.

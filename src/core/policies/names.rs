@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use overlay_api::model::DnsPattern;
 use siphasher::sip::SipHasher13;
 
+use super::selection::is_group;
 use crate::cluster::intent::Intent;
 
 /// How many addresses a container keeps. The one whose time ends first makes room.
@@ -33,7 +34,7 @@ pub fn is_opened_by_name(address: IpAddr, intent: &Intent) -> bool {
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
     !(is_link_local
-        || address.is_multicast()
+        || is_group(address.into())
         || METADATA.contains(&address)
         || intent.nodes.values().any(|node| node.addr == address)
         || intent.networks.values().any(|network| network.subnet_of(address).is_some()))

@@ -15,7 +15,7 @@ use siphasher::sip::SipHasher13;
 
 use super::identity::Identity;
 use super::names::name_id;
-use super::selection::Selection;
+use super::selection::{GROUPS, Selection, is_group};
 
 /// A subject, or the other end of a compiled rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -168,11 +168,12 @@ impl Rulebook {
                 prefixes.extend(except.iter().chain([net]).map(|net| (*net, false)));
             }
         }
+        prefixes.extend(GROUPS.map(|groups| (groups, false)));
         prefixes.extend(bridges.iter().map(|subnet| (*subnet, false)));
         prefixes.extend(host.iter().map(|address| ((*address).into(), true)));
         let class = |(prefix, is_host): (IpNet, bool)| {
             let kind = self.numbers[if is_host { &Peer::Host } else { &Peer::Outside }];
-            let numbers = self.subnets_around(prefix).chain([kind]).collect();
+            let numbers = self.subnets_around(prefix).chain((!is_group(prefix)).then_some(kind)).collect();
             let is_near = is_host || bridges.iter().any(|subnet| subnet.contains(&prefix));
             (prefix, Class { id: self.class(&numbers), is_host, is_near })
         };

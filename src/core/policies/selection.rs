@@ -2,8 +2,9 @@
 //! [compiled](super::Rulebook) rules.
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use ipnet::IpNet;
 use overlay_api::Verdict;
 use overlay_api::model::{Direction, Peer, Policy, PolicyMode, Rule};
 
@@ -117,11 +118,23 @@ impl<'a> Selection<'a> {
     }
 }
 
+/// Multicast and broadcast addresses. Their packets go to containers, so `outside` does not mean them.
+pub(super) const GROUPS: [IpNet; 3] = [
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4),
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::BROADCAST), 32),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8),
+];
+
+pub(super) fn is_group(prefix: IpNet) -> bool {
+    GROUPS.iter().any(|groups| groups.contains(&prefix))
+}
+
 impl OtherEnd<'_> {
     /// Whether a rule in this direction means it.
     fn is(self, peer: &Peer, direction: Direction) -> bool {
         match (peer, self) {
-            (Peer::Any, _) | (Peer::Host, Self::Host(_)) | (Peer::Outside, Self::Outside(..)) => true,
+            (Peer::Any, _) | (Peer::Host, Self::Host(_)) => true,
+            (Peer::Outside, Self::Outside(address, _)) => !address.is_some_and(|it| is_group(it.into())),
             (Peer::Outside, Self::Host(_)) => direction == Direction::In,
             (Peer::Containers(selector), Self::Endpoint(identity, _)) => {
                 identity.matches(selector) == Some(true)

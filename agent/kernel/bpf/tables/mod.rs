@@ -7,6 +7,7 @@ mod backends;
 mod counters;
 mod endpoints;
 mod floating;
+mod groups;
 mod node;
 mod policies;
 mod ports;

@@ -40,6 +40,7 @@ use self::standby::{Keeper, News, Port};
 pub use self::upstream::try_resolvers;
 use crate::datapath::events::Events;
 use crate::eventloop;
+use crate::multicast::Reports;
 use crate::node::state::AgentState;
 
 /// How long an agent that starts leaves the queries to the standby because Docker has not described all containers.
@@ -91,13 +92,14 @@ impl Gateway {
 
     /// Serves while this node is in a cluster. When `stop` completes, it leaves the device to the standby, and answers the queries
     /// that it has taken.
-    pub async fn run(mut self, stop: impl Future<Output = ()>) {
+    pub(crate) async fn run(mut self, reports: Reports, stop: impl Future<Output = ()>) {
         let mut server = None;
         let serve = async {
             loop {
                 let tap = self.open().await;
                 info!(device = self.device, "serving the gateway addresses");
-                let error = self.serve(server.insert(Server::new(tap, Arc::clone(&self.resolver)))).await;
+                let error =
+                    self.serve(server.insert(Server::new(tap, Arc::clone(&self.resolver))), &reports).await;
                 info!(%error, device = self.device, "the gateway device is gone");
                 server = None;
                 self.standby.share(None);
@@ -114,7 +116,7 @@ impl Gateway {
     }
 
     /// Serves until the device is gone.
-    async fn serve(&mut self, server: &mut Server) -> std::io::Error {
+    async fn serve(&mut self, server: &mut Server, reports: &Reports) -> std::io::Error {
         let mut checks = HealthChecks::new(self.live.state.clone(), self.requests.clone());
         let mut frame = vec![0; MAX_FRAME];
         self.standby.share(Some(Arc::clone(&server.tap)));
@@ -123,10 +125,12 @@ impl Gateway {
             let reads = self.is_informed || !self.standby.is_linked();
             tokio::select! {
                 received = server.tap.receive(&mut frame), if reads => match received {
+                    Ok(length) if reports.take_frame(&frame[..length]) => {}
                     Ok(length) => server.handle(&frame[..length]),
                     Err(error) => return error,
                 },
                 news = self.standby.news() => match news {
+                    News::Frame(frame) if reports.take_frame(&frame) => {}
                     News::Frame(frame) => server.handle(&frame),
                     News::Ping if self.is_informed => self.standby.say_serving(),
                     News::Ping | News::Link => {}

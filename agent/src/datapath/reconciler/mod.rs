@@ -8,6 +8,7 @@
 
 mod audit;
 mod floating;
+mod groups;
 mod hooks;
 mod host_stack;
 mod links;
@@ -29,12 +30,14 @@ use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
+use overlay_core::datapath::reconcile::groups::GroupTables;
 use overlay_core::datapath::reconcile::links::{FarEnd, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::reconcile::plan::Planner;
 use overlay_core::datapath::reconcile::scope::Resyncs;
 use overlay_core::datapath::reconcile::tables::{Program, ServiceTables, Tables};
 use overlay_core::datapath::tunnel::SecretKey;
+use overlay_core::multicast::Memberships;
 use tracing::warn;
 
 pub use self::audit::Audit;
@@ -69,6 +72,8 @@ pub struct ReconcileInput<'a> {
     pub tunnel_secret: Option<SecretKey>,
     /// The floating addresses, as the elections have left them.
     pub floating: &'a DesiredFloating,
+    /// The multicast groups of this node's containers.
+    pub memberships: &'a Memberships,
     /// Whether the node comes back after its host's boot, and has not had its underlay since. It has no clients yet.
     pub is_booting: bool,
     /// The time since the Unix epoch, by this host's clock.
@@ -116,6 +121,8 @@ pub struct Reconciler {
     policies: Policies,
     /// The floating addresses whose routes are there.
     floating: Option<DesiredFloating>,
+    /// The multicast groups. Unless there are none, they are read again like the tables.
+    groups: Option<GroupTables>,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
     mesh: Mesh,
@@ -169,6 +176,7 @@ impl Reconciler {
             resyncs: Resyncs::default(),
             policies: Policies::start(),
             floating: None,
+            groups: None,
             left: Left::default(),
             failures,
             mesh,
@@ -202,6 +210,7 @@ impl Reconciler {
         self.left.tables = self.tables.take();
         self.left.services = self.services.take();
         self.left.hooks = self.hooks.take().unwrap_or_default();
+        self.groups.take_if(|tables| !tables.groups.is_empty());
         self.tunnel.forget();
     }
 
@@ -264,6 +273,8 @@ impl Reconciler {
         self.pins()?;
         let (mut complete, usable) = self.policy_tables(input, &observed.ifindexes, pass).await?;
         complete &= self.tables(input, &usable, pass)?;
+        // A full map of groups must not keep the node from serving.
+        self.groups(input, pass);
         self.attach_new_endpoints(input, &observed.links, pass);
         self.veths = observed.links.veths.keys().cloned().collect();
         complete &= self.services(input, &usable, pass).await.unwrap_or_else(|error| {

@@ -50,7 +50,7 @@ impl Reconciler {
         Ok(input.complete && is_written)
     }
 
-    /// Runs a short pass, which writes only the entries of these nodes' endpoints, and of the services that they are backends of.
+    /// Runs a short pass, which writes only the entries of these nodes' endpoints and groups, and of the services that they are backends of.
     /// Nothing else may have changed since the view `before` of the last pass; see [`overlay_core::datapath::reconcile::scope`].
     /// Returns false if a whole pass is needed all the same.
     pub fn follow_endpoints(&mut self, input: &ReconcileInput<'_>, before: &View, nodes: &[NodeId]) -> bool {
@@ -60,7 +60,9 @@ impl Reconciler {
         let is_written = self.follow_classes(input, &mut pass)
             && self.write_tables(&mut observed, input.intent, input.view, input.complete, &mut pass)
             && self.follow_backends(input, before, nodes, &mut pass).is_some();
-        (self.tables, self.failures) = (Some(observed), pass.current);
+        self.tables = Some(observed);
+        let is_written = is_written && self.groups(input, &mut pass);
+        self.failures = pass.current;
         is_written
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use overlay_api::model::{EndpointId, Name};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
+use overlay_core::diagnosis::doctor::multicast_symptoms;
 use overlay_core::diagnosis::doctor::{Depth, FindingKind, History};
 use overlayd_cluster::peers::{Examine, ExamineRequest, Examined};
 use overlayd_cluster::store::Store;
@@ -160,6 +161,13 @@ impl Examiner {
                     .iter()
                     .filter_map(|(it, observed)| observed.symptom(&intent, me, &it.endpoint, now)),
             );
+            let drops = self.connections.lasting_drops();
+            host.of_endpoints.extend(multicast_symptoms(
+                &intent,
+                &state.attachments,
+                &drops,
+                &state.local.in_too_many_groups,
+            ));
         }
         let symptoms = host.symptoms(&agent::observe(&state, &self.store));
         self.history.record(Report { symptoms, paths }, depth, now);

@@ -1,9 +1,11 @@
-//! Lists, creates and removes networks. Networks are intent, so every change is proposed to the managers.
+//! Lists, creates, changes and removes networks. Networks are intent, so every change is proposed to the managers.
 
 use overlay_api::former::{NetworkBody, NetworkCreateBody};
 use overlay_api::model::{Network, NetworkId, Node};
-use overlay_api::{ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService};
-use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, IntentError, Reply};
+use overlay_api::{
+    ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService, NetworkUpdate,
+};
+use overlay_core::cluster::intent::{Batch, Command, CreateNetwork, Intent, IntentError, Reply};
 use overlay_core::containers::removal::{self, Keep, Need};
 use overlay_core::datapath::reconcile::desired;
 use overlayd_cluster::follower::ProposeError;
@@ -74,6 +76,20 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Netwo
         desired::effective_mtu(&network, &member.snapshot().view, shared.local.underlay.as_ref());
     let services = services_in(&member.intent(), &network);
     Ok(NetworkDetail { network, effective_mtu, endpoints, services })
+}
+
+pub(crate) async fn update(
+    context: Context,
+    reference: String,
+    update: NetworkUpdate,
+) -> Result<NetworkBody, ApiError> {
+    let member = context.member()?;
+    let mut network = consistency::find_latest(&member, |intent| intent.network(&reference).cloned()).await?;
+    let batch = Batch::of_update(&network, &update)?;
+    network.labels.clone_from(&batch.update_networks[0].labels);
+    member.log.propose(Command::Batch(batch)).await?;
+    consistency::wait_for_intent(&member, |intent| intent.networks.get(&network.id) == Some(&network)).await;
+    Ok(network.into())
 }
 
 pub(crate) async fn remove(context: Context, reference: String) -> Result<NetworkBody, ApiError> {

@@ -339,6 +339,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         private: Vec::new(),
         ejected: BTreeSet::new(),
         stances: [].into(),
+        groups: Default::default(),
         report: Report::default(),
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `endpoint`, `annex`, `restart`, `report` | the record types and their encoding |
+//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group` | the record types and their encoding |
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
 //! | `view`, `node_view`, `shards` | the decoded facts |
@@ -57,6 +57,7 @@ mod digest;
 mod endpoint;
 mod generation;
 mod granted;
+mod group;
 mod node;
 mod node_view;
 mod presence;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{EndpointId, NodeId};
+use overlay_api::model::{EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{RecordKey, Report, Stance};
@@ -34,6 +34,8 @@ pub struct NodeFact {
     pub stances: BTreeMap<IpAddr, Stance>,
     /// What the node has found wrong. It travels in records of its own.
     pub report: Report,
+    /// The multicast groups that its containers have joined in each network. These have records of their own too.
+    pub groups: BTreeSet<(NetworkId, IpAddr)>,
 }
 
 /// The largest number of unreached peers that a node announces. A node that is cut off need not list 1,000 peers.
@@ -63,8 +65,18 @@ struct EncodedNode {
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
-    let NodeFact { vtep, underlay_mtu, version, unreached, shuts_down, private, ejected, stances, report: _ } =
-        fact;
+    let NodeFact {
+        vtep,
+        underlay_mtu,
+        version,
+        unreached,
+        shuts_down,
+        private,
+        ejected,
+        stances,
+        report: _,
+        groups: _,
+    } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     super::encode(&EncodedNode {
         vtep: *vtep,
@@ -93,6 +105,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         private,
         ejected,
         stances: stances.into_iter().take(MAX_FLOATING).collect(),
+        groups: Default::default(),
         report: Report::default(),
     })
 }
@@ -114,6 +127,7 @@ mod tests {
             private: vec!["10.0.0.7".parse().unwrap()],
             ejected: [EndpointId::from_bytes([8; 16])].into(),
             stances: [([192, 0, 2, 50].into(), Stance { announces: true, ..Stance::default() })].into(),
+            groups: Default::default(),
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -141,6 +155,7 @@ mod tests {
             private: Vec::new(),
             ejected: BTreeSet::new(),
             stances: [].into(),
+            groups: Default::default(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

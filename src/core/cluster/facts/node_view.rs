@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Endpoint, EndpointId};
 
-use super::{NodeFact, RecordKey, endpoint, node, report, restart};
+use super::{NodeFact, RecordKey, endpoint, group, node, report, restart};
 
 /// The facts of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,6 +45,9 @@ impl NodeView {
                     if let Some(fact) = &mut view.fact {
                         report::decode_into(&mut fact.report, kind, body);
                     }
+                }
+                group::KIND => {
+                    view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
                 }
                 _ => {}
             }

@@ -34,6 +34,7 @@ fn fact() -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         stances: [].into(),
+        groups: Default::default(),
         report: Default::default(),
     }
 }

@@ -3,7 +3,7 @@
 //! A view consists of one [`NodeView`] per node, and views share them. After one of 1,000 nodes has changed, a new view
 //! needs only one new `NodeView`, and [`View::changed_nodes`] finds it without a look at the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl View {
         self.nodes.changed_since(&before.nodes)
     }
 
-    /// Returns [`View::changed_nodes`] if the views differ in nothing but endpoints.
+    /// Returns [`View::changed_nodes`] if the views differ in nothing but endpoints and their multicast groups.
     pub fn only_endpoints_changed(&self, before: &Self) -> Option<Vec<NodeId>> {
         let Self { nodes: _, doubts, departed, unheard } = self;
         if (doubts, departed, unheard) != (&before.doubts, &before.departed, &before.unheard) {
@@ -47,7 +47,11 @@ impl View {
         }
         let is_same_node = |node: &NodeId| {
             let both = before.node_view(*node).zip(self.node_view(*node));
-            both.is_some_and(|(old, new)| old.fact == new.fact && old.restart_hold == new.restart_hold)
+            let rest =
+                |node: &NodeView| node.fact.clone().map(|fact| NodeFact { groups: BTreeSet::new(), ..fact });
+            both.is_some_and(|(old, new)| {
+                (old.fact == new.fact || rest(old) == rest(new)) && old.restart_hold == new.restart_hold
+            })
         };
         Some(self.changed_nodes(before)).filter(|nodes| nodes.iter().all(is_same_node))
     }

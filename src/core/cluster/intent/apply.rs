@@ -103,9 +103,9 @@ fn grant_block(intent: &mut Intent, request: &GrantBlock) -> Result<Reply, Inten
     let block = match request.address {
         Some(address) => grants.grant_single(request.node, address, version),
         None => {
-            let vips = intent.vips_in(network.id);
+            let reserved = intent.reserved_in(network.id);
             let size = grants.next_size(intent.level(), request.node, intent.nodes.len(), subnet);
-            grants.grant(request.node, size, subnet, &vips, version).ok_or(exhausted)?
+            grants.grant(request.node, size, subnet, &reserved, version).ok_or(exhausted)?
         }
     };
     intent.grants.insert(request.network, grants);

@@ -2,7 +2,7 @@
 //! is an entry of the log, so the entries before it keep their meaning.
 
 use overlay_api::model::{
-    Bandwidth, Direction, EGRESS_LABEL, Labels, Level, NetworkOptions, Node, Preference, Service,
+    Bandwidth, Direction, EGRESS_LABEL, Labels, Level, Multicast, NetworkOptions, Node, Preference, Service,
     ServiceOptions, VIP_LABEL,
 };
 
@@ -22,7 +22,7 @@ impl Command {
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
             Self::Policy(_) | Self::Floating(_) => Level::FIFTH,
             Self::Batch(batch) => batch.level(),
-            Self::CreateNetwork(request) => request.options.level(),
+            Self::CreateNetwork(request) => request.options.level().max(of_network(&request.labels)),
             Self::CreateService(request) => request.level(),
             Self::UpdateService { change, .. } => change.level().max(change.labels_add.level()),
             Self::InitCluster { .. }
@@ -55,8 +55,8 @@ impl Command {
 impl Batch {
     /// The level that a cluster needs for this batch.
     pub fn level(&self) -> Level {
-        let updated = self.update_networks.iter().map(|it| it.options.level());
-        let created = self.create_networks.iter().map(|it| it.options.level());
+        let updated = self.update_networks.iter().map(|it| it.options.level().max(of_network(&it.labels)));
+        let created = self.create_networks.iter().map(|it| it.options.level().max(of_network(&it.labels)));
         let services = self.put_services.iter().map(CreateService::level);
         let has_policies = !self.put_policies.is_empty() || !self.remove_policies.is_empty();
         let has_floating = !self.put_floating.is_empty() || !self.remove_floating.is_empty();
@@ -100,6 +100,11 @@ impl NeedsLevel for Labels {
             Level::BASE
         }
     }
+}
+
+/// The level for the labels of a network.
+fn of_network(labels: &Labels) -> Level {
+    if Multicast::of_labels(labels) == Ok(None) { Level::BASE } else { Level::FIFTH }
 }
 
 impl NeedsLevel for CreateService {

@@ -11,6 +11,7 @@
 //! | `batch` | several changes in one command |
 //! | `taken` | an index of the services' names, ports and virtual addresses |
 //! | `subnets` | the subnets of networks, and whether they overlap |
+//! | `multicast` | the shared addresses of networks |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
 //! | `constraints` | which nodes may take part in a network or a service |
 //! | `drains` | which flows a drained backend serves |
@@ -36,6 +37,7 @@ mod floating;
 mod levels;
 mod limits;
 mod members;
+mod multicast;
 mod networks;
 mod options;
 mod policies;
@@ -69,6 +71,7 @@ pub use encryption::{Encryption, SetTunnel};
 pub use error::IntentError;
 pub use error::encryption::EncryptionError;
 pub use error::floating::FloatingError;
+pub use error::multicast::MulticastError;
 pub use error::policy::PolicyError;
 pub use error::service::ServiceError;
 pub use error::trust::TrustError;
@@ -196,7 +199,7 @@ impl Intent {
     /// The largest ranges of `subnet` that no node was granted, as pairs of first and last address.
     fn free_ranges(&self, network: &Network, subnet: &Subnet) -> Vec<(IpAddr, IpAddr)> {
         let grants = self.grants.get(&network.id);
-        grants.map(|grants| grants.free_ranges(subnet, &self.vips_in(network.id))).unwrap_or_default()
+        grants.map(|grants| grants.free_ranges(subnet, &self.reserved_in(network.id))).unwrap_or_default()
     }
 
     /// Whether the subnet of `address` has fewer ungranted addresses than the cluster has nodes. Nodes then give unused
@@ -244,6 +247,7 @@ impl Intent {
             let network = network.name.clone();
             return Err(IntentError::NotForEndpoints { address, subnet: *subnet, network });
         }
+        self.check_not_shared(network, address)?;
         if let Some(service) = self.service_with_vip(network.id, address) {
             let (network, service) = (network.name.clone(), service.name.clone());
             return Err(ServiceError::AddressIsVip { address, network, service }.into());

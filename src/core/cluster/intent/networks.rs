@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{Labels, Network, NetworkId, NetworkOptions, Vni};
 
-use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, constraints, subnets};
+use super::{CreateNetwork, Intent, IntentError, Reply, ServiceError, constraints, multicast, subnets};
 
 /// The lowest VNI for new networks. Lower VNIs, which include all VLAN ids, are left to other users of VXLAN.
 const FIRST_VNI: u32 = 4097;
@@ -25,7 +25,7 @@ pub(super) fn create(intent: &mut Intent, request: &CreateNetwork) -> Result<Rep
         options: request.options.clone(),
         labels: request.labels.clone(),
     };
-    check_options(&network)?;
+    check_options(intent, &network)?;
     subnets::check_overlap(intent, &network)?;
     intent.networks.insert(network.id, network.clone());
     intent.version += 1;
@@ -56,7 +56,7 @@ pub(super) fn update(
         intent.networks.get(&id).ok_or_else(|| IntentError::NoSuchNetwork { reference: id.to_string() })?;
     let options = NetworkOptions { internal: before.options.internal, ..options.clone() };
     let network = Network { options, labels: labels.clone(), ..before.clone() };
-    check_options(&network)?;
+    check_options(intent, &network)?;
     if before.options.allow_overlap && !network.options.allow_overlap {
         subnets::check_overlap(intent, &network)?;
     }
@@ -64,11 +64,12 @@ pub(super) fn update(
     Ok(())
 }
 
-fn check_options(network: &Network) -> Result<(), IntentError> {
+fn check_options(intent: &Intent, network: &Network) -> Result<(), IntentError> {
     if let Some(mtu) = network.options.mtu.filter(|mtu| !network.mtu_range().contains(mtu)) {
         let (lowest, highest) = network.mtu_range().into_inner();
         return Err(IntentError::MtuOutOfRange { mtu, lowest, highest });
     }
+    multicast::check(intent, network)?;
     constraints::check_count(&network.options.constraints)
 }
 

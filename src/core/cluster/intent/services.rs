@@ -125,7 +125,7 @@ pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Repl
         let subnet = intent.networks.get(network).and_then(|network| network.subnet_of(*address));
         subnet.is_some_and(|subnet| subnet.is_endpoint(*address))
             && intent.block_of(*network, *address).is_none()
-            && intent.service_with_vip(*network, *address).is_none()
+            && !intent.reserved_in(*network).contains(address)
     });
     let is_kept = |address: &IpAddr| service.vips.iter().any(|vip| vip.address == *address);
     if !chosen_vips(intent, &service.labels).is_ok_and(|chosen| chosen.iter().all(is_kept)) {
@@ -270,11 +270,12 @@ fn check_vip(
     }
     let owner = match intent.block_of(network.id, address) {
         Some(block) => format!("set aside for the containers of {}", intent.hostname(block.node)),
+        None if intent.check_not_shared(network, address).is_err() => "a shared address".to_owned(),
         None if subnet.is_endpoint(address) => return Ok(address),
         None => "that of the gateway or of the subnet itself".to_owned(),
     };
     let grants = intent.grants.get(&network.id).cloned().unwrap_or_default();
-    let free = grants.free_ranges(subnet, &intent.vips_in(network.id));
+    let free = grants.free_ranges(subnet, &intent.reserved_in(network.id));
     Err(ServiceError::VipTaken { address, network: network.name.clone(), owner, free })
 }
 

@@ -15,6 +15,7 @@ pub(super) struct Taken {
     names: BTreeSet<String>,
     /// For TCP and UDP, whether a node or a service has had a port, on any address.
     ports: [Vec<bool>; 2],
+    /// With the shared addresses.
     vips: BTreeMap<NetworkId, BTreeSet<IpAddr>>,
     /// The address at which the search for a virtual address has stopped. None before it is free.
     searched: BTreeMap<(NetworkId, IpNet), IpAddr>,
@@ -27,6 +28,7 @@ impl Taken {
         for (protocol, port, _) in intent.nodes.values().flat_map(ports_of_node) {
             taken.ports[index(protocol)][usize::from(port)] = true;
         }
+        taken.vips.extend(intent.networks.keys().map(|id| (*id, intent.shared_addresses(*id).collect())));
         intent.services.values().for_each(|service| taken.store(None, service));
         taken
     }

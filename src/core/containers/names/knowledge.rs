@@ -129,6 +129,7 @@ impl Update {
                 private,
                 ejected,
                 stances: [].into(),
+                groups: Default::default(),
                 report,
             };
             let endpoints = endpoints.into_iter().map(|endpoint| (endpoint.id, endpoint)).collect();

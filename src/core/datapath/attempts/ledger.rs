@@ -9,7 +9,7 @@ use overlay_api::model::{Attachment, EndpointId, Protocol};
 
 use super::ejection::Ejection;
 use super::harm::MEMORY;
-use super::{Answers, Attempt, Fate, Harm, Reading, Spot, Subject, Target, Way};
+use super::{Answers, Attempt, Fate, Harm, Reading, Spot, Streaks, Subject, Target, Way};
 use crate::cluster::intent::Intent;
 use crate::datapath::flows::Backend;
 use crate::datapath::traffic::Traffic;
@@ -35,6 +35,8 @@ type Attachments = BTreeMap<EndpointId, Attachment>;
 pub struct Ledger {
     figures: BTreeMap<(Subject, Way), Outcomes>,
     drops: BTreeMap<(EndpointId, &'static str), u64>,
+    /// The drops of broadcasts and multicasts.
+    pub streaks: Streaks,
     records: BTreeMap<Subject, BTreeMap<Target, Record>>,
     /// When each client outside has last completed a handshake.
     hearing: BTreeMap<IpAddr, Duration>,
@@ -72,13 +74,13 @@ impl Ledger {
     /// Takes a reading of the node with these endpoints.
     pub fn record(&mut self, reading: &Reading, intent: &Intent, attachments: &Attachments, now: Duration) {
         let subjects = subjects(reading, intent, attachments);
-        for (spot, reason, packets) in
-            reading.drops.iter().filter(|(_, reason, _)| !ROUTINE_DROPS.contains(reason))
-        {
-            if let Some(Subject::Endpoint(id)) = subjects.get(spot) {
-                *self.drops.entry((*id, reason)).or_default() += packets;
-            }
-        }
+        let drops = reading.drops.iter().filter(|(_, reason, _)| !ROUTINE_DROPS.contains(reason));
+        let drops = drops.filter_map(|(spot, reason, packets)| match subjects.get(spot)? {
+            Subject::Endpoint(id) => Some(((*id, *reason), packets)),
+            Subject::Service(_) => None,
+        });
+        self.streaks.record(drops.clone().map(|(key, _)| key), now);
+        drops.for_each(|(key, packets)| *self.drops.entry(key).or_default() += packets);
         let mut weights = BTreeMap::new();
         for (spot, way, Answers { answered, micros, refused }) in &reading.answers {
             let Some(subject) = subjects.get(spot) else { continue };

@@ -5,12 +5,14 @@
 //! | `ledger` | takes the readings, and keeps the figures and the record of each target |
 //! | `harm` | decides when failures are lasting harm, and when that is over |
 //! | `ejection` | decides for how long a backend gets no new clients |
+//! | `streaks` | finds the endpoints whose multicasts keep being dropped |
 //!
 //! All times count from the host's boot.
 
 mod ejection;
 mod harm;
 mod ledger;
+mod streaks;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +23,7 @@ use overlay_api::model::{EndpointId, ServiceId};
 
 pub use self::harm::Harm;
 pub use self::ledger::{Ledger, Suffering};
+pub use self::streaks::Streaks;
 
 /// Where an attempt is seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

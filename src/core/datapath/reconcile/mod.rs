@@ -7,6 +7,7 @@
 pub mod desired;
 mod display;
 pub mod floating;
+pub mod groups;
 pub mod host_access;
 pub mod links;
 pub mod mesh;

@@ -181,6 +181,9 @@ kinds! {
         InterfaceUnguarded = "interface_unguarded", Warning,
             "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
         EgressMissing = "egress_missing", Error, "A container is to leave from a floating address that does not exist.";
+        MulticastOff = "multicast_off", Warning,
+            "A container keeps sending broadcasts or multicasts in a network without [`--multicast`](../how-to/multicast.md).";
+        MulticastLimit = "multicast_limit", Warning, "Broadcasts or multicasts exceed a [limit](../how-to/multicast.md#limits).";
         NamespaceMissing = "namespace_missing", Warning, "An endpoint waits for its network namespace.";
         EndpointRejected = "endpoint_rejected", Error,
             "An endpoint has an address that is reserved or not granted to its node, so the other nodes ignore it.",

@@ -8,6 +8,7 @@
 //! | `kinds` | declares each kind of finding: its code, its severity, its meaning, and what it hides |
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
 //! | `harm`, `unsent` | make symptoms of the connections that fail |
+//! | `multicast` | makes symptoms of the broadcasts and multicasts that are dropped |
 //! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
 //! | `history` | dates symptoms, and chooses those that the node announces |
@@ -38,6 +39,7 @@ mod harm;
 mod history;
 mod host;
 mod kinds;
+mod multicast;
 mod paths;
 mod probing;
 mod readiness;
@@ -65,6 +67,7 @@ pub use self::harm::{Complaint, Scene, is_cured};
 pub use self::history::History;
 pub use self::host::{Disk, HeldPort, HostObservation, Usage};
 pub use self::kinds::{FindingKind, KindDeclaration, Subject};
+pub use self::multicast::multicast_symptoms;
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::readiness::{FactsProgress, Progress};
 pub use self::surroundings::{DeadEnd, Surroundings};

@@ -1,7 +1,8 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    Bandwidth, IFNAME_PREFIX_OPTION, Name, NetworkOptions, Publish, ServiceOptions, check_ifname_prefix,
+    Bandwidth, IFNAME_PREFIX_OPTION, Multicast, Name, NetworkOptions, Publish, ServiceOptions, SharedAddress,
+    check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -49,13 +50,36 @@ fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
     let (subnets, gateways, options, labels) = Default::default();
     let mut network = NetworkCreate { name: entry.name()?, subnets, gateways, options, labels };
     let options = fields(&NetworkOptions::default());
-    let own = ["subnets", "gateways", "labels", "constraints", "driver", "driver_opts", "attachable"];
+    let own = [
+        "subnets",
+        "gateways",
+        "labels",
+        "constraints",
+        "multicast",
+        "shared_addresses",
+        "driver",
+        "driver_opts",
+        "attachable",
+    ];
     let known: Vec<&str> = own.into_iter().chain(options.keys().map(String::as_str)).collect();
     for (key, entry) in entry.settings(&known)? {
         match key {
             "subnets" => network.subnets = entry.each(|it| it.parse_as("a subnet, such as 10.1.0.0/16"))?,
             "gateways" => network.gateways = entry.each(|it| it.parse_as("an IP address"))?,
             "labels" => network.labels.extend(labels_of(&entry)?),
+            "multicast" => {
+                network
+                    .labels
+                    .extend(entry.truth()?.then(|| (Multicast::LABEL.to_owned(), true.to_string())));
+            }
+            "shared_addresses" => {
+                let shared = entry
+                    .each(Entry::parse)?
+                    .into_iter()
+                    .map(|SharedAddress(address, service)| (address, service));
+                let list = Some(Multicast::list(shared)).filter(|list| !list.is_empty());
+                network.labels.extend(list.map(|list| (Multicast::SHARED_LABEL.to_owned(), list)));
+            }
             "driver_opts" => driver_options(&mut network, &entry)?,
             "constraints" => network.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "driver" if ["overlay", "overlayd"].contains(&entry.text()?) => {}

@@ -118,6 +118,7 @@ impl Manifest {
                     "choose another subnet, or set `allow_overlap: true` if no container joins both networks",
                 ),
             ),
+            IntentError::Multicast(_) => ("shared_addresses", None),
             _ => ("subnets", None),
         };
         let hint = hint.map(str::to_owned).or_else(|| error.hint());

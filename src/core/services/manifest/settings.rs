@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
-use overlay_api::model::{Labels, Network, Protocol, Publish, PublishMode, Service, Subnet};
+use overlay_api::model::{Labels, Multicast, Network, Protocol, Publish, PublishMode, Service, Subnet};
 use overlay_api::{Difference, NetworkCreate, ServiceCreate};
 use serde::Serialize;
 use serde_json::Value as Json;
@@ -68,7 +68,17 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn of_network(network: &NetworkCreate) -> Self {
         let lists = [("subnets", list(&network.subnets)), ("gateways", list(&network.gateways))];
-        let mut settings = Self::new(lists, &network.options, &network.labels);
+        let (mut labels, multicast) =
+            (network.labels.clone(), Multicast::of_labels(&network.labels).ok().flatten());
+        labels.retain(|key, _| {
+            multicast.is_none() || key != Multicast::LABEL && key != Multicast::SHARED_LABEL
+        });
+        let mut settings = Self::new(lists, &network.options, &labels);
+        if let Some(multicast) = multicast {
+            settings.all.insert("multicast".to_owned(), Value::Literal(true.to_string()));
+            let shared = Vec::from_iter(multicast.shared.into_iter().map(|item| Multicast::list([item])));
+            settings.all.extend((!shared.is_empty()).then(|| ("shared_addresses".to_owned(), list(&shared))));
+        }
         let usual: Vec<Subnet> =
             network.subnets.iter().filter_map(|net| Subnet::new(*net, None).ok()).collect();
         if network.gateways.iter().all(|gateway| usual.iter().any(|subnet| subnet.gateway == *gateway)) {

@@ -21,6 +21,8 @@ networks:
     gateways: [10.1.0.254]
     mtu: 1400
     metadata: yes
+    multicast: true
+    shared_addresses: [10.1.0.250=lb, "fd00:1::fa=lb"]
     constraint: node.role == manager
     labels: {version: 1.10, since: 2024-02-01, empty: , "x-a b": "two\nlines"}
   named: {subnets: [10.0.0.0/20]}

@@ -1,6 +1,7 @@
 //! `overlayctl network …`
 
 mod exposure;
+mod update;
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -10,7 +11,9 @@ use clap::builder::{EnumValueParser, NonEmptyStringValueParser, PossibleValue, T
 use clap::{Arg, Args, Command, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use overlay_api::former::NetworkBody;
-use overlay_api::model::{Constraint, IFNAME_PREFIX_OPTION, Labels, Name, Network, NetworkOptions};
+use overlay_api::model::{
+    Constraint, IFNAME_PREFIX_OPTION, Labels, Multicast, Name, Network, NetworkOptions, SharedAddress,
+};
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail, routes};
 use overlay_core::cluster::intent::warning_of_docker_pool;
@@ -41,6 +44,9 @@ pub(crate) enum NetworkCommand {
     /// Show the details of networks, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(NetworkInspectArgs),
+    /// Change a network, which keeps its containers
+    #[command(after_help = update::EXAMPLES)]
+    Update(update::UpdateArgs),
     /// Remove networks
     ///
     /// Detach the endpoints of a network before you remove it, and remove its Docker containers, also those that do not
@@ -68,6 +74,7 @@ pub(crate) fn run(
             args.show(client, out, progress, || Ok(networks(&select(client, &args.filters)?, args.list)?))
         }
         NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, out, progress),
+        NetworkCommand::Update(args) => update::run(client, args, out),
         NetworkCommand::Rm(args) => rm(client, args, out),
         NetworkCommand::Expose(args) => exposure::expose(client, args, out),
         NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, out),
@@ -98,6 +105,12 @@ pub(crate) struct CreateArgs {
     /// Let endpoints ask the cloud's metadata service, which hands out the credentials of their host
     #[arg(long, conflicts_with = "internal")]
     metadata: bool,
+    /// Carry broadcasts and multicasts, as programs need that find each other by mDNS, SSDP or DDS
+    #[arg(long)]
+    multicast: bool,
+    /// Address that the backends of a service may pass among themselves, as keepalived does; may be repeated
+    #[arg(long = "shared-address", value_name = "IP=SERVICE", requires = "multicast")]
+    shared_addresses: Vec<SharedAddress>,
     /// Allow the subnets to overlap with those of other networks
     #[arg(long)]
     allow_overlap: bool,
@@ -182,6 +195,7 @@ Examples:
   overlayctl network create mynet --subnet 10.1.0.0/16 --gateway 10.1.0.254
   overlayctl network create mynet --subnet 10.1.0.0/16 --subnet fd00:1::/64
   overlayctl network create mynet --opt mtu=1400 --label team=web
+  overlayctl network create mynet --multicast
   overlayctl network create mynet --constraint node.labels.zone==a";
 
 fn create(
@@ -202,6 +216,12 @@ fn create(
         ..NetworkOptions::default()
     };
     let mut labels: Labels = args.labels.iter().cloned().collect();
+    labels.extend(args.multicast.then(|| (Multicast::LABEL.to_owned(), true.to_string())));
+    if !args.shared_addresses.is_empty() {
+        let shared =
+            args.shared_addresses.iter().cloned().map(|SharedAddress(address, service)| (address, service));
+        labels.insert(Multicast::SHARED_LABEL.to_owned(), Multicast::list(shared));
+    }
     for option in args.options() {
         match option {
             NetworkOption::Mtu(bytes) => options.mtu = Some(bytes),

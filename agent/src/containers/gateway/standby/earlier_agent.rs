@@ -86,6 +86,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 private,
                 ejected,
                 stances: [].into(),
+                groups: Default::default(),
                 report,
             });
             facts.endpoints.insert(endpoint.id, endpoint);

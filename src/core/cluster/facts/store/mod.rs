@@ -9,7 +9,7 @@ use overlay_api::model::{Endpoint, NodeId};
 
 use super::digest::{self, Version};
 use super::generation::GenerationRecords;
-use super::{Delta, NodeFact, NodeView, Pull, View, endpoint, node, report, restart};
+use super::{Delta, NodeFact, NodeView, Pull, View, endpoint, group, node, report, restart};
 
 /// How long a node keeps tombstones, and the facts of nodes that are not alive.
 pub const RETENTION: Duration = Duration::from_secs(3600);
@@ -75,6 +75,7 @@ impl FactStore {
     pub fn announce(&mut self, fact: &NodeFact, endpoints: &[Endpoint]) -> Option<Delta> {
         let mut wanted = BTreeMap::from([(node::KEY, node::encode(fact))]);
         wanted.extend(report::encode(&fact.report));
+        wanted.extend(group::encode(&fact.groups));
         wanted.extend(endpoints.iter().flat_map(endpoint::encode));
         let owner = self.owners.entry(self.me).or_default();
         let own = owner.generations_mut().entry(self.generation).or_default();

@@ -14,6 +14,7 @@ fn first_delta(generation: u64) -> Delta {
         private: Vec::new(),
         ejected: Default::default(),
         stances: [].into(),
+        groups: Default::default(),
         report: Default::default(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")

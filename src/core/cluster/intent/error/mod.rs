@@ -2,6 +2,7 @@
 
 pub(crate) mod encryption;
 pub(crate) mod floating;
+pub(crate) mod multicast;
 pub(crate) mod policy;
 pub(crate) mod service;
 pub(crate) mod trust;
@@ -13,7 +14,9 @@ use overlay_api::model::{Level, MacAddr, Name, NodeId, Subnet};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
-use super::{EncryptionError, FloatingError, PolicyError, ServiceError, TrustError, UnmetConstraint};
+use super::{
+    EncryptionError, FloatingError, MulticastError, PolicyError, ServiceError, TrustError, UnmetConstraint,
+};
 
 /// The reason why a command was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -67,6 +70,9 @@ pub enum IntentError {
     /// An error about a floating address.
     #[error(transparent)]
     Floating(#[from] FloatingError),
+    /// See [`MulticastError`].
+    #[error(transparent)]
+    Multicast(#[from] MulticastError),
     /// Another network has that name.
     #[error("a network called {name} exists already")]
     NetworkExists { name: Name },
@@ -177,6 +183,7 @@ impl IntentError {
             Self::Encryption(_) => ErrorCode::Conflict,
             Self::Policy(error) => error.code(),
             Self::Floating(error) => error.code(),
+            Self::Multicast(error) => error.code(),
             Self::Limit { .. } => ErrorCode::Forbidden,
             Self::NoSuchNetwork { .. } | Self::NoSuchNode { .. } | Self::NodeNotFound { .. } => {
                 ErrorCode::NotFound
@@ -225,6 +232,7 @@ impl IntentError {
             Self::Encryption(error) => error.hint(),
             Self::Policy(error) => error.hint(),
             Self::Floating(error) => error.hint(),
+            Self::Multicast(error) => return Some(error.hint()),
             Self::Limit { hint, .. } => hint,
             Self::AlreadyInitialized => "join it from another node with `overlayctl cluster join`",
             Self::NotInitialized => {

@@ -57,7 +57,7 @@ impl Leftovers {
         let is_recent = now.abs_diff(self.since) < GRANTS_GRACE_PERIOD;
         self.grants.retain(|network, grants| {
             if !kept.contains(network) {
-                let vips = intent.vips_in(*network);
+                let vips = intent.reserved_in(*network);
                 let is_taken =
                     |address| intent.block_of(*network, address).is_some() || vips.contains(&address);
                 let of_others = grants.blocks.iter().filter(|block| {

@@ -1,6 +1,7 @@
 //! What a project needs of the cluster itself: its networks and its ports.
 
 use overlay_api::NetworkCreate;
+use overlay_api::model::Multicast;
 use overlay_api::model::{Name, Network, Publish, Service};
 
 use super::{Planner, ServicePlan};
@@ -74,6 +75,10 @@ impl<'a> Planner<'a> {
                             format!("the network {name} exists with other settings"),
                             hint.to_owned(),
                         );
+                    }
+                    let multicast = Multicast::of_labels(&wanted.labels);
+                    if multicast != Ok(None) && multicast != Ok(found.multicast()) {
+                        notes.push(format!("the network {name} keeps its multicast as it is; `overlayctl network update` changes that"));
                     }
                 }
                 (ProjectNetwork::Own(wanted, ignored), None, None) => {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    Attachment, Bandwidth, Direction, Endpoint, EndpointId, Name, NetnsRef, NetworkId, NodeId, Policy,
-    PolicyMode, Vni,
+    Attachment, Bandwidth, Direction, Endpoint, EndpointId, Multicast, Name, NetnsRef, NetworkId, NodeId,
+    Policy, PolicyMode, Vni,
 };
 
 use super::Host;
@@ -31,7 +31,7 @@ pub struct DesiredPolicies {
     containers: Vec<GuardedContainer>,
     book: Rulebook,
     /// The networks in which classes are needed.
-    networks: BTreeMap<NetworkId, Vni>,
+    networks: BTreeMap<NetworkId, (Vni, Option<Multicast>)>,
     host_addresses: BTreeSet<IpAddr>,
     bridge_subnets: Vec<IpNet>,
     nodes: BTreeMap<NodeId, NodeClasses>,
@@ -130,7 +130,7 @@ impl DesiredPolicies {
         let networks = restricted
             .flat_map(|(it, ..)| it.endpoints.values())
             .filter_map(|it| intent.networks.get(&it.endpoint.network));
-        let networks = networks.map(|network| (network.id, network.vni)).collect();
+        let networks = networks.map(|network| (network.id, (network.vni, network.multicast()))).collect();
         let is_outdated = self.tables.classes.is_empty()
             || !self.book.has(in_force.values().copied())
             || (&networks, &found.addresses) != (&self.networks, &self.host_addresses)
@@ -213,17 +213,18 @@ impl DesiredPolicies {
             return classes;
         }
         for (container, endpoints) in Identity::of_node(endpoints, intent) {
-            for (vni, endpoint) in
-                endpoints.into_iter().filter_map(|it| Some((*self.networks.get(&it.network)?, it)))
+            for ((vni, multicast), endpoint) in
+                endpoints.into_iter().filter_map(|it| Some((self.networks.get(&it.network)?, it)))
             {
                 let identity = container.clone().through(endpoint, intent);
-                for address in endpoint.addresses() {
+                let further = multicast.iter().flat_map(|it| it.further_addresses(endpoint));
+                for address in endpoint.addresses().chain(further) {
                     let class = if endpoint.is_of_host() {
                         self.book.class_of_host(address)
                     } else {
                         self.book.class_of_endpoint(&identity, address)
                     };
-                    classes.push((vni, address, class));
+                    classes.push((*vni, address, class));
                 }
             }
         }

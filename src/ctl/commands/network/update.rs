@@ -1,0 +1,45 @@
+//! `overlayctl network update`
+
+use std::io::Write;
+use std::net::IpAddr;
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgGroup, Args};
+use overlay_api::model::SharedAddress;
+use overlay_api::{NetworkUpdate, routes};
+
+use crate::client::Client;
+use crate::error::Error;
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("change").required(true).multiple(true)))]
+pub(crate) struct UpdateArgs {
+    /// Network: a name, an id, or an id prefix
+    #[arg(value_name = "NETWORK", value_parser = NonEmptyStringValueParser::new())]
+    network: String,
+    /// Carry broadcasts and multicasts; --multicast=false ends that
+    #[arg(long, group = "change", value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    multicast: Option<bool>,
+    /// Address that the backends of a service may pass among themselves; may be repeated
+    #[arg(long, group = "change", value_name = "IP=SERVICE")]
+    shared_address_add: Vec<SharedAddress>,
+    /// Address that is no longer shared; may be repeated
+    #[arg(long, group = "change", value_name = "IP")]
+    shared_address_rm: Vec<IpAddr>,
+}
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  overlayctl network update mynet --multicast
+  overlayctl network update mynet --shared-address-add 10.7.0.250=lb";
+
+pub(super) fn run(client: &Client, args: &UpdateArgs, out: &mut dyn Write) -> Result<(), Error> {
+    let mut update = NetworkUpdate::default();
+    update.multicast = args.multicast;
+    update.shared_addresses_add.extend(
+        args.shared_address_add.iter().cloned().map(|SharedAddress(address, service)| (address, service)),
+    );
+    update.shared_addresses_rm.extend(&args.shared_address_rm);
+    let network = client.call(routes::UPDATE_NETWORK.request(&args.network, &update))?;
+    Ok(writeln!(out, "{}", network.name)?)
+}
