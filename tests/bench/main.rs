@@ -23,6 +23,7 @@ mod host;
 mod intent;
 mod managers;
 mod measure;
+mod multicast;
 mod names;
 mod netkit;
 mod outside;
@@ -197,6 +198,7 @@ fn main() -> Result<()> {
         "attaching" => return attaching::print(&effort),
         "bandwidth" => return bandwidth::print(&effort),
         "policies" => return policies::print(&effort.with_short_rounds()),
+        "multicast" => return multicast::print(&effort.with_short_rounds()),
         "crowd" => return crowd::print(&effort),
         "netkit" => return netkit::print(&effort.with_short_rounds()),
         "big" => return big_tcp::print(&effort),
@@ -233,6 +235,7 @@ fn main() -> Result<()> {
         tunnel::print(&effort)?;
         policies::print(&effort.with_short_rounds())?;
         bandwidth::print(&effort)?;
+        multicast::print(&effort.with_short_rounds())?;
         agent::print(&effort)?;
         restart::print()?;
         attaching::print(&effort)?;

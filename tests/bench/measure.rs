@@ -24,10 +24,10 @@ use socket2::{Domain, Socket, Type};
 use crate::report::percentile;
 
 /// A packet without a reply after this time counts as lost.
-const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The payload of a small packet in bytes.
-const SMALL: usize = 64;
+pub(crate) const SMALL: usize = 64;
 
 /// A client and a server.
 pub(crate) struct ClientServer {
@@ -276,7 +276,7 @@ fn join<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
 }
 
 /// Pins this thread to the first core.
-fn pin_to_first_core() -> Result<()> {
+pub(crate) fn pin_to_first_core() -> Result<()> {
     let mut cores = CpuSet::new();
     cores.set(0)?;
     Ok(sched_setaffinity(Pid::from_raw(0), &cores)?)

@@ -207,7 +207,7 @@ pub(crate) fn floor(
 
 /// The layout that Docker's overlay and Flannel create: a veth pair, a bridge and a VXLAN device. The FDB and the
 /// neighbour table already have the other endpoint's MAC address, so nothing has to be learned.
-fn classic(lab: &Lab) -> Result<NetworkPath> {
+pub(crate) fn classic(lab: &Lab) -> Result<NetworkPath> {
     let nodes = connected_nodes(lab, "classic")?;
     let containers = [lab.namespace("container-1")?, lab.namespace("container-2")?];
     for (index, (node, container)) in nodes.iter().zip(&containers).enumerate() {
@@ -263,6 +263,6 @@ fn format_mac(mac: [u8; 6]) -> String {
 }
 
 /// An address that RFC 5737 reserves for documentation, so nobody uses it.
-fn underlay_address(index: usize) -> Ipv4Addr {
+pub(crate) fn underlay_address(index: usize) -> Ipv4Addr {
     Ipv4Addr::new(192, 0, 2, 1 + u8::from(index == 1))
 }

@@ -364,6 +364,7 @@ fn fact(number: u32) -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         stances: [].into(),
+        groups: Default::default(),
         report: Default::default(),
     }
 }

@@ -95,6 +95,7 @@ impl ServiceCluster {
             private: Vec::new(),
             ejected: Default::default(),
             stances: [].into(),
+            groups: Default::default(),
             report: Default::default(),
         });
         for number in 0..services {

@@ -14,6 +14,7 @@ mod lab;
 mod localapi;
 #[cfg(feature = "long")]
 mod long;
+mod multicast;
 mod policies;
 mod runtimes;
 mod scripts;

@@ -175,3 +175,24 @@ impl Drop for ListeningProcess {
         let _ = self.0.wait();
     }
 }
+
+/// Waits until a node has a finding of this kind, with this text somewhere.
+pub(crate) fn wait_for_finding(node: &Node, kind: &str, text: &str) -> Result<()> {
+    eventually(&format!("{} finds {kind}", node.name()), 3 * TIMEOUT, || {
+        let findings = node.status()?.findings;
+        ensure!(
+            findings.iter().any(|it| it.kind == kind && format!("{it:?}").contains(text)),
+            "{findings:#?}"
+        );
+        Ok(())
+    })
+}
+
+/// A program that ends with the test.
+pub(crate) struct Running(pub(crate) Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop(self.0.kill().and_then(|()| self.0.wait()));
+    }
+}

@@ -7,7 +7,6 @@ mod lan;
 mod long;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener};
-use std::process::Child;
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::FloatingRow;
@@ -15,7 +14,7 @@ use overlay_api::model::Protocol;
 use overlay_harness::client::is_closed;
 use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Node, eventually, socket};
 
-use crate::steps::{TIMEOUT, create_network};
+use crate::steps::{Running, TIMEOUT, create_network, wait_for_finding};
 
 /// A cluster with the service `web` on the ports 8080 of TCP and UDP. Replies return through the ingress node.
 struct Site {
@@ -46,15 +45,6 @@ impl Site {
         let listener = endpoint.netns.run(|| socket::listen((Ipv6Addr::UNSPECIFIED, 82)))?;
         self.backends.push((endpoint, server, listener));
         Ok(())
-    }
-}
-
-/// A program that ends with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.0.kill().and_then(|()| self.0.wait()));
     }
 }
 
@@ -95,16 +85,4 @@ fn wait_for_holder<'a>(lab: &'a Lab, at: &Node, reason: &str, former: Option<&No
 /// The nodes but this one.
 fn others<'a>(lab: &'a Lab, node: &Node) -> Vec<&'a Node> {
     lab.all_nodes().iter().filter(|it| it.name() != node.name()).collect()
-}
-
-/// Waits until a node has a finding of this kind, with this text somewhere.
-fn wait_for_finding(node: &Node, kind: &str, text: &str) -> Result<()> {
-    eventually(&format!("{} finds {kind}", node.name()), 3 * TIMEOUT, || {
-        let findings = node.status()?.findings;
-        ensure!(
-            findings.iter().any(|it| it.kind == kind && format!("{it:?}").contains(text)),
-            "{findings:#?}"
-        );
-        Ok(())
-    })
 }
