@@ -30,7 +30,7 @@ pub struct Opening {
     pub ports: Ports,
     /// What has become of them.
     pub verdict: Verdict,
-    /// Their number.
+    /// Their number. Those that were open before the policies changed do not count.
     pub count: u64,
 }
 
@@ -62,11 +62,10 @@ impl Openings {
         if lost > 0 {
             self.lost.set(0, 0, 0)?;
         }
-        // A program makes an entry before it counts.
         Ok((
             counted
                 .iter()
-                .map(|(opening, counts)| decode(opening, counts.iter().sum::<u64>().max(1)))
+                .map(|(opening, counts)| decode(opening, counts.iter().sum()))
                 .collect::<Result<_>>()?,
             lost,
         ))

@@ -175,7 +175,11 @@ impl Recorder {
             OpeningPeer::Endpoint(address) => {
                 identity =
                     self.moments.iter().find_map(|it| it.identity(attachment.endpoint.network, address))?;
-                vec![OtherEnd::Endpoint(&identity, address)]
+                vec![
+                    identity
+                        .as_ref()
+                        .map_or(OtherEnd::Host(Some(address)), |it| OtherEnd::Endpoint(it, address)),
+                ]
             }
             OpeningPeer::Host(address) => vec![OtherEnd::Host(address)],
             OpeningPeer::Outside(address) => {
@@ -196,7 +200,7 @@ impl Recorder {
             let peer =
                 bridge.map_or_else(|| other.as_peer(), |subnet| Peer::Subnet(*subnet, Default::default()));
             let talk = Talk { direction, peer, ports: Some(ports) };
-            if verdict == Verdict::Audited {
+            if verdict == Verdict::Audited && count > 0 {
                 let event = denial::audit_event(
                     clock::unix_ms(),
                     intent,
@@ -231,7 +235,9 @@ impl Moment {
         })
     }
 
-    fn identity(&self, network: NetworkId, address: IpAddr) -> Option<Identity> {
+    /// Finds the endpoint with an address. That of a host has no identity.
+    #[expect(clippy::option_option, reason = "an earlier moment is asked only for an unknown address")]
+    fn identity(&self, network: NetworkId, address: IpAddr) -> Option<Option<Identity>> {
         let (own, mut all) =
             (&self.state.attachments, self.view.endpoints_with(self.me, &self.state.attachments));
         let multicast = self.intent.networks.get(&network)?.multicast();
@@ -239,9 +245,9 @@ impl Moment {
             let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(it));
             it.network == network && it.addresses().chain(further).any(|own| own == address)
         })?;
-        Some(
+        Some((!found.1.is_of_host()).then(|| {
             Identity::of_container(found, (self.me, own), &self.intent, &self.view)
-                .through(found.1, &self.intent),
-        )
+                .through(found.1, &self.intent)
+        }))
     }
 }

@@ -124,7 +124,8 @@ impl TalkLedger {
             *tally = Tally::default();
         }
         let [this, last] = tally.minutes_at(now);
-        *tally = Tally { verdict, count: tally.count + count, last: now, minutes: [this + count, last] };
+        *tally =
+            Tally { verdict, count: (tally.count + count).max(1), last: now, minutes: [this + count, last] };
         self.has_news |= is_news;
         self.has_new_counts = true;
     }
@@ -184,20 +185,26 @@ fn names_in_use(intent: &Intent) -> BTreeSet<&String> {
     terms.filter(|term| term.key == SelectorKey::Name).flat_map(|term| &term.values).collect()
 }
 
-/// FTP, RTP and scanners use a new port each time.
+/// FTP, RTP and scanners use a new port each time, and so do the answers to a multicast.
 fn with_few_ports(talk: Talk, known: &BTreeMap<Talk, Tally>) -> Talk {
-    let high = |ports: Option<Ports>| {
-        ports.filter(|it| it.range().is_some_and(|it| PortRange::UNPRIVILEGED.contains(it.first())))
-    };
-    let Some(ports) = high(talk.ports).filter(|_| !known.contains_key(&talk)) else { return talk };
+    let Some(ports) = talk.ports.filter(|_| !known.contains_key(&talk)) else { return talk };
     let of_peer = known.range(Talk { ports: None, ..talk.clone() }..).map(|(other, _)| other);
     let of_peer = of_peer.take_while(|other| (other.direction, &other.peer) == (talk.direction, &talk.peer));
-    if of_peer.filter_map(|other| high(other.ports)).filter(|it| it.protocol() == ports.protocol()).count()
-        < MANY_PORTS
-    {
-        return talk;
+    let has_many = |(range, many): &(PortRange, usize)| {
+        let is_in = |it: &Ports| {
+            it.protocol() == ports.protocol() && it.range().is_some_and(|it| range.contains(it.first()))
+        };
+        is_in(&ports) && of_peer.clone().filter_map(|other| other.ports).filter(is_in).count() >= *many
+    };
+    let may_be_answer = ports.protocol() == Ports::UDP && matches!(talk.peer, Peer::Containers(_));
+    let mut ranges = may_be_answer
+        .then_some((PortRange::EPHEMERAL, 1))
+        .into_iter()
+        .chain([(PortRange::UNPRIVILEGED, MANY_PORTS)]);
+    match ranges.find(has_many) {
+        Some((range, _)) => Talk { ports: Some(Ports::new(ports.protocol(), Some(range))), ..talk },
+        None => talk,
     }
-    Talk { ports: Some(Ports::new(ports.protocol(), Some(PortRange::UNPRIVILEGED))), ..talk }
 }
 
 fn forget_a_denied_one(talks: &mut BTreeMap<Talk, Tally>) -> bool {

@@ -27,7 +27,7 @@ static OPENINGS: HashMap<Opening, u64> = HashMap::pinned(OPENINGS_SIZE, BPF_F_NO
 #[map]
 static OPENINGS_LOST: Array<u64> = Array::pinned(1, 0);
 
-/// Gives the flow in the spare context its verdict, and counts the connection if it has had another one. See
+/// Gives the flow in the spare context its verdict, and tells the agent of the connection. See
 /// [`crate::packet::global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
@@ -53,8 +53,8 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
         _ => judged::DENIED,
     };
     (packet.flow.judged, packet.flow.generation) = (packet.flow.judged | verdict, generation);
-    if verdict != before & judged::VERDICT && before & judged::GUESSED == 0 && guard.is_recorded != 0 {
-        count(packet);
+    if before & judged::GUESSED == 0 && guard.is_recorded != 0 {
+        count(packet, verdict != before & judged::VERDICT);
     }
     1
 }
@@ -114,8 +114,9 @@ fn service(packet: &PacketContext) -> (u8, u16) {
     }
 }
 
+/// One that is judged as before adds nothing. It still makes an entry, because the agent's record may have ended with a former policy.
 #[inline(never)]
-fn count(packet: &PacketContext) {
+fn count(packet: &PacketContext, is_new: bool) {
     let (judged, address) = (packet.flow.judged, &packet.flow.address);
     let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;
     // Others on a bridge send these to everybody.
@@ -131,7 +132,7 @@ fn count(packet: &PacketContext) {
     });
     if let Some(counter) = counter {
         // SAFETY: the entry stays until the program ends.
-        atomic::add(unsafe { &mut *counter }, 1);
+        atomic::add(unsafe { &mut *counter }, is_new.into());
     }
 }
 

@@ -2,12 +2,14 @@
 
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::LruHashMap;
-use overlay_abi::map::ENDPOINTS_SIZE;
 
 use crate::clock;
 
+/// How many senders are remembered. One that loses its place has been silent for long, and would have its whole burst anyway.
+const SENDERS: u32 = 4096;
+
 #[map]
-static PAID_UNTIL: LruHashMap<u64, u64> = LruHashMap::with_max_entries(ENDPOINTS_SIZE, 0);
+static PAID_UNTIL: LruHashMap<u64, u64> = LruHashMap::with_max_entries(SENDERS, 0);
 
 /// Whether a sender may do something that takes the time `cost`. It saves at most `burst` while it is silent.
 #[inline(always)]

@@ -56,6 +56,8 @@ impl PortRange {
     pub const ALL: Self = Self { first: 1, last: u16::MAX };
     /// The ports that programs may open without privileges.
     pub const UNPRIVILEGED: Self = Self { first: 1024, last: u16::MAX };
+    /// The ports from which Linux chooses those of clients, and the few above them.
+    pub const EPHEMERAL: Self = Self { first: 32_768, last: u16::MAX };
 
     /// Makes a range from its first and its last port.
     ///
