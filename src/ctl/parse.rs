@@ -38,8 +38,12 @@ pub(crate) fn address_or_subnet(text: &str) -> Result<IpNet, String> {
 }
 
 /// Parses a name, or a wildcard such as `*.app.test`.
-pub(crate) fn alias(text: &str) -> Result<String, Invalid> {
-    text.strip_prefix("*.").unwrap_or(text).parse::<Name>().map(|_| text.to_owned())
+pub(crate) fn alias(text: &str) -> Result<String, String> {
+    match text.strip_prefix("*.").unwrap_or(text).parse::<Name>() {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) if text.contains('*') => Err("write a wildcard as in *.app.test".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// Parses a label, `KEY=VALUE`. As in Docker, a key alone has an empty value.

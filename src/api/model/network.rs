@@ -66,6 +66,11 @@ impl Network {
         self.subnets.iter().find(|subnet| subnet.net.contains(&address))
     }
 
+    /// Whether this is the broadcast address of its IPv4 subnet.
+    pub fn is_broadcast(&self, address: IpAddr) -> bool {
+        address.is_ipv4() && self.subnets.iter().any(|subnet| subnet.net.broadcast() == address)
+    }
+
     /// Returns the primary address, which is the one in the first subnet. It identifies an endpoint in the network.
     pub fn primary_address(&self, mut addresses: impl Iterator<Item = IpAddr>) -> Option<IpAddr> {
         let subnet = self.subnets.first()?;

@@ -1,7 +1,7 @@
 //! Explains what policies do with a connection: which one decides, and the rule that would allow it.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use overlay_api::model::{Direction, Endpoint, Network, NodeId, Ports, Protocol, Rule, Service};
 use overlay_api::text::list;
@@ -72,8 +72,11 @@ impl<'a> Roster<'a> {
         let pair =
             |client, server, port| Pair { client, server, service: (protocol, port), is_ipv6: to.is_ipv6() };
         if let Some(network) = network.filter(|network| network.subnet_of(to.ip()).is_some()) {
-            let backends =
-                self.service_at(network.id, to.ip()).into_iter().flat_map(|service| self.backends(service));
+            if network.is_broadcast(to.ip()) {
+                return vec![pair(client, Party::Outside(Some(Ipv4Addr::BROADCAST.into()), None), to.port())];
+            }
+            let service = self.service_at(network.id, to.ip()).or_else(|| self.sharing(network, to.ip()));
+            let backends = service.into_iter().flat_map(|service| self.backends(service));
             let servers = backends
                 .filter(|it| it.endpoint.network == network.id)
                 .chain(self.endpoint_at(network.id, to.ip()));

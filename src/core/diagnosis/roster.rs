@@ -88,6 +88,11 @@ impl<'a> Roster<'a> {
         self.vips.get(&(network, address)).copied()
     }
 
+    /// The service whose backends share this address.
+    pub fn sharing(&self, network: &Network, address: IpAddr) -> Option<&'a Service> {
+        self.intent.service_named(network.multicast()?.shared.get(&address)?)
+    }
+
     /// The service of which the endpoint is a backend.
     pub fn service_of(&self, endpoint: &Endpoint) -> Option<&'a Service> {
         self.intent.service_named(&endpoint.service.as_ref()?.service)

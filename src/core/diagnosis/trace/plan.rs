@@ -86,6 +86,8 @@ impl<'a> Report<'a> {
         };
         let (roster, networks) = (self.roster, self.sender.networks(self.roster));
         let network = networks.into_iter().find(|network| network.subnet_of(address).is_some());
+        self.check_followable(network, address)?;
+        let sharing = network.and_then(|network| roster.sharing(network, address));
         let endpoint = network.and_then(|network| roster.endpoint_at(network.id, address));
         let vip = network.and_then(|network| roster.service_at(network.id, address));
         // A virtual address answers pings by itself, which proves little.
@@ -94,7 +96,7 @@ impl<'a> Report<'a> {
         let published = port.and_then(|(protocol, _)| roster.publisher(protocol, to));
         let goal = match (network, vip, roster.node_at(address), &self.sender) {
             (_, Some(service), ..) => Goal::Vip(service),
-            (Some(_), ..) if endpoint.is_some() => Goal::Endpoint,
+            (Some(_), ..) if endpoint.is_some() || sharing.is_some() => Goal::Endpoint,
             (Some(network), ..) => Goal::Nobody(network),
             (_, _, Some(node), _) => Goal::Node(node, published),
             // A node has further addresses than the one that it advertises.
@@ -109,7 +111,7 @@ impl<'a> Report<'a> {
             (Sender::Client(client), _) => (roster.me, ProbeSource::Client(*client)),
         };
         self.check_outsider(address, port)?;
-        let is_receiver = |found: &ResolvedEndpoint<'_>| match goal {
+        let is_receiver = |found: &ResolvedEndpoint<'_>| match sharing.map_or(goal, Goal::Vip) {
             Goal::Vip(service) => {
                 service.is_backend(found.endpoint)
                     && network.is_some_and(|it| it.id == found.endpoint.network)
@@ -123,6 +125,31 @@ impl<'a> Report<'a> {
         let own_port = own_port + u16::from(own_port == to.port());
         let probe = Probe { protocol: port.map(|(protocol, _)| protocol), port: own_port, to };
         Ok(Plan { probe, node, source, goal, receivers: roster.endpoints().filter(is_receiver).collect() })
+    }
+
+    /// Refuses what a trace would judge wrongly.
+    fn check_followable(&self, network: Option<&Network>, address: IpAddr) -> Result<(), ApiError> {
+        let roster = self.roster;
+        let is_exposed = |it: ResolvedEndpoint<'_>| {
+            it.endpoint.is_of_host()
+                && roster
+                    .intent
+                    .networks
+                    .get(&it.endpoint.network)
+                    .is_some_and(|it| it.subnet_of(address).is_some())
+        };
+        let (cause, hint) = match self.sender {
+            _ if network.is_some_and(|it| it.is_broadcast(address)) => (
+                "a trace follows no broadcast",
+                "give the name of one receiver; `overlayctl capture` shows what arrives there",
+            ),
+            Sender::Client(_) if roster.endpoints().any(is_exposed) => (
+                "a trace does not follow other machines into an exposed network",
+                "trace from the node that exposes it",
+            ),
+            _ => return Ok(()),
+        };
+        Err(ApiError::new(ErrorCode::Invalid, cause).hint(hint))
     }
 
     /// The address and port of a target that needs no lookup. For a sender outside of the overlay, a service stands for its

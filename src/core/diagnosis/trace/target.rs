@@ -62,7 +62,9 @@ fn parse(text: &str) -> Result<Target, String> {
     };
     let host = match address(host) {
         Some(address) if address.is_unspecified() || address.is_multicast() => {
-            return Err("the address is not that of one host".to_owned());
+            return Err(
+                "the address is not that of one host; for a multicast, name one of its receivers".to_owned()
+            );
         }
         Some(address) => Host::Address(address),
         None if host.is_empty() => Host::ThisNode,

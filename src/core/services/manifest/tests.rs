@@ -94,7 +94,9 @@ impl Cluster {
     /// Returns what has changed, as `NAME RESULT`.
     fn run(&mut self, file: &str, prune: bool) -> Result<String, String> {
         let Plan { batch, objects, policies, .. } = self.plan(file, prune)?;
-        apply(&mut self.intent, &Command::RaiseLevel(batch.level())).unwrap();
+        if batch.level() > Level::THIRD {
+            apply(&mut self.intent, &Command::RaiseLevel(batch.level())).unwrap();
+        }
         let version = self.intent.version + u64::from(batch != Batch::default());
         // A proposal may arrive twice.
         for _ in 0..2 {

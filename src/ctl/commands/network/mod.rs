@@ -74,7 +74,7 @@ pub(crate) fn run(
             args.show(client, out, progress, || Ok(networks(&select(client, &args.filters)?, args.list)?))
         }
         NetworkCommand::Inspect(args) => args.shown.show(client, &args.networks, out, progress),
-        NetworkCommand::Update(args) => update::run(client, args, out),
+        NetworkCommand::Update(args) => update::run(client, args, out, progress),
         NetworkCommand::Rm(args) => rm(client, args, out),
         NetworkCommand::Expose(args) => exposure::expose(client, args, out),
         NetworkCommand::Unexpose(args) => exposure::unexpose(client, args, out),

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args};
-use overlay_api::model::SharedAddress;
+use overlay_api::model::{Name, SharedAddress};
+use overlay_api::text::Hinted;
 use overlay_api::{NetworkUpdate, routes};
 
 use crate::client::Client;
@@ -33,7 +34,12 @@ Examples:
   overlayctl network update mynet --multicast
   overlayctl network update mynet --shared-address-add 10.7.0.250=lb";
 
-pub(super) fn run(client: &Client, args: &UpdateArgs, out: &mut dyn Write) -> Result<(), Error> {
+pub(super) fn run(
+    client: &Client,
+    args: &UpdateArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     let mut update = NetworkUpdate::default();
     update.multicast = args.multicast;
     update.shared_addresses_add.extend(
@@ -41,5 +47,19 @@ pub(super) fn run(client: &Client, args: &UpdateArgs, out: &mut dyn Write) -> Re
     );
     update.shared_addresses_rm.extend(&args.shared_address_rm);
     let network = client.call(routes::UPDATE_NETWORK.request(&args.network, &update))?;
+    if !args.shared_address_add.is_empty() {
+        let services = client.call(routes::LIST_SERVICES.request())?;
+        let is_known = |name: &Name| {
+            services.iter().any(|it| it.service.name == *name && it.service.networks.contains(&network.id))
+        };
+        for SharedAddress(address, name) in args.shared_address_add.iter().filter(|it| !is_known(&it.1)) {
+            let cause = format!("{} has no service {name} so far, so nobody can use {address}", network.name);
+            writeln!(
+                progress,
+                "warning: {:#}",
+                Hinted::new(cause, "`overlayctl service ls` lists the services")
+            )?;
+        }
+    }
     Ok(writeln!(out, "{}", network.name)?)
 }

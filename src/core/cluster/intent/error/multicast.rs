@@ -33,7 +33,7 @@ impl MulticastError {
     /// What the user can do about the error.
     pub fn hint(&self) -> String {
         match self {
-            Self::Invalid { .. } => "turn multicast on, and give each shared address once, as IP=SERVICE; without multicast, remove them".to_owned(),
+            Self::Invalid { .. } => "give each shared address once, as IP=SERVICE, and with --multicast; `overlayctl network update --shared-address-rm IP` removes one".to_owned(),
             Self::NotFree { free, .. } if free.is_empty() => "choose a free address in a subnet that `overlayctl network ls` shows".to_owned(),
             Self::NotFree { free, .. } => {
                 let ranges = Vec::from_iter(free.iter().map(|(first, last)| format!("{first} to {last}")));

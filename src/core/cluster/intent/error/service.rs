@@ -150,7 +150,7 @@ impl ServiceError {
                 "choose another address, or leave it out to get a free one".to_owned()
             }
             Self::InvalidVip { .. } => {
-                "give --vip at most one address of each subnet that `overlayctl network ls` shows, or \"auto\"".to_owned()
+                "leave --vip out, or give it at most one address of each subnet that `overlayctl network ls` shows".to_owned()
             }
             Self::VipTaken { free, .. } if free.is_empty() => "use a network with a larger subnet".to_owned(),
             Self::VipTaken { free, .. } => {
