@@ -17,6 +17,7 @@ mod golden_host;
 mod golden_icmp_error;
 mod golden_mesh;
 mod golden_mss;
+mod golden_multicast;
 mod golden_next_hop;
 mod golden_snat;
 mod golden_tunnel;

@@ -13,7 +13,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Waits until `doctor` on `host` has one finding, of this kind and on these hosts.
 pub(crate) fn expect_finding(host: &Machine, kind: &str, at: &[&str]) -> Result<()> {
     let summary = eventually(&format!("doctor finds only {kind}"), TIMEOUT, || {
-        let findings = examine(host)?.findings;
+        let mut findings = examine(host)?.findings;
+        // The only database may be on a host that is down.
+        findings.retain(|it| kind != "node_down" || it.place.service.as_deref() != Some("database"));
         ensure!(matches!(&findings[..], [one] if one.kind == kind && one.place.nodes == at), "{findings:#?}");
         Ok(findings[0].summary.clone())
     })?;

@@ -151,6 +151,9 @@ fn an_address_is_served_and_left_from_with_xdp_over_ipv6_and_through_the_tunnel(
     ] {
         Lab::run(topology, |lab| {
             let _tunnels = is_encrypted.then(|| Tunnel::on_all(lab)).transpose()?;
+            for node in lab.all_nodes() {
+                node.netns().ip(&format!("address replace {}/24 dev eth0", node.address(false)))?;
+            }
             let ([n1, n2], mut site) = (lab.nodes(), Site::start(lab)?);
             if is_encrypted {
                 n1.ctl(&["cluster", "encryption", "on"])?;

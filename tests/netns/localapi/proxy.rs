@@ -53,7 +53,8 @@ fn a_local_port_leads_to_a_container_as_policies_allow() {
         n1.ctl(&["policy", "create", "closed", "--for", "name=db", "--in", "name=nobody", "--wait"])?;
         ensure!(ask().is_err());
         proxy.wait_for("policy check host db.green:80")?;
-        ensure!(n1.ctl_fails(&["policy", "check", "host", "db.green:80"])?.contains("closed"));
+        let checked = n1.ctl_output(&["policy", "check", "host", "db.green:80"])?;
+        ensure!(String::from_utf8_lossy(&checked.stdout).contains("closed"), "{checked:?}");
         n1.ctl(&["policy", "create", "admin", "--for", "name=db", "--in", "host port 80", "--wait"])?;
         ensure!(ask()? == "green");
 

@@ -1,11 +1,16 @@
 //! Who gets broadcasts and multicasts.
 
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::time::Instant;
+
 use anyhow::{Result, ensure};
+use overlay_api::model::Protocol;
+use overlay_harness::client::is_closed;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::Ping;
-use overlay_harness::{Capture, Lab, LabEndpoint, Node, Topology, Tunnel, eventually};
+use overlay_harness::{Capture, EchoServer, Lab, LabEndpoint, Node, Topology, Tunnel, eventually, socket};
 
-use super::{FOR_EVERYBODY, GROUPS, comes_to_reach, join, join_all, misses, reaches, send, start};
+use super::{FOR_EVERYBODY, GROUPS, comes_to_reach, join, join_all, misses, reaches, receive, send, start};
 use crate::steps::{TIMEOUT, create_network, wait_for_finding};
 
 /// Whether the underlay carries a datagram for the target to a node, in clear.
@@ -114,7 +119,7 @@ fn doctor_names_a_sender_and_its_cure_works_for_running_containers() {
 }
 
 #[test]
-fn policies_judge_each_receiver_and_the_sender_and_learn_from_groups() {
+fn policies_judge_each_receiver_and_the_sender() {
     Lab::run(Topology::of(2), |lab| {
         let ([n1, _], [sender, near, far, open]) = (lab.nodes(), start(lab, &["--multicast"], [0, 0, 1, 1])?);
         let policy = |words: &str| n1.ctl(&Vec::from_iter(words.split(" | ").chain(["--wait"])));
@@ -147,5 +152,53 @@ fn policies_judge_each_receiver_and_the_sender_and_learn_from_groups() {
             .iter()
             .zip(&members)
             .try_for_each(|(target, members)| reaches(&sender.netns, target, &members[2..]))
+    });
+}
+
+#[test]
+fn what_is_learned_a_second_time_allows_a_running_discovery_and_a_host() {
+    Lab::run(Topology::of(1), |lab| {
+        let ([node], [asker, server]) = (lab.nodes(), start(lab, &["--multicast"], [0, 0])?);
+        node.ctl(&["network", "expose", "blue"])?;
+        let (member, target) = (join(&server.netns, GROUPS[0])?, GROUPS[0].parse::<SocketAddr>()?);
+        let _web = EchoServer::start(&server.netns, "web", 80)?;
+        let bind = || asker.netns.run(|| socket::bind_udp((Ipv4Addr::UNSPECIFIED, 0)));
+        let discovers = |socket: &UdpSocket| {
+            eventually("the server answers", TIMEOUT, || {
+                socket.send_to(b"?", target)?;
+                ensure!(socket::is_readable_by(&member, Some(Instant::now() + TIMEOUT / 20))?);
+                member.send_to(b"!", member.recv_from(&mut [0])?.1)?;
+                ensure!(!receive(socket, b"!", TIMEOUT / 20)?.is_empty());
+                Ok(())
+            })
+        };
+        let host_is_served = || {
+            ensure!(
+                !is_closed(node.netns(), Protocol::Tcp, (server.ip4(), 80).into())?,
+                "the host is denied"
+            );
+            Ok(())
+        };
+        let (running, file) = ([bind()?, bind()?], lab.folder().join("policies.yaml"));
+        node.ctl(&["policy", "learn", "network=blue", "--wait"])?;
+        running.iter().try_for_each(discovers)?;
+        node.ctl(&["policy", "rm", "blue", "--wait"])?;
+        eventually("the record has ended", TIMEOUT, || {
+            ensure!(!node.ctl(&["connections"])?.contains("4000/udp"));
+            Ok(())
+        })?;
+        node.ctl(&["policy", "learn", "network=blue", "--wait"])?;
+        running.iter().try_for_each(discovers).and_then(|()| host_is_served())?;
+        eventually("all is recorded", TIMEOUT, || {
+            let suggested = node.ctl(&["policy", "suggest", "network=blue"])?;
+            let counts = [("4000/udp", 2), ("32768-65535/udp", 2), ("from: host", 1)];
+            ensure!(
+                counts.iter().all(|(text, count)| suggested.matches(text).count() == *count),
+                "{suggested}"
+            );
+            Ok(std::fs::write(&file, suggested)?)
+        })?;
+        node.ctl(&["apply", "--wait", "-f", &file.to_string_lossy()])?;
+        discovers(&bind()?).and_then(|()| host_is_served())
     });
 }

@@ -74,8 +74,12 @@ fn backends_pass_an_address_on_without_agents_and_nobody_else_takes_it() {
         for (holder, name) in [(&other, "other"), (&one, "one")] {
             set("add", holder)?;
             clients.iter().try_for_each(|client| comes_to_answer(client, name))?;
+            let traced = n1.ctl(&["trace", "c0", "10.77.0.250:80"])?;
+            ensure!(traced.contains(name) && !traced.contains("not asked"), "{traced}");
             set("delete", holder)?;
         }
+        ensure!(n1.ctl(&["policy", "check", "c0", "10.77.0.250:80"])?.contains("service=lb"));
+        expect_error(n1, &["trace", "c1", "10.77.0.255:80/udp"], &["follows no broadcast"])?;
         [n1, n2, n3].iter().try_for_each(|node| node.kill())?;
         set("add", &other)?;
         clients.iter().try_for_each(|client| comes_to_answer(client, "other"))
@@ -99,7 +103,16 @@ fn only_a_free_address_can_be_shared_and_then_nothing_else_gets_it() {
         expect_error(node, &create, &["a shared address"])?;
         let refused = lab.attach(node, "blue", "fixed", &["--ip", IPS[0]]).map(drop).unwrap_err();
         ensure!(format!("{refused:#}").contains("shared by the backends of lb"), "{refused:#}");
-        node.ctl(&["network", "update", "blue", "--shared-address-rm", IPS[0]])?;
+        let moved = [
+            "network",
+            "update",
+            "blue",
+            "--shared-address-rm",
+            IPS[0],
+            "--shared-address-add",
+            "10.77.0.251=typo",
+        ];
+        ensure!(node.ctl_stderr(&moved)?.contains("has no service typo"));
         node.ctl(&create).map(drop)
     });
 }

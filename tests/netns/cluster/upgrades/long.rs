@@ -208,6 +208,12 @@ fn a_cluster_of_format_5_comes_up_whole() {
         super::comes_up_whole(lab, "format5", 5)?;
         let status = lab.all_nodes()[3].ctl(&["status"])?;
         ensure!(status.contains("of images: ignore"), "{status}");
+        let exported = lab.all_nodes()[0].ctl(&["export"])?;
+        for setting in
+            ["dns:*.example.com", "10.1.0.0/16", "203.0.113.51", "10.79.0.250=till", "egress: front"]
+        {
+            ensure!(exported.contains(setting), "{setting} is missing in {exported}");
+        }
         Ok(())
     });
 }
