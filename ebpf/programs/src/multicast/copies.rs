@@ -45,9 +45,9 @@ fn deliver(ctx: &TcContext, sender: u32) -> Outcome {
 #[inline(never)]
 extern "C" fn copy_packet(skb: *mut __sk_buff, sender: u32) -> u32 {
     let mut walk = Walk { ctx: TcContext::new(skb), group: None, sender, waiting: 0 };
-    global::outcome_to_number(walk.prepare().map(|receivers| {
+    global::outcome_to_number(walk.prepare().map(|()| {
         // SAFETY: `visit` gets a pointer to `walk`, which outlives the loop.
-        unsafe { bpf_loop(receivers, visit as *mut c_void, (&raw mut walk).cast(), 0) };
+        unsafe { bpf_loop(walk.receivers(), visit as *mut c_void, (&raw mut walk).cast(), 0) };
         if walk.waiting == 0 { Verdict::Consumed } else { skb::redirect_to(walk.waiting) }
     }))
 }
@@ -157,29 +157,32 @@ unsafe extern "C" fn visit(index: u32, walk: *mut Walk) -> i64 {
 }
 
 impl Walk {
-    /// Finds the group, and returns the number of its receivers. Not inlined, so that policies have the stack afterwards.
+    /// Finds the group. Not inlined, so that policies have the stack afterwards.
     #[inline(never)]
-    fn prepare(&mut self) -> Result<u32, DropReason> {
+    fn prepare(&mut self) -> Result<(), DropReason> {
         let (ctx, packet) = (&self.ctx, context::get().ok_or(DropReason::NoNode)?);
         if let Some(endpoint) = maps::endpoint(self.sender) {
             packet.vni = endpoint.vni;
         }
         if !ethernet::is_multicast_or_broadcast(&packet.headers.ethernet.destination) {
             self.waiting = to_neighbour(ctx, packet, self.sender)?;
-            return Ok(0);
+            return Ok(());
         }
         let Some(group) = find_group(ctx, packet) else {
             let is_group = packet.ip().destination().is_multicast_or_broadcast();
-            return if is_group { Ok(0) } else { Err(DropReason::Broadcast) };
+            return if is_group { Ok(()) } else { Err(DropReason::Broadcast) };
         };
         self.group = Some(group);
-        let receivers =
-            u32::from(group.device_count) + if self.sender == 0 { 0 } else { group.peer_count.into() };
-        if is_within_limits(ctx, packet, group, self.sender, receivers) {
-            Ok(receivers)
-        } else {
-            Err(DropReason::MulticastRate)
-        }
+        let is_allowed = is_within_limits(ctx, packet, group, self.sender, self.receivers());
+        if is_allowed { Ok(()) } else { Err(DropReason::MulticastRate) }
+    }
+
+    /// What comes from a peer goes to no other peer.
+    #[inline(always)]
+    fn receivers(&self) -> u32 {
+        self.group.map_or(0, |it| {
+            u32::from(it.device_count) + if self.sender == 0 { 0 } else { it.peer_count.into() }
+        })
     }
 
     #[inline(always)]

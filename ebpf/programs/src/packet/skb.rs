@@ -11,6 +11,10 @@ use overlay_abi::DropReason;
 use overlay_packet::{ethernet, ip};
 
 /// What a program does with a packet that it does not drop.
+///
+/// It has the size of a [`DropReason`], so no part of an [`Outcome`] is undefined. The compiler would fill such a part from any
+/// register, and the verifier refuses that if the register is unset or has a pointer.
+#[repr(u32)]
 #[derive(Clone, Copy)]
 pub enum Verdict {
     /// The next program at this hook decides, or the kernel.

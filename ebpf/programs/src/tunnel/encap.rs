@@ -186,7 +186,7 @@ fn send_by_device(
 
 /// Prepares any frame, or a copy of it, for a peer. Returns the index of the VXLAN device, which must send it. No sender of a
 /// multicast learns that a packet is too big, so the outer packet is fragmented.
-#[inline(never)]
+#[inline(always)]
 pub fn address_copy(ctx: &TcContext, vni: u32, peer: &Address) -> Result<u32, DropReason> {
     let node = maps::node().ok_or(DropReason::NoNode)?;
     let fits = skb::bytes(ctx) <= maps::vtep(*peer).ok_or(DropReason::UnknownVtep)?.mtu.into();
