@@ -58,7 +58,8 @@ impl Node {
                     continue;
                 }
                 // Until this node is settled, it removes nothing anyway.
-                None if !self.settled || self.up.contains_key(node) => continue,
+                None if !self.settled => continue,
+                // Also if its agent has just come up: its facts follow a moment later.
                 None => view.add_unheard(*node, listed.addr.ip()),
                 Some(_) => {}
             }
