@@ -47,7 +47,7 @@ const NEXT_IMAGE: &str = r"
     docker build --tag overlayd .";
 
 /// People fetch it on each host.
-const MAX_IMAGE_BYTES: u64 = 35_000_000;
+const MAX_IMAGE_BYTES: u64 = 40_000_000;
 
 /// `docker compose up` replaces the container when there is a new image. `overlayctl` works in the container and, copied out
 /// of it, on the host.
