@@ -1,14 +1,16 @@
 //! Real traffic between endpoints of two nodes. The kernel's own network stack sends and receives it.
 
 use std::io::{Read as _, Write as _};
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::thread;
+use std::time::Duration;
 
 use overlay_api::model::UnderlayFamily;
+use overlay_core::datapath::reconcile::groups::{EVERYBODY, Receivers};
 use overlay_core::datapath::reconcile::tables::{TableAction, VtepEntry};
 
-use crate::lab::{TwoNodeLab, address, ip};
+use crate::lab::{TwoNodeLab, address, ip, vni};
 use crate::netns::Netns;
 
 #[test]
@@ -54,6 +56,35 @@ fn endpoints_of_one_node_reach_each_other_and_the_gateway() {
             stream(&lab, from, to, address(index, v6));
         }
         ping(&lab, first, if v6 { ip("fd00:1::1") } else { ip("10.1.0.1") });
+    }
+}
+
+/// On each node, another receiver follows the one that is checked. So that gets a copy, and not the packet itself.
+#[test]
+fn copies_of_a_broadcast_reach_endpoints_on_both_nodes() {
+    let (mut lab, nobody) = (TwoNodeLab::new(UnderlayFamily::V4), ip("192.0.2.200"));
+    let (mtu, peer) = (lab.mtu, lab.nodes[1].vtep);
+    let [near, last] = [0, 1].map(|node| lab.nodes[node].add_endpoint("ep1", 2 + node, mtu));
+    lab.nodes[0].apply(TableAction::PutVtep(nobody, VtepEntry { mtu, vpn: None }));
+    for node in &mut lab.nodes {
+        let devices = ["ep0", "ep1"].map(|device| node.host.ifindex(device)).into();
+        let receivers = Receivers { devices, peers: [peer, nobody].into(), ..Receivers::default() };
+        node.data_path.set_group((vni(), EVERYBODY), Some(&receivers)).unwrap();
+    }
+    let bind = |endpoint: &Netns| endpoint.enter(|| UdpSocket::bind("0.0.0.0:4000").unwrap());
+    let receivers = [&near, &lab.nodes[1].endpoint, &last].map(bind);
+    let sender = lab.nodes[0].endpoint.enter(|| UdpSocket::bind((address(0, false), 0)).unwrap());
+    sender.set_broadcast(true).unwrap();
+    for message in [vec![1; 100], vec![2; 4000]] {
+        sender.send_to(&message, (EVERYBODY, 4000)).unwrap();
+        for (number, receiver) in receivers.iter().enumerate() {
+            let mut buffer = [0; 5000];
+            receiver.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+            let length = receiver
+                .recv(&mut buffer)
+                .unwrap_or_else(|error| panic!("{number}: {error}; {}", lab.drops()));
+            assert!(buffer[..length] == message, "receiver {number} has got {length} bytes");
+        }
     }
 }
 

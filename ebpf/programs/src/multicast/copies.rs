@@ -173,6 +173,11 @@ impl Walk {
             return if is_group { Ok(()) } else { Err(DropReason::Broadcast) };
         };
         self.group = Some(group);
+        // The verifier of Linux 6.1 follows only a loop's first round, and removes the code that it has not reached. So it must not
+        // know that no device waits yet, and it knows nothing of a map's content.
+        packet.receiver = 0;
+        // SAFETY: the reference is valid.
+        self.waiting = unsafe { (&raw const packet.receiver).read_volatile() };
         let is_allowed = is_within_limits(ctx, packet, group, self.sender, self.receivers());
         if is_allowed { Ok(()) } else { Err(DropReason::MulticastRate) }
     }
