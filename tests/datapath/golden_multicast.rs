@@ -22,7 +22,7 @@ fn node() -> TestNode {
         (EVERYBODY, plain.clone()),
         (NEIGHBOURS, plain.clone()),
         (ip("239.1.1.1"), Receivers { lacks: [false, true], ..plain.clone() }),
-        (ip("239.1.1.2"), Receivers { rate: 1, ..plain }),
+        (ip("239.1.1.2"), Receivers { rate: 1, devices: (1000..1100).collect(), ..plain }),
     ] {
         node.data_path.set_group((lab::vni(), group), Some(&receivers)).unwrap();
     }
