@@ -9,21 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
-use overlay_api::model::Name;
-use overlay_api::model::{Announcement, FloatingAddress, Policy, PolicyMode, Selector};
 use overlay_api::model::{
-    Availability, ClusterOptions, Endpoint, EndpointId, ImageLabels, Labels, Level, MacAddr, NetworkId,
-    NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, PublishMode, ServiceId, ServiceOptions,
-    ServiceOptionsChange, SourceIp, TunnelKey,
+    Announcement, Availability, ClusterOptions, Endpoint, EndpointId, FloatingAddress, ImageLabels, Labels,
+    Level, MacAddr, Name, NetworkId, NetworkOptions, Node, NodeId, Policy, PolicyMode, PortRange, Protocol,
+    Publish, PublishMode, Selector, ServiceId, ServiceOptions, ServiceOptionsChange, SourceIp, TunnelKey,
 };
-use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, ServiceCreate, ServiceUpdate};
+use overlay_api::{
+    ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, NetworkUpdate, ServiceCreate, ServiceUpdate,
+};
 use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, NodeFact, Pull};
 use overlay_core::cluster::intent::{
-    AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, GossipKeys, GrantBlock, GrantMac,
-    ReleaseBlock, ServiceChange, SetTunnel, State, apply,
+    AdmitNode, Batch, Block, CaKeys, Command, CreateNetwork, CreateService, FloatingCommand, GossipKeys,
+    GrantBlock, GrantMac, PolicyCommand, ReleaseBlock, ServiceChange, SetTunnel, State, apply,
 };
-use overlay_core::cluster::intent::{FloatingCommand, PolicyCommand};
 use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::compose;
@@ -497,15 +496,22 @@ fn commands() -> Vec<Command> {
         Command::SetOptions(options.fold(ClusterOptions::default(), ClusterOptions::or)),
     ]
     .into_iter()
-    .chain(policy_and_address())
+    .chain(of_level_5(network))
     .collect()
 }
 
-fn policy_and_address() -> [Command; 2] {
+fn of_level_5(network: NetworkId) -> [Command; 3] {
     let mut policy = Policy::new(Name::fit("db"), Selector::default(), PolicyMode::Enforce);
     policy.outgoing = Some(Vec::from_iter("dns:*.example.com port 443".parse()));
     let address = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 50].into()], Announcement::Arp);
-    [Command::Policy(PolicyCommand::Create(policy)), Command::Floating(FloatingCommand::Create(address))]
+    let mut change = NetworkUpdate::default();
+    change.multicast = Some(true);
+    change.shared_addresses_add.insert([10, 1, 0, 250].into(), Name::fit("lb"));
+    [
+        Command::Policy(PolicyCommand::Create(policy)),
+        Command::Floating(FloatingCommand::Create(address)),
+        Command::UpdateNetwork { id: network, change },
+    ]
 }
 
 const SERVICE: ServiceId = ServiceId::from_bytes([4; 16]);

@@ -1,6 +1,7 @@
 //! The options of a network with multicast. They are stored as its labels.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
@@ -57,9 +58,21 @@ impl Multicast {
         }
     }
 
-    /// The value of [`Self::SHARED_LABEL`] for these addresses.
-    pub fn list(shared: impl IntoIterator<Item = (IpAddr, Name)>) -> String {
-        Vec::from_iter(shared.into_iter().map(|(address, service)| format!("{address}={service}"))).join(",")
+    /// Adds the labels for these options. [`Self::of_labels`] tells whether they make sense.
+    pub fn add_labels(labels: &mut Labels, is_on: bool, shared: impl IntoIterator<Item = SharedAddress>) {
+        let list = Vec::from_iter(shared.into_iter().map(|it| it.to_string())).join(",");
+        labels.extend(is_on.then(|| (Self::LABEL.to_owned(), true.to_string())));
+        labels.extend((!list.is_empty()).then(|| (Self::SHARED_LABEL.to_owned(), list)));
+    }
+
+    /// Removes both labels.
+    pub fn remove_labels(labels: &mut Labels) {
+        labels.retain(|key, _| key != Self::LABEL && key != Self::SHARED_LABEL);
+    }
+
+    /// The shared addresses with their services.
+    pub fn into_shared(self) -> impl Iterator<Item = SharedAddress> {
+        self.shared.into_iter().map(|(address, service)| SharedAddress(address, service))
     }
 
     /// The addresses that an endpoint of the network may have beside its own: its link-local one, and those of its service.
@@ -67,6 +80,12 @@ impl Multicast {
         let service = endpoint.service.as_ref().map(|membership| &membership.service);
         let shared = self.shared.iter().filter(move |(_, name)| Some(*name) == service);
         shared.map(|(address, _)| *address).chain([endpoint.mac.link_local().into()])
+    }
+}
+
+impl fmt::Display for SharedAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.0, self.1)
     }
 }
 

@@ -1,4 +1,5 @@
-use overlay_api::model::{Level, Multicast, Network};
+use overlay_api::NetworkUpdate;
+use overlay_api::model::{Level, Multicast, Network, SharedAddress};
 
 use super::*;
 use crate::cluster::facts::{FactStore, View};
@@ -126,4 +127,27 @@ fn no_block_and_no_service_gets_a_shared_address() {
     while let Ok(Reply::Block(_)) = apply(&mut world.intent, &grant) {}
     assert!(shared.keys().all(|address| world.intent.block_of(lan.id, *address).is_none()));
     assert!(world.intent.block_of(lan.id, [10, 2, 0, 140].into()).is_some());
+}
+
+#[test]
+fn two_changes_that_have_seen_the_same_network_both_count() {
+    let (mut world, lan) = world("10.2.0.200=old");
+    let command = |add: &str, remove: &[&str]| {
+        let (mut change, SharedAddress(address, service)) = (NetworkUpdate::default(), add.parse().unwrap());
+        change.shared_addresses_add.insert(address, service);
+        change.shared_addresses_rm.extend(remove.iter().map(|it| it.parse::<IpAddr>().unwrap()));
+        Command::of_update(&lan, change).unwrap()
+    };
+    assert_eq!(command("10.2.0.200=old", &[]), None);
+    let commands =
+        [command("10.2.0.201=a", &["10.2.0.200"]), command("10.2.0.202=b", &[])].map(Option::unwrap);
+    let version = world.intent.version;
+    for command in commands.iter().cycle().take(4) {
+        apply(&mut world.intent, command).unwrap();
+    }
+    assert_eq!(world.intent.networks[&lan.id].labels[Multicast::SHARED_LABEL], "10.2.0.201=a,10.2.0.202=b");
+    assert_eq!(world.intent.version, version + 2, "a command that arrives again changes nothing");
+
+    let error = apply(&mut world.intent, &command("10.2.0.1=a", &[]).unwrap()).unwrap_err();
+    assert!(error.hint().unwrap().contains("10.2.0.2 to 10.2.0.200"), "{error:?}");
 }

@@ -5,7 +5,7 @@ use overlay_api::model::{Network, NetworkId, Node};
 use overlay_api::{
     ApiError, EndpointRow, ErrorCode, NetworkCreate, NetworkDetail, NetworkService, NetworkUpdate,
 };
-use overlay_core::cluster::intent::{Batch, Command, CreateNetwork, Intent, IntentError, Reply};
+use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, IntentError, Reply};
 use overlay_core::containers::removal::{self, Keep, Need};
 use overlay_core::datapath::reconcile::desired;
 use overlayd_cluster::follower::ProposeError;
@@ -38,11 +38,16 @@ pub(crate) async fn create(context: Context, request: NetworkCreateBody) -> Resu
         options: request.options,
         labels: request.labels,
     };
-    let Reply::Network(network) = propose_with_subnet(&member, &asked).await? else {
-        return Err(internal(anyhow::anyhow!("the manager's answer is not a network")));
-    };
+    let network = network_in(propose_with_subnet(&member, &asked).await?)?;
     consistency::wait_for_intent(&member, |intent| intent.networks.contains_key(&network.id)).await;
     Ok(network.into())
+}
+
+fn network_in(reply: Reply) -> Result<Network, ApiError> {
+    match reply {
+        Reply::Network(network) => Ok(network),
+        _ => Err(internal(anyhow::anyhow!("the manager's answer is not a network"))),
+    }
 }
 
 /// Chooses again if another network has taken the default subnet meanwhile.
@@ -84,10 +89,9 @@ pub(crate) async fn update(
     update: NetworkUpdate,
 ) -> Result<NetworkBody, ApiError> {
     let member = context.member()?;
-    let mut network = consistency::find_latest(&member, |intent| intent.network(&reference).cloned()).await?;
-    let batch = Batch::of_update(&network, &update)?;
-    network.labels.clone_from(&batch.update_networks[0].labels);
-    member.log.propose(Command::Batch(batch)).await?;
+    let before = consistency::find_latest(&member, |intent| intent.network(&reference).cloned()).await?;
+    let Some(command) = Command::of_update(&before, update)? else { return Ok(before.into()) };
+    let network = network_in(member.log.propose(command).await?)?;
     consistency::wait_for_intent(&member, |intent| intent.networks.get(&network.id) == Some(&network)).await;
     Ok(network.into())
 }

@@ -7,7 +7,7 @@ use overlay_api::model::{Network, NetworkId, NodeId};
 
 use super::{
     Command, GrantBlock, GrantMac, Intent, IntentError, ReleaseBlock, Reply, State, batch, encryption,
-    floating, levels, limits, members, networks, options, policies, services, trust,
+    floating, levels, limits, members, multicast, networks, options, policies, services, trust,
 };
 
 /// Applies a command to the managers' state.
@@ -23,6 +23,7 @@ pub fn apply(state: &mut State, command: &Command) -> Result<Reply, IntentError>
     let changed = match command {
         Command::CreateNetwork(request) => return networks::create(intent, request),
         Command::RemoveNetwork { id } => return networks::remove(intent, *id),
+        Command::UpdateNetwork { id, change } => return multicast::update(intent, *id, change),
         Command::Batch(request) => return batch::execute(intent, request).map(|()| Reply::Done),
         Command::GrantBlock(request) => return grant_block(intent, request),
         Command::GrantMac(request) => return grant_mac(intent, request),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
+use overlay_api::NetworkUpdate;
 use overlay_api::model::{
     Availability, ClusterOptions, Constraint, EndpointId, Labels, Level, MacAddr, Name, Network, NetworkId,
     NetworkOptions, Node, NodeId, PortRange, Protocol, Publish, Service, ServiceId, ServiceOptions,
@@ -190,6 +191,13 @@ pub enum Command {
     Policy(PolicyCommand),
     /// Creates or removes a floating address.
     Floating(FloatingCommand),
+    /// Changes a network's multicast and its shared addresses. [`Command::of_update`] makes this command.
+    UpdateNetwork {
+        /// The network.
+        id: NetworkId,
+        /// The changes. It is no error if an address to remove is not shared.
+        change: NetworkUpdate,
+    },
 }
 
 /// The arguments of [`Command::AdmitNode`].
@@ -338,7 +346,7 @@ pub struct ServiceChange {
 pub enum Reply {
     /// The command succeeded and returns no value.
     Done,
-    /// The created network.
+    /// The network after the command.
     Network(Network),
     /// The granted block.
     Block(Block),

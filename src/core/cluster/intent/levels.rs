@@ -2,8 +2,8 @@
 //! is an entry of the log, so the entries before it keep their meaning.
 
 use overlay_api::model::{
-    Bandwidth, Direction, EGRESS_LABEL, Labels, Level, Multicast, NetworkOptions, Node, Preference, Service,
-    ServiceOptions, VIP_LABEL,
+    Bandwidth, Direction, EGRESS_LABEL, Labels, Level, Multicast, Network, NetworkOptions, Node, Preference,
+    Service, ServiceOptions, VIP_LABEL,
 };
 
 use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
@@ -20,7 +20,7 @@ impl Command {
             | Self::LocateNode { .. } => Level::FOURTH,
             Self::SetWorkerPorts(_) | Self::ForgetNodes(_) => Level::FOURTH,
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
-            Self::Policy(_) | Self::Floating(_) => Level::FIFTH,
+            Self::Policy(_) | Self::Floating(_) | Self::UpdateNetwork { .. } => Level::FIFTH,
             Self::Batch(batch) => batch.level(),
             Self::CreateNetwork(request) => request.options.level().max(of_network(&request.labels)),
             Self::CreateService(request) => request.level(),
@@ -99,6 +99,18 @@ impl NeedsLevel for Labels {
         } else {
             Level::BASE
         }
+    }
+}
+
+impl NeedsLevel for Network {
+    fn level(&self) -> Level {
+        self.options.level().max(of_network(&self.labels))
+    }
+}
+
+impl NeedsLevel for Service {
+    fn level(&self) -> Level {
+        self.options.level().max(self.labels.level())
     }
 }
 

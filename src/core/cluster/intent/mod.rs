@@ -198,8 +198,8 @@ impl Intent {
 
     /// The largest ranges of `subnet` that no node was granted, as pairs of first and last address.
     fn free_ranges(&self, network: &Network, subnet: &Subnet) -> Vec<(IpAddr, IpAddr)> {
-        let grants = self.grants.get(&network.id);
-        grants.map(|grants| grants.free_ranges(subnet, &self.reserved_in(network.id))).unwrap_or_default()
+        let none = Grants::default();
+        self.grants.get(&network.id).unwrap_or(&none).free_ranges(subnet, &self.reserved_in(network.id))
     }
 
     /// Whether the subnet of `address` has fewer ungranted addresses than the cluster has nodes. Nodes then give unused

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Level, Multicast, Name, Network, NetworkId};
+use overlay_api::model::{Labels, Level, Multicast, Name, Network, NetworkId, Subnet};
 use overlay_api::{ApiError, ErrorCode, NetworkUpdate};
 
-use super::{Batch, Intent, MulticastError, UpdateNetwork};
+use super::{Command, Intent, IntentError, MulticastError, Reply};
 
 impl Intent {
     /// Below the fifth level, the labels are a user's own, and entries of the log must keep their meaning.
@@ -18,6 +18,20 @@ impl Intent {
     /// The shared addresses of a network.
     pub(super) fn shared_addresses(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> + use<> {
         self.shared_in(network).into_keys()
+    }
+
+    /// What an address is, if it can be neither shared nor virtual.
+    pub(super) fn why_not_reservable(
+        &self,
+        network: NetworkId,
+        subnet: &Subnet,
+        address: IpAddr,
+    ) -> Option<String> {
+        if !subnet.is_endpoint(address) {
+            return Some("that of the gateway or of the subnet itself".to_owned());
+        }
+        let block = self.block_of(network, address)?;
+        Some(format!("set aside for the containers of {}", self.hostname(block.node)))
     }
 
     /// The addresses of a network that no block may contain.
@@ -42,51 +56,60 @@ pub(super) fn check(intent: &Intent, network: &Network) -> Result<(), MulticastE
         .map_err(|error| MulticastError::Invalid { what: error.to_string() })?;
     for address in multicast.unwrap_or_default().shared.into_keys() {
         let subnet = network.subnet_of(address);
-        let what = if subnet.is_none() {
-            "in none of its subnets".to_owned()
-        } else if subnet.is_some_and(|subnet| !subnet.is_endpoint(address)) {
-            "that of the gateway or of the subnet itself".to_owned()
-        } else if let Some(block) = intent.block_of(network.id, address) {
-            format!("set aside for the containers of {}", intent.hostname(block.node))
-        } else if let Some(service) = intent.service_with_vip(network.id, address) {
-            format!("the virtual address of the service {}", service.name)
-        } else {
-            continue;
+        let what = match (subnet, intent.service_with_vip(network.id, address)) {
+            (None, _) => Some("in none of its subnets".to_owned()),
+            (_, Some(service)) => Some(format!("the virtual address of the service {}", service.name)),
+            (Some(subnet), None) => intent.why_not_reservable(network.id, subnet, address),
         };
+        let Some(what) = what else { continue };
         let free = subnet.map(|subnet| intent.free_ranges(network, subnet)).unwrap_or_default();
         return Err(MulticastError::NotFree { address, network: network.name.clone(), what, free });
     }
     Ok(())
 }
 
-impl Batch {
-    /// The batch that changes a network as a user asks.
+/// The labels of a network after a change.
+fn changed_labels(network: &Network, change: &NetworkUpdate) -> Labels {
+    let (mut labels, before) = (network.labels.clone(), network.multicast());
+    let is_on = change.multicast.unwrap_or(before.is_some());
+    let mut multicast = before.unwrap_or_default();
+    multicast.shared.retain(|address, _| !change.shared_addresses_rm.contains(address));
+    multicast.shared.extend(change.shared_addresses_add.clone());
+    Multicast::remove_labels(&mut labels);
+    Multicast::add_labels(&mut labels, is_on, multicast.into_shared());
+    labels
+}
+
+pub(super) fn update(
+    intent: &mut Intent,
+    id: NetworkId,
+    change: &NetworkUpdate,
+) -> Result<Reply, IntentError> {
+    let unknown = || IntentError::NoSuchNetwork { reference: id.to_string() };
+    let before = intent.networks.get(&id).ok_or_else(unknown)?;
+    let network = Network { labels: changed_labels(before, change), ..before.clone() };
+    check(intent, &network)?;
+    intent.version += u64::from(network != *before);
+    intent.networks.insert(id, network.clone());
+    Ok(Reply::Network(network))
+}
+
+impl Command {
+    /// The command that changes a network as a user asks. `None` if it is so already: that must not raise the level.
     ///
     /// # Errors
     /// An address to remove is not shared.
-    pub fn of_update(network: &Network, update: &NetworkUpdate) -> Result<Self, ApiError> {
-        let before = network.multicast();
-        let mut labels = network.labels.clone();
-        labels.retain(|key, _| key != Multicast::LABEL && key != Multicast::SHARED_LABEL);
-        if update.multicast.unwrap_or(before.is_some()) {
-            labels.insert(Multicast::LABEL.to_owned(), true.to_string());
-        }
-        let mut shared = before.unwrap_or_default().shared;
-        if let Some(address) =
-            update.shared_addresses_rm.iter().find(|address| shared.remove(address).is_none())
+    pub fn of_update(network: &Network, change: NetworkUpdate) -> Result<Option<Self>, ApiError> {
+        let (name, shared) = (&network.name, network.multicast().unwrap_or_default().shared);
+        if let Some(address) = change.shared_addresses_rm.iter().find(|address| !shared.contains_key(address))
         {
-            let error = ApiError::new(
-                ErrorCode::NotFound,
-                format!("{address} is no shared address of {}", network.name),
+            let error =
+                ApiError::new(ErrorCode::NotFound, format!("{address} is no shared address of {name}"));
+            return Err(
+                error.hint(format!("`overlayctl network inspect {name}` lists them among the labels"))
             );
-            return Err(error
-                .hint(format!("`overlayctl network inspect {}` lists them among the labels", network.name)));
         }
-        shared.extend(update.shared_addresses_add.clone());
-        if !shared.is_empty() {
-            labels.insert(Multicast::SHARED_LABEL.to_owned(), Multicast::list(shared));
-        }
-        let update = UpdateNetwork { id: network.id, options: network.options.clone(), labels };
-        Ok(Self { update_networks: vec![update], ..Self::default() })
+        let changes = changed_labels(network, &change) != network.labels;
+        Ok(changes.then_some(Self::UpdateNetwork { id: network.id, change }))
     }
 }

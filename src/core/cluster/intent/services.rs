@@ -268,14 +268,11 @@ fn check_vip(
             service: other.name.clone(),
         });
     }
-    let owner = match intent.block_of(network.id, address) {
-        Some(block) => format!("set aside for the containers of {}", intent.hostname(block.node)),
-        None if intent.check_not_shared(network, address).is_err() => "a shared address".to_owned(),
-        None if subnet.is_endpoint(address) => return Ok(address),
-        None => "that of the gateway or of the subnet itself".to_owned(),
+    let shared = intent.check_not_shared(network, address).err().map(|_| "a shared address".to_owned());
+    let Some(owner) = shared.or_else(|| intent.why_not_reservable(network.id, subnet, address)) else {
+        return Ok(address);
     };
-    let grants = intent.grants.get(&network.id).cloned().unwrap_or_default();
-    let free = grants.free_ranges(subnet, &intent.reserved_in(network.id));
+    let free = intent.free_ranges(network, subnet);
     Err(ServiceError::VipTaken { address, network: network.name.clone(), owner, free })
 }
 

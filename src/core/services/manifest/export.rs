@@ -10,7 +10,7 @@ use crate::cluster::intent::Intent;
 use crate::services::declared;
 use crate::services::yaml::{self, Map, Value};
 
-/// Writes the networks, services and policies of `intent`. With a `name`, these are only the ones that a manifest of this name has
+/// Writes all of `intent` that a manifest can have. With a `name`, that is only what a manifest of this name has
 /// created.
 pub fn export(intent: &Intent, name: Option<&Name>) -> String {
     // A manifest's name says the same as the label.

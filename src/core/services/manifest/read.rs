@@ -1,7 +1,7 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    Bandwidth, IFNAME_PREFIX_OPTION, Multicast, Name, NetworkOptions, Publish, ServiceOptions, SharedAddress,
+    Bandwidth, IFNAME_PREFIX_OPTION, Multicast, Name, NetworkOptions, Publish, ServiceOptions,
     check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
@@ -67,18 +67,9 @@ fn network(entry: &Entry<'_>) -> Result<NetworkCreate, ApiError> {
             "subnets" => network.subnets = entry.each(|it| it.parse_as("a subnet, such as 10.1.0.0/16"))?,
             "gateways" => network.gateways = entry.each(|it| it.parse_as("an IP address"))?,
             "labels" => network.labels.extend(labels_of(&entry)?),
-            "multicast" => {
-                network
-                    .labels
-                    .extend(entry.truth()?.then(|| (Multicast::LABEL.to_owned(), true.to_string())));
-            }
+            "multicast" => Multicast::add_labels(&mut network.labels, entry.truth()?, []),
             "shared_addresses" => {
-                let shared = entry
-                    .each(Entry::parse)?
-                    .into_iter()
-                    .map(|SharedAddress(address, service)| (address, service));
-                let list = Some(Multicast::list(shared)).filter(|list| !list.is_empty());
-                network.labels.extend(list.map(|list| (Multicast::SHARED_LABEL.to_owned(), list)));
+                Multicast::add_labels(&mut network.labels, false, entry.each(Entry::parse)?);
             }
             "driver_opts" => driver_options(&mut network, &entry)?,
             "constraints" => network.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),

@@ -70,13 +70,13 @@ impl Settings {
         let lists = [("subnets", list(&network.subnets)), ("gateways", list(&network.gateways))];
         let (mut labels, multicast) =
             (network.labels.clone(), Multicast::of_labels(&network.labels).ok().flatten());
-        labels.retain(|key, _| {
-            multicast.is_none() || key != Multicast::LABEL && key != Multicast::SHARED_LABEL
-        });
+        if multicast.is_some() {
+            Multicast::remove_labels(&mut labels);
+        }
         let mut settings = Self::new(lists, &network.options, &labels);
         if let Some(multicast) = multicast {
             settings.all.insert("multicast".to_owned(), Value::Literal(true.to_string()));
-            let shared = Vec::from_iter(multicast.shared.into_iter().map(|item| Multicast::list([item])));
+            let shared = Vec::from_iter(multicast.into_shared());
             settings.all.extend((!shared.is_empty()).then(|| ("shared_addresses".to_owned(), list(&shared))));
         }
         let usual: Vec<Subnet> =

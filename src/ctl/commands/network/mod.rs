@@ -216,12 +216,7 @@ fn create(
         ..NetworkOptions::default()
     };
     let mut labels: Labels = args.labels.iter().cloned().collect();
-    labels.extend(args.multicast.then(|| (Multicast::LABEL.to_owned(), true.to_string())));
-    if !args.shared_addresses.is_empty() {
-        let shared =
-            args.shared_addresses.iter().cloned().map(|SharedAddress(address, service)| (address, service));
-        labels.insert(Multicast::SHARED_LABEL.to_owned(), Multicast::list(shared));
-    }
+    Multicast::add_labels(&mut labels, args.multicast, args.shared_addresses.iter().cloned());
     for option in args.options() {
         match option {
             NetworkOption::Mtu(bytes) => options.mtu = Some(bytes),

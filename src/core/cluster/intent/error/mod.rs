@@ -278,12 +278,7 @@ impl IntentError {
             }
             Self::AddressGranted { free, .. } if free.is_empty() => "leave it out to get a free one",
             Self::AddressGranted { free, .. } => {
-                let ranges: Vec<String> =
-                    free.iter().map(|(first, last)| format!("{first} to {last}")).collect();
-                return Some(format!(
-                    "choose one of {}, or leave it out to get a free one",
-                    ranges.join(" or ")
-                ));
+                return Some(format!("choose one of {}, or leave it out to get a free one", ranges(free)));
             }
             Self::SubnetExhausted { .. } => {
                 "try again in ten seconds, when nodes have released their unused addresses, or create a network with a \
@@ -301,6 +296,11 @@ impl IntentError {
         };
         Some(hint.to_owned())
     }
+}
+
+/// Ranges of addresses, for a hint.
+fn ranges(free: &[(IpAddr, IpAddr)]) -> String {
+    Vec::from_iter(free.iter().map(|(first, last)| format!("{first} to {last}"))).join(" or ")
 }
 
 impl From<IntentError> for ApiError {

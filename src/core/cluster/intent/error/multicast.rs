@@ -6,6 +6,8 @@ use overlay_api::ErrorCode;
 use overlay_api::model::Name;
 use serde::{Deserialize, Serialize};
 
+use super::ranges;
+
 /// The reason why a command was refused. Such a command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[allow(missing_docs, reason = "the error messages explain the fields")]
@@ -35,10 +37,7 @@ impl MulticastError {
         match self {
             Self::Invalid { .. } => "give each shared address once, as IP=SERVICE, and with --multicast; `overlayctl network update --shared-address-rm IP` removes one".to_owned(),
             Self::NotFree { free, .. } if free.is_empty() => "choose a free address in a subnet that `overlayctl network ls` shows".to_owned(),
-            Self::NotFree { free, .. } => {
-                let ranges = Vec::from_iter(free.iter().map(|(first, last)| format!("{first} to {last}")));
-                format!("choose a free address: {}", ranges.join(", "))
-            }
+            Self::NotFree { free, .. } => format!("choose a free address: {}", ranges(free)),
             Self::Shared { .. } => "choose another address, or leave it out to get a free one".to_owned(),
         }
     }

@@ -7,6 +7,8 @@ use overlay_api::model::{Name, PortRange, Protocol};
 use overlay_api::{ApiError, ErrorCode};
 use serde::{Deserialize, Serialize};
 
+use super::ranges;
+
 /// The reason why a command on a service was refused. A refused command changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[allow(missing_docs, reason = "the error messages explain the fields")]
@@ -153,10 +155,7 @@ impl ServiceError {
                 "leave --vip out, or give it at most one address of each subnet that `overlayctl network ls` shows".to_owned()
             }
             Self::VipTaken { free, .. } if free.is_empty() => "use a network with a larger subnet".to_owned(),
-            Self::VipTaken { free, .. } => {
-                let ranges = Vec::from_iter(free.iter().map(|(first, last)| format!("{first} to {last}")));
-                format!("choose a free address: {}", ranges.join(", "))
-            }
+            Self::VipTaken { free, .. } => format!("choose a free address: {}", ranges(free)),
             Self::NetworkInUse { service, .. } => format!(
                 "remove the service first with `overlayctl service rm {service}`, or take it out of the network \
                  with `overlayctl service update {service} --network-rm`"

@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::Range;
 
+use overlay_api::NetworkUpdate;
 use overlay_api::model::{
     Availability, ClusterOptions, EndpointId, EndpointMode, MacAddr, NetworkOptions, Protocol, Publish,
     PublishMode, ServiceOptions, ServiceOptionsChange,
@@ -63,7 +64,19 @@ fn command_in_a_small_network() -> impl Strategy<Value = Command> {
         1 => grant_mac(1..2),
         2 => (0u8..6).prop_map(|n| Command::CreateService(create_service(n, &format!("s{n}"), &[1], &[]))),
         1 => service_id().prop_map(|id| Command::RemoveService { id }),
+        2 => share_address(),
     ]
+}
+
+/// Shares an address of network 1, or gives it up.
+fn share_address() -> impl Strategy<Value = Command> {
+    (0u8..9, any::<bool>()).prop_map(|(n, is_shared)| {
+        let (mut change, address) = (NetworkUpdate::default(), IpAddr::from([10, 1, 0, n]));
+        change.multicast = Some(true);
+        change.shared_addresses_rm.insert(address);
+        change.shared_addresses_add.extend(is_shared.then(|| (address, Name::fit("lb"))));
+        Command::UpdateNetwork { id: NetworkId::from_bytes([1; 16]), change }
+    })
 }
 
 fn batch() -> impl Strategy<Value = Command> {
@@ -433,18 +446,24 @@ proptest! {
     }
 
     #[test]
-    fn blocks_and_virtual_addresses_never_overlap(
+    fn blocks_and_virtual_and_shared_addresses_never_overlap(
         commands in prop::collection::vec(command_in_a_small_network(), 1..60),
     ) {
         let mut intent = Intent::default();
         apply(&mut intent, &init()).unwrap();
+        intent.cluster.as_mut().unwrap().level = overlay_api::model::Level::FIFTH;
         apply(&mut intent, &Command::CreateNetwork(create(1, "mynet", &SMALL))).unwrap();
+        let network = NetworkId::from_bytes([1; 16]);
         for command in &commands {
             // The command may be refused. The invariants must hold in either case.
             let command = with_existing_block(&intent, command);
             let _ = apply(&mut intent, &command);
             check(&intent);
             check_services(&intent);
+            for address in intent.shared_addresses(network) {
+                prop_assert_eq!(intent.block_of(network, address), None);
+                prop_assert_eq!(intent.service_with_vip(network, address), None);
+            }
         }
     }
 }
