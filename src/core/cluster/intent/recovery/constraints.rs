@@ -4,7 +4,6 @@ use overlay_api::model::{Labels, Level};
 
 use super::RecoveryReport;
 use super::sources::{CONFIRMED, Candidate, Sources};
-use crate::cluster::intent::levels::NeedsLevel as _;
 use crate::cluster::intent::{Intent, Revision};
 
 /// Checks that the cluster can have the level that a candidate needs. The versions of nodes that are down may be outdated, so
@@ -21,9 +20,9 @@ pub(super) fn check_level<T>(
 }
 
 /// Raises the level to that of all that was recovered.
-pub(super) fn raise_level(intent: &mut Intent) {
-    let networks = intent.networks.values().map(|network| network.options.level());
-    let services = intent.services.values().map(|service| service.options.level());
+pub(super) fn raise_level(intent: &mut Intent, sources: &Sources<'_>) {
+    let networks = intent.networks.values().map(|network| sources.level_of(network));
+    let services = intent.services.values().map(|service| sources.level_of(service));
     let others = (!intent.policies.is_empty() || !intent.floating.is_empty()).then_some(Level::FIFTH);
     let needed = networks.chain(services).chain(others).max();
     if let (Some(cluster), Some(needed)) = (&mut intent.cluster, needed.filter(|level| *level > Level::BASE))

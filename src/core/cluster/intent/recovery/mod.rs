@@ -27,7 +27,6 @@ use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{Candidate, Sources};
-use super::levels::NeedsLevel as _;
 use super::{Encryption, Intent, Revision, services, subnets};
 
 /// The result of [`recover`].
@@ -59,10 +58,10 @@ pub fn recover(old: &Intent, me: NodeId, witnesses: &[Witness], now: u64) -> Rec
     recover_networks(&mut intent, &sources, &mut report);
     let services = sources.candidates(|intent| &intent.services);
     grants::recover(&mut intent, &sources, &services, &mut report);
-    recover_services(&mut intent, &services, &mut report);
+    recover_services(&mut intent, &sources, &services, &mut report);
     recover_whole(&mut intent.policies, |it| &it.policies, "policies", &sources, &mut report);
     recover_whole(&mut intent.floating, |it| &it.floating, "floating addresses", &sources, &mut report);
-    constraints::raise_level(&mut intent);
+    constraints::raise_level(&mut intent, &sources);
     constraints::recover_labels(&mut intent, &sources, &mut report);
     recover_gossip_keys(&mut intent, &sources);
     recover_encryption(&mut intent, &sources, &mut report);
@@ -94,7 +93,7 @@ fn recover_networks(intent: &mut Intent, sources: &Sources<'_>, report: &mut Rec
         if intent.networks.contains_key(&network.id) {
             continue;
         }
-        let has_level = constraints::check_level(intent, &candidate, network.options.level());
+        let has_level = constraints::check_level(intent, &candidate, sources.level_of(network));
         match has_level.and_then(|()| check_network(intent, sources.old().networks.get(&network.id), network))
         {
             Ok(()) => drop(intent.networks.insert(network.id, network.clone())),
@@ -132,11 +131,16 @@ fn check_network(intent: &Intent, old: Option<&Network>, network: &Network) -> R
     }
 }
 
-fn recover_services(intent: &mut Intent, candidates: &[Candidate<'_, Service>], report: &mut RecoveryReport) {
+fn recover_services(
+    intent: &mut Intent,
+    sources: &Sources<'_>,
+    candidates: &[Candidate<'_, Service>],
+    report: &mut RecoveryReport,
+) {
     for candidate in candidates {
         let service = candidate.item;
         if !intent.services.contains_key(&service.id)
-            && let Err(cause) = constraints::check_level(intent, candidate, service.options.level())
+            && let Err(cause) = constraints::check_level(intent, candidate, sources.level_of(service))
                 .and_then(|()| services::put_back(intent, service.clone()).map_err(|error| error.to_string()))
         {
             add_conflict(report, intent, "service", &service.name, candidate, &cause);

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::NodeId;
+use overlay_api::model::{Level, NodeId};
 
+use crate::cluster::intent::levels::NeedsLevel;
 use crate::cluster::intent::{Intent, Revision};
 
 /// The weight from which a statement counts as confirmed.
@@ -91,6 +92,11 @@ impl<'a> Sources<'a> {
     pub(super) fn best(&self) -> &'a Intent {
         let rank = |source: &&WitnessedIntent<'_>| (source.weight >= CONFIRMED, Revision::of(source.intent));
         self.all().max_by_key(rank).map_or(self.old(), |source| source.intent)
+    }
+
+    /// The level that a network or a service needs. In a cluster that has never had the fifth, its labels are a user's own.
+    pub(super) fn level_of(&self, thing: &impl NeedsLevel) -> Level {
+        thing.level().min(self.all().map(|source| source.intent.level()).fold(Level::FOURTH, Level::max))
     }
 
     /// Whether this holds for two witnesses, or for the only one.

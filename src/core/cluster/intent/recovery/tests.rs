@@ -1,7 +1,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use overlay_api::model::{ClusterOptions, Endpoint, NetworkId, Node, ServiceId};
+use overlay_api::model::{
+    Bandwidth, ClusterOptions, Direction, Endpoint, Multicast, NetworkId, Node, ServiceId,
+};
 
 use super::*;
 use crate::cluster::intent::{Block, Command, GrantBlock, ReleaseBlock, Reply};
@@ -285,6 +287,20 @@ fn constraints_come_back_with_their_level_and_with_the_labels_that_two_nodes_con
     let intent = recover_from(&backup(), &[(4, &forged)]).intent;
     assert_eq!(intent.level(), backup().level());
     assert!(intent.networks.values().all(|it| it.options.constraints.is_empty()));
+}
+
+#[test]
+fn options_that_are_labels_come_back_with_their_level() {
+    let (mut multicast, mut limited) = (later(), later());
+    multicast.networks.values_mut().for_each(|it| Multicast::add_labels(&mut it.labels, true, []));
+    let limit = [(Bandwidth::label(Direction::Out).to_owned(), "1mbit".to_owned())];
+    limited.services.values_mut().for_each(|it| it.labels.extend(limit.clone()));
+    for mut later in [multicast, limited] {
+        let level_after = |later: &Intent| recover_from(&backup(), &[(2, later), (3, later)]).intent.level();
+        assert!(level_after(&later) < Level::FIFTH, "the labels were a user's own");
+        later.cluster.as_mut().unwrap().level = Level::FIFTH;
+        assert_eq!(level_after(&later), Level::FIFTH);
+    }
 }
 
 #[test]
