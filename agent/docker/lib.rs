@@ -58,7 +58,7 @@ use overlay_api::model::{
 };
 use overlay_core::config::Config;
 use overlay_core::containers::own_data::PER_HOST;
-use overlay_core::services::declared::{IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
+use overlay_core::services::declared::{IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
@@ -86,6 +86,7 @@ pub const LABELS: &[&str] = &[
     PUBLISH_LABEL,
     IMAGE_LABELS_LABEL,
     INHERITED_LABEL,
+    MISSPELLED_LABEL,
     IDENTITY_LABEL,
     TAG_LABEL,
     Bandwidth::label(Direction::In),

@@ -4,20 +4,28 @@ use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Publish
 use overlay_api::text::Hinted;
 
 use super::identity;
-use super::labels::IMAGE_LABELS_LABEL;
 use super::members::ports_of;
 use super::options::{OPTION_LABELS, wanted_options};
+use super::spelling::{self, IMAGE_LABELS_LABEL, MISSPELLED_LABEL};
 use crate::cluster::intent::Intent;
 
 /// Returns what is not as the labels of an endpoint's container declare it, and what to do. The labels of one that a
 /// constraint shuts out on its node `me` count for nothing, and the constraint has a finding of its own.
 pub fn ignored(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted> {
-    of_service(intent, me, endpoint).or_else(|| of_image(intent, endpoint))
+    of_service(intent, me, endpoint).or_else(|| of_image(intent, endpoint)).or_else(|| of_spelling(endpoint))
 }
 
 /// The keys of the labels that an endpoint's container has from its image, if these count and nobody has chosen that.
 pub fn used_from_image(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
     endpoint.declaration().and(inherited(intent, endpoint, ImageLabels::Warn))
+}
+
+fn of_spelling(endpoint: &Endpoint) -> Option<Hinted> {
+    let key = endpoint.labels.get(MISSPELLED_LABEL)?;
+    Some(Hinted::new(
+        format!("Overlay has no label {key:?}; did you mean {:?}?", spelling::meant(key)?),
+        "correct the label and create the container again; if it is meant for another program, give it a name that differs more",
+    ))
 }
 
 fn of_image(intent: &Intent, endpoint: &Endpoint) -> Option<Hinted> {

@@ -7,24 +7,16 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{
     Endpoint, INHERITED_LABEL, ImageLabels, Labels, Name, ServiceDeclaration, ServiceOptions,
-    ServiceOptionsChange, TAG_LABEL,
+    ServiceOptionsChange,
 };
 use overlay_api::text::Hinted;
 
 use super::identity;
 use super::options::{self, OPTION_LABELS};
+use super::spelling::{
+    self, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, usual_spelling,
+};
 use crate::services::reset_after;
-
-/// The service whose backend the container is.
-pub const SERVICE_LABEL: &str = "overlay.service";
-/// The ports that the service publishes.
-pub const PUBLISH_LABEL: &str = "overlay.publish";
-/// What the labels of the container's image count for, whatever the cluster's option says.
-pub const IMAGE_LABELS_LABEL: &str = "overlay.image-labels";
-
-/// Other spellings of labels: those of the flags.
-const ALIASES: [(&str, &str); 2] =
-    [("overlay.return", "overlay.return-path"), ("overlay.constraint", "overlay.constraints")];
 
 /// The labels of a container.
 #[derive(Debug, Clone)]
@@ -76,6 +68,8 @@ impl<'a> ContainerLabels<'a> {
         let compose = |key: &str| one_off.and(of_compose(key)).filter(|value| !value.is_empty());
         let mut labels = self.without_service(container);
         identity::check_identity(&labels)?;
+        let misspelled = spelling::given(self.all).find(|key| spelling::meant(key).is_some());
+        labels.extend(misspelled.map(|key| (MISSPELLED_LABEL.to_owned(), key.to_owned())));
         // `docker compose run` publishes no ports either.
         if one_off.is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Ok(Declared { declaration: None, labels });
@@ -135,32 +129,14 @@ impl<'a> ContainerLabels<'a> {
 
 /// Whether an endpoint has this label from [`Declared::labels`].
 pub fn is_declared(key: &str) -> bool {
-    [INHERITED_LABEL, IMAGE_LABELS_LABEL, reset_after::LABEL].contains(&key)
+    [INHERITED_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, reset_after::LABEL].contains(&key)
         || identity::is_own(key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
 }
 
 /// The keys of the labels that Overlay reads, if they have a value.
 fn ours(labels: &Labels) -> impl Iterator<Item = &str> {
-    let known = || {
-        OPTION_LABELS.iter().map(|it| it.key).chain([
-            SERVICE_LABEL,
-            PUBLISH_LABEL,
-            IMAGE_LABELS_LABEL,
-            reset_after::LABEL,
-        ])
-    };
-    let set = labels.iter().filter(|(_, value)| !value.trim().is_empty()).map(|(key, _)| key.as_str());
-    set.filter(move |key| {
-        key.starts_with(TAG_LABEL)
-            || identity::LIMITS.contains(key)
-            || identity::OF_COMPOSE.contains(key)
-            || key.starts_with("overlay.") && known().any(|known| known == usual_spelling(key))
-    })
-}
-
-fn usual_spelling(key: &str) -> String {
-    ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key, |(_, key)| key).replace('_', "-")
+    spelling::given(labels).filter(|key| spelling::is_known(key) || identity::OF_COMPOSE.contains(key))
 }
 
 fn invalid(key: &str, error: &impl ToString) -> Hinted {

@@ -9,6 +9,7 @@
 //! | module | does |
 //! |---|---|
 //! | `labels` | reads a container's labels, and tells its user's from its image's |
+//! | `spelling` | knows their keys, and finds mistakes in them |
 //! | `identity` | reads those that policies and limits need |
 //! | `members` | finds the containers of each service, and its open ports |
 //! | `plan` | decides how the services must change for a container |
@@ -23,13 +24,15 @@ mod labels;
 mod members;
 mod options;
 mod plan;
+mod spelling;
 #[cfg(test)]
 mod tests;
 
 pub use conflict::Conflict;
 pub use identity::check_identity;
 pub use ignored::{ignored, used_from_image};
-pub use labels::{ContainerLabels, Declared, IMAGE_LABELS_LABEL, PUBLISH_LABEL, SERVICE_LABEL, is_declared};
+pub use labels::{ContainerLabels, Declared, is_declared};
 pub use members::Members;
 pub use options::{OPTION_LABELS, OptionLabel, keep_chosen, overruled, wanted_options, without_chosen};
 pub use plan::{Plan, check, check_constraints, is_within_labels, missing, plan, release};
+pub use spelling::{IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL};

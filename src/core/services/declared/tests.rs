@@ -1,6 +1,6 @@
 use overlay_api::model::{
-    ClusterOptions, ContainerInfo, EndpointId, INHERITED_LABEL, Labels, NetworkOptions, Preference,
-    ServiceDeclaration, ServiceId, ServiceMembership, ServiceOptions, Weight,
+    ClusterOptions, ContainerInfo, EndpointId, INHERITED_LABEL, ImageLabels, Labels, NetworkOptions,
+    Preference, ServiceDeclaration, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 
 use super::*;
@@ -355,6 +355,18 @@ fn labels_from_an_image_are_reported_until_somebody_decides_about_them() {
     assert_eq!(all.map(|it| reports(it, &endpoint)), [(true, false), (false, false), (false, true)]);
     endpoint.labels.insert(IMAGE_LABELS_LABEL.to_owned(), "use".to_owned());
     assert_eq!(all.map(|it| reports(it, &endpoint)), [(false, false); 3]);
+}
+
+#[test]
+fn a_misspelled_label_is_reported() {
+    let Cluster(world) = Cluster::new();
+    let given = Labels::from([("overlay.publsh".to_owned(), "80:80".to_owned())]);
+    let read = ContainerLabels::new(&given, &Labels::new()).read("web", [].into_iter(), ImageLabels::Ignore);
+    let network = world.intent.networks.values().next().unwrap();
+    let mut endpoint = attachment(1, network, [10, 1, 0, 2]).endpoint;
+    endpoint.labels = read.unwrap().labels;
+    let report = ignored(&world.intent, world.me, &endpoint).unwrap();
+    assert!(report.cause.contains(r#"did you mean "overlay.publish"?"#), "{report:?}");
 }
 
 #[test]
