@@ -170,16 +170,14 @@ impl Recorder {
         let Opening { device, direction, peer, ports, verdict, count } = *opening;
         let Moment { intent, state, me, .. } = self.moments.front()?;
         let (container, attachment) = self.moments.iter().find_map(|moment| moment.container(device))?;
-        let (identity, names);
+        let (owner, names);
         let others = match peer {
             OpeningPeer::Endpoint(address) => {
-                identity =
-                    self.moments.iter().find_map(|it| it.identity(attachment.endpoint.network, address))?;
-                vec![
-                    identity
-                        .as_ref()
-                        .map_or(OtherEnd::Host(Some(address)), |it| OtherEnd::Endpoint(it, address)),
-                ]
+                owner = self.moments.iter().find_map(|it| it.owner(attachment.endpoint.network, address))?;
+                vec![match &owner {
+                    Owner::Host => OtherEnd::Host(Some(address)),
+                    Owner::Container(identity) => OtherEnd::Endpoint(identity, address),
+                }]
             }
             OpeningPeer::Host(address) => vec![OtherEnd::Host(address)],
             OpeningPeer::Outside(address) => {
@@ -226,6 +224,12 @@ impl Recorder {
     }
 }
 
+/// Who has an address of a network.
+enum Owner {
+    Host,
+    Container(Identity),
+}
+
 impl Moment {
     /// The container with this device, and the device's endpoint. For a device on a bridge, that is any of its endpoints.
     fn container(&self, device: u32) -> Option<(&GuardedContainer, &Attachment)> {
@@ -235,9 +239,8 @@ impl Moment {
         })
     }
 
-    /// Finds the endpoint with an address. That of a host has no identity.
-    #[expect(clippy::option_option, reason = "an earlier moment is asked only for an unknown address")]
-    fn identity(&self, network: NetworkId, address: IpAddr) -> Option<Option<Identity>> {
+    /// Finds out whose an address is.
+    fn owner(&self, network: NetworkId, address: IpAddr) -> Option<Owner> {
         let (own, mut all) =
             (&self.state.attachments, self.view.endpoints_with(self.me, &self.state.attachments));
         let multicast = self.intent.networks.get(&network)?.multicast();
@@ -245,9 +248,10 @@ impl Moment {
             let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(it));
             it.network == network && it.addresses().chain(further).any(|own| own == address)
         })?;
-        Some((!found.1.is_of_host()).then(|| {
-            Identity::of_container(found, (self.me, own), &self.intent, &self.view)
-                .through(found.1, &self.intent)
-        }))
+        if found.1.is_of_host() {
+            return Some(Owner::Host);
+        }
+        let identity = Identity::of_container(found, (self.me, own), &self.intent, &self.view);
+        Some(Owner::Container(identity.through(found.1, &self.intent)))
     }
 }

@@ -45,11 +45,17 @@ pub(super) fn wait_for_latest(
     args: WaitArgs,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    if !args.wait {
-        return Ok(());
-    }
+    if args.wait { confirm_latest(client, args.timeout, progress) } else { Ok(()) }
+}
+
+/// Calls [`confirm`] for all changes that this node has.
+pub(super) fn confirm_latest(
+    client: &Client,
+    limit: Duration,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
     let version = client.call(routes::STATUS.request())?.intent_version;
-    confirm(client, IntentVersion { version }, args.timeout, progress)
+    confirm(client, IntentVersion { version }, limit, progress)
 }
 
 /// Waits until every node that is alive has applied the change. If a node goes down during the wait without having

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use overlay_api::model::{Name, Policy};
-use overlay_api::{Apply, IntentVersion, PolicyRow, routes};
+use overlay_api::{Apply, PolicyRow, routes};
 use overlay_core::containers::compose::{POLICIES_KEY, PROJECT_LABEL, PolicyPlan};
 use overlay_core::services::manifest;
 
 use super::hosts::Host;
 use super::steps::Reporter;
-use crate::commands::wait::confirm;
+use crate::commands::wait::confirm_latest;
 use crate::error::Error;
 use crate::list::unless_gone;
 
@@ -75,6 +75,5 @@ fn send(manager: &Host, policies: &[Policy], dry_run: bool) -> Result<(), Error>
 }
 
 fn await_nodes(manager: &Host) -> Result<(), Error> {
-    let version = manager.call(routes::STATUS.request())?.intent_version;
-    confirm(manager.agent(), IntentVersion { version }, CONFIRM_TIMEOUT, &mut std::io::sink())
+    confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())
 }
