@@ -139,3 +139,29 @@ fn allowed_machines_enter_through_a_host_with_a_firewall_by_the_printed_route() 
         expect_open(true, n1.netns(), &servers)
     });
 }
+
+#[cfg(feature = "long")]
+#[test]
+fn long_allowed_machines_pass_firewalld_after_the_manuals_commands() {
+    let manual = include_str!("../../../docs/how-to/reach-containers.md").replace("10.7.0.0/16", SUBNETS[0]);
+    Lab::run(Topology::of(2), |lab| {
+        let ([n1, n2], external) = (lab.nodes(), ExternalNetwork::of(lab)?);
+        let firewalld = overlay_harness::firewalld::Firewalld::start(
+            n1,
+            &lab.folder().join("firewalld"),
+            "nftables",
+            4789,
+        )?;
+        lab.form_cluster()?;
+        let (web, _server) = start_web(lab, n1, n2)?;
+        let printed = n1.ctl(&["network", "expose", "blue", "--allow-from", "192.0.2.0/24"])?;
+        let route = printed.lines().find_map(|line| line.trim().strip_prefix("ip ")).context("no route")?;
+        external.router().ip(route)?;
+        for command in manual.lines().filter_map(|line| line.trim().strip_prefix("firewall-cmd ")) {
+            let (words, quoted) = command.split_once(" '").unwrap_or((command, ""));
+            firewalld.run(&Vec::from_iter(words.split(' ').chain(quoted.strip_suffix('\''))))?;
+        }
+        expect_open(true, external.client(), &[web.ip4(), VIP.into()])?;
+        tcp_transfer(external.client(), &web.netns, web.ip4(), 1_000_003)
+    });
+}
