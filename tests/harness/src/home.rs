@@ -63,6 +63,8 @@ impl Home {
         lab.switch()?.ip(&format!("link set {port} netns {}", self.router))?;
         self.router.ip(&format!("link set {port} master {} up", underlay::BRIDGE))?;
         host.ip(&format!("address flush dev {} scope global", underlay::DEVICE))?;
+        // The home has no router for IPv6.
+        host.ip("-6 route flush exact ::/0")?;
         underlay::add_address(host, underlay::DEVICE, private(number))?;
         host.ip(&format!("route replace default via {}", private(1))).map(drop)
     }

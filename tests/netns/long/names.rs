@@ -23,6 +23,9 @@ const AT_ONCE: usize = 8;
 const AFTER_DETACH: Duration = Duration::from_secs(2);
 const AFTER_DEATH: Duration = Duration::from_secs(10);
 
+/// The name of the endpoint whose node dies.
+const LOST: &str = "lost";
+
 /// An endpoint that the clients may find.
 #[derive(Clone, Copy)]
 struct Known {
@@ -45,17 +48,22 @@ fn no_name_leads_to_an_endpoint_that_is_gone_while_a_thousand_come_and_go() {
         let gateway = nodes[0].network("blue")?.network.subnets[0].gateway;
         let (endpoints, next, done) = (Endpoints::default(), AtomicUsize::new(0), AtomicBool::new(false));
         std::thread::scope(|scope| {
+            // On the node that is lost, the standby rightly goes on finding the endpoint there.
+            let (endpoints, done) = (&endpoints, &done);
             let askers: Vec<_> = clients
                 .iter()
-                .map(|client| scope.spawn(|| keep_asking(client, gateway, &endpoints, &done)))
+                .zip([Some(LOST), Some(LOST), None])
+                .map(|(client, more)| {
+                    scope.spawn(move || keep_asking(client, gateway, more, endpoints, done))
+                })
                 .collect();
             let come_and_go: Vec<_> = nodes
                 .iter()
                 .flat_map(|node| [*node; THREADS])
-                .map(|node| scope.spawn(|| attach_and_detach(lab, node, &next, &endpoints)))
+                .map(|node| scope.spawn(|| attach_and_detach(lab, node, &next, endpoints)))
                 .collect();
             let result = come_and_go.into_iter().try_for_each(join).and_then(|()| {
-                lose_a_node(lab, nodes[2], &endpoints)?;
+                lose_a_node(lab, nodes[2], endpoints)?;
                 std::thread::sleep(AFTER_DEATH + AFTER_DETACH);
                 Ok(())
             });
@@ -102,20 +110,21 @@ fn attach_and_detach(lab: &Lab, node: &Node, next: &AtomicUsize, endpoints: &End
 
 /// Attaches an endpoint on a node, and cuts the node off when all clients may know it.
 fn lose_a_node(lab: &Lab, node: &Node, endpoints: &Endpoints) -> Result<()> {
-    let endpoint = lab.attach(node, "blue", "lost", &[])?;
-    lock(endpoints).insert("lost".to_owned(), Known { address: endpoint.ip4(), end: None });
+    let endpoint = lab.attach(node, "blue", LOST, &[])?;
+    lock(endpoints).insert(LOST.to_owned(), Known { address: endpoint.ip4(), end: None });
     std::thread::sleep(AFTER_DETACH);
     node.kill()?;
     lab.disconnect(node)?;
-    lock(endpoints).get_mut("lost").context("the endpoint is not known")?.end =
+    lock(endpoints).get_mut(LOST).context("the endpoint is not known")?.end =
         Some(Instant::now() + AFTER_DEATH);
     Ok(())
 }
 
-/// Asks for all endpoints again and again, and returns how many answers had an address.
+/// Asks for the numbered endpoints and one `more` again and again, and returns how many answers had an address.
 fn keep_asking(
     client: &LabEndpoint,
     gateway: IpAddr,
+    more: Option<&str>,
     endpoints: &Endpoints,
     done: &AtomicBool,
 ) -> Result<usize> {
@@ -126,7 +135,9 @@ fn keep_asking(
             if done.load(Ordering::Relaxed) {
                 break;
             }
-            let name = number.map_or_else(|| "lost".to_owned(), |number| format!("c{number}"));
+            let Some(name) = number.map(|number| format!("c{number}")).or(more.map(str::to_owned)) else {
+                continue;
+            };
             let asked = Instant::now();
             // The agent of a client's node may have been killed.
             let Ok(addresses) = dns.addresses(&format!("{name}.overlay.internal.")) else { continue };
