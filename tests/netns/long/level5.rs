@@ -30,6 +30,11 @@ fn what_needs_all_nodes_names_the_older_one_and_works_after_its_upgrade() {
         for command in OF_LEVEL_5 {
             expect_error(n1, &Vec::from_iter(command.split(' ')), &["needs level 5", "n2"])?;
         }
+        let wildcard =
+            || lab.attach(n1, "blue", &format!("w{}", rand::random::<u16>()), &["--alias", "*.shop"]);
+        let refusal = format!("{:#}", wildcard().map(drop).unwrap_err());
+        ensure!(refusal.contains("needs level 5") && refusal.contains("n2"), "{refusal}");
+        n1.ctl(&["network", "update", "blue", "--multicast=false"])?;
         n1.ctl(&["network", "expose", "blue"])?;
         eventually("the host reaches the older node's container", TIMEOUT, || {
             Ping::to(on_older.ip4()).all_answered(n1.netns())
@@ -41,6 +46,7 @@ fn what_needs_all_nodes_names_the_older_one_and_works_after_its_upgrade() {
         n2.start().and_then(|()| n2.wait_ready(READY_TIMEOUT))?;
         OF_LEVEL_5.iter().try_for_each(|command| {
             eventually(command, READY_TIMEOUT, || n1.ctl(&Vec::from_iter(command.split(' ')))).map(drop)
-        })
+        })?;
+        wildcard().map(drop)
     });
 }

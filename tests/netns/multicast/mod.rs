@@ -4,6 +4,8 @@ mod groups;
 mod limits;
 #[cfg(feature = "long")]
 mod long;
+#[cfg(feature = "long")]
+mod long_conditions;
 mod shared;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

@@ -11,7 +11,7 @@ use crate::hints;
 use crate::steps::{attach_each, create_network};
 
 /// Starts the agent and joins. Returns what the command has remarked.
-pub(super) fn join(node: &Node, token: &str, manager: impl Display) -> Result<String> {
+pub(crate) fn join(node: &Node, token: &str, manager: impl Display) -> Result<String> {
     node.start()?;
     node.ctl_stderr(&["cluster", "join", "--token", token.trim(), &manager.to_string()])
 }

@@ -1,7 +1,7 @@
 //! Encrypted clusters. Each test that finds no payload on the wire has sent it in the way in which the first test finds it.
 
 mod firewalls;
-mod joining;
+pub(crate) mod joining;
 #[cfg(any(feature = "long", feature = "kernels"))]
 mod long;
 #[cfg(feature = "long")]
@@ -109,7 +109,7 @@ pub(crate) fn form_encrypted(nodes: &[&Node]) -> Result<String> {
     Ok(token.trim().to_owned())
 }
 
-fn wait_for_state(nodes: &[&Node], state: EncryptionState) -> Result<()> {
+pub(crate) fn wait_for_state(nodes: &[&Node], state: EncryptionState) -> Result<()> {
     for node in nodes {
         eventually(&format!("{} has the state {state:?}", node.name()), 6 * TIMEOUT, || {
             let status = node.status()?;
