@@ -7,7 +7,7 @@ use overlay_api::EncryptionState;
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Home, Lab, Topology, Tunnel};
 
-use super::{FOR_EVERYBODY, GROUPS, comes_to_reach, drops, join_all, reaches, send, start};
+use super::{FOR_EVERYBODY, GROUPS, comes_to_reach, join_all, reaches, receive, send, start};
 use crate::datapath::encryption::{form_encrypted, joining, wait_for_state};
 use crate::steps::{attach_each, create_network, wait_for_ping};
 
@@ -33,13 +33,16 @@ fn a_worker_at_home_sends_to_groups_and_is_a_member() {
 #[test]
 fn a_flood_costs_another_network_no_packet_and_the_nodes_no_echo() {
     Lab::run(Topology::of(2).without_capture(), |lab| {
-        let (nodes, [flooder, ..]) =
+        let (nodes, [flooder, .., victim]) =
             (lab.nodes(), start(lab, &["--multicast"], [0, 0, 0, 0, 1, 1, 1, 1, 1, 1])?);
         create_network(nodes[0], "green", &["--multicast", "--allow-overlap"], &nodes)?;
         let [one, other] = attach_each(lab, "green", nodes)?;
         let members = join_all(&[&other], GROUPS[0])?;
         wait_for_ping(&one, &other)?;
         comes_to_reach(&one.netns, GROUPS[0], &members)?;
+
+        let flooded = join_all(&[&victim], FOR_EVERYBODY[0])?;
+        comes_to_reach(&flooder.netns, FOR_EVERYBODY[0], &flooded)?;
 
         let neighbours = || -> Result<()> {
             for _ in 0..10 {
@@ -58,7 +61,7 @@ fn a_flood_costs_another_network_no_packet_and_the_nodes_no_echo() {
             send(&flooder.netns, FOR_EVERYBODY[0], flood)?;
             neighbours.join().unwrap()
         })?;
-        ensure!(drops(nodes[0], "multicast_rate")? > 0, "it was no flood");
+        ensure!(receive(&flooded[0], &[], Duration::ZERO)?.len() > 10, "the flood has not arrived");
         Ok(())
     });
 }
