@@ -29,7 +29,7 @@ use overlay_core::containers::compose;
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::containers::stack::{Deployment, Files};
 use overlay_core::datapath::firewall::{Route, iptables, nftables};
-use overlay_core::services::declared::{ContainerLabels, Declared, Members, SERVICE_LABEL};
+use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
 use overlay_core::services::manifest;
 use overlay_packet::{Address, arp, ip, vxlan};
 use overlayd::containers::gateway;
@@ -233,7 +233,9 @@ pub fn labels(bytes: &[u8]) {
     let read = |all: &Labels| {
         ContainerLabels::new(all, &Labels::new()).read("web", ["blue"].into_iter(), ImageLabels::Ignore)
     };
-    if let Ok(Declared { declaration: Some(_), labels }) = read(&all) {
+    if let Ok(Declared { declaration: Some(_), mut labels }) = read(&all) {
+        // This one tells of a label that was not read.
+        labels.remove(MISSPELLED_LABEL);
         let again = labels.clone().into_iter().chain([(SERVICE_LABEL.to_owned(), "web".to_owned())]);
         assert_eq!(read(&again.collect()).map(|declared| declared.labels), Ok(labels));
     }
