@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use overlay_api::NetworkUpdate;
 use overlay_api::model::{
-    Availability, ClusterOptions, EndpointId, EndpointMode, MacAddr, NetworkOptions, Protocol, Publish,
-    PublishMode, ServiceOptions, ServiceOptionsChange,
+    Availability, ClusterOptions, EndpointId, EndpointMode, Level, MacAddr, NetworkOptions, Protocol,
+    Publish, PublishMode, ServiceOptions, ServiceOptionsChange,
 };
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
@@ -449,20 +449,22 @@ proptest! {
     fn blocks_and_virtual_and_shared_addresses_never_overlap(
         commands in prop::collection::vec(command_in_a_small_network(), 1..60),
     ) {
-        let mut intent = Intent::default();
-        apply(&mut intent, &init()).unwrap();
-        intent.cluster.as_mut().unwrap().level = overlay_api::model::Level::FIFTH;
-        apply(&mut intent, &Command::CreateNetwork(create(1, "mynet", &SMALL))).unwrap();
-        let network = NetworkId::from_bytes([1; 16]);
-        for command in &commands {
-            // The command may be refused. The invariants must hold in either case.
-            let command = with_existing_block(&intent, command);
-            let _ = apply(&mut intent, &command);
-            check(&intent);
-            check_services(&intent);
-            for address in intent.shared_addresses(network) {
-                prop_assert_eq!(intent.block_of(network, address), None);
-                prop_assert_eq!(intent.service_with_vip(network, address), None);
+        for level in [Level::BASE, Level::FIFTH] {
+            let mut intent = Intent::default();
+            apply(&mut intent, &init()).unwrap();
+            intent.cluster.as_mut().unwrap().level = level;
+            apply(&mut intent, &Command::CreateNetwork(create(1, "mynet", &SMALL))).unwrap();
+            let network = NetworkId::from_bytes([1; 16]);
+            for command in &commands {
+                // The command may be refused. The invariants must hold in either case.
+                let command = with_existing_block(&intent, command);
+                let _ = apply(&mut intent, &command);
+                check(&intent);
+                check_services(&intent);
+                for address in intent.shared_addresses(network) {
+                    prop_assert_eq!(intent.block_of(network, address), None);
+                    prop_assert_eq!(intent.service_with_vip(network, address), None);
+                }
             }
         }
     }
