@@ -151,3 +151,17 @@ fn two_changes_that_have_seen_the_same_network_both_count() {
     let error = apply(&mut world.intent, &command("10.2.0.1=a", &[]).unwrap()).unwrap_err();
     assert!(error.hint().unwrap().contains("10.2.0.2 to 10.2.0.200"), "{error:?}");
 }
+
+#[test]
+fn another_spelling_of_the_same_options_is_no_change() {
+    let (_, mut lan) = world("10.2.0.200=old");
+    let turn = |lan: &Network, is_on| {
+        let mut change = NetworkUpdate::default();
+        change.multicast = Some(is_on);
+        Command::of_update(lan, change).unwrap().is_some()
+    };
+    for (label, is_on) in [("false", false), ("True", true)] {
+        lan.labels = [(Multicast::LABEL.to_owned(), label.to_owned())].into();
+        assert_eq!([turn(&lan, is_on), turn(&lan, !is_on)], [false, true], "{label}");
+    }
+}

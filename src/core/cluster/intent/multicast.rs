@@ -109,7 +109,8 @@ impl Command {
                 error.hint(format!("`overlayctl network inspect {name}` lists them among the labels"))
             );
         }
-        let changes = changed_labels(network, &change) != network.labels;
+        let after = Multicast::of_labels(&changed_labels(network, &change));
+        let changes = after.is_err() || after != Multicast::of_labels(&network.labels);
         Ok(changes.then_some(Self::UpdateNetwork { id: network.id, change }))
     }
 }
