@@ -22,9 +22,9 @@ impl Command {
             Self::SetOptions(change) => change.level().max(Level::FIFTH),
             Self::Policy(_) | Self::Floating(_) | Self::UpdateNetwork { .. } => Level::FIFTH,
             Self::Batch(batch) => batch.level(),
-            Self::CreateNetwork(request) => request.options.level().max(of_network(&request.labels)),
+            Self::CreateNetwork(request) => of_network(&request.options, &request.labels),
             Self::CreateService(request) => request.level(),
-            Self::UpdateService { change, .. } => change.level().max(change.labels_add.level()),
+            Self::UpdateService { change, .. } => change.level(),
             Self::InitCluster { .. }
             | Self::Restore { .. }
             | Self::ForceNewCluster { .. }
@@ -55,8 +55,8 @@ impl Command {
 impl Batch {
     /// The level that a cluster needs for this batch.
     pub fn level(&self) -> Level {
-        let updated = self.update_networks.iter().map(|it| it.options.level().max(of_network(&it.labels)));
-        let created = self.create_networks.iter().map(|it| it.options.level().max(of_network(&it.labels)));
+        let updated = self.update_networks.iter().map(|it| of_network(&it.options, &it.labels));
+        let created = self.create_networks.iter().map(|it| of_network(&it.options, &it.labels));
         let services = self.put_services.iter().map(CreateService::level);
         let has_policies = !self.put_policies.is_empty() || !self.remove_policies.is_empty();
         let has_floating = !self.put_floating.is_empty() || !self.remove_floating.is_empty();
@@ -68,60 +68,52 @@ impl Batch {
     }
 }
 
-/// Options that may use what only a higher level has.
+/// What may use something that only a higher level has.
 pub(super) trait NeedsLevel {
-    /// The level that a cluster needs for these options.
+    /// The level that a cluster needs for it.
     fn level(&self) -> Level;
-}
-
-impl NeedsLevel for NetworkOptions {
-    fn level(&self) -> Level {
-        if self.constraints.is_empty() { Level::BASE } else { Level::FOURTH }
-    }
-}
-
-impl NeedsLevel for ServiceOptions {
-    fn level(&self) -> Level {
-        if self.constraints.is_empty() && self.prefer == Preference::None {
-            Level::BASE
-        } else {
-            Level::FOURTH
-        }
-    }
-}
-
-/// The labels of a service. Older nodes would ignore the options among them.
-impl NeedsLevel for Labels {
-    fn level(&self) -> Level {
-        let limits = [Direction::In, Direction::Out].map(Bandwidth::label);
-        if limits.iter().chain(&[EGRESS_LABEL, VIP_LABEL]).any(|key| self.contains_key(*key)) {
-            Level::FIFTH
-        } else {
-            Level::BASE
-        }
-    }
 }
 
 impl NeedsLevel for Network {
     fn level(&self) -> Level {
-        self.options.level().max(of_network(&self.labels))
+        of_network(&self.options, &self.labels)
     }
 }
 
 impl NeedsLevel for Service {
     fn level(&self) -> Level {
-        self.options.level().max(self.labels.level())
+        of_service(&self.options, &self.labels)
     }
-}
-
-/// The level for the labels of a network.
-fn of_network(labels: &Labels) -> Level {
-    if Multicast::of_labels(labels) == Ok(None) { Level::BASE } else { Level::FIFTH }
 }
 
 impl NeedsLevel for CreateService {
     fn level(&self) -> Level {
-        self.options.level().max(self.labels.level())
+        of_service(&self.options, &self.labels)
+    }
+}
+
+fn of_network(options: &NetworkOptions, labels: &Labels) -> Level {
+    if Multicast::of_labels(labels) != Ok(None) {
+        Level::FIFTH
+    } else if options.constraints.is_empty() {
+        Level::BASE
+    } else {
+        Level::FOURTH
+    }
+}
+
+fn of_service(options: &ServiceOptions, labels: &Labels) -> Level {
+    let is_of_base = options.constraints.is_empty() && options.prefer == Preference::None;
+    of_service_labels(labels).max(if is_of_base { Level::BASE } else { Level::FOURTH })
+}
+
+/// Older nodes would ignore the options among them.
+fn of_service_labels(labels: &Labels) -> Level {
+    let limits = [Direction::In, Direction::Out].map(Bandwidth::label);
+    if limits.iter().chain(&[EGRESS_LABEL, VIP_LABEL]).any(|key| labels.contains_key(*key)) {
+        Level::FIFTH
+    } else {
+        Level::BASE
     }
 }
 
@@ -139,7 +131,7 @@ impl ServiceChange {
             && self.options.constraints.is_none()
             && self.constraints_rm.is_empty()
             && self.constraints_add.is_empty();
-        if is_of_base { Level::BASE } else { Level::FOURTH }
+        of_service_labels(&self.labels_add).max(if is_of_base { Level::BASE } else { Level::FOURTH })
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn meant(key: &str) -> Option<String> {
         if is_cut { 1 } else { strsim::osa_distance(&key.to_lowercase(), &known.to_lowercase()) }
     };
     let known = keys_of_service().chain(LIMITS).map(str::to_owned).chain(tag);
-    known.filter(|it| mistakes(it) <= MAX_MISTAKES).min_by_key(mistakes)
+    known.min_by_key(mistakes).filter(|nearest| mistakes(nearest) <= MAX_MISTAKES)
 }
 
 #[cfg(test)]
