@@ -78,8 +78,8 @@ fn rule(text: &str) -> Result<Rule, String> {
 }
 
 pub(super) const CREATE_EXAMPLES: &str = "\
-A rule is the other end, and perhaps \"port\" with ports such as 80,8000-8999,53/udp,icmp. The other end is a
-selector, a subnet, dns:NAME, host, outside or any. A selector has conditions on project, service, name, network
+A rule is the other end, and perhaps \"port\" with ports such as 80,8000-8999,53/udp,icmp. The other end is a \
+selector, a subnet, dns:NAME, host, outside or any. A selector has conditions on project, service, name, network \
 and tag.KEY, with commas between them.
 
 Examples:
