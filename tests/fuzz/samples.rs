@@ -1,6 +1,6 @@
 //! Valid input, from which the fuzzer starts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
