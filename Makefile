@@ -46,7 +46,7 @@ setup: ## Installs what building and testing need (quick when nothing is missing
 # `cargo test` builds none of them again.
 build: ## Builds overlayd and overlayctl
 	@scripts/setup demo
-	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 8 minutes on two cores; later ones take seconds."
+	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 15 minutes on two cores; later ones take seconds."
 	cargo build --bin overlayd --bin overlayctl --examples
 
 package: setup ## Builds the Debian package, the RPM, the archive and the container image in target/package (ARCH=arm64: for that architecture)
