@@ -16,12 +16,13 @@ const TOP: f64 = 100.0;
 const GROUP: f64 = 58.0;
 const BAR: f64 = 20.0;
 
-const TITLE: &str = "Speed between Docker containers on two hosts";
+const TITLE: &str = "Speed between Docker containers on two hosts, without encryption";
+const NOTE: &str = "Swarm's packets also passed Overlay's programs on the hosts, which costs about a tenth.";
 const COLOURS: [(&str, &str); 2] = [("Overlay", "#1d4ed8"), ("Docker Swarm", "#9aa5b1")];
 
 pub(super) fn draw(groups: &[Group]) -> String {
     let (bottom, bare) = (TOP + GROUP * groups.len() as f64, LEFT + FULL);
-    let height = bottom + 14.0;
+    let height = bottom + 34.0;
     let described: Vec<_> = groups
         .iter()
         .map(|Group { title, overlay, swarm }| {
@@ -55,6 +56,7 @@ pub(super) fn draw(groups: &[Group]) -> String {
         svg += &bar(top, *overlay, COLOURS[0].1, "#ffffff");
         svg += &bar(top + BAR + 2.0, *swarm, COLOURS[1].1, "#1f2933");
     }
+    svg += &format!("  <text x=\"24\" y=\"{}\" fill=\"#52606d\">{NOTE}</text>\n", bottom + 14.0);
     svg + "</svg>\n"
 }
 
