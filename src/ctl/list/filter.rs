@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use clap::builder::{PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Command};
 use ipnet::IpNet;
-use overlay_api::model::Labels;
+use overlay_api::model::{Invalid, Labels, Peer, Selector};
 use overlay_api::text::list;
 
 use crate::parse::with_hint;
@@ -33,6 +33,10 @@ pub(crate) enum Comparison {
     Address,
     /// `KEY=VALUE`, or a key with any value.
     Label,
+    /// A selector that has each of the user's conditions.
+    Selector,
+    /// The same, an address in the user's subnet, a DNS name that the user's pattern matches, `host` or `outside`.
+    Peer,
 }
 
 /// The values of a row for a key.
@@ -103,7 +107,32 @@ impl Comparison {
             Self::Part => format!("^{small}$").contains(&small_wanted),
             Self::Address => subnet(wanted).zip(subnet(value)).is_some_and(|(net, it)| net.contains(&it)),
             Self::Label => value == wanted || value.split_once('=').is_some_and(|(key, _)| key == wanted),
+            Self::Selector | Self::Peer => {
+                peer(wanted).is_ok_and(|wanted| peer(value).is_ok_and(|value| covers(&wanted, &value)))
+            }
         }
+    }
+}
+
+/// Reads the other end of a rule in small letters. `dns:` alone stands for all names.
+fn peer(text: &str) -> Result<Peer, Invalid> {
+    match text.trim().to_lowercase().as_str() {
+        "dns:" => "dns:*".parse(),
+        text => text.parse(),
+    }
+}
+
+fn covers(wanted: &Peer, peer: &Peer) -> bool {
+    match (wanted, peer) {
+        // The selector `all` has no conditions, and matches only itself.
+        (Peer::Containers(wanted), Peer::Containers(selector)) if *wanted != Selector::default() => {
+            wanted.terms().all(|term| selector.terms().any(|other| other == term))
+        }
+        (Peer::Subnet(wanted, except), Peer::Subnet(net, _)) => {
+            wanted.contains(net) && !except.iter().any(|excepted| excepted.contains(net))
+        }
+        (Peer::Dns(wanted), Peer::Dns(name)) => wanted.matches(name.as_str()),
+        _ => wanted == peer,
     }
 }
 
@@ -135,6 +164,12 @@ impl ConditionParser {
         let (name, is_negated) = name.strip_suffix('!').map_or((name, false), |name| (name, true));
         let (key, comparison) = *(self.0.iter().find(|key| key.0.eq_ignore_ascii_case(name.trim())))
             .ok_or_else(|| with_hint(format!("unknown key {name:?}"), &keys))?;
+        let invalid = |error: Invalid| {
+            with_hint(
+                error.to_string(),
+                &format!("{key} takes whole conditions, as in {key}=project=shop,service=db"),
+            )
+        };
         match comparison {
             Comparison::Word(words) if !words.iter().any(|word| word.eq_ignore_ascii_case(value)) => Err(
                 with_hint(format!("{key} cannot be {value:?}"), &format!("use one of {}", words.join(", "))),
@@ -142,8 +177,11 @@ impl ConditionParser {
             Comparison::Address if subnet(value).is_none() => {
                 Err("expected an address such as 10.1.0.2, or a subnet such as 10.1.0.0/24".to_owned())
             }
-            _ => Ok(Condition { key, is_negated, value: value.to_owned() }),
-        }
+            Comparison::Selector => value.to_lowercase().parse::<Selector>().map(drop).map_err(invalid),
+            Comparison::Peer => peer(value).map(drop).map_err(invalid),
+            _ => Ok(()),
+        }?;
+        Ok(Condition { key, is_negated, value: value.to_owned() })
     }
 }
 

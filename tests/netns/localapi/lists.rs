@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use overlay_harness::{Lab, Node, Topology, binaries, command, eventually};
 use serde_json::Value;
 
@@ -30,6 +30,29 @@ fn lists_are_filtered_watched_fitted_and_completed() {
         a_table_fits_the_terminal(n1)?;
         bash_completes(lab, n1)?;
         watch_outlasts_a_restart(lab, n1, n2)
+    });
+}
+
+#[test]
+fn the_manual_turns_off_the_policies_of_one_project_alone() {
+    Lab::run(Topology::of(1), |lab| {
+        let [n1] = lab.nodes();
+        lab.form_cluster()?;
+        for (name, selector) in [
+            ("shop", "project=shop"),
+            ("shop-db", "project=shop,service=db"),
+            ("shop-eu", "project=shop-eu"),
+            ("shared", "project=shop|store"),
+        ] {
+            n1.ctl(&["policy", "create", name, "--for", selector, "--in", "none"])?;
+        }
+        let page = fs::read_to_string(binaries::workspace().join("docs/how-to/policies.md"))?;
+        let mut commands = page.lines().filter_map(|line| line.strip_prefix("n1# "));
+        let recipe = commands.find(|line| line.contains("policy rm")).context("the page has no recipe")?;
+        command::output(shell("sh", n1)?.args(["-c", recipe]))?;
+        let left = names(&n1.ctl(&words("policy ls -o json"))?)?;
+        ensure!(left == "shared shop-eu", "{left}");
+        Ok(())
     });
 }
 

@@ -8,7 +8,7 @@ use overlay_api::{Connection, ConnectionQuery, Connections, routes};
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::list::Comparison::{Part, Whole, Word};
+use crate::list::Comparison::{Peer, Whole, Word};
 use crate::list::{Filtered, Filters, Key, Repeat, WatchArgs, texts};
 use crate::output::{Columns, ListFormat, TableArgs, ago, json, warn};
 
@@ -36,8 +36,8 @@ Examples:
 
 impl Filtered for Connection {
     const KEYS: &[Key<Self>] = &[
-        Key("from", Part, |connection| texts([&connection.from])),
-        Key("to", Part, |connection| texts([&connection.to])),
+        Key("from", Peer, |connection| texts([&connection.from])),
+        Key("to", Peer, |connection| texts([&connection.to])),
         Key("port", Whole, |connection| texts(connection.port)),
         Key("verdict", Word(&["allowed", "would-deny", "denied"]), |connection| texts([connection.verdict])),
     ];

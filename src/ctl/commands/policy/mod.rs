@@ -16,7 +16,7 @@ use overlay_core::diagnosis::denial::cure;
 use super::existing::unless_older;
 use crate::client::Client;
 use crate::error::Error;
-use crate::list::Comparison::{Label, Part, Word};
+use crate::list::Comparison::{Label, Part, Selector, Word};
 use crate::list::{Filtered, Filters, InspectArgs, Inspected, Key, LsArgs, labels, texts};
 use crate::output::{self, ListArgs, StatusFormat, json, listing, printable, warn};
 
@@ -93,7 +93,7 @@ Examples:
 impl Filtered for PolicyRow {
     const KEYS: &[Key<Self>] = &[
         Key("name", Part, |row| texts([&row.policy.name])),
-        Key("for", Part, |row| texts([&row.policy.selector])),
+        Key("for", Selector, |row| texts([&row.policy.selector])),
         Key("mode", Word(&["enforce", "audit", "learn"]), |row| texts([row.policy.mode])),
         Key("label", Label, |row| labels(&row.policy.labels)),
     ];
