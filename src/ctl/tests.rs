@@ -1,5 +1,8 @@
 //! Tests of complete commands, from the command line to the output, with a fake agent that sends prepared responses.
 
+mod filters;
+mod older_agents;
+
 use std::os::unix::fs::PermissionsExt as _;
 
 use clap::Parser;

@@ -2,7 +2,10 @@
 //!
 //! A full HTTP client library would need an asynchronous runtime, which is too much for a few sequential requests.
 
+mod features;
 mod lines;
+mod older;
+mod release;
 mod remote;
 mod upgrade;
 
@@ -11,7 +14,7 @@ use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
 use overlay_api::http::{Call, Json};
@@ -21,6 +24,7 @@ use overlay_core::diagnosis::stall;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+use self::older::Agent;
 pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;
 use crate::ssh::Session;
@@ -35,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// After this time without a response, a watchful client checks whether the agent is frozen. The check may take twice as long.
 const WATCH_INTERVAL: Duration = Duration::from_millis(2500);
 
-/// Texts for users, by the header that has brought them.
+/// Texts for users, by the header or the option that has brought them.
 type Warnings = BTreeMap<&'static str, String>;
 
 static DEFAULT_SOCKET: LazyLock<PathBuf> = LazyLock::new(|| Config::default().socket);
@@ -48,11 +52,20 @@ pub(crate) struct Client {
     timeout: Duration,
     is_watchful: bool,
     warnings: Mutex<Warnings>,
+    /// The agent's name and version, once a request has needed them.
+    agent: OnceLock<Agent>,
 }
 
 impl Default for Client {
     fn default() -> Self {
-        Self { session: None, socket: None, timeout: TIMEOUT, is_watchful: false, warnings: Mutex::default() }
+        Self {
+            session: None,
+            socket: None,
+            timeout: TIMEOUT,
+            is_watchful: false,
+            warnings: Mutex::default(),
+            agent: OnceLock::new(),
+        }
     }
 }
 
@@ -116,7 +129,7 @@ impl Client {
         Self { is_watchful: true, ..self.same_agent() }
     }
 
-    /// What the headers of the responses have warned of, since the last call of this.
+    /// What the requests and their responses have warned of, since the last call of this.
     pub(crate) fn warnings(&self) -> Vec<String> {
         std::mem::take(&mut *self.warnings.lock()).into_values().collect()
     }
@@ -124,21 +137,23 @@ impl Client {
     /// Sends a request, and reads its response.
     ///
     /// # Errors
-    /// The connection fails, the response is invalid, or the agent returns an error.
+    /// The connection fails, the response is invalid, or the agent returns an error or is too old for the request.
     #[expect(clippy::needless_pass_by_value, reason = "callers make the request in place")]
     pub(crate) fn call<T: DeserializeOwned, InAgent>(
         &self,
         call: Call<Json<T, InAgent>>,
     ) -> Result<T, Error> {
+        self.check_support(&call)?;
         let response = self.exchange(&encode(call.method.as_str(), &call.target, &call.body));
         let response = response.map_err(|error| self.explain_timeout(error, &call.target))?;
         let (status, body) = self.receive(&response)?;
-        call.read(status, body).map_err(|error| self.locate(error.into()))
+        call.read(status, body).map_err(|error| self.explain_refusal(&call, error))
     }
 
     /// Sends a request whose response streams, and returns the connection at the start of the response's body. It has the same
     /// errors as [`Client::call`].
     pub(crate) fn stream<Response>(&self, call: &Call<Response>) -> Result<BufReader<UnixStream>, Error> {
+        self.check_support(call)?;
         let request = encode(call.method.as_str(), &call.target, &call.body);
         let failed = |source| self.connection_error(source);
         let (mut stream, mut response) = (BufReader::new(self.send(&request)?), Vec::new());
@@ -149,7 +164,7 @@ impl Client {
             head.read_to_end(&mut response).map_err(failed)?;
         }
         let (status, body) = self.receive(&response)?;
-        call.check(status, body).map_err(|error| self.locate(error.into()))?;
+        call.check(status, body).map_err(|error| self.explain_refusal(call, error))?;
         Ok(stream)
     }
 

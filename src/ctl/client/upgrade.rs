@@ -34,6 +34,6 @@ impl Client {
         };
         read().map_err(|source| self.connection_error(source))?;
         let HttpResponse { status, body, .. } = decode(&response)?;
-        if status == 101 { Ok(stream) } else { Err(call.error(status, body).into()) }
+        if status == 101 { Ok(stream) } else { Err(self.explain_refusal(call, call.error(status, body))) }
     }
 }

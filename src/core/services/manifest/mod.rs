@@ -4,6 +4,7 @@
 //! | module | does |
 //! |---|---|
 //! | `file` | holds a manifest, and makes the errors that name its file, line and key |
+//! | `contents` | tells a client what a manifest asks for |
 //! | `entry` | reads one value |
 //! | `read` | reads the file, its networks and its services |
 //! | `policies` | reads, compares and writes policies |
@@ -13,6 +14,7 @@
 //! | `export` | writes the manifest of a cluster |
 //! | `existing` | compares a request to create something with what exists |
 
+mod contents;
 mod entry;
 mod existing;
 mod export;
@@ -28,9 +30,7 @@ mod tests;
 
 pub use existing::{check_network, check_service, differs};
 pub use export::export;
-pub(crate) use file::OWNER;
-pub use file::{Manifest, decode};
+pub use file::{Manifest, OWNER, decode};
 pub use plan::{Plan, plan};
-pub use policies::of_policies;
-pub(crate) use policies::{differences as policy_differences, read_policy};
+pub use policies::{differences as policy_differences, of_policies, read_policy};
 pub use read::read;

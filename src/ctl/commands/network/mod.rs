@@ -17,8 +17,8 @@ use overlay_api::model::{
 use overlay_api::text::Hinted;
 use overlay_api::{ApiError, ErrorCode, NetworkCreate, NetworkDetail, routes};
 use overlay_core::cluster::intent::warning_of_docker_pool;
-use overlay_core::containers::stack::RESERVED_NETWORKS;
 use overlay_core::services::manifest;
+use overlay_deploy::stack::RESERVED_NETWORKS;
 
 use super::cluster::encryption;
 use super::existing::create_or_find;
@@ -236,7 +236,11 @@ fn create(
     };
     let find = || {
         let found = client.call(routes::LIST_NETWORKS.request())?.into_iter().find(|it| it.name == args.name);
-        found.map(|network| Ok(manifest::check_network(&network, &request).map(|()| network)?)).transpose()
+        let Some(network) = found else { return Ok(None) };
+        // An older agent may have stored the labels, which mean nothing to it.
+        client.check_support(&routes::CREATE_NETWORK.request(&request))?;
+        manifest::check_network(&network, &request)?;
+        Ok(Some(network))
     };
     let network =
         create_or_find(args.if_not_exists, || client.call(routes::CREATE_NETWORK.request(&request)), find)?
