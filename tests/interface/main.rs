@@ -7,10 +7,12 @@
 
 mod api;
 mod client_of_0b44f1c;
+mod client_of_173ed4e;
 mod cni;
 mod command_line;
 mod docker;
 mod fields;
+mod fixtures;
 mod names;
 mod openapi;
 mod schema;
@@ -34,6 +36,8 @@ const RELEASES: &[(&str, u64)] = &[
     ("3b8f79e", 0xe7ee_1b61_d456_d170),
     ("98b5dfd", 0x57b5_f82b_b1d6_c95f),
     ("0b44f1c", 0xef7b_cfe9_2078_313b),
+    ("173ed4e", 0xe816_c871_7321_48a9),
+    ("173ed4e-names", 0xd337_ad6f_f9b0_1ea7),
 ];
 
 #[test]
