@@ -12,13 +12,14 @@ use serde::de::DeserializeOwned;
 /// How long an agent may take to answer, as for `overlayctl`.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends a request without a body, and returns the response.
+/// Sends a request, and returns the response.
 pub(crate) fn ask<T: DeserializeOwned, InAgent>(socket: &Path, call: &Call<Json<T, InAgent>>) -> Result<T> {
     let mut stream = UnixStream::connect(socket).context("the agent's socket is closed")?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     // With HTTP/1.0, the response has no chunks and ends with the connection.
-    let request = format!("{} {} HTTP/1.0\r\nUser-Agent: overlay-harness\r\n\r\n", call.method, call.target);
-    stream.write_all(request.as_bytes())?;
+    let headers = format!("User-Agent: overlay-harness\r\nContent-Length: {}\r\n", call.body.len());
+    let request = format!("{} {} HTTP/1.0\r\n{headers}\r\n", call.method, call.target);
+    stream.write_all(&[request.as_bytes(), &call.body].concat())?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).context("the agent does not answer")?;
     let mut headers = [httparse::EMPTY_HEADER; 16];

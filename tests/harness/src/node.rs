@@ -310,7 +310,11 @@ impl Node {
         self.ask(&routes::STATUS.request())
     }
 
-    fn ask<T: DeserializeOwned, InAgent>(&self, call: &Call<Json<T, InAgent>>) -> Result<T> {
+    /// Sends a request to the agent's local API.
+    ///
+    /// # Errors
+    /// The agent does not answer, or refuses the request.
+    pub fn ask<T: DeserializeOwned, InAgent>(&self, call: &Call<Json<T, InAgent>>) -> Result<T> {
         local_api::ask(&self.socket(), call).with_context(|| format!("{} on {}", call.target, self.name))
     }
 

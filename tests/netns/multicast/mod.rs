@@ -18,7 +18,7 @@ use overlay_harness::{Lab, LabEndpoint, Netns, Node, eventually};
 use crate::steps::{TIMEOUT, create_network};
 
 /// Groups that only their members get, one of each family.
-const GROUPS: [&str; 2] = ["239.1.2.3:4000", "[ff05::1:3]:4001"];
+pub(crate) const GROUPS: [&str; 2] = ["239.1.2.3:4000", "[ff05::1:3]:4001"];
 /// What all containers get.
 const FOR_EVERYBODY: [&str; 4] =
     ["255.255.255.255:4002", "10.77.0.255:4003", "224.0.0.251:4004", "[ff02::fb]:4005"];
@@ -54,7 +54,7 @@ fn join(netns: &Netns, target: &str) -> Result<UdpSocket> {
     })
 }
 
-fn join_all(endpoints: &[&LabEndpoint], target: &str) -> Result<Vec<UdpSocket>> {
+pub(crate) fn join_all(endpoints: &[&LabEndpoint], target: &str) -> Result<Vec<UdpSocket>> {
     endpoints.iter().map(|it| join(&it.netns, target)).collect()
 }
 
@@ -96,7 +96,7 @@ fn reaches(from: &Netns, target: &str, receivers: &[UdpSocket]) -> Result<()> {
     })
 }
 
-fn comes_to_reach(from: &Netns, target: &str, receivers: &[UdpSocket]) -> Result<()> {
+pub(crate) fn comes_to_reach(from: &Netns, target: &str, receivers: &[UdpSocket]) -> Result<()> {
     eventually(&format!("{from} reaches {target}"), 2 * TIMEOUT, || reaches(from, target, receivers))
 }
 

@@ -23,6 +23,11 @@ use crate::services::mesh::{
 use crate::steps::{TIMEOUT, attach_each, create_network, wait_for_ping};
 
 #[test]
+fn nodes_of_173ed4e_are_upgraded_and_taken_back_in_any_order() {
+    upgrade_and_take_back("173ed4e");
+}
+
+#[test]
 fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("0b44f1c");
 }
@@ -30,6 +35,21 @@ fn nodes_of_0b44f1c_are_upgraded_and_taken_back_in_any_order() {
 #[test]
 fn nodes_of_98b5dfd_are_upgraded_and_taken_back_in_any_order() {
     upgrade_and_take_back("98b5dfd");
+}
+
+#[test]
+fn connections_survive_an_upgrade_from_173ed4e_and_the_way_back() {
+    Lab::run(Hook::Xdp.three_nodes(), |lab| {
+        let old = release("173ed4e")?.join("overlayd");
+        lab.all_nodes().iter().for_each(|node| node.install(old.clone()));
+        let [upgrade, downgrade] = [binaries::overlayd()?, old].map(|program| {
+            move |node: &Node| {
+                node.install(program.clone());
+                Ok(())
+            }
+        });
+        connections_survive(lab, &[&upgrade, &downgrade])
+    });
 }
 
 /// Its flow table is a hash map, and today's is not.

@@ -3,6 +3,8 @@
 mod interrupted;
 #[cfg(feature = "long")]
 mod long;
+#[cfg(feature = "long")]
+mod mixed;
 
 use std::fs;
 use std::os::unix::fs::symlink;
