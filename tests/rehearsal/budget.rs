@@ -37,13 +37,6 @@ impl Budget {
         longest_write: Duration::from_secs(1),
     };
 
-    /// While a node changes to another flow table, a new connection repeats its SYN once.
-    pub(crate) const HANDOVER: Self = Self {
-        longest_wait: Duration::from_millis(1500),
-        longest_write: Duration::from_millis(1500),
-        ..Self::NOTHING
-    };
-
     /// What servers cost that stop. They reset the connections that wait in their queues, and close their long ones. A SYN that
     /// meets a closed socket is repeated up to twice: after one second and after three.
     pub(crate) const STOPS: Self = Self {

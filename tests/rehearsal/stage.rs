@@ -143,9 +143,7 @@ impl<'a> Stage<'a> {
 
 pub(crate) fn prepare(host: &Machine, build: Build) -> Result<()> {
     build.install(host)?;
-    if matches!(build, Build::Current) {
-        host.run(&format!(r#"echo 'health_listen = "[::]:{HEALTH_PORT}"' >>/etc/overlay/overlayd.toml"#))?;
-    }
+    host.run(&format!(r#"echo 'health_listen = "[::]:{HEALTH_PORT}"' >>/etc/overlay/overlayd.toml"#))?;
     host.run(&format!("echo '{OWN_SETTING}' >>/etc/overlay/overlayd.toml; systemctl restart overlayd"))?;
     application::import_image(host)
 }

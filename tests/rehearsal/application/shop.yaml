@@ -1,4 +1,4 @@
-# An application as the former release can run it: with one network, on managers.
+# The simplest application: it has one network, and runs on managers.
 x-common: &common
   image: application
   restart: always
