@@ -6,7 +6,7 @@
 //! | [`store`] | what must survive a restart, and the migration of what earlier releases stored |
 //! | [`gossip`] | spreads facts between the nodes |
 //! | [`granted`] | filters the announced facts by what the intent grants each node |
-//! | [`peers`] | the API between nodes: client, server and wire format |
+//! | [`peers`] | the API between nodes: the table of requests, the client and the server |
 //! | [`follower`] | follows a manager, and keeps the replica of the intent that the rest of the agent reads |
 //! | [`managers`] | the Raft log, the admission of nodes, recovery |
 //! | [`limits`] | what unauthenticated peers may cost: connections, log lines, guesses of a join token |

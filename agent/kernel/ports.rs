@@ -159,10 +159,15 @@ fn are_exhausted_towards_one_server() -> Option<()> {
 
 /// Describes a process for people.
 pub fn describe_process(process: i32) -> String {
-    match fs::read_to_string(format!("/proc/{process}/comm")) {
-        Ok(command) => format!("process {process} ({})", command.trim()),
-        Err(_) => format!("process {process}"),
+    match program_of(process) {
+        Some(program) => format!("process {process} ({program})"),
+        None => format!("process {process}"),
     }
+}
+
+/// The name of a process's program, unless the process is gone.
+pub fn program_of(process: i32) -> Option<String> {
+    Some(fs::read_to_string(format!("/proc/{process}/comm")).ok()?.trim().to_owned())
 }
 
 /// A socket that keeps others from binding its port.

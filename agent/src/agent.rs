@@ -6,12 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use axum::Router;
-use axum::http::StatusCode;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use overlay_api::model::Level;
 use overlay_core::config::Config;
-use overlayd_cluster::peers::{TRAFFIC, blocking_route, examination_route};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::{listen, version};
 use overlayd_kernel::bpf::{self, DataPath};
@@ -24,23 +21,22 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{info, warn};
 
-use crate::addresses::inspection;
-use crate::containers::deployments;
-use crate::containers::gateway::{Gateway, standby};
-use crate::containers::{attached, catalog, health_check, neighbours, network_users};
+use crate::answers;
+use crate::containers::deployments::ProjectLocks;
+use crate::containers::gateway::{Gateway, Live, standby};
+use crate::containers::{attached, catalog, health_check, neighbours};
 use crate::datapath::encryption::{self, Readiness};
 use crate::datapath::events::{self, Events};
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::Reconciler;
 use crate::diagnosis::connections::Connections;
+use crate::diagnosis::dashboard::Meter;
 use crate::diagnosis::doctor::{self, Examiner};
-use crate::diagnosis::trace;
-use crate::eventloop::{EventLoop, flow_growth};
+use crate::eventloop::{self, EventLoop, flow_growth};
 use crate::localapi::LocalApi;
 use crate::node::attachments::Attachments;
 use crate::node::member::Member;
-use crate::policies::recorder::Recorder;
-use crate::policies::talks;
+use crate::policies::recorder::{Ledger, Recorder};
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -82,22 +78,28 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let connections = Connections::new(Arc::clone(&observer));
     let packet_events = Events::new(data_path.packet_events()?);
     let is_running = !data_path.links()?.is_empty();
+    let mark = guard_mark(&store)?;
+    // The handlers of other nodes' requests read the state, and the membership needs them before the event loop exists.
+    let (publisher, state) = watch::channel(Arc::default());
+    let (examine, questions) = doctor::channel();
+    let meter = Arc::new(Meter::new(Arc::clone(&connections), config.idle));
+    let ledger = Ledger::default();
+    let answers = answers::all(answers::Context {
+        state: state.clone(),
+        store: store.clone(),
+        events: Arc::clone(&packet_events),
+        connections: Arc::clone(&connections),
+        meter: Arc::clone(&meter),
+        examine: Arc::clone(&examine),
+        ledger: ledger.clone(),
+        readiness: Readiness::new(&config, state.clone(), data_path.echo_client()?, mark),
+        locks: ProjectLocks::new(),
+    });
     let load = async {
         tokio::task::spawn_blocking(|| data_path.load_needed()).await?.context("cannot load the data path")
     };
-    let (examine, questions) = doctor::channel();
-    let readiness = Readiness::new(&config);
-    let peer_routes = trace::routes(&packet_events)
-        .merge(events::routes(&packet_events))
-        .merge(deployments::routes(&packet_events))
-        .merge(inspection::routes(&packet_events))
-        .merge(talks::routes(&packet_events))
-        .merge(readiness.routes())
-        .merge(network_users::routes(store.clone()))
-        .merge(examination_route(Arc::clone(&examine)))
-        .merge(traffic_route(Arc::clone(&connections)));
     let start_member =
-        async { anyhow::Ok(Member::start(&config, &store, Vec::new(), peer_routes.clone()).await?) };
+        async { anyhow::Ok(Member::start(&config, &store, Vec::new(), answers.clone()).await?) };
     // While the programs of an earlier run still work, the membership starts at the same time as the kernel verifies
     // the new programs, so that the other nodes do not take this one for dead. After a boot, the programs are loaded
     // first, because no traffic may be sent to this node before.
@@ -108,12 +110,16 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let attachments = Attachments::load(store.clone(), |attachment| {
         veths.contains_key(&attachment.host_ifname(&config.veth_prefix))
     })?;
-    let mark = guard_mark(&store)?;
     let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port)?;
-    let (probes, probes_in_clear) = (data_path.echo_client()?, data_path.echo_client()?);
+    let probes = data_path.echo_client()?;
     let named = Arc::new(data_path.named_addresses()?);
-    let recorder =
-        Recorder::new(Arc::clone(&packet_events), data_path.openings()?, Arc::clone(&named), store.clone());
+    let recorder = Recorder::new(
+        ledger.clone(),
+        Arc::clone(&packet_events),
+        data_path.openings()?,
+        Arc::clone(&named),
+        store.clone(),
+    );
     let mut next_hops = data_path.next_hops()?;
     let kernel_events = Netlink::monitor(move || next_hops.expire())?;
     let reconciler = Reconciler::new(config.clone(), netlink, data_path, mark);
@@ -122,8 +128,16 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let api =
         LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?.with_dashboard(dashboard);
     let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
-    let (events, state) =
-        EventLoop::new(config.clone(), store.clone(), reconciler, monitor, member, attachments, peer_routes);
+    let events = EventLoop::new(eventloop::Parts {
+        config: config.clone(),
+        store: store.clone(),
+        reconciler,
+        monitor,
+        member,
+        attachments,
+        answers,
+        state: publisher,
+    });
     let examiner = Examiner::new(
         &config,
         store.clone(),
@@ -136,7 +150,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tokio::spawn(examiner.run(questions));
     tokio::spawn(Arc::clone(&connections).follow(state.clone(), requests.clone()));
     tokio::spawn(flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()));
-    encryption::start(&readiness, (&config, &store), state.clone(), probes_in_clear, mark);
+    encryption::start(&config, &store, state.clone());
     events::start(&packet_events, state.clone());
     let containers = neighbours::watch(state.clone());
     let (stop, stopped) = watch::channel(false);
@@ -144,15 +158,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         let mut stopped = stopped.clone();
         async move { drop(stopped.wait_for(|stop| *stop).await) }
     };
-    let gateway = Gateway::new(
-        &config,
-        standby_port.clone(),
-        state.clone(),
-        containers,
-        requests.clone(),
-        Arc::clone(&packet_events),
-        named,
-    )?;
+    let live =
+        Live { state: state.clone(), docker: containers, events: Arc::clone(&packet_events), ledger, named };
+    let gateway = Gateway::new(&config, standby_port.clone(), requests.clone(), live)?;
     let recorder = tokio::spawn(recorder.run(state.clone(), stop_requested()));
     let gateway = tokio::spawn(gateway.run(events.group_reports(), stop_requested()));
     tokio::spawn(attached::follow(requests.clone(), state.clone()));
@@ -174,7 +182,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         store,
         state,
         requests,
-        (connections, Arc::clone(&packet_events), readiness),
+        (connections, Arc::clone(&packet_events), meter),
         stop_requested(),
     ));
     wait_for_signal().await?;
@@ -197,11 +205,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         warn!(error = format!("{error:#}"), "if this node goes back to 0.1.0 now, its connections may break");
     }
     Ok(())
-}
-
-/// The route on which other nodes read the data path's counters for services.
-fn traffic_route(connections: Arc<Connections>) -> Router {
-    blocking_route(TRAFFIC, StatusCode::INTERNAL_SERVER_ERROR, move || connections.traffic())
 }
 
 /// Prints each problem that keeps the agent from starting, and returns the last one as the error.

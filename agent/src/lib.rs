@@ -15,12 +15,14 @@
 //! | `policies` | records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
 //! | [`diagnosis`] | observes this node, and serves the metrics and the dashboard |
+//! | `answers` | names the handler of each request of other nodes |
 //! | [`localapi`] | serves the local API on a Unix socket |
 //! | [`cleanup`] | removes everything that the agent made |
 //! | [`agent`] | runs one agent from start to end |
 
 mod addresses;
 pub mod agent;
+mod answers;
 pub mod cleanup;
 pub mod containers;
 pub mod datapath;

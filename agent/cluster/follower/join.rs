@@ -11,7 +11,8 @@ use overlay_core::cluster::intent::{Intent, IntentError};
 use super::replica;
 use crate::identity::{CertificateRequest, Identity, IdentityError, Token, joining_client_config};
 use crate::peers::client::{ClientError, post};
-use crate::peers::wire::{JOIN, JoinRefusal, JoinRequest, JoinResponse};
+use crate::peers::table::JOIN;
+use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::store::{Key, Store, StoreError};
 
 /// What a node receives when it joins.

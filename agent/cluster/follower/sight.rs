@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use super::JoinError;
 use crate::identity::{Token, joining_client_config};
 use crate::peers::client::{ClientError, post};
-use crate::peers::wire::{SIGHT, Sight, SightRequest};
+use crate::peers::table::SIGHT;
+use crate::peers::wire::{Sight, SightRequest};
 
 /// How long after the manager's answer its call may still arrive.
 const LATE_CALL: Duration = Duration::from_millis(200);
@@ -59,7 +60,7 @@ async fn ask(
     call_back: Option<(u16, [u8; 16])>,
 ) -> Result<Option<Sight>, JoinError> {
     let query = SightRequest { secret: token.secret.to_string(), call_back };
-    match post::<_, Option<Sight>>(manager, &joining_client_config(token.ca)?, SIGHT, &query).await {
+    match post(manager, &joining_client_config(token.ca)?, SIGHT, &query).await {
         Ok(sight) => sight.map(Some).ok_or(JoinError::WrongSecret { addr: manager }),
         // The request to join finds out whether anything is wrong.
         Err(ClientError::Status { status, .. }) if status != StatusCode::TOO_MANY_REQUESTS => Ok(None),

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
 use hyper::body::Incoming;
-use overlay_core::cluster::intent::{Command, Intent, IntentError, Leftovers, Reply, Revision};
+use overlay_core::cluster::intent::{Command, Intent, Leftovers, Reply, Revision};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,8 +31,9 @@ use super::replica::{Replica, stored_intent};
 use super::watch_stream::StreamReader;
 use crate::identity::Credentials;
 use crate::peers::client::{self, ClientError};
-use crate::peers::wire::{KEEPALIVE_TIMEOUT, PROPOSE, ProposeResponse, READ, WATCH};
-use crate::peers::{Exclusion, RaftGroupStatus};
+use crate::peers::table::{PROPOSE, READ, WATCH};
+use crate::peers::wire::KEEPALIVE_TIMEOUT;
+use crate::peers::{Exclusion, RaftGroupStatus, Route};
 use crate::store::Store;
 
 /// The pause after all managers have failed. It doubles from the shortest to the longest.
@@ -167,7 +168,7 @@ impl Shared {
     async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         // The managers check this too, but an older one would not understand the command.
         self.intent.borrow().check_level(command.level())?;
-        let outcome: Result<ProposeResponse, IntentError> = self.ask(PROPOSE, &command).await?;
+        let outcome = self.ask(PROPOSE, &command).await?;
         let response = outcome?;
         // The command took effect, whether or not the replica catches up in time.
         self.catch_up(response.version).await;
@@ -175,7 +176,7 @@ impl Shared {
     }
 
     async fn read(&self) -> Result<RaftGroupStatus, ProposeError> {
-        let status: RaftGroupStatus = self.ask(READ, &()).await?;
+        let status = self.ask(READ, &()).await?;
         self.catch_up(status.version).await;
         Ok(status)
     }
@@ -187,7 +188,11 @@ impl Shared {
     }
 
     /// Sends a request to one manager after the other, until one has processed it.
-    async fn ask<Q: Serialize, A: DeserializeOwned>(&self, path: &str, query: &Q) -> Result<A, ProposeError> {
+    async fn ask<Q: Serialize, A: DeserializeOwned>(
+        &self,
+        route: Route<Q, A>,
+        query: &Q,
+    ) -> Result<A, ProposeError> {
         if let Some(suspension) = self.credentials.suspension() {
             return Err(ProposeError::Suspended(suspension));
         }
@@ -199,7 +204,7 @@ impl Shared {
             if Instant::now() >= deadline {
                 break;
             }
-            match client::post(addr, &self.credentials.client_config(), path, query).await {
+            match client::post(addr, &self.credentials.client_config(), route, query).await {
                 Ok(response) => {
                     // A majority of the managers accepts this node.
                     self.link.send_if_modified(|link| link.excluded.take().is_some());
@@ -287,7 +292,7 @@ impl Shared {
     async fn open(&self, addr: SocketAddr, own: Arc<Intent>) -> Result<Stream, FollowFailure> {
         let held = Revision::of(&own);
         let (path, known) = if self.is_from_disk.load(Ordering::Relaxed) {
-            (WATCH.to_owned(), Arc::default())
+            (WATCH.to_string(), Arc::default())
         } else {
             (format!("{WATCH}?held={held}"), own)
         };

@@ -8,13 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use axum::Router;
-use axum::extract::{DefaultBodyLimit, Extension, Request, State};
 use axum::http::StatusCode;
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::post;
-use bytes::Bytes;
 use overlay_api::model::{Availability, Labels, Level, Nat, Node, NodeId, Seconds, Tunnel};
 use overlay_core::cluster::intent::{
     AdmitNode, Cluster, Command, EncryptionError, Intent, IntentError, Secrets,
@@ -26,12 +20,10 @@ use tokio::time::timeout;
 use super::raft::{CommandResult, ManagerRole, RaftRequestError};
 use crate::identity::{Authority, Secret, SignedCertificate};
 use crate::limits::rates::{RateLimits, RejectReason};
-use crate::peers::access::Requester;
-use crate::peers::body::{HttpError, decode, encode};
-use crate::peers::wire::{
-    JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_QUERY, MAX_RENEW_REQUEST, RENEW,
-    RenewRequest, SIGHT, Sight, SightRequest,
-};
+use crate::peers::access::too_many_guesses;
+use crate::peers::table::{JOIN, RENEW, SIGHT};
+use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse, RenewRequest, Sight, SightRequest};
+use crate::peers::{AnswerError, Answers, Asker, HttpError};
 
 #[derive(Clone)]
 struct JoinContext {
@@ -44,52 +36,32 @@ struct JoinContext {
 /// How long a manager tries to reach a host that is about to join.
 const CALL_BACK_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The routes to join, which must be open to everybody.
-pub(super) fn join_routes(role: ManagerRole, limits: Arc<RateLimits>, listen: IpAddr) -> Router {
-    let context = JoinContext { role, limits, listen };
-    Router::new()
-        .route(JOIN, post(join).layer(DefaultBodyLimit::max(MAX_JOIN_REQUEST)))
-        .route(SIGHT, post(sight).layer(DefaultBodyLimit::max(MAX_QUERY)))
-        .layer(from_fn_with_state(context.clone(), limit_guesses))
-        .with_state(context)
-}
-
-/// The route to renew a certificate, which must be open to members only.
-pub(super) fn renew_route(role: ManagerRole) -> Router {
-    Router::new().route(RENEW, post(renew).layer(DefaultBodyLimit::max(MAX_RENEW_REQUEST))).with_state(role)
-}
-
-/// Rejects a client that has no guess left, before any byte of the body is read.
-async fn limit_guesses(
-    State(context): State<JoinContext>,
-    Extension(requester): Extension<Requester>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if context.limits.guesses_exhausted(requester.addr, Instant::now()) {
-        return too_many_guesses(&context.limits, requester.addr).into_response();
-    }
-    next.run(request).await
-}
-
-fn too_many_guesses(limits: &RateLimits, from: IpAddr) -> HttpError {
-    limits.log_rejection(RejectReason::TooManyGuesses, from, "too many wrong tokens");
-    (StatusCode::TOO_MANY_REQUESTS, "too many wrong tokens were shown".to_owned())
+/// Adds the handlers to join and to renew a certificate.
+pub(super) fn add_answers(
+    answers: &mut Answers,
+    role: &ManagerRole,
+    limits: Arc<RateLimits>,
+    listen: IpAddr,
+) {
+    let context = JoinContext { role: role.clone(), limits, listen };
+    answers.add(JOIN, &context, join);
+    answers.add(SIGHT, &context, sight);
+    answers.add(RENEW, role, renew);
 }
 
 async fn sight(
-    State(context): State<JoinContext>,
-    Extension(Requester { addr: source, .. }): Extension<Requester>,
-    body: Bytes,
-) -> Result<Response, HttpError> {
-    let SightRequest { secret, call_back } = decode(&body)?;
+    context: JoinContext,
+    SightRequest { secret, call_back }: SightRequest,
+    asker: Asker,
+) -> Result<Option<Sight>, AnswerError> {
+    let source = asker.addr();
     if check_secret(&context, source, &secret).await?.is_none() {
         context.limits.log_rejection(
             RejectReason::JoinRefused,
             source,
             &format!("{:?}", JoinRefusal::WrongSecret),
         );
-        return encode(&None::<Sight>);
+        return Ok(None);
     }
     if let Some((port, bytes)) = call_back {
         let call = async { TcpStream::connect((source, port)).await?.write_all(&bytes).await };
@@ -99,7 +71,7 @@ async fn sight(
     let intent = Arc::clone(&context.role.running()?.intent.borrow());
     let me = intent.nodes.get(&context.role.node()).ok_or(RaftRequestError::NotManager)?;
     let is_neighbour = context.listen != me.addr && me.is_translated() && me.has_on_link(source);
-    encode(&Some(Sight { source, is_neighbour, advertised: me.api_addr(), listen: context.listen }))
+    Ok(Some(Sight { source, is_neighbour, advertised: me.api_addr(), listen: context.listen }))
 }
 
 /// Counts a guess, and returns the same as [`role_of_secret`].
@@ -115,23 +87,22 @@ async fn check_secret(context: &JoinContext, from: IpAddr, secret: &str) -> Resu
 }
 
 async fn join(
-    State(context): State<JoinContext>,
-    Extension(requester): Extension<Requester>,
-    body: Bytes,
-) -> Result<Response, HttpError> {
-    let request: JoinRequest = decode(&body)?;
+    context: JoinContext,
+    request: JoinRequest,
+    asker: Asker,
+) -> Result<Result<JoinResponse, JoinRefusal>, AnswerError> {
     let node = request.node.id;
-    let outcome = admit(&context, requester.addr, request).await?;
+    let outcome = admit(&context, asker.addr(), request).await?;
     match &outcome {
         Ok(_) => tracing::info!(%node, "a node joined"),
         // The node makes a key, and asks again.
         Err(JoinRefusal::Refused(IntentError::Encryption(EncryptionError::NoTunnel { .. }))) => {}
         Err(refusal) => {
             let cause = format!("{refusal:?}");
-            context.limits.log_rejection(RejectReason::JoinRefused, requester.addr, &cause);
+            context.limits.log_rejection(RejectReason::JoinRefused, asker.addr(), &cause);
         }
     }
-    encode(&outcome)
+    Ok(outcome)
 }
 
 async fn admit(
@@ -204,21 +175,20 @@ fn refusal_for(node: &Node, error: IntentError) -> JoinRefusal {
 /// Signs a member's new key. It becomes a manager's certificate if the intent has the node as a manager, or if the Raft
 /// group has not removed it yet.
 async fn renew(
-    State(role): State<ManagerRole>,
-    Extension(requester): Extension<Requester>,
-    body: Bytes,
-) -> Result<Response, HttpError> {
-    let RenewRequest { csr } = decode(&body)?;
+    role: ManagerRole,
+    RenewRequest { csr }: RenewRequest,
+    asker: Asker,
+) -> Result<String, AnswerError> {
     let running = role.running()?;
     let authority = signing_ca(&running.secrets.borrow())?;
     let intent = Arc::clone(&running.intent.borrow());
-    let node = requester.node().and_then(|node| intent.nodes.get(&node));
+    let node = asker.id().and_then(|node| intent.nodes.get(&node));
     let node = node.ok_or((StatusCode::FORBIDDEN, "this node is not a member of the cluster".to_owned()))?;
     let manager = node.manager || running.is_in_raft_group(node.id);
     let signed = authority.sign(&csr, node.id, manager, lifetime(&intent));
     let signed = signed.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     tracing::info!(node = %node.id.short(), manager, "renewed a node's certificate");
-    encode(&signed.chain)
+    Ok(signed.chain)
 }
 
 /// The CA that signs certificates now.

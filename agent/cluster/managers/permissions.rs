@@ -6,11 +6,7 @@ use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::services::declared;
 
 use crate::identity::NodeCertificate;
-
-/// Whether the node of this certificate is a manager. Both the certificate and the intent must say so.
-pub(super) fn is_manager(intent: &Intent, certificate: &NodeCertificate) -> bool {
-    certificate.manager && intent.is_manager(certificate.node)
-}
+use crate::peers::access::is_manager;
 
 /// Whether the node of this certificate may propose `command`. `endpoint_owner` tells on which node an endpoint is.
 pub(super) fn may_propose(

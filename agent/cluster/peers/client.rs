@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -22,7 +23,9 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::exclusion::Exclusion;
-use super::wire::{HEADER_TIMEOUT, MAX_RESPONSE, REQUEST_TIMEOUT, UNKNOWN_NODE};
+use super::route::{Route, Row};
+use super::table::WATCH;
+use super::wire::{HEADER_TIMEOUT, MAX_RESPONSE, UNKNOWN_NODE};
 use crate::identity::{ForeignCluster, manager_name, peer_node};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -75,24 +78,25 @@ impl ClientError {
     }
 }
 
-/// Posts a request to a manager on a new connection, and reads the response. [`overlay_core::cluster::codec`] encodes both bodies.
+/// Posts a request to a manager on a new connection, and reads the response.
 pub(crate) async fn post<Q: Serialize, A: DeserializeOwned>(
     addr: SocketAddr,
     tls: &Arc<ClientConfig>,
-    path: &str,
-    query: &Q,
+    route: Route<Q, A>,
+    request: &Q,
 ) -> Result<A, ClientError> {
-    Connection::open(addr, tls, manager_name()).await?.post(path, query).await
+    Connection::open(addr, tls, manager_name()).await?.post(route, request).await
 }
 
-/// Sends a GET request to a manager on a new connection. The caller reads the response's body at its own pace.
+/// Opens a manager's watch stream on a new connection. `path` is that of [`WATCH`], with a query. The caller reads the
+/// response's body at its own pace.
 pub(crate) async fn get(
     addr: SocketAddr,
     tls: &Arc<ClientConfig>,
     path: &str,
 ) -> Result<Incoming, ClientError> {
     let mut connection = Connection::open(addr, tls, manager_name()).await?;
-    let response = timeout(REQUEST_TIMEOUT, connection.send(Method::GET, path, Bytes::new())).await;
+    let response = timeout(WATCH.row.timeout, connection.send(Method::GET, path, Bytes::new())).await;
     Ok(response.map_err(|_| ClientError::NoResponse("no answer".to_owned()))??.into_body())
 }
 
@@ -166,26 +170,30 @@ impl Connection {
         !self.sender.is_closed() && self.last_heard.elapsed() < MAX_IDLE_TIME && Arc::ptr_eq(&self.tls, tls)
     }
 
-    /// Posts a request, and reads the response. [`overlay_core::cluster::codec`] encodes both bodies.
+    /// Posts a request, and reads the response.
     pub(crate) async fn post<Q: Serialize, A: DeserializeOwned>(
         &mut self,
-        path: &str,
-        query: &Q,
+        route: Route<Q, A>,
+        request: &Q,
     ) -> Result<A, ClientError> {
-        let body = codec::encode(query).map_err(|error| ClientError::NotSent(error.to_string()))?;
-        let exchange = async {
-            let response = self.send(Method::POST, path, body.into()).await?;
-            let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
-            Ok(body.map_err(ClientError::connection_lost)?.to_bytes())
-        };
-        let response = timeout(REQUEST_TIMEOUT, exchange).await.map_err(|_| {
-            ClientError::NoResponse(format!(
-                "no answer within {} s; the change may yet be made",
-                REQUEST_TIMEOUT.as_secs()
-            ))
-        })??;
-        codec::decode(&response)
-            .map_err(|error| ClientError::NoResponse(format!("the response is malformed: {error}")))
+        let body = encode(request)?;
+        decode(&self.exchange_in_time(route.row, body).await?)
+    }
+
+    fn exchange_in_time(&mut self, row: Row, body: Bytes) -> BoxFuture<'_, Result<Bytes, ClientError>> {
+        Box::pin(async move {
+            timeout(row.timeout, self.exchange(row.path, body)).await.map_err(|_| {
+                let seconds = row.timeout.as_secs();
+                ClientError::NoResponse(format!("no answer within {seconds} s; the change may yet be made"))
+            })?
+        })
+    }
+
+    /// Posts a body, and returns that of the response. The caller limits the time.
+    pub(super) async fn exchange(&mut self, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
+        let response = self.send(Method::POST, path, body).await?;
+        let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
+        Ok(body.map_err(ClientError::connection_lost)?.to_bytes())
     }
 
     async fn send(
@@ -216,6 +224,15 @@ impl Connection {
         let cause = String::from_utf8_lossy(&cause.to_bytes()).trim().to_owned();
         Err(ClientError::Status { status, cause })
     }
+}
+
+pub(super) fn encode<Q: Serialize>(request: &Q) -> Result<Bytes, ClientError> {
+    codec::encode(request).map(Bytes::from).map_err(|error| ClientError::NotSent(error.to_string()))
+}
+
+pub(super) fn decode<A: DeserializeOwned>(response: &[u8]) -> Result<A, ClientError> {
+    codec::decode(response)
+        .map_err(|error| ClientError::NoResponse(format!("the response is malformed: {error}")))
 }
 
 fn request_failed(error: hyper::Error) -> ClientError {

@@ -2,35 +2,46 @@
 //!
 //! | module | is |
 //! |---|---|
-//! | `wire` | the paths of all requests, their bodies, sizes and timeouts |
-//! | `client` | a connection to another node, and the reasons for which a request fails |
+//! | [`table`] | every request, with its path, its types, who may ask, and its time limit |
+//! | [`wire`] | the bodies of requests and answers |
+//! | `route` | what a row of the table consists of |
+//! | `error` | why a node has no answer |
 //! | `exclusion` | why a manager rejects this node altogether |
+//! | `access` | who sends a request, and whether that sender may |
+//! | `shutdown` | tells streams that the server stops |
+//! | `answer` | [`Answers`]: the handlers, and the way of a request to its handler |
 //! | `server` | the listener: TLS, deadlines, limits on connections |
-//! | `access` | who sends a request, and which routes are open to members only |
-//! | `body` | decodes request bodies and encodes responses |
-//! | `route` | makes the route for an answer to any member |
-//! | `questions` | what any node may ask any other node |
-//! | `examination` | what nodes ask each other to find faults |
+//! | `client` | a connection to another node, and the reasons for which a request fails |
+//! | `ask` | [`Peers`]: asks one node or many |
+//! | `knock` | tries whether a node's ports lead to its agent |
+//! | `common` | the answers about ports, the applied version and the time |
 //!
-//! The server serves the routes that its caller hands it. It knows nothing of Raft: the routes that need the managers'
-//! role are in `managers`.
+//! The server has the handlers that its caller gives it. Those that need the managers' role are in `managers`.
 
 pub(crate) mod access;
-pub(crate) mod body;
+mod answer;
+mod ask;
 pub(crate) mod client;
-mod examination;
+mod common;
+mod error;
 mod exclusion;
-pub(crate) mod questions;
+mod knock;
 mod route;
-pub(crate) mod server;
-pub(crate) mod wire;
+mod server;
+mod shutdown;
+pub mod table;
+#[cfg(test)]
+mod tests;
+pub mod wire;
 
-pub use access::Requester;
-pub use body::HttpError;
+pub use access::Asker;
+pub use answer::Answers;
+pub use ask::{MAX_CONCURRENT, Peers};
 pub use client::{ClientError, Connection};
-pub use examination::{Examine, ExamineRequest, Examined, examination_route};
+pub use common::{add_common_answers, ports_in_use, wait_until_applied};
+pub use error::{AnswerError, HttpError, PeerError};
 pub use exclusion::Exclusion;
-pub use questions::{MAX_CONCURRENT, OLDER_AGENT, Peers, common_routes, ports_in_use, wait_until_applied};
-pub use route::{blocking_route, route};
+pub use route::Route;
 pub use server::{ListenError, Server};
-pub use wire::{NEED, NeedRequest, PortInUse, REPORT, RaftGroupStatus, Sight, TRAFFIC, TUNNEL};
+pub(crate) use shutdown::Shutdown;
+pub use wire::{PortInUse, RaftGroupStatus, Sight};

@@ -4,15 +4,18 @@
 //! sizes. The kernel closes a connection whose client does not acknowledge what it is sent. Clients without a
 //! certificate have a limit of their own, so they cannot evict members' connections.
 
+use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use axum::{Extension, Router};
+use axum::body::Body;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use overlay_api::model::NodeId;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::cluster::intent::Intent;
@@ -24,7 +27,9 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::access::{Requester, Routes};
+use super::access::{Client, Gate};
+use super::answer::{Answers, Dispatcher};
+use super::shutdown::Shutdown;
 use super::wire::HEADER_TIMEOUT;
 use crate::identity::{ClientCertificate, Credentials, NodeCertificate};
 use crate::limits::connections::{ConnectionLimit, ConnectionPermit, PermitHolder};
@@ -66,32 +71,43 @@ pub struct Server {
     local_addr: SocketAddr,
     stop: watch::Sender<()>,
     task: JoinHandle<()>,
+    dispatcher: Weak<Dispatcher>,
 }
 
 impl Server {
-    /// Serves `routes` on `listen`, with this node's certificate. `intent` tells which nodes are members.
+    /// Serves `answers` on `listen`, with this node's certificate, to those whom `gate` admits.
     ///
     /// # Errors
     /// The port is in use.
     pub(crate) async fn start(
         listen: SocketAddr,
         credentials: Arc<Credentials>,
-        intent: watch::Receiver<Arc<Intent>>,
-        routes: Routes,
-        limits: Arc<RateLimits>,
+        answers: Answers,
+        gate: Gate,
     ) -> Result<Self, ListenError> {
         let not_listening = |source| ListenError { addr: listen, source };
         let listener = listen::tcp(listen).map_err(not_listening)?;
         let local_addr = listener.local_addr().map_err(not_listening)?;
         let (stop, stopped) = watch::channel(());
         let shutdown = Shutdown(stopped);
-        let router =
-            routes.with_checks(intent.clone(), Arc::clone(&limits)).layer(Extension(shutdown.clone()));
+        let limits = Arc::clone(&gate.limits);
+        let intent = gate.intent.clone();
+        let dispatcher = Arc::new(Dispatcher { answers, gate, shutdown: shutdown.clone() });
+        let weak = Arc::downgrade(&dispatcher);
         let members = ConnectionLimit::new(MAX_MEMBER_CONNECTIONS);
-        let context = ConnectionContext { credentials, router, limits, intent, shutdown, members };
+        let context = ConnectionContext { credentials, dispatcher, limits, intent, shutdown, members };
         let task = tokio::spawn(accept(listener, context));
         tracing::info!(%local_addr, "serving the manager API");
-        Ok(Self { local_addr, stop, task })
+        Ok(Self { local_addr, stop, task, dispatcher: weak })
+    }
+
+    /// The paths of the requests that have no handler. To other nodes, such a gap looks like an earlier release.
+    pub fn unanswered(&self) -> Vec<&'static str> {
+        self.dispatcher.upgrade().map(|dispatcher| dispatcher.answers.missing()).unwrap_or_default()
+    }
+
+    pub(super) fn dispatcher(&self) -> Weak<Dispatcher> {
+        Weak::clone(&self.dispatcher)
     }
 
     /// The address and port on which the server listens.
@@ -109,24 +125,11 @@ impl Server {
     }
 }
 
-/// Tells a task that the server stops. The server adds it to every request as an extension, for handlers that stream.
-///
-/// The channel is closed, and never written to, so a server that is dropped stops as well.
-#[derive(Clone)]
-pub(crate) struct Shutdown(watch::Receiver<()>);
-
-impl Shutdown {
-    /// Completes when the server stops.
-    pub(crate) async fn started(&mut self) {
-        while self.0.changed().await.is_ok() {}
-    }
-}
-
 /// What every connection needs.
 #[derive(Clone)]
 struct ConnectionContext {
     credentials: Arc<Credentials>,
-    router: Router,
+    dispatcher: Arc<Dispatcher>,
     limits: Arc<RateLimits>,
     intent: watch::Receiver<Arc<Intent>>,
     shutdown: Shutdown,
@@ -177,7 +180,13 @@ async fn serve(
     if let Some(node) = node {
         permit = context.members.acquire(PermitHolder::Member(node));
     }
-    let router = context.router.layer(Extension(Requester { certificate, addr }));
+    let client = Client { certificate, addr };
+    let dispatcher = context.dispatcher;
+    let service = service_fn(move |request: Request<Incoming>| {
+        let dispatcher = Arc::clone(&dispatcher);
+        let client = client.clone();
+        async move { Ok::<_, Infallible>(dispatcher.respond(client, request.map(Body::new)).await) }
+    });
     let mut connection = std::pin::pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
@@ -185,7 +194,7 @@ async fn serve(
             .max_buf_size(READ_BUFFER)
             // hyper counts the idle time between two requests as time to read headers.
             .keep_alive(node.is_some())
-            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router))
+            .serve_connection(TokioIo::new(stream), service)
     );
     let served = tokio::select! {
         served = connection.as_mut() => served,

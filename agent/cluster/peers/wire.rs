@@ -1,72 +1,22 @@
-//! The wire format of the API between nodes: paths, bodies, sizes and timeouts.
+//! The bodies of the requests in the [table](super::table) and of their answers, and the limits of a connection.
 //!
-//! | request | body | response |
-//! |---|---|---|
-//! | `POST /v1/propose` | `Command` | `Result<`[`ProposeResponse`]`, IntentError>` |
-//! | `GET /v1/watch?held=E.V` | | the intent, as a stream of JSON lines: see `intent_follower::watch_stream` |
-//! | `POST /v1/join` | [`JoinRequest`] | `Result<`[`JoinResponse`]`, `[`JoinRefusal`]`>` |
-//! | `POST /v1/join/sight` | [`SightRequest`] | `Option<`[`Sight`]`>`: `None` for a wrong secret |
-//! | `POST /v1/renew` | [`RenewRequest`] | `String`: the certificate and its CA's, PEM |
-//! | `POST /v1/held` | `Vec<(Protocol, PortRange)>` | `Vec<`[`PortInUse`]`>` |
-//! | `POST /v1/applied` | [`AppliedRequest`] | `u64` |
-//! | `POST /v1/traffic` | `()` | `Traffic` |
-//! | `POST /v1/dashboard` | `()` | `NodeReport` |
-//! | `POST /v1/need` | [`NeedRequest`] | `Option<Need>` |
-//! | `POST /v1/examine` | `ExamineRequest` | `Examined` |
-//! | `POST /v1/time` | `()` | `Duration`: the time since the Unix epoch |
-//! | `POST /v1/trace/…`, `/v1/events` | see `events::question` | `Result<Answer, String>` |
-//! | `POST /v1/tunnel` | `Encryption` | `Option<String>`: what keeps the node from that state |
-//! | `POST /v1/read` | `()` | [`RaftGroupStatus`] |
-//! | `POST /v1/replica` | `()` | [`ReplicaResponse`] |
-//! | `POST /v1/recall` | [`RecallRequest`] | `Option<Leftovers>`: `None` until the node follows |
-//! | `POST /v1/raft/elect` | `()` | `()`: the leader hands over |
-//! | `POST /v1/raft/append`, `vote`, `snapshot` | types of openraft | types of openraft |
-//! | `POST /v1/raft/propose`, `read` | as without `raft` | as without `raft`; only the leader answers |
-//!
-//! Every node answers `held`, `applied`, `traffic`, `dashboard`, `need`, `examine` and `time`, and with a manager's certificate `replica` and
-//! `recall`. Only managers answer the others. Requests under `raft` are open
-//! to managers only, which keep their connections to each other. Only the two for joining are open to clients without a
-//! certificate. A response with any status but 200 has the cause as text. The status [`UNKNOWN_NODE`] means that the
-//! client's certificate is valid, but its node is not a member.
+//! [`overlay_core::cluster::codec`] encodes the bodies, so the names of fields and variants are part of the format. A response
+//! with any status but 200 has the cause as text.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::StatusCode;
-use overlay_api::model::{Name, NetworkId, Node, NodeId, Protocol};
+use overlay_api::model::{EndpointId, Name, NetworkId, Node, NodeId, Protocol, Selector};
+use overlay_core::cluster::facts::Report;
 use overlay_core::cluster::intent::{Intent, IntentError, Reply, Revision};
+use overlay_core::diagnosis::events::Filter;
+use overlay_core::diagnosis::trace::{Probe, ProbeSource};
 use serde::{Deserialize, Serialize};
 
 /// The response to a client with a certificate of the cluster whose node is not in the intent.
 pub(crate) const UNKNOWN_NODE: StatusCode = StatusCode::UNAUTHORIZED;
-
-pub(crate) const PROPOSE: &str = "/v1/propose";
-pub(crate) const WATCH: &str = "/v1/watch";
-pub(crate) const READ: &str = "/v1/read";
-pub(crate) const RAFT_APPEND: &str = "/v1/raft/append";
-pub(crate) const RAFT_VOTE: &str = "/v1/raft/vote";
-pub(crate) const RAFT_SNAPSHOT: &str = "/v1/raft/snapshot";
-pub(crate) const RAFT_PROPOSE: &str = "/v1/raft/propose";
-pub(crate) const RAFT_READ: &str = "/v1/raft/read";
-pub(crate) const RAFT_ELECT: &str = "/v1/raft/elect";
-pub(crate) const REPLICA: &str = "/v1/replica";
-pub(crate) const RECALL: &str = "/v1/recall";
-pub(crate) const JOIN: &str = "/v1/join";
-pub(crate) const SIGHT: &str = "/v1/join/sight";
-pub(crate) const RENEW: &str = "/v1/renew";
-pub(crate) const PORTS_IN_USE: &str = "/v1/held";
-pub(crate) const APPLIED: &str = "/v1/applied";
-/// The path at which a node is asked for the counters of its data path.
-pub const TRAFFIC: &str = "/v1/traffic";
-/// The path at which a node is asked for its part of the dashboard.
-pub const REPORT: &str = "/v1/dashboard";
-/// The path at which a node is asked whether it needs a network.
-pub const NEED: &str = "/v1/need";
-pub(crate) const EXAMINE: &str = "/v1/examine";
-/// The path at which a node is asked whether its tunnel works.
-pub const TUNNEL: &str = "/v1/tunnel";
-pub(crate) const TIME: &str = "/v1/time";
 
 /// The longest pause between two messages from a manager to a follower.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
@@ -74,19 +24,17 @@ pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a server waits for a request's headers. It also closes a connection that is idle for this time.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request may take, from the first byte of its body to the response.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest time that a node waits for a version of the intent before it answers, whatever the request asks for.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// The largest body of a request, in bytes, where no other limit applies.
+/// The largest body of a command, in bytes.
 pub(crate) const MAX_REQUEST: usize = 1 << 20;
 /// The largest body of a request between managers, in bytes: a batch of log entries and one more, or a chunk of a
 /// snapshot.
 pub(crate) const MAX_RAFT_REQUEST: usize = 4 << 20;
 /// The largest body of a request to join, in bytes. Anybody may send one.
 pub(crate) const MAX_JOIN_REQUEST: usize = 64 << 10;
-/// The largest body of a request for a new certificate, in bytes.
-pub(crate) const MAX_RENEW_REQUEST: usize = 16 << 10;
-/// The largest body of a query from one node to another, in bytes: all ports of a service fit into it.
+/// The largest body of any other request, in bytes: all ports of a service fit into it.
 pub(crate) const MAX_QUERY: usize = 16 << 10;
 /// The largest response that a client reads, in bytes. The intent is the largest one.
 pub(crate) const MAX_RESPONSE: usize = 64 << 20;
@@ -97,6 +45,13 @@ pub(crate) struct WatchQuery {
     /// The revision of the follower's replica, if it has one.
     pub(crate) held: Option<Revision>,
 }
+
+/// The intent as a stream of JSON lines: see `follower::watch_stream`.
+pub(crate) enum IntentStream {}
+
+/// Stands in the table for a type that belongs to the managers' Raft log. `managers::raft::types` names it.
+#[derive(Deserialize)]
+pub(crate) enum OfRaft {}
 
 /// The result of a command that took effect.
 #[derive(Debug, Serialize, Deserialize)]
@@ -195,6 +150,9 @@ pub struct PortInUse {
     pub port: u16,
     /// The process, in words.
     pub holder: String,
+    /// The name of the process's program. Other nodes are not told.
+    #[serde(skip)]
+    pub program: Option<String>,
 }
 
 /// Asks whether a node needs a network.
@@ -208,11 +166,18 @@ pub struct NeedRequest {
 
 /// Asks which version of the intent a node has applied to its kernel.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AppliedRequest {
+pub struct AppliedRequest {
     /// The node answers as soon as it has applied this version,
     pub(crate) version: u64,
     /// and at the latest after this time.
     pub(crate) wait: Duration,
+}
+
+impl AppliedRequest {
+    /// A node answers when it has applied `version`, or after `wait`, which is 5 s at most.
+    pub fn new(version: u64, wait: Duration) -> Self {
+        Self { version, wait: wait.min(MAX_WAIT) }
+    }
 }
 
 /// What a node tells a manager that recovers the cluster.
@@ -231,4 +196,145 @@ pub(crate) struct RecallRequest {
     pub(crate) manager: SocketAddr,
     /// The epoch of its intent.
     pub(crate) epoch: u64,
+}
+
+/// Asks a node to examine itself.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExamineRequest {
+    /// Whether it first makes its kernel hold what it should.
+    pub repair: bool,
+}
+
+/// The result of a node's examination of itself.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Examined {
+    /// What it has found.
+    pub report: Report,
+    /// What it has repaired, as texts for users.
+    pub repaired: Vec<String>,
+}
+
+/// What keeps a node from a state of the encryption. It travels as one text: `CAUSE`, or `CAUSE; CURE`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub struct TunnelObstacle {
+    /// What is wrong.
+    pub cause: String,
+    /// What the user can do on that node.
+    pub cure: Option<String>,
+}
+
+impl TunnelObstacle {
+    const SEPARATOR: &str = "; ";
+
+    /// An obstacle without a known cure.
+    pub fn new(cause: impl Into<String>) -> Self {
+        Self { cause: cause.into(), cure: None }
+    }
+
+    /// Adds what the user can do.
+    #[must_use]
+    pub fn cure(self, cure: impl Into<String>) -> Self {
+        Self { cure: Some(cure.into()), ..self }
+    }
+}
+
+impl From<String> for TunnelObstacle {
+    fn from(text: String) -> Self {
+        match text.split_once(Self::SEPARATOR) {
+            Some((cause, cure)) => Self::new(cause).cure(cure),
+            None => Self::new(text),
+        }
+    }
+}
+
+impl From<TunnelObstacle> for String {
+    fn from(TunnelObstacle { cause, cure }: TunnelObstacle) -> Self {
+        match cure {
+            Some(cure) => format!("{cause}{}{cure}", TunnelObstacle::SEPARATOR),
+            None => cause,
+        }
+    }
+}
+
+/// Asks a node to look for addresses on its LAN.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LanRequest {
+    /// The IP addresses of a new floating address.
+    pub ips: BTreeSet<IpAddr>,
+}
+
+/// What a node has found of these addresses.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum LanFinding {
+    /// The node has no card in their subnet.
+    NoLan,
+    /// No machine has them.
+    Free,
+    /// The IP address, and who has it.
+    InUse(IpAddr, String),
+}
+
+/// Asks for the recorded connections of some containers.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TalksRequest {
+    /// Selects the containers.
+    pub selector: Selector,
+}
+
+/// Asks for a node's drops, flows and DNS queries.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EventsRequest {
+    /// A random number that is the same in all requests for one reader.
+    pub session: u64,
+    /// Selects the events.
+    pub filter: Filter,
+}
+
+/// Asks what is in an endpoint's network namespace.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct InspectRequest {
+    /// An endpoint of the node that is asked.
+    pub endpoint: EndpointId,
+}
+
+/// Asks a node to look a name up.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct LookUpRequest {
+    /// The endpoint from whose network namespace the query is sent.
+    pub endpoint: EndpointId,
+    /// The name.
+    pub name: String,
+}
+
+/// Asks a node to keep the events of a probe.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WatchProbeRequest {
+    /// The probe, which is not sent yet.
+    pub probe: Probe,
+}
+
+/// Asks a node to send a probe.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SendProbeRequest {
+    /// Who sends it.
+    pub source: ProbeSource,
+    /// The probe.
+    pub probe: Probe,
+}
+
+/// Asks for the events of a probe that a node has watched.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CollectRequest {
+    /// The probe's source port.
+    pub port: u16,
+}
+
+/// Asks whether a host can send to an address.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct WayOutRequest {
+    /// An address outside of the cluster.
+    pub address: IpAddr,
 }

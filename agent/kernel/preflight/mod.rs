@@ -129,9 +129,9 @@ fn check_port(protocol: Protocol, key: &str, port: u16) -> Option<Hinted> {
 
 /// Docker uses the ports of Overlay only while the host is in a swarm.
 fn how_to_stop(process: i32) -> &'static str {
-    match ports::describe_process(process).ends_with("(dockerd)") {
-        true => "run `docker swarm leave --force`",
-        false => "stop it",
+    match ports::program_of(process).as_deref() {
+        Some("dockerd") => "run `docker swarm leave --force`",
+        _ => "stop it",
     }
 }
 

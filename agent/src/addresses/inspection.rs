@@ -2,64 +2,41 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Result;
-use axum::Router;
 use futures_util::future::join_all;
 use ipnet::IpNet;
-use overlay_api::model::{Announcement, FloatingAddress, Node};
+use overlay_api::model::{Announcement, FloatingAddress};
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode};
 use overlay_core::addresses::is_candidate;
 use overlay_core::config::Config;
+use overlayd_cluster::peers::table::INSPECT_LAN;
+use overlayd_cluster::peers::wire::{LanFinding, LanRequest};
 use overlayd_kernel::netlink::Netlink;
-use serde::{Deserialize, Serialize};
 
-use crate::datapath::events::Events;
-use crate::datapath::events::question::{Asker, Question, ask, route};
 use crate::node::state::MemberHandle;
 
 /// How many nodes are asked at once. The others are asked only if none of these is on the LAN.
 const AT_ONCE: usize = 16;
 
-#[derive(Serialize, Deserialize)]
-struct Inspect {
-    ips: BTreeSet<IpAddr>,
-}
-
-#[derive(Serialize, Deserialize)]
-enum Finding {
-    NoLan,
-    Free,
-    /// The IP address, and who has it.
-    InUse(IpAddr, String),
-}
-
-impl Question for Inspect {
-    const PATH: &str = "/v1/floating-address";
-    const PRIVILEGE: Option<&str> = Some("have other nodes ask their LANs");
-    const TIMEOUT: Duration = Duration::from_secs(5);
-    type Answer = Finding;
-
-    async fn answer(self, _: &Arc<Events>, _: Asker) -> Result<Finding> {
-        let interfaces = Netlink::open()?.interfaces().await?;
-        // The settings could only rename devices that have no address in a LAN.
-        let subnets = interfaces.subnets(&Config::default());
-        let look = async |ip: &IpAddr| match interfaces.lan_of(*ip, &Config::default()) {
-            _ if subnets.iter().any(|net| is_reserved(net, *ip)) => {
-                Finding::InUse(*ip, "the subnet itself".to_owned())
-            }
-            _ if interfaces.addresses().contains(ip) => Finding::InUse(*ip, "that host itself".to_owned()),
-            Some(lan) => Netlink::rivals_for_own(*ip, lan.device)
-                .await
-                .map_or(Finding::Free, |macs| Finding::InUse(*ip, list(&macs, 2))),
-            None => Finding::NoLan,
-        };
-        let found = join_all(self.ips.iter().take(2).map(look)).await;
-        Ok(found.into_iter().find(|it| !matches!(it, Finding::Free)).unwrap_or(Finding::Free))
-    }
+/// What this node finds of the addresses on its LAN.
+pub(crate) async fn inspect_lan(ips: &BTreeSet<IpAddr>) -> Result<LanFinding> {
+    let interfaces = Netlink::open()?.interfaces().await?;
+    // The settings could only rename devices that have no address in a LAN.
+    let subnets = interfaces.subnets(&Config::default());
+    let look = async |ip: &IpAddr| match interfaces.lan_of(*ip, &Config::default()) {
+        _ if subnets.iter().any(|net| is_reserved(net, *ip)) => {
+            LanFinding::InUse(*ip, "the subnet itself".to_owned())
+        }
+        _ if interfaces.addresses().contains(ip) => LanFinding::InUse(*ip, "that host itself".to_owned()),
+        Some(lan) => Netlink::rivals_for_own(*ip, lan.device)
+            .await
+            .map_or(LanFinding::Free, |macs| LanFinding::InUse(*ip, list(&macs, 2))),
+        None => LanFinding::NoLan,
+    };
+    let found = join_all(ips.iter().take(2).map(look)).await;
+    Ok(found.into_iter().find(|it| !matches!(it, LanFinding::Free)).unwrap_or(LanFinding::Free))
 }
 
 /// Whether it is the first address of a subnet, or its broadcast address. Those with two addresses have neither (RFC 3021).
@@ -68,17 +45,8 @@ fn is_reserved(net: &IpNet, ip: IpAddr) -> bool {
         && (ip == net.network() || ip.is_ipv4() && ip == net.broadcast())
 }
 
-/// The route on which this node answers.
-pub(crate) fn routes(events: &Arc<Events>) -> Router {
-    route::<Inspect>(events)
-}
-
 /// Checks that a node could announce an address by ARP, and that no machine has it.
-pub(crate) async fn check(
-    events: &Arc<Events>,
-    member: &MemberHandle,
-    address: &FloatingAddress,
-) -> Result<(), ApiError> {
+pub(crate) async fn check(member: &MemberHandle, address: &FloatingAddress) -> Result<(), ApiError> {
     let intent = member.intent();
     let is_ours = |ip: &&IpAddr| {
         intent.floating.values().any(|it| it.announce == Announcement::Arp && it.ips.contains(ip))
@@ -87,24 +55,23 @@ pub(crate) async fn check(
     if address.announce != Announcement::Arp || ips.is_empty() {
         return Ok(());
     }
-    let candidates = Vec::from_iter(intent.nodes.values().filter(|node| is_candidate(address, node)));
+    let request = LanRequest { ips: ips.clone() };
+    let candidates =
+        Vec::from_iter(intent.nodes.values().filter(|node| is_candidate(address, node)).cloned());
     for nodes in candidates.chunks(AT_ONCE) {
-        let of_node = async |node: &&Node| {
-            (node.hostname.clone(), ask(events, member, node.id, Inspect { ips: ips.clone() }).await)
-        };
-        let answers = join_all(nodes.iter().map(of_node)).await;
-        for (hostname, answer) in &answers {
-            if let Ok(Finding::InUse(ip, holder)) = answer {
+        let answers = member.peers.ask_each(nodes.to_vec(), INSPECT_LAN, &request).await;
+        for (node, answer) in &answers {
+            if let Ok(LanFinding::InUse(ip, holder)) = answer {
                 let error = ApiError::new(
                     ErrorCode::Conflict,
-                    format!("{ip} is in use: on the LAN of {hostname}, {holder} has it"),
+                    format!("{ip} is in use: on the LAN of {}, {holder} has it", node.hostname),
                 );
                 return Err(
                     error.hint("choose a free address, or take this one away from that machine first")
                 );
             }
         }
-        if answers.iter().any(|(_, answer)| matches!(answer, Ok(Finding::Free))) {
+        if answers.iter().any(|(_, answer)| matches!(answer, Ok(LanFinding::Free))) {
             return Ok(());
         }
     }

@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use axum::Router;
 use overlay_api::model::{Attachment, Name};
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::removal::{self, Need};
-use overlayd_cluster::peers::{NEED, NeedRequest, route};
+use overlayd_cluster::peers::wire::NeedRequest;
 use overlayd_cluster::store::{Key, Store};
 use serde_json::Value;
 
@@ -18,11 +17,6 @@ const FOLDERS: [&str; 3] = ["etc/containers/networks", "etc/cni/net.d", "opt/cni
 
 /// The host's files are below the second one if the agent runs in a container.
 const ROOTS: [&str; 2] = ["/", "/proc/1/root"];
-
-/// Answers the questions of other nodes.
-pub(crate) fn routes(store: Store) -> Router {
-    route(NEED, move |network, _| async move { Ok(of_this_node(store, network).await) })
-}
 
 pub(crate) async fn of_this_node(store: Store, network: NeedRequest) -> Option<Need> {
     let docker = overlayd_docker::containers_in(network.id, &network.name).await;

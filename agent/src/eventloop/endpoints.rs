@@ -243,9 +243,8 @@ impl EventLoop {
         if attachment.netns.is_reservation() || self.reconciler.veths().contains(&host) {
             return Ok(());
         }
-        let cause = self.reconciler.failures().into_iter().find(|failure| failure.action.contains(&host));
-        let cause = cause.map_or_else(|| "the interface was not created".to_owned(), |failure| failure.cause);
-        Err(error::attach_failed(&cause))
+        let cause = self.reconciler.failure_of_device(&host).unwrap_or("the interface was not created");
+        Err(error::attach_failed(cause))
     }
 
     /// Returns the grants of a detached endpoint to the managers, and removes its drain.

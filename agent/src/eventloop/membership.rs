@@ -21,7 +21,7 @@ impl EventLoop {
         if let Some(member) = &self.member {
             return Err(crate::error::already_member(&member.intent()));
         }
-        self.member = Member::start(&self.config, &self.store, seeds, self.peer_routes.clone()).await?;
+        self.member = Member::start(&self.config, &self.store, seeds, self.answers.clone()).await?;
         self.reconcile().await;
         Ok(())
     }

@@ -22,6 +22,7 @@ use overlay_core::config::Config;
 use overlay_core::containers::attach;
 use overlay_core::containers::life::Vacated;
 use overlay_core::datapath::reconcile::links::Underlay;
+use overlayd_cluster::peers::Answers;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::docker_dns::DockerDns;
 use overlayd_kernel::netlink::NetlinkEvent;
@@ -124,6 +125,19 @@ pub enum AttachOutcome {
     Retry(ApiError),
 }
 
+/// What the event loop takes over when the agent starts.
+pub(crate) struct Parts {
+    pub(crate) config: Config,
+    pub(crate) store: Store,
+    pub(crate) reconciler: Reconciler,
+    pub(crate) monitor: Monitor,
+    pub(crate) member: Option<Member>,
+    pub(crate) attachments: Attachments,
+    pub(crate) answers: Answers,
+    /// Where the loop publishes the agent's state.
+    pub(crate) state: watch::Sender<Arc<AgentState>>,
+}
+
 /// The event loop with its state.
 pub struct EventLoop {
     config: Config,
@@ -135,7 +149,7 @@ pub struct EventLoop {
     addresses: Addresses,
     groups: Groups,
     /// For the membership, which may start later.
-    peer_routes: axum::Router,
+    answers: Answers,
     resolv_conf: NetnsFiles,
     docker_dns: DockerDns,
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
@@ -167,16 +181,8 @@ pub struct EventLoop {
 
 impl EventLoop {
     /// Makes the loop, with the state that an earlier run stored. Nothing changes before [`EventLoop::run`].
-    pub fn new(
-        config: Config,
-        store: Store,
-        reconciler: Reconciler,
-        monitor: Monitor,
-        member: Option<Member>,
-        attachments: Attachments,
-        peer_routes: axum::Router,
-    ) -> (Self, watch::Receiver<Arc<AgentState>>) {
-        let (state, receiver) = watch::channel(Arc::default());
+    pub(crate) fn new(parts: Parts) -> Self {
+        let Parts { config, store, reconciler, monitor, member, attachments, answers, state } = parts;
         let (unused_grants, proposals, majority_check, reclaims) = Default::default();
         let (underlay, underlay_error, next_pass, last_input) = Default::default();
         let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
@@ -190,7 +196,7 @@ impl EventLoop {
             monitor,
             member,
             attachments,
-            peer_routes,
+            answers,
             resolv_conf: NetnsFiles::default(),
             docker_dns: DockerDns::start(),
             unused_grants,
@@ -212,7 +218,7 @@ impl EventLoop {
         };
         // Readers need the membership even before the first pass is done.
         this.publish();
-        (this, receiver)
+        this
     }
 
     /// Where the gateway leaves the containers' reports about multicast groups.

@@ -30,7 +30,7 @@ pub(crate) async fn create(mut context: Context, address: FloatingAddress) -> Re
     consistency::sync_replica(&member).await?;
     if member.intent().is_manager(member.node) {
         member.intent().check_new_floating(&address)?;
-        inspection::check(&context.events, &member, &address).await?;
+        inspection::check(&member, &address).await?;
     }
     member.log.propose(command).await?;
     consistency::wait_for_intent(&member, |intent| intent.floating.contains_key(&address.name)).await;

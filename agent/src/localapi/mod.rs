@@ -26,15 +26,15 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlayd_cluster::identity::Identity;
 use overlayd_cluster::listen;
-use overlayd_cluster::peers::Examine;
 use overlayd_cluster::store::{Key, Store};
 use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::datapath::encryption::Readiness;
 use crate::datapath::events::Events;
 use crate::diagnosis::connections::Connections;
+use crate::diagnosis::dashboard::Meter;
+use crate::diagnosis::doctor::Examine;
 use crate::error::not_member;
 use crate::eventloop::{Reply, Request};
 use crate::node::state::{AgentState, MemberHandle};
@@ -49,7 +49,7 @@ pub(crate) struct Context {
     connections: Arc<Connections>,
     examine: Examine,
     events: Arc<Events>,
-    readiness: Arc<Readiness>,
+    meter: Arc<Meter>,
     /// Locked by the one request that may ask for grants at a time. It also holds when the managers last failed to
     /// answer such a request, and the error.
     grant_lock: Arc<Mutex<Option<(Instant, ApiError)>>>,
@@ -150,13 +150,13 @@ impl LocalApi {
     }
 
     /// Serves requests until `stop` completes.
-    pub async fn serve(
+    pub(crate) async fn serve(
         self,
         config: Arc<Config>,
         store: Store,
         state: watch::Receiver<Arc<AgentState>>,
         requests: mpsc::Sender<Request>,
-        (connections, events, readiness): (Arc<Connections>, Arc<Events>, Arc<Readiness>),
+        (connections, events, meter): (Arc<Connections>, Arc<Events>, Arc<Meter>),
         stop: impl Future<Output = ()> + Send + 'static,
     ) -> anyhow::Result<()> {
         let (grant_lock, visitors, entering, first_join, stopping) = Default::default();
@@ -168,7 +168,7 @@ impl LocalApi {
             connections,
             examine: self.examine,
             events,
-            readiness,
+            meter,
             grant_lock,
             visitors,
             entering,

@@ -62,7 +62,7 @@ pub(crate) async fn check(context: Context, query: TraceQuery) -> Result<PolicyC
 
 pub(crate) async fn connections(context: Context, query: ConnectionQuery) -> Result<Connections, ApiError> {
     let member = context.member()?;
-    let mut connections = talks::connections(&context.events, &member, &query.selector).await;
+    let mut connections = talks::connections(&member, &query.selector).await;
     if connections.connections.is_empty() && query.selector.terms().next().is_some() {
         connections.warnings.extend(population(&context, &member).warning(&query.selector));
     }
@@ -78,7 +78,7 @@ pub(crate) async fn suggest(context: Context, query: SuggestionQuery) -> Result<
         );
         return Err(error.hint("run the command on a manager; `overlayctl node ls` lists them"));
     }
-    let (reports, warnings) = talks::reports(&context.events, &member, selector).await;
+    let (reports, warnings) = talks::reports(&member, selector).await;
     policies::suggest(&query, &member.intent(), &reports, warnings, clock::unix_seconds()).ok_or_else(|| {
         let unmatched = population(&context, &member).warning(selector);
         let error = ApiError::new(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -16,7 +16,6 @@ use overlay_core::datapath::reconcile::desired::GuardedContainer;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::tunnel::Device;
-use overlay_core::diagnosis::dashboard::NodeReport;
 use overlay_core::diagnosis::doctor::{History, HostObservation};
 use overlay_core::services::declared;
 use overlayd_cluster::follower::{IntentLog, ManagerLink};
@@ -27,6 +26,9 @@ use overlayd_cluster::peers::Peers;
 use tokio::sync::watch;
 
 use crate::node::attachments::Endpoints;
+
+/// What other nodes are told while the state has no membership yet.
+pub const STARTING: &str = "its agent is starting";
 
 /// The agent's state at one moment.
 #[derive(Default)]
@@ -166,12 +168,10 @@ pub struct MemberHandle {
     pub manager: watch::Receiver<ManagerLink>,
     /// This node's own manager role.
     pub role: ManagerRole,
-    /// A client for requests to other nodes.
+    /// Asks nodes, this one included.
     pub peers: Arc<Peers>,
     /// Tries the gossip port of other nodes.
     pub pinger: Pinger,
-    /// Where this node takes its answers to the dashboards of other nodes from.
-    pub report: ReportLookup,
     /// The version of the intent that this node has applied to the kernel.
     pub applied: watch::Receiver<u64>,
     /// Why this node's certificate cannot be renewed, if renewal fails.
@@ -206,7 +206,3 @@ impl MemberHandle {
         self.facts.snapshot()
     }
 }
-
-/// Makes this node's report for a dashboard, and may block. It is set once the agent's state exists, which is after the
-/// membership's start.
-pub type ReportLookup = Arc<OnceLock<Box<dyn Fn() -> anyhow::Result<NodeReport> + Send + Sync>>>;

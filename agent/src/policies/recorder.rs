@@ -12,10 +12,11 @@ use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::reconcile::desired::{GuardedContainer, container_id};
 use overlay_core::diagnosis::denial;
-use overlay_core::policies::{Identity, OtherEnd, Talk, TalkReport};
+use overlay_core::policies::{Identity, OtherEnd, Talk, TalkLedger, TalkReport};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::bpf::{NamedAddresses, Opening, OpeningPeer, Openings};
 use overlayd_kernel::clock;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -34,8 +35,14 @@ const SAVE_COUNTS: Duration = Duration::from_secs(300);
 /// How often old records and names are forgotten.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Who has talked to whom, of the containers that policies select. The recorder fills and stores it, the gateway adds the
+/// lookups of names, and managers read it.
+pub(crate) type Ledger = Arc<Mutex<TalkLedger>>;
+
 /// The task that records.
 pub(crate) struct Recorder {
+    ledger: Ledger,
+    /// Gets the connections that a policy in audit mode would deny.
     events: Arc<Events>,
     openings: Openings,
     named: Arc<NamedAddresses>,
@@ -59,17 +66,18 @@ struct Moment {
 impl Recorder {
     /// Continues with the records of an earlier run.
     pub(crate) fn new(
+        ledger: Ledger,
         events: Arc<Events>,
         openings: Openings,
         named: Arc<NamedAddresses>,
         store: Store,
     ) -> Self {
         match store.get::<TalkReport>(Key::Talks) {
-            Ok(stored) => *events.talks.lock() = stored.unwrap_or_default().into(),
+            Ok(stored) => *ledger.lock() = stored.unwrap_or_default().into(),
             Err(error) => warn!(%error, "the recorded connections of containers are lost"),
         }
         let now = Instant::now();
-        Self { events, openings, named, store, moments: VecDeque::new(), swept: now, saved: now }
+        Self { ledger, events, openings, named, store, moments: VecDeque::new(), swept: now, saved: now }
     }
 
     /// Records until `stop` completes.
@@ -104,7 +112,7 @@ impl Recorder {
     fn remember(&mut self, state: Arc<AgentState>) {
         let Some(member) = &state.member else {
             self.moments.clear();
-            return self.events.talks.lock().follow(&Intent::default(), std::iter::empty(), 0);
+            return self.ledger.lock().follow(&Intent::default(), std::iter::empty(), 0);
         };
         // Until then, the ends on other nodes are unknown. The data path goes on counting.
         let Some(snapshot) = Some(member.snapshot()).filter(|it| it.settled) else { return };
@@ -131,13 +139,13 @@ impl Recorder {
 
     fn follow(&self, now: &Moment) {
         let running = now.state.local.guarded.containers.iter().map(|container| container.identity.clone());
-        self.events.talks.lock().follow(&now.intent, running, clock::unix_seconds());
+        self.ledger.lock().follow(&now.intent, running, clock::unix_seconds());
     }
 
     fn step(&mut self, is_last: bool) -> Result<()> {
         if self.moments.iter().any(|it| !it.state.local.guarded.containers.is_empty()) {
             let (openings, lost) = self.openings.take()?;
-            self.events.talks.lock().add_lost(lost);
+            self.ledger.lock().add_lost(lost);
             block_in_place(|| openings.iter().for_each(|opening| self.record(opening)));
         }
         self.moments.retain(|it| it.ended.is_none_or(|ended| ended.elapsed() < MEMORY));
@@ -148,11 +156,8 @@ impl Recorder {
             block_in_place(|| self.named.sweep(is_kept));
         }
         let waited = self.saved.elapsed();
-        let unsaved = self
-            .events
-            .talks
-            .lock()
-            .take_changed(is_last || waited > SAVE_NEWS, is_last || waited > SAVE_COUNTS);
+        let unsaved =
+            self.ledger.lock().take_changed(is_last || waited > SAVE_NEWS, is_last || waited > SAVE_COUNTS);
         if let Some(report) = unsaved {
             self.saved = Instant::now();
             block_in_place(|| self.store.put(Key::Talks, &report))?;
@@ -162,7 +167,7 @@ impl Recorder {
 
     fn record(&self, opening: &Opening) {
         if self.try_to_record(opening).is_none() {
-            self.events.talks.lock().add_lost(opening.count);
+            self.ledger.lock().add_lost(opening.count);
         }
     }
 
@@ -212,7 +217,7 @@ impl Recorder {
                     ..event
                 }]);
             }
-            self.events.talks.lock().add(
+            self.ledger.lock().add(
                 intent,
                 container.identity.clone(),
                 talk,
@@ -243,7 +248,7 @@ impl Moment {
     fn owner(&self, network: NetworkId, address: IpAddr) -> Option<Owner> {
         let (own, mut all) =
             (&self.state.attachments, self.view.endpoints_with(self.me, &self.state.attachments));
-        let multicast = self.intent.networks.get(&network)?.multicast();
+        let multicast = &self.intent.networks.typed(self.intent.networks.get(&network)?.id).multicast;
         let found = all.find(|(_, it)| {
             let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(it));
             it.network == network && it.addresses().chain(further).any(|own| own == address)

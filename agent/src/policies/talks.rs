@@ -1,65 +1,28 @@
 //! Collects what the nodes have recorded of the connections of their containers.
 
-use std::sync::Arc;
-
-use anyhow::Result;
-use axum::Router;
-use futures_util::{StreamExt as _, stream};
 use overlay_api::Connections;
 use overlay_api::model::{Node, Selector};
 use overlay_api::text::list;
 use overlay_core::policies::{TalkReport, merge};
+use overlayd_cluster::peers::table::TALKS;
+use overlayd_cluster::peers::wire::TalksRequest;
 use overlayd_kernel::clock;
-use serde::{Deserialize, Serialize};
 
-use crate::datapath::events::Events;
-use crate::datapath::events::question::{Asker, Question, ask, route};
 use crate::node::state::MemberHandle;
 
-/// How many nodes are asked at once.
-const AT_ONCE: usize = 64;
 /// How many nodes a warning names.
 const MAX_NAMED: usize = 5;
 
-/// Asks for the records of the containers that a selector matches.
-#[derive(Serialize, Deserialize)]
-struct Talks {
-    selector: Selector,
-}
-
-impl Question for Talks {
-    const PATH: &str = "/v1/talks";
-    const PRIVILEGE: Option<&str> = Some("read the connections of other nodes");
-    type Answer = TalkReport;
-
-    async fn answer(self, events: &Arc<Events>, _: Asker) -> Result<TalkReport> {
-        Ok(events.talks.lock().report(&self.selector))
-    }
-}
-
-/// The route on which this node gives its records to managers.
-pub(crate) fn routes(events: &Arc<Events>) -> Router {
-    route::<Talks>(events)
-}
-
 /// The connections of the containers that a selector matches.
-pub(crate) async fn connections(
-    events: &Arc<Events>,
-    member: &MemberHandle,
-    selector: &Selector,
-) -> Connections {
-    let (reports, warnings) = reports(events, member, selector).await;
+pub(crate) async fn connections(member: &MemberHandle, selector: &Selector) -> Connections {
+    let (reports, warnings) = reports(member, selector).await;
     let mut connections = Connections::default();
     (connections.connections, connections.warnings) = (merge(&reports, clock::unix_seconds()), warnings);
     connections
 }
 
 /// The records of the nodes that this one may ask, and what they lack.
-pub(crate) async fn reports(
-    events: &Arc<Events>,
-    member: &MemberHandle,
-    selector: &Selector,
-) -> (Vec<TalkReport>, Vec<String>) {
+pub(crate) async fn reports(member: &MemberHandle, selector: &Selector) -> (Vec<TalkReport>, Vec<String>) {
     let (intent, mut warnings) = (member.intent(), Vec::new());
     let mut nodes = Vec::from_iter(intent.nodes.values().filter(|_| !intent.policies.is_empty()).cloned());
     if !intent.is_manager(member.node) && nodes.len() > 1 {
@@ -69,12 +32,9 @@ pub(crate) async fn reports(
                 .to_owned(),
         );
     }
-    let of_node = |Node { id, hostname, .. }| async move {
-        (hostname, ask(events, member, id, Talks { selector: selector.clone() }).await)
-    };
-    let answers: Vec<_> = stream::iter(nodes).map(of_node).buffered(AT_ONCE).collect().await;
+    let answers = member.peers.ask_each(nodes, TALKS, &TalksRequest { selector: selector.clone() }).await;
     let (mut reports, mut silent) = (Vec::new(), Vec::new());
-    for (hostname, answer) in answers {
+    for (Node { hostname, .. }, answer) in answers {
         match answer {
             Ok(report) => reports.push(report),
             Err(cause) => silent.push(format!("{hostname} ({cause})")),

@@ -14,7 +14,8 @@ use super::intent_log::IntentLog;
 use super::own_address::{OwnAddress, api_addr};
 use crate::identity::{CertificateRequest, Credentials, NodeCertificate};
 use crate::peers::client::post;
-use crate::peers::wire::{RENEW, RenewRequest};
+use crate::peers::table::RENEW;
+use crate::peers::wire::RenewRequest;
 use crate::store::{Key, Store};
 
 /// The pause after a failure. It doubles from the shortest to the longest.

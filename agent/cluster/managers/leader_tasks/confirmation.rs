@@ -3,8 +3,9 @@
 use overlay_api::model::{Node, NodeId};
 use tokio::sync::watch;
 
-use crate::peers::questions::MAX_WAIT;
-use crate::peers::{Peers, wait_until_applied};
+use crate::peers::table::APPLIED;
+use crate::peers::wire::{AppliedRequest, MAX_WAIT};
+use crate::peers::{PeerError, Peers, wait_until_applied};
 
 /// Waits up to [`MAX_WAIT`] until all of `nodes` have applied that version of the intent to their kernels. Returns the
 /// host names of those that have not confirmed it. `applied` is the version that this node, `me`, has applied.
@@ -17,13 +18,14 @@ pub(super) async fn unconfirmed(
 ) -> Vec<String> {
     let (own, others): (Vec<Node>, Vec<Node>) = nodes.into_iter().partition(|node| node.id == me);
     let mut applied = applied.clone();
+    let request = AppliedRequest::new(version, MAX_WAIT);
     let (own_version, answers) = tokio::join!(
         wait_until_applied(&mut applied, version, MAX_WAIT),
-        peers.applied(others, version, MAX_WAIT),
+        peers.ask_each(others, APPLIED, &request),
     );
     let own = own.into_iter().map(|node| (node, Ok(own_version)));
     let has_confirmed =
-        |answer: &Result<u64, String>| answer.as_ref().is_ok_and(|applied| *applied >= version);
+        |answer: &Result<u64, PeerError>| answer.as_ref().is_ok_and(|applied| *applied >= version);
     let unconfirmed = answers.into_iter().chain(own).filter(|(_, answer)| !has_confirmed(answer));
     unconfirmed.map(|(node, _)| node.hostname).collect()
 }

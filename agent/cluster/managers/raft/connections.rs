@@ -16,9 +16,9 @@ use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::identity::{Credentials, manager_name};
-use crate::peers::RaftGroupStatus;
 use crate::peers::client::{ClientError, Connection};
-use crate::peers::wire::READ;
+use crate::peers::table::READ;
+use crate::peers::{RaftGroupStatus, Route};
 
 /// The most idle connections to one manager.
 const MAX_IDLE: usize = 4;
@@ -69,17 +69,16 @@ impl ManagerConnections {
         Self(Arc::new(Shared { credentials, intent, managers: Mutex::default() }))
     }
 
-    /// Posts a request to a manager, and reads the response. [`overlay_core::cluster::codec`] encodes both bodies. The future may be dropped at any
-    /// time.
+    /// Posts a request to a manager, and reads the response. The future may be dropped at any time.
     pub(super) async fn post<Q: Serialize, A: DeserializeOwned>(
         &self,
         to: NodeId,
-        path: &str,
+        route: Route<Q, A>,
         query: &Q,
     ) -> Result<A, ClientError> {
         let manager = Arc::clone(self.0.managers.lock().entry(to).or_default());
         let mut connection = self.connection(to, &manager).await?;
-        let response = connection.post(path, query).await;
+        let response = connection.post(route, query).await;
         // A node whose manager role does not run responds with an error, and does not count as reachable.
         if response.is_ok() {
             *manager.last_answer.lock() = Some(Instant::now());

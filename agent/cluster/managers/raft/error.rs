@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 
-use crate::peers::body::HttpError;
+use crate::peers::{AnswerError, HttpError};
 
 /// Why a command or a read has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,5 +30,11 @@ impl From<RaftRequestError> for HttpError {
             RaftRequestError::WouldLoseMajority(_) => StatusCode::CONFLICT,
         };
         (status, error.to_string())
+    }
+}
+
+impl From<RaftRequestError> for AnswerError {
+    fn from(error: RaftRequestError) -> Self {
+        Self::Status(error.into())
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::error::RaftRequestError;
 use super::role::{ManagerRole, Metrics, RunningRaft, leader};
-use crate::peers::wire::RAFT_ELECT;
+use crate::peers::table::RAFT_ELECT;
 
 /// How long a handover may take.
 const TIMEOUT: Duration = Duration::from_millis(1200);
@@ -54,8 +54,7 @@ impl RunningRaft {
         let followers = ready(&*metrics.wait_for(enough).await.ok()?);
         let mut candidates = 0;
         for follower in followers {
-            if candidates < needed && self.connections.post::<_, ()>(follower, RAFT_ELECT, &()).await.is_ok()
-            {
+            if candidates < needed && self.connections.post(follower, RAFT_ELECT, &()).await.is_ok() {
                 candidates += 1;
             }
         }

@@ -37,6 +37,6 @@ mod voters;
 pub use error::RaftRequestError;
 pub use lifecycle::ManagerRoleTask;
 pub use role::{ManagerRole, RaftNodeStatus};
-pub(super) use routes::{leader_routes, protocol_routes};
+pub(super) use routes::add_answers;
 pub(super) use storage::{create_log, read_state, remove_log};
 pub(super) use types::CommandResult;

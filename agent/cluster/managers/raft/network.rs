@@ -12,9 +12,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::connections::ManagerConnections;
-use super::types::TypeConfig;
+use super::types::{APPEND, SNAPSHOT, TypeConfig, VOTE};
+use crate::peers::Route;
 use crate::peers::client::ClientError;
-use crate::peers::wire::{RAFT_APPEND, RAFT_SNAPSHOT, RAFT_VOTE};
 
 type RpcError<E> = RPCError<NodeId, EmptyNode, RaftError<NodeId, E>>;
 
@@ -35,15 +35,13 @@ pub(crate) struct RaftClient {
 impl RaftClient {
     async fn call<Q: Serialize, A: DeserializeOwned, E>(
         &self,
-        path: &str,
+        route: Route<Q, Result<A, E>>,
         query: &Q,
     ) -> Result<A, RpcError<E>>
     where
         E: std::error::Error + DeserializeOwned,
     {
-        let response: Result<Result<A, E>, ClientError> =
-            self.connections.post(self.target, path, query).await;
-        match response {
+        match self.connections.post(self.target, route, query).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {
                 Err(RPCError::RemoteError(RemoteError::new(self.target, RaftError::APIError(error))))
@@ -63,7 +61,7 @@ impl RaftNetwork<TypeConfig> for RaftClient {
         request: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError<openraft::error::Infallible>> {
-        self.call(RAFT_APPEND, &request).await
+        self.call(APPEND, &request).await
     }
 
     async fn install_snapshot(
@@ -71,7 +69,7 @@ impl RaftNetwork<TypeConfig> for RaftClient {
         request: InstallSnapshotRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<InstallSnapshotResponse<NodeId>, RpcError<InstallSnapshotError>> {
-        self.call(RAFT_SNAPSHOT, &request).await
+        self.call(SNAPSHOT, &request).await
     }
 
     async fn vote(
@@ -79,6 +77,6 @@ impl RaftNetwork<TypeConfig> for RaftClient {
         request: VoteRequest<NodeId>,
         _: RPCOption,
     ) -> Result<VoteResponse<NodeId>, RpcError<openraft::error::Infallible>> {
-        self.call(RAFT_VOTE, &request).await
+        self.call(VOTE, &request).await
     }
 }

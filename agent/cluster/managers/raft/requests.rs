@@ -15,10 +15,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::error::RaftRequestError;
 use super::role::{ManagerRole, RunningRaft, is_listed, leader};
-use super::types::CommandResult;
-use crate::peers::RaftGroupStatus;
+use super::types::{CommandResult, PROPOSE};
 use crate::peers::client::ClientError;
-use crate::peers::wire::{RAFT_PROPOSE, RAFT_READ};
+use crate::peers::table::RAFT_READ;
+use crate::peers::{RaftGroupStatus, Route};
 
 /// How long a command or a read may take. An election takes up to half of this time.
 const TIMEOUT: Duration = Duration::from_millis(4500);
@@ -38,7 +38,7 @@ impl ManagerRole {
             let result = if leader == self.me {
                 running.execute(command, deadline).await
             } else {
-                running.forward(leader, RAFT_PROPOSE, command, deadline).await
+                running.forward(leader, PROPOSE, command, deadline).await
             };
             match result {
                 Err(RaftRequestError::NotExecuted(cause)) => running.wait_to_retry(deadline, cause).await?,
@@ -112,12 +112,12 @@ impl RunningRaft {
     async fn forward<Q: Serialize, A: DeserializeOwned>(
         &self,
         leader: NodeId,
-        path: &str,
+        route: Route<Q, A>,
         query: &Q,
         deadline: Instant,
     ) -> Result<A, RaftRequestError> {
         let name = || self.connections.display_name(leader);
-        match timeout_at(deadline, self.connections.post(leader, path, query)).await {
+        match timeout_at(deadline, self.connections.post(leader, route, query)).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(
                 error @ (ClientError::NotSent(_) | ClientError::Untrusted(_) | ClientError::Excluded(_)),

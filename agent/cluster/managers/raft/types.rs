@@ -3,12 +3,18 @@
 
 use std::io::Cursor;
 
+use openraft::error::{Infallible, InstallSnapshotError};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
+    VoteRequest, VoteResponse,
+};
 use openraft::{AsyncRuntime, EmptyNode, Entry, RaftTypeConfig};
 use overlay_api::model::NodeId;
 use overlay_core::cluster::intent::{Command, IntentError, Reply};
 use serde::{Deserialize, Serialize};
 
 use super::runtime::Runtime;
+use crate::peers::{Route, table};
 
 openraft::declare_raft_types!(
     /// The type parameters that managers use.
@@ -21,6 +27,20 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>,
         AsyncRuntime = Runtime,
 );
+
+// The requests between nodes whose types belong to the Raft log.
+pub(super) const APPEND: Route<
+    AppendEntriesRequest<TypeConfig>,
+    Result<AppendEntriesResponse<NodeId>, Infallible>,
+> = table::RAFT_APPEND.with_types().without_unknown_fields();
+pub(super) const VOTE: Route<VoteRequest<NodeId>, Result<VoteResponse<NodeId>, Infallible>> =
+    table::RAFT_VOTE.with_types();
+pub(super) const SNAPSHOT: Route<
+    InstallSnapshotRequest<TypeConfig>,
+    Result<InstallSnapshotResponse<NodeId>, InstallSnapshotError>,
+> = table::RAFT_SNAPSHOT.with_types();
+pub(super) const PROPOSE: Route<Command, CommandResult> =
+    table::RAFT_PROPOSE.with_types().without_unknown_fields();
 
 /// The result of a command. It is the same on every manager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,7 +10,8 @@ use rustls::ClientConfig;
 use crate::identity::server_name;
 use crate::peers::Exclusion;
 use crate::peers::client::{ClientError, Connection};
-use crate::peers::wire::{REPLICA, ReplicaResponse};
+use crate::peers::table::REPLICA;
+use crate::peers::wire::ReplicaResponse;
 
 /// Returns the node that answers at `addr`, and its replica.
 pub(super) async fn ask(

@@ -11,8 +11,8 @@ use overlay_core::cluster::intent::{Intent, Revision, Witness};
 use super::client::{ask, is_earlier_release};
 use super::recall::Recall;
 use crate::identity::{Identity, IdentityError};
+use crate::peers::MAX_CONCURRENT;
 use crate::peers::client::ClientError;
-use crate::peers::questions::MAX_CONCURRENT;
 use crate::peers::wire::ReplicaResponse;
 
 /// The first round asks the nodes of the old intent, the second one those that their replicas name.

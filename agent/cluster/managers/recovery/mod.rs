@@ -21,7 +21,7 @@ pub use self::backup::backup;
 pub(super) use self::backup::state_of;
 pub use self::inquiry::Inquiry;
 pub use self::recall::{Recall, RecallTask};
-pub(super) use self::routes::routes;
+pub(super) use self::routes::add_answers;
 use overlayd_kernel::clock::unix_seconds;
 
 use super::error::{BackupError, ClusterError};

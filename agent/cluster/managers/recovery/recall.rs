@@ -17,9 +17,10 @@ use tracing::{debug, info, warn};
 use super::client::{ask, is_earlier_release};
 use crate::follower::{IntentLog, ProposeError};
 use crate::identity::{Credentials, server_name};
+use crate::peers::MAX_CONCURRENT;
 use crate::peers::client::Connection;
-use crate::peers::questions::MAX_CONCURRENT;
-use crate::peers::wire::{RECALL, RecallRequest};
+use crate::peers::table::RECALL;
+use crate::peers::wire::RecallRequest;
 use crate::store::{Key, Store, StoreError};
 
 /// The pause between two calls. It doubles from the shortest to the longest.

@@ -15,9 +15,9 @@ use tokio_rustls::client::TlsStream;
 use super::*;
 use crate::identity::{Authority, CertificateRequest, Identity, joining_client_config, server_name};
 use crate::peers::client::{ClientError, get, post};
+use crate::peers::table::{JOIN, PROPOSE, WATCH};
 use crate::peers::wire::{
-    JOIN, JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_REQUEST, PROPOSE, ProposeResponse,
-    WATCH,
+    JoinRefusal, JoinRequest, JoinResponse, MAX_JOIN_REQUEST, MAX_REQUEST, ProposeResponse,
 };
 
 type ProposeResult = Result<ProposeResponse, IntentError>;
@@ -73,7 +73,7 @@ async fn a_client_without_a_certificate_can_only_join() {
     let manager = Manager::start().await;
     let stranger = joining_client_config(manager.cluster.token.ca).unwrap();
     assert_eq!(status(propose(&manager, &stranger).await), StatusCode::FORBIDDEN);
-    assert_eq!(status(get(manager.addr(), &stranger, WATCH).await), StatusCode::FORBIDDEN);
+    assert_eq!(status(get(manager.addr(), &stranger, WATCH.row.path).await), StatusCode::FORBIDDEN);
     assert_eq!(status(get(manager.addr(), &stranger, "/v1/anything").await), StatusCode::FORBIDDEN);
     assert!(!has_network(&manager.log.watch().borrow(), "net"));
 }
@@ -103,7 +103,7 @@ async fn a_valid_certificate_of_an_unknown_node_is_rejected() {
     let unlisted = signed_by(authority, authority).client_config().unwrap();
     let unknown = |error| matches!(error, ClientError::Excluded(Exclusion::Unknown));
     assert!(propose(&manager, &unlisted).await.is_err_and(unknown));
-    assert!(get(manager.addr(), &unlisted, WATCH).await.is_err_and(unknown));
+    assert!(get(manager.addr(), &unlisted, WATCH.row.path).await.is_err_and(unknown));
 }
 
 #[tokio::test]
@@ -211,19 +211,20 @@ async fn too_large_bodies_are_rejected() {
     let stranger = joining_client_config(manager.cluster.token.ca).unwrap();
     let too_large = "HTTP/1.1 413 Payload Too Large";
     let gigabyte = 1 << 30;
-    assert_eq!(upload(&manager, &member, PROPOSE, gigabyte, MAX_REQUEST + 1).await, too_large);
-    assert_eq!(upload(&manager, &stranger, JOIN, gigabyte, MAX_JOIN_REQUEST + 1).await, too_large);
-    assert_eq!(upload(&manager, &stranger, PROPOSE, gigabyte, 0).await, "HTTP/1.1 403 Forbidden");
+    assert_eq!(upload(&manager, &member, PROPOSE.row.path, gigabyte, MAX_REQUEST + 1).await, too_large);
+    assert_eq!(upload(&manager, &stranger, JOIN.row.path, gigabyte, MAX_JOIN_REQUEST + 1).await, too_large);
+    assert_eq!(upload(&manager, &stranger, PROPOSE.row.path, gigabyte, 0).await, "HTTP/1.1 403 Forbidden");
 }
 
 #[tokio::test]
 async fn a_malformed_body_is_answered_with_bad_request() {
     let manager = Manager::start().await;
     let member = manager.cluster.identity.client_config().unwrap();
-    let nonsense = BTreeMap::from([("x", "y")]);
-    let outcome: Result<ProposeResult, _> = post(manager.addr(), &member, PROPOSE, &nonsense).await;
+    let nonsense = BTreeMap::from([("x".to_owned(), "y".to_owned())]);
+    let outcome: Result<ProposeResult, _> =
+        post(manager.addr(), &member, Route::of(PROPOSE.row), &nonsense).await;
     assert_eq!(status(outcome), StatusCode::BAD_REQUEST);
-    let outcome: Result<(), _> = post(manager.addr(), &member, JOIN, &nonsense).await;
+    let outcome: Result<(), _> = post(manager.addr(), &member, Route::of(JOIN.row), &nonsense).await;
     assert_eq!(status(outcome), StatusCode::BAD_REQUEST);
 }
 

@@ -13,9 +13,8 @@ use crate::identity::{
 };
 use crate::peers::RaftGroupStatus;
 use crate::peers::client::{ClientError, Connection, get, post};
-use crate::peers::wire::{
-    APPLIED, AppliedRequest, JOIN, JoinRefusal, JoinRequest, JoinResponse, RAFT_READ, WATCH,
-};
+use crate::peers::table::{APPLIED, JOIN, RAFT_READ, WATCH};
+use crate::peers::wire::{AppliedRequest, JoinRefusal, JoinRequest, JoinResponse};
 
 /// Whether the certificate is a manager's, or a worker's if `manager` is false.
 fn has_certificate_of(credentials: &Credentials, manager: bool) -> bool {
@@ -84,18 +83,17 @@ async fn a_removed_node_is_disconnected_and_cannot_connect_again() {
     let addr = SocketAddr::new(peer.addr, peer.api_port);
     let mut open = Connection::open(addr, &removed_tls, server_name()).await.unwrap();
     let request = AppliedRequest { version: 0, wait: Duration::ZERO };
-    open.post::<_, u64>(APPLIED, &request).await.unwrap();
+    open.post(APPLIED, &request).await.unwrap();
 
     manager.log.propose(Command::RemoveNode { id: removed.node, force: false }).await.unwrap();
     let disconnected = async {
         // The connection was open before the removal, and the other node learns of the removal a moment later.
-        while open.post::<_, u64>(APPLIED, &request).await.is_ok() {}
+        while open.post(APPLIED, &request).await.is_ok() {}
     };
     timeout(Duration::from_secs(30), disconnected).await.expect("a removed node is still answered");
     for (addr, name) in [(addr, server_name()), (manager.addr(), crate::identity::manager_name())] {
-        let outcome = async {
-            Connection::open(addr, &removed_tls, name).await?.post::<_, u64>(APPLIED, &request).await
-        };
+        let outcome =
+            async { Connection::open(addr, &removed_tls, name).await?.post(APPLIED, &request).await };
         let error = outcome.await.unwrap_err();
         assert!(
             matches!(error, ClientError::Excluded(_) | ClientError::NoResponse(_) | ClientError::NotSent(_)),
@@ -103,7 +101,7 @@ async fn a_removed_node_is_disconnected_and_cannot_connect_again() {
         );
     }
     wait_until(one.log.status(), |link| link.excluded == Some(Exclusion::Removed) && !link.reachable).await;
-    assert!(get(manager.addr(), &removed_tls, WATCH).await.is_err());
+    assert!(get(manager.addr(), &removed_tls, WATCH.row.path).await.is_err());
     server.stop().await;
 }
 
@@ -142,7 +140,7 @@ async fn a_worker_cannot_use_the_routes_between_managers() {
 async fn a_demoted_manager_loses_access_and_its_managers_certificate() {
     let (first, second, _third) = three_managers().await;
     let tls = second.credentials.client_config();
-    let read = async || post::<_, RaftGroupStatus>(first.addr(), &tls, RAFT_READ, &()).await;
+    let read = async || post(first.addr(), &tls, RAFT_READ, &()).await;
     read().await.unwrap();
     first.log.propose(Command::SetRole { node: second.id(), manager: false }).await.unwrap();
     let outcome = read().await;
@@ -194,7 +192,9 @@ async fn requests_succeed_during_a_rotation_of_the_ca() {
             second.log.propose(network(&format!("net{number}"))).await.unwrap();
             worker.log.propose(rename(&worker.log, worker.id(), &format!("name{number}"))).await.unwrap();
             let nodes: Vec<Node> = worker.log.watch().borrow().nodes.values().cloned().collect();
-            for (node, answer) in peers.applied(nodes, 0, Duration::ZERO).await {
+            for (node, answer) in
+                peers.ask_each(nodes, APPLIED, &AppliedRequest::new(0, Duration::ZERO)).await
+            {
                 assert!(answer.is_ok(), "{}: {answer:?}", node.hostname);
             }
         }
@@ -226,6 +226,6 @@ async fn requests_succeed_during_a_rotation_of_the_ca() {
     let request = CertificateRequest::new(worker.id()).unwrap();
     let signed = trusted.sign(request.csr(), worker.id(), true, Cluster::CERT_LIFETIME).unwrap();
     let forged = request.complete(signed.chain, next.cert().to_owned()).unwrap();
-    let outcome = get(first.addr(), &forged.client_config().unwrap(), WATCH).await;
+    let outcome = get(first.addr(), &forged.client_config().unwrap(), WATCH.row.path).await;
     assert!(matches!(outcome, Err(ClientError::NoResponse(_) | ClientError::NotSent(_))), "{outcome:?}");
 }

@@ -214,7 +214,7 @@ async fn the_error_for_a_port_in_use_names_the_port() {
     let manager = Manager::start().await;
     let log = Arc::clone(&manager.log) as Arc<dyn IntentLog>;
     let credentials = Arc::clone(&manager.credentials);
-    let answers = common_routes(watch::channel(0).1);
+    let answers = Answers::default();
     let outcome =
         serve(manager.addr(), log, credentials, manager.role.clone(), answers, Arc::new(|_| None)).await;
     let Err(error) = outcome else { panic!("two servers listen on the same port") };

@@ -13,7 +13,7 @@ use overlay_core::cluster::intent::{CreateService, Revision};
 
 use super::*;
 use crate::peers::client::get;
-use crate::peers::wire::WATCH;
+use crate::peers::table::WATCH;
 
 const LARGE: bool = !cfg!(debug_assertions);
 const FOLLOWERS: usize = if LARGE { 1000 } else { 50 };

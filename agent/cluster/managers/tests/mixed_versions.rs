@@ -7,7 +7,8 @@ use serde_json::json;
 use super::*;
 use crate::follower::replica;
 use crate::peers::client::post;
-use crate::peers::wire::{PROPOSE, ProposeResponse, RAFT_APPEND, RAFT_PROPOSE};
+use crate::peers::table::{PROPOSE, RAFT_APPEND, RAFT_PROPOSE};
+use crate::peers::wire::ProposeResponse;
 
 const NEXT: Level = Level(Level::SUPPORTED.0 + 1);
 
@@ -53,10 +54,11 @@ async fn a_manager_refuses_a_command_with_a_field_that_it_does_not_know() {
     let entry = json!({ "log_id": { "leader_id": leader_id, "index": 9 }, "payload": { "Normal": command } });
     let append = json!({ "vote": { "leader_id": leader_id, "committed": true }, "entries": [entry] });
     let tls = manager.credentials.client_config();
-    for (path, body) in [(PROPOSE, &command), (RAFT_PROPOSE, &command), (RAFT_APPEND, &append)] {
-        let outcome = post::<_, Result<ProposeResponse, IntentError>>(manager.addr(), &tls, path, body).await;
+    for (row, body) in [(PROPOSE.row, &command), (RAFT_PROPOSE.row, &command), (RAFT_APPEND.row, &append)] {
+        let outcome =
+            post::<_, Result<ProposeResponse, IntentError>>(manager.addr(), &tls, Route::of(row), body).await;
         let error = outcome.unwrap_err().to_string();
-        assert!(error.contains("options.multicast needs a later version"), "{path}: {error}");
+        assert!(error.contains("options.multicast needs a later version"), "{}: {error}", row.path);
     }
 }
 

@@ -48,7 +48,7 @@ use crate::follower::{
     Follower, IntentLog, JoinError, Majority, NewMembership, ProposeError, Renewal, join, stored_intent,
 };
 use crate::identity::{Credentials, Identity};
-use crate::peers::{Exclusion, Peers, Server, common_routes};
+use crate::peers::{Answers, Exclusion, Peers, Route, Server, add_common_answers};
 use crate::store::{Key, Store, StoreError};
 
 /// Requests a block of addresses for a node, as a worker does.
@@ -205,7 +205,8 @@ async fn start_server(
     role: &ManagerRole,
     credentials: &Arc<Credentials>,
 ) -> Server {
-    let answers = common_routes(apply_at_once(log.watch()));
+    let mut answers = Answers::default();
+    add_common_answers(&mut answers, &apply_at_once(log.watch()));
     let log = Arc::clone(log) as Arc<dyn IntentLog>;
     serve(listen, log, Arc::clone(credentials), role.clone(), answers, Arc::new(|_| None)).await.unwrap()
 }

@@ -9,13 +9,13 @@ use tokio_rustls::TlsAcceptor;
 use super::*;
 use crate::identity::{ClientCertificate, manager_name};
 use crate::peers::client::{Connection, get};
-use crate::peers::wire::WATCH;
+use crate::peers::table::WATCH;
 
 #[tokio::test]
 async fn a_manager_sends_keepalives_while_nothing_changes() {
     let manager = Manager::start().await;
     let member = manager.cluster.identity.client_config().unwrap();
-    let mut body = get(manager.addr(), &member, WATCH).await.unwrap();
+    let mut body = get(manager.addr(), &member, WATCH.row.path).await.unwrap();
     let first = body.frame().await.unwrap().unwrap().into_data().unwrap();
     assert_eq!(whole_intent(&first), **manager.log.watch().borrow());
     tokio::time::pause();

@@ -7,7 +7,7 @@ use overlay_core::cluster::intent::Revision;
 
 use super::*;
 use crate::peers::client::get;
-use crate::peers::wire::WATCH;
+use crate::peers::table::WATCH;
 
 async fn follow(manager: &Manager, identity: &Identity, query: &str) -> Incoming {
     let tls = identity.client_config().unwrap();

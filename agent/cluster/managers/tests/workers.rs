@@ -8,7 +8,8 @@ use super::*;
 use crate::identity::{CertificateRequest, joining_client_config};
 use crate::managers::pruning::after_an_hour;
 use crate::peers::client::post;
-use crate::peers::wire::{JOIN, JoinRefusal, JoinRequest, JoinResponse};
+use crate::peers::table::{JOIN, PROPOSE};
+use crate::peers::wire::{JoinRefusal, JoinRequest, JoinResponse};
 use crate::version;
 
 fn current(node: Node) -> Node {
@@ -133,7 +134,7 @@ async fn a_worker_cannot_change_the_operators_services_or_what_limits_it() {
     ] {
         // The follower would stop some of these itself.
         let tls = worker.membership.identity.client_config().unwrap();
-        let outcome = post::<_, ()>(manager.addr(), &tls, crate::peers::wire::PROPOSE, &command).await;
+        let outcome = post(manager.addr(), &tls, PROPOSE, &command).await;
         assert!(outcome.unwrap_err().to_string().contains("may only change what is its own"), "{command:?}");
     }
     assert_eq!(*manager.log.watch().borrow(), before);

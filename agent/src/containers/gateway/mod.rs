@@ -25,23 +25,20 @@ use std::time::Duration;
 
 use nix::net::if_::if_nametoindex;
 use overlay_core::config::Config;
-use overlay_core::containers::names::DockerContainers;
-use overlayd_kernel::bpf::NamedAddresses;
 use overlayd_kernel::process::watchdog::Watchdog;
 use overlayd_kernel::tap::Tap;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use self::health::HealthChecks;
-use self::resolver::{Live, Resolver, Source};
+pub(crate) use self::resolver::Live;
+use self::resolver::{Resolver, Source};
 use self::server::{MAX_FRAME, Server};
 use self::standby::{Keeper, News, Port};
 pub use self::upstream::try_resolvers;
-use crate::datapath::events::Events;
 use crate::eventloop;
 use crate::multicast::Reports;
-use crate::node::state::AgentState;
 
 /// How long an agent that starts leaves the queries to the standby because Docker has not described all containers.
 const DOCKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,21 +60,16 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Prepares serving. `state` is the state that the event loop publishes, `docker` has this host's containers, and
-    /// `requests` leads to the event loop.
+    /// Prepares serving. `requests` leads to the event loop.
     ///
     /// # Errors
     /// The zone in the configuration is not a domain name.
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         port: Port,
-        state: watch::Receiver<Arc<AgentState>>,
-        docker: watch::Receiver<Arc<DockerContainers>>,
         requests: mpsc::Sender<eventloop::Request>,
-        events: Arc<Events>,
-        named: Arc<NamedAddresses>,
+        live: Live,
     ) -> anyhow::Result<Self> {
-        let live = Live { state, docker, events, named };
         Ok(Self {
             device: config.gateway_device.clone(),
             resolver: Arc::new(Resolver::new(config.into(), Source::Agent(Box::new(live.clone())))?),

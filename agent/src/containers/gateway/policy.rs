@@ -12,7 +12,7 @@ use overlayd_kernel::bpf::NamedAddresses;
 use overlayd_kernel::clock;
 use tracing::debug;
 
-use crate::datapath::events::Events;
+use crate::policies::recorder::Ledger;
 
 /// A lookup by a container that a policy selects.
 pub(super) struct Lookup {
@@ -56,7 +56,7 @@ impl Lookup {
 
     /// Counts the lookup, unless it says nothing about what the container needs: programs try each search domain, look for
     /// containers that do not run, and ask for the names of their clients.
-    pub(super) fn record(self, code: Option<ResponseCode>, events: &Events) {
+    pub(super) fn record(self, code: Option<ResponseCode>, ledger: &Ledger) {
         let is_telling =
             if self.is_denied() { self.name.contains('.') } else { code == Some(ResponseCode::NoError) };
         let is_reverse = [".in-addr.arpa", ".ip6.arpa"].iter().any(|zone| self.name.ends_with(zone));
@@ -64,13 +64,7 @@ impl Lookup {
             self.name.parse().ok().filter(|_| is_telling && !is_reverse && !self.name.contains('*'))
         {
             let talk = Talk { direction: Direction::Out, peer: Peer::Dns(pattern), ports: None };
-            events.talks.lock().add(
-                &self.intent,
-                self.identity,
-                talk,
-                (self.verdict, 1),
-                clock::unix_seconds(),
-            );
+            ledger.lock().add(&self.intent, self.identity, talk, (self.verdict, 1), clock::unix_seconds());
         }
     }
 }

@@ -26,6 +26,7 @@ use super::{report, upstream};
 use crate::datapath::events::Events;
 use crate::node::resolv_conf;
 use crate::node::state::AgentState;
+use crate::policies::recorder::Ledger;
 
 /// Answers from what this node knows at the moment of the query.
 pub(super) struct Resolver {
@@ -58,11 +59,13 @@ pub(super) enum Source {
 
 /// What the agent knows.
 #[derive(Clone)]
-pub(super) struct Live {
-    pub(super) state: watch::Receiver<Arc<AgentState>>,
-    pub(super) docker: watch::Receiver<Arc<DockerContainers>>,
-    pub(super) events: Arc<Events>,
-    pub(super) named: Arc<NamedAddresses>,
+pub(crate) struct Live {
+    pub(crate) state: watch::Receiver<Arc<AgentState>>,
+    /// This host's containers.
+    pub(crate) docker: watch::Receiver<Arc<DockerContainers>>,
+    pub(crate) events: Arc<Events>,
+    pub(crate) ledger: Ledger,
+    pub(crate) named: Arc<NamedAddresses>,
 }
 
 /// Where a query comes from.
@@ -272,7 +275,7 @@ impl Resolver {
                     .extend(lookup.as_ref().and_then(|lookup| lookup.denial()).map(|why| format!(": {why}")));
                 Some(described)
             });
-            lookup.into_iter().for_each(|lookup| lookup.record(code, &live.events));
+            lookup.into_iter().for_each(|lookup| lookup.record(code, &live.ledger));
         }
         response
     }

@@ -21,22 +21,14 @@ use tokio::sync::watch;
 
 pub use self::announcement::request as announcement;
 pub use self::host::{check_host, first_tunnel};
-pub use self::readiness::Readiness;
+pub use self::readiness::{Readiness, laggards};
 use overlayd_cluster::store::Store;
-use overlayd_kernel::bpf::EchoClient;
 
 use crate::node::state::AgentState;
 
-/// Starts the tasks. They do nothing while the cluster has no tunnel. `mark` is the mark of the data path's own packets.
-pub fn start(
-    readiness: &Arc<Readiness>,
-    (config, store): (&Config, &Store),
-    state: watch::Receiver<Arc<AgentState>>,
-    echo: EchoClient,
-    mark: u32,
-) {
-    readiness.start(state.clone(), echo, mark);
+/// Starts the tasks. They do nothing while the cluster has no tunnel.
+pub fn start(config: &Config, store: &Store, state: watch::Receiver<Arc<AgentState>>) {
     tokio::spawn(announcement::run(config.tunnel_port, store.clone(), state.clone()));
-    tokio::spawn(steward::advance(Arc::clone(readiness), state.clone()));
+    tokio::spawn(steward::advance(state.clone()));
     tokio::spawn(steward::locate(state));
 }

@@ -8,20 +8,20 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{debug, info};
 
-use super::Readiness;
+use super::laggards;
 use crate::node::state::{AgentState, MemberHandle};
 
 /// The pause before the nodes are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Begins the next step of a change as soon as all nodes have confirmed the current one.
-pub(super) async fn advance(readiness: Arc<Readiness>, mut state: watch::Receiver<Arc<AgentState>>) {
+pub(super) async fn advance(mut state: watch::Receiver<Arc<AgentState>>) {
     // During a change, the event loop publishes its state several times a second.
     while state.changed().await.is_ok() {
         let Some(member) = leader(&state.borrow_and_update()) else { continue };
         let encryption = member.intent().encryption();
         let Some(step) = encryption.step else { continue };
-        if readiness.laggards(&member, encryption).await.is_empty() {
+        if laggards(&member, encryption).await.is_empty() {
             match member.log.propose(Command::AdvanceEncryption { step }).await {
                 Ok(_) => {
                     info!(stage = ?encryption.stage, "all nodes have reached a stage of the tunnel");

@@ -1,8 +1,8 @@
 //! Knows who wants which events, and asks the BPF programs for no more than that.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,14 +10,12 @@ use overlay_api::model::NodeId;
 use overlay_api::{Event, EventKind};
 use overlay_core::diagnosis::events::{DnsQuery, Filter, History, PacketEvent};
 use overlay_core::diagnosis::trace::Probe;
-use overlay_core::policies::TalkLedger;
 use overlayd_kernel::bpf::{PacketEvents, PacketKinds, Reported, Steering};
 use overlayd_kernel::clock;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc};
 
 use super::outlet::Outlet;
-use crate::node::state::AgentState;
 
 /// The number of readers at a time, here and on managers together.
 const MAX_READERS: usize = 32;
@@ -36,10 +34,6 @@ pub struct Events {
     wants_dns: AtomicBool,
     /// Tells the pump that somebody wants events.
     pub(super) wake: Notify,
-    /// Who has talked to whom, of the containers that policies select.
-    pub(crate) talks: Mutex<TalkLedger>,
-    /// It is there once the event loop runs.
-    pub(super) state: OnceLock<watch::Receiver<Arc<AgentState>>>,
 }
 
 struct Inner {
@@ -89,13 +83,7 @@ impl Events {
         let history = History::new(clock::unix_ms());
         let inner =
             Mutex::new(Inner { packets, readers, sessions, probes, pending, lost, history, steering: None });
-        let (wants_dns, wake, talks, state) = Default::default();
-        Arc::new(Self { inner, wants_dns, wake, talks, state })
-    }
-
-    /// The agent's state.
-    pub(crate) fn state(&self) -> Result<Arc<AgentState>> {
-        Ok(Arc::clone(&self.state.get().context("its agent is starting")?.borrow()))
+        Arc::new(Self { inner, wants_dns: AtomicBool::new(false), wake: Notify::new() })
     }
 
     /// Returns the changes from the time `since` on. With an outlet, also adds a reader of all that follows.
@@ -115,7 +103,7 @@ impl Events {
     }
 
     /// Returns what has come for a reader on a manager since its last call; `None` if this is the first.
-    pub(super) fn poll(&self, session: (NodeId, u64), filter: Filter) -> Result<Option<Vec<Event>>> {
+    pub(crate) fn poll(&self, session: (NodeId, u64), filter: Filter) -> Result<Option<Vec<Event>>> {
         let mut inner = self.lock();
         if let Some((queue, asked)) = inner.sessions.get_mut(&session) {
             *asked = Instant::now();

@@ -6,16 +6,13 @@
 //! | `outlet` | queues the events of one reader |
 //! | `hub` | knows who wants what, and tells the BPF programs |
 //! | `pump` | gives names to what was observed, and records the changes of the cluster |
-//! | `question` | asks another node, and answers it |
 //! | `peers` | brings the events of other nodes to a manager |
 
 mod hub;
 mod outlet;
 pub(crate) mod peers;
 mod pump;
-pub(crate) mod question;
 
 pub use self::hub::Events;
 pub(crate) use self::outlet::Outlet;
-pub(crate) use self::peers::routes;
 pub(crate) use self::pump::start;

@@ -6,48 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use axum::Router;
-use futures_util::future::join_all;
 use overlay_api::Event;
 use overlay_api::model::{Node, NodeId};
 use overlay_core::diagnosis::events::Filter;
-use serde::{Deserialize, Serialize};
+use overlayd_cluster::peers::table::EVENTS;
+use overlayd_cluster::peers::wire::EventsRequest;
+use tokio::sync::watch;
 
 use super::hub::{Events, Wants};
 use super::outlet::Outlet;
-use super::question::{Asker, Question, ask, route};
-use crate::node::state::MemberHandle;
+use crate::node::state::{AgentState, MemberHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A reader gets the traffic of all nodes if there are no more than these.
 const MAX_NODES: usize = 32;
 
-/// Asks for the events since the last such request of a session. The answer to the first one is `None`.
-#[derive(Serialize, Deserialize)]
-struct Poll {
-    session: u64,
-    filter: Filter,
-}
-
-impl Question for Poll {
-    const PATH: &str = "/v1/events";
-    const PRIVILEGE: Option<&str> = Some("read the packets of other nodes");
-    type Answer = Option<Vec<Event>>;
-
-    async fn answer(self, events: &Arc<Events>, asker: Asker) -> Result<Self::Answer> {
-        events.poll((asker.node.id, self.session), self.filter)
-    }
-}
-
-/// The route on which this node gives its events to managers.
-pub(crate) fn routes(events: &Arc<Events>) -> Router {
-    route::<Poll>(events)
-}
-
 /// Returns the changes from the time `since` on, and sends all that follows to the outlet: the changes, and the traffic of the nodes
 /// that this one may read. A notice says when the nodes have started to watch.
 pub(crate) fn follow(
-    events: &Arc<Events>,
+    events: &Events,
+    state: watch::Receiver<Arc<AgentState>>,
     member: &MemberHandle,
     filter: Filter,
     since: Option<u64>,
@@ -57,26 +35,25 @@ pub(crate) fn follow(
         Wants { traffic: filter.wants_traffic_of(&member.intent().hostname(member.node)), changes: true };
     let forwarded = outlet.another();
     let changes = events.read(&filter, since, Some((wants, outlet)))?;
-    tokio::spawn(forward(Arc::clone(events), filter, forwarded));
+    tokio::spawn(forward(state, filter, forwarded));
     Ok(changes)
 }
 
-async fn forward(events: Arc<Events>, filter: Filter, mut outlet: Outlet) {
-    let (session, mut scope) = (rand::random(), String::new());
+async fn forward(state: watch::Receiver<Arc<AgentState>>, filter: Filter, mut outlet: Outlet) {
+    let request = EventsRequest { session: rand::random(), filter };
+    let mut scope = String::new();
     // Whether each node has answered the last time.
     let mut answered: BTreeMap<NodeId, bool> = BTreeMap::new();
     while !outlet.is_closed() {
-        let Some(member) = events.state().ok().and_then(|state| state.member.clone()) else {
+        let member = state.borrow().member.clone();
+        let Some(member) = member else {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
-        let (nodes, now) = select(&member, &filter);
-        let others = nodes.iter().filter(|node| node.id != member.node);
-        let poll = async |node: &Node| {
-            (node.clone(), ask(&events, &member, node.id, Poll { session, filter: filter.clone() }).await)
-        };
+        let (mut nodes, now) = select(&member, &request.filter);
+        nodes.retain(|node| node.id != member.node);
         let mut all = Vec::new();
-        for (Node { id, hostname, .. }, answer) in join_all(others.map(poll)).await {
+        for (Node { id, hostname, .. }, answer) in member.peers.ask_each(nodes, EVENTS, &request).await {
             match (answered.insert(id, answer.is_ok()), answer) {
                 (None | Some(true), Err(cause)) => {
                     outlet.notice(format!("the packets of {hostname} are unknown: {cause}"));

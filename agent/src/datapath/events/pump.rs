@@ -22,15 +22,16 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 /// Starts the tasks. `state` is what the event loop publishes.
 pub(crate) fn start(events: &Arc<Events>, state: watch::Receiver<Arc<AgentState>>) {
-    drop(events.state.set(state.clone()));
-    tokio::spawn(name_observed(Arc::clone(events)));
+    tokio::spawn(name_observed(Arc::clone(events), state.clone()));
     tokio::spawn(record_changes(Arc::clone(events), state));
 }
 
-async fn name_observed(events: Arc<Events>) {
+async fn name_observed(events: Arc<Events>, state: watch::Receiver<Arc<AgentState>>) {
     loop {
         let (start, own) = (Instant::now(), Arc::clone(&events));
-        match tokio::task::spawn_blocking(move || name_once(&own)).await.map_err(Into::into).flatten() {
+        let state = state.clone();
+        match tokio::task::spawn_blocking(move || name_once(&own, &state)).await.map_err(Into::into).flatten()
+        {
             Ok(true) => tokio::time::sleep((start.elapsed() * REST).clamp(INTERVAL, MAX_PAUSE)).await,
             Ok(false) => events.wake.notified().await,
             Err(error) => {
@@ -42,9 +43,9 @@ async fn name_observed(events: Arc<Events>) {
 }
 
 /// Returns whether anybody wants events.
-fn name_once(events: &Events) -> Result<bool> {
+fn name_once(events: &Events, state: &watch::Receiver<Arc<AgentState>>) -> Result<bool> {
     let Some(mut observed) = events.take_observed()? else { return Ok(false) };
-    let state = events.state()?;
+    let state = Arc::clone(&state.borrow());
     if let Some(member) = state.member.as_ref().filter(|_| !observed.is_empty()) {
         let (intent, snapshot) = (member.intent(), member.snapshot());
         let roster = Roster::new(member.node, &intent, &snapshot.view, &state.attachments);

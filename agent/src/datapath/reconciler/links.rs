@@ -44,7 +44,10 @@ impl Reconciler {
                 let name = &spec.host_ifname;
                 self.repaired.extend(observed.links.veths.get(name).map(|veth| (name.clone(), veth.flaps)));
             }
-            if result.is_err() {
+            if let Err(error) = &result {
+                self.device_failures
+                    .entry(action.device().to_owned())
+                    .or_insert_with(|| format!("{error:#}"));
                 self.left.links = None;
             } else if was_complete && self.left.links.as_ref().is_some_and(|it| is_repair(action, it)) {
                 repairs::report(format!("the device {}", action.device()));

@@ -27,6 +27,7 @@ use overlay_api::model::{Attachment, EndpointId, NodeId, ServiceId};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::ReachabilityReport;
+use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
@@ -63,7 +64,7 @@ pub struct ReconcileInput<'a> {
     /// Whether `view` is complete. Until then, no entry of a peer is removed.
     pub complete: bool,
     /// The endpoints on this node whose network namespace exists.
-    pub attachments: &'a BTreeMap<EndpointId, Attachment>,
+    pub attachments: &'a TypedMap<EndpointId, Attachment>,
     /// The underlay device, if this host has the node's address.
     pub underlay: Option<&'a Underlay>,
     /// What is known about the paths to the peers.
@@ -125,6 +126,8 @@ pub struct Reconciler {
     groups: Option<GroupTables>,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
+    /// For each device, the cause of its first step that failed in the last pass.
+    device_failures: BTreeMap<String, String>,
     mesh: Mesh,
     /// The index of an underlay device on which XDP does not work, and the reason.
     xdp_failure: Option<(u32, String)>,
@@ -179,6 +182,7 @@ impl Reconciler {
             groups: None,
             left: Left::default(),
             failures,
+            device_failures: BTreeMap::new(),
             mesh,
             xdp_failure,
             firewall,
@@ -230,6 +234,11 @@ impl Reconciler {
         self.failures.values().cloned().collect()
     }
 
+    /// Why the last pass could not create or change this device.
+    pub fn failure_of_device(&self, device: &str) -> Option<&str> {
+        self.device_failures.get(device).map(String::as_str)
+    }
+
     /// The hook where the mesh program runs since the last pass.
     pub const fn mesh(&self) -> &Mesh {
         &self.mesh
@@ -254,6 +263,7 @@ impl Reconciler {
     /// afterwards.
     pub async fn run(&mut self, input: &ReconcileInput<'_>) -> bool {
         self.service_index = None;
+        self.device_failures.clear();
         let mut pass = Pass { previous: std::mem::take(&mut self.failures), current: BTreeMap::new() };
         let complete = self.run_steps(input, &mut pass).await.unwrap_or_else(|error| {
             pass.record_failure("read the kernel's state", &error);

@@ -51,7 +51,7 @@ impl Maps {
 
 async fn ask_nodes(sources: &Sources) -> Connections {
     match sources.member() {
-        Some(member) => talks::connections(&sources.events, &member, &Selector::default()).await,
+        Some(member) => talks::connections(&member, &Selector::default()).await,
         None => Connections::default(),
     }
 }

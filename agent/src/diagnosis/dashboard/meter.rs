@@ -19,7 +19,7 @@ use crate::node::state::AgentState;
 const COUNT_REUSE: u32 = 50;
 
 /// Reads the data path's counters, and remembers the last minutes.
-pub(super) struct Meter {
+pub(crate) struct Meter {
     connections: Arc<Connections>,
     idle: FlowTimeouts,
     history: Mutex<History>,
@@ -28,7 +28,7 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    pub(super) fn new(connections: Arc<Connections>, idle: FlowTimeouts) -> Self {
+    pub(crate) fn new(connections: Arc<Connections>, idle: FlowTimeouts) -> Self {
         Self { connections, idle, history: Mutex::default(), flows: Mutex::default() }
     }
 
@@ -41,7 +41,7 @@ impl Meter {
     }
 
     /// What this node tells a dashboard.
-    pub(super) fn report(&self, state: &AgentState) -> Result<NodeReport> {
+    pub(crate) fn report(&self, state: &AgentState) -> Result<NodeReport> {
         Ok(NodeReport {
             paths: doctor::paths(state).iter().map(|(node, row)| (*node, row.into())).collect(),
             traffic: self.connections.traffic()?,

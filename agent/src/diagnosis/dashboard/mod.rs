@@ -44,6 +44,7 @@ use tokio::net::TcpListener;
 use self::cache::Cache;
 use self::documents::Document;
 use self::map::Maps;
+pub(crate) use self::meter::Meter;
 pub(crate) use self::sources::{LocalViews, Sources};
 use crate::node::member::description::hostname;
 

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use futures_util::future::BoxFuture;
 use overlay_api::model::Service;
 use overlay_api::{ApiError, BackendRow, EndpointRow, NodeRow, Status};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::dashboard::{STEP, Survey};
+use overlayd_cluster::peers::table::REPORT;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::clock;
 use parking_lot::{Mutex, MutexGuard};
@@ -43,10 +43,9 @@ pub(crate) struct Sources {
     pub(super) config: Arc<Config>,
     pub(super) store: Store,
     pub(super) connections: Arc<Connections>,
-    pub(super) events: Arc<Events>,
     pub(super) journal: JournalKeeper,
     pub(super) views: Box<dyn LocalViews>,
-    pub(super) meter: Meter,
+    pub(super) meter: Arc<Meter>,
     state: watch::Receiver<Arc<AgentState>>,
     survey: Mutex<Survey>,
 }
@@ -58,18 +57,17 @@ impl Sources {
         state: watch::Receiver<Arc<AgentState>>,
         connections: Arc<Connections>,
         events: Arc<Events>,
+        meter: Arc<Meter>,
         views: Box<dyn LocalViews>,
     ) -> Self {
-        let meter = Meter::new(Arc::clone(&connections), config.idle);
-        let journal = JournalKeeper::open(Arc::clone(&config), store.clone(), Arc::clone(&events));
-        Self { config, store, connections, events, journal, views, meter, state, survey: Mutex::default() }
+        let journal = JournalKeeper::open(Arc::clone(&config), store.clone(), events);
+        Self { config, store, connections, journal, views, meter, state, survey: Mutex::default() }
     }
 
-    /// Begins to keep the history, and to answer the dashboards of other nodes.
+    /// Begins to keep the history.
     pub(super) fn start(self) -> Arc<Self> {
         let sources = Arc::new(self);
         tokio::spawn(Arc::clone(&sources).keep_history());
-        tokio::spawn(Arc::clone(&sources).answer_peers());
         sources
     }
 
@@ -90,37 +88,11 @@ impl Sources {
             let (sources, member) = (Arc::clone(self), member.clone());
             let node = intent.nodes.get(node)?.clone();
             Some(tokio::spawn(async move {
-                let id = node.id;
-                let answer = if id == member.node {
-                    let sources = Arc::clone(&sources);
-                    let report = spawn_blocking(move || sources.meter.report(&sources.state())).await;
-                    report.map_err(anyhow::Error::new).flatten().map_err(|error| format!("{error:#}"))
-                } else {
-                    member.peers.report(node).await
-                };
-                sources.survey().record(clock::since_boot(), id, answer);
+                let answer = member.peers.ask(&node, REPORT, &()).await.map_err(|error| error.to_string());
+                sources.survey().record(clock::since_boot(), node.id, answer);
             }))
         };
         drop(timeout(ROUND_WAIT, futures_util::future::join_all(due.iter().filter_map(ask))).await);
-    }
-
-    /// Lets each membership answer the dashboards of other nodes.
-    async fn answer_peers(self: Arc<Self>) {
-        let mut state = self.state.clone();
-        loop {
-            if let Some(member) = self.member() {
-                // The state has the membership. With a strong reference, neither would ever be dropped, nor the store closed.
-                let sources = Arc::downgrade(&self);
-                let report = move || {
-                    let sources = sources.upgrade().context("its agent is stopping")?;
-                    sources.meter.report(&sources.state())
-                };
-                member.report.get_or_init(|| Box::new(report));
-            }
-            if state.changed().await.is_err() {
-                return;
-            }
-        }
     }
 
     async fn keep_history(self: Arc<Self>) {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{Diagnosis, UnconfirmedNode};
 use overlay_core::cluster::facts::Report;
-use overlayd_cluster::peers::Examined;
+use overlayd_cluster::peers::PeerError;
+use overlayd_cluster::peers::wire::Examined;
 
 /// The answers so far.
 #[derive(Default)]
@@ -17,7 +18,7 @@ pub(crate) struct Answers {
 
 impl Answers {
     /// The answers of other nodes, or why there are none.
-    pub(crate) fn of(nodes: Vec<(Node, Result<Examined, String>)>) -> Self {
+    pub(crate) fn of(nodes: Vec<(Node, Result<Examined, PeerError>)>) -> Self {
         let mut answers = Self::default();
         for (Node { id, hostname, .. }, answer) in nodes {
             match answer {
@@ -25,7 +26,9 @@ impl Answers {
                     let report = answers.count(&hostname, examined);
                     answers.reports.insert(id, report);
                 }
-                Err(cause) => answers.diagnosis.unexamined.push(UnconfirmedNode { hostname, cause }),
+                Err(error) => {
+                    answers.diagnosis.unexamined.push(UnconfirmedNode { hostname, cause: error.to_string() });
+                }
             }
         }
         answers

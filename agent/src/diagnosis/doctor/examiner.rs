@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use overlay_api::model::{EndpointId, Name};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::multicast_symptoms;
 use overlay_core::diagnosis::doctor::{Depth, FindingKind, History};
-use overlayd_cluster::peers::{Examine, ExamineRequest, Examined};
+use overlayd_cluster::peers::wire::{ExamineRequest, Examined};
 use overlayd_cluster::store::Store;
 use overlayd_kernel::bpf::EchoClient;
 use overlayd_kernel::{clock, repairs};
@@ -35,6 +36,9 @@ const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many requests may wait. All of them get the result of one examination.
 const MAX_WAITING: usize = 64;
+
+/// Has this node examine itself thoroughly. Returns nothing if the agent stops.
+pub type Examine = Arc<dyn Fn(ExamineRequest) -> BoxFuture<'static, Option<Examined>> + Send + Sync>;
 
 type Question = (ExamineRequest, oneshot::Sender<Examined>);
 
@@ -156,11 +160,9 @@ impl Examiner {
         (host.harm, host.surroundings) = ([harm, unsent].concat(), surroundings);
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
-            host.of_endpoints.extend(
-                endpoints
-                    .iter()
-                    .filter_map(|(it, observed)| observed.symptom(&intent, me, &it.endpoint, now)),
-            );
+            host.of_endpoints.extend(endpoints.iter().filter_map(|(it, observed)| {
+                observed.symptom(&intent, me, &state.attachments, &it.endpoint, now)
+            }));
             let drops = self.connections.lasting_drops();
             host.of_endpoints.extend(multicast_symptoms(
                 &intent,

@@ -148,7 +148,7 @@ fn held_ports(intent: &Intent, state: &AgentState) -> Vec<HeldPort> {
     if open.is_empty() {
         return Vec::new();
     }
-    let held = |PortInUse { protocol, port, holder }| {
+    let held = |PortInUse { protocol, port, holder, .. }| {
         let (service, _) =
             open.iter().find(|(_, it)| it.protocol() == protocol && it.published().contains(port))?;
         Some(HeldPort { service: service.name.clone(), protocol, port, holder })

@@ -36,7 +36,7 @@ use overlay_core::diagnosis::doctor::{
 use overlayd_cluster::store::Store;
 
 pub(crate) use self::answers::Answers;
-pub use self::examiner::{Examiner, Inbox, channel};
+pub use self::examiner::{Examine, Examiner, Inbox, channel};
 use overlayd_kernel::clock;
 
 use crate::node::member::description::hostname;

@@ -9,7 +9,9 @@ use overlay_core::config::Config;
 use overlay_core::diagnosis::doctor::diagnose_without_agent;
 use overlayd_cluster::follower::{Home, stored_intent};
 use overlayd_cluster::identity::{Credentials, Identity};
-use overlayd_cluster::peers::{ExamineRequest, Peers};
+use overlayd_cluster::peers::Peers;
+use overlayd_cluster::peers::table::EXAMINE;
+use overlayd_cluster::peers::wire::ExamineRequest;
 use overlayd_cluster::store::{Key, Store};
 use overlayd_kernel::clock;
 
@@ -32,7 +34,7 @@ pub async fn examine(config: &Config, is_frozen: bool) -> Result<Diagnosis> {
 
     let others = intent.nodes.values().filter(|node| node.id != me.id).cloned().collect();
     let Answers { reports, mut diagnosis } =
-        Answers::of(Peers::new(credentials).examine(others, ExamineRequest::default()).await);
+        Answers::of(Peers::new(credentials).ask_each(others, EXAMINE, &ExamineRequest::default()).await);
     let cause = "only its agent can examine it".to_owned();
     diagnosis.unexamined.insert(0, UnconfirmedNode { hostname: me.hostname.clone(), cause });
     diagnosis.findings = diagnose_without_agent(me.id, is_frozen, &intent, &reports, clock::unix_seconds());

@@ -4,41 +4,33 @@
 //! | module | does |
 //! |---|---|
 //! | `probe` | sends the packet, and DNS queries |
-//! | `questions` | what a trace asks of each node |
+//! | `questions` | answers what a trace asks of this node |
 
 mod probe;
-mod questions;
+pub(crate) mod questions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::Router;
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::NodeId;
 use overlay_api::{ApiError, Trace, TraceQuery};
 use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
 use overlay_core::services::lb::BackendSlot;
-use overlayd_cluster::peers::MAX_CONCURRENT;
+use overlayd_cluster::peers::table::{
+    TRACE_COLLECT, TRACE_INSPECT, TRACE_LOOK_UP, TRACE_SEND, TRACE_WATCH, TRACE_WAY_OUT,
+};
+use overlayd_cluster::peers::wire::{
+    CollectRequest, InspectRequest, LookUpRequest, SendProbeRequest, WatchProbeRequest, WayOutRequest,
+};
+use overlayd_cluster::peers::{MAX_CONCURRENT, Route};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use self::questions::{Collect, Inspect, LookUp, SendProbe, Watch, WayOut};
 use crate::datapath::events::Events;
-use crate::datapath::events::question::{Question, ask, route};
 use crate::error::not_member;
 use crate::node::state::{AgentState, MemberHandle};
-
-/// The routes on which this node takes part in the traces of others.
-pub(crate) fn routes(events: &Arc<Events>) -> Router {
-    let routes = [
-        route::<Inspect>,
-        route::<LookUp>,
-        route::<Watch>,
-        route::<SendProbe>,
-        route::<Collect>,
-        route::<WayOut>,
-    ];
-    routes.into_iter().fold(Router::new(), |all, route| all.merge(route(events)))
-}
 
 /// Traces a packet. If it is for a published port of this node, `backend` may choose who gets it.
 ///
@@ -60,12 +52,16 @@ pub(crate) async fn run(
         Sender::Host(_) | Sender::Client(_) => None,
     };
     if let Some((node, endpoint)) = container {
-        sender.complete(&roster, ask(events, member, node, Inspect { endpoint }).await.ok().as_ref())?;
+        sender.complete(
+            &roster,
+            ask(member, node, TRACE_INSPECT, InspectRequest { endpoint }).await.ok().as_ref(),
+        )?;
     }
     let mut report = Report::new(&roster, sender, &query.to);
     let mut address = None;
     if let Some((name, (node, endpoint))) = report.name_to_look_up(&target).zip(container) {
-        let lookup = ask(events, member, node, LookUp { endpoint, name: name.to_owned() }).await;
+        let lookup =
+            ask(member, node, TRACE_LOOK_UP, LookUpRequest { endpoint, name: name.to_owned() }).await;
         match report.look_up(node, name, lookup) {
             Ok(found) => address = Some(found),
             Err(trace) => return Ok(trace),
@@ -75,42 +71,50 @@ pub(crate) async fn run(
     if let Some(backend) = backend {
         events.steer((plan.probe.port, backend));
     }
-    let (sent, sightings) = send_and_watch(events, member, &plan).await;
+    let (sent, sightings) = send_and_watch(member, &plan).await;
     let path = Path::follow(&roster, &plan, sent, &sightings);
     let questions =
-        path.suspects().into_iter().map(|(node, endpoint)| (endpoint, node, Inspect { endpoint }));
-    let inspections = ask_all(events, member, questions.collect()).await;
+        path.suspects().into_iter().map(|(node, endpoint)| (endpoint, node, InspectRequest { endpoint }));
+    let inspections = ask_all(member, TRACE_INSPECT, questions.collect()).await;
     if let Some((node, address)) = report.way_out(&path) {
-        report.dead_end = ask(events, member, node, WayOut { address }).await.ok().flatten();
+        report.dead_end = ask(member, node, TRACE_WAY_OUT, WayOutRequest { address }).await.ok().flatten();
     }
     Ok(report.conclude(&path, &inspections))
 }
 
-async fn send_and_watch(
-    events: &Arc<Events>,
-    member: &MemberHandle,
-    plan: &Plan<'_>,
-) -> (Result<Sent, String>, Sightings) {
+async fn send_and_watch(member: &MemberHandle, plan: &Plan<'_>) -> (Result<Sent, String>, Sightings) {
     let Plan { probe, node, source, .. } = *plan;
-    let questions = plan.nodes().into_iter().map(|node| (node, node, Watch { probe }));
-    let watching = ask_all(events, member, questions.collect()).await;
-    let sent = ask(events, member, node, SendProbe { source, probe }).await;
+    let questions = plan.nodes().into_iter().map(|node| (node, node, WatchProbeRequest { probe }));
+    let watching = ask_all(member, TRACE_WATCH, questions.collect()).await;
+    let sent = ask(member, node, TRACE_SEND, SendProbeRequest { source, probe }).await;
     let watchers = watching.iter().filter(|(_, answer)| answer.is_ok());
-    let questions = watchers.map(|(node, _)| (*node, *node, Collect { port: probe.port }));
-    let mut sightings = ask_all(events, member, questions.collect()).await;
+    let questions = watchers.map(|(node, _)| (*node, *node, CollectRequest { port: probe.port }));
+    let mut sightings = ask_all(member, TRACE_COLLECT, questions.collect()).await;
     sightings.extend(watching.into_iter().filter_map(|(node, answer)| Some((node, Err(answer.err()?)))));
     (sent, sightings)
 }
 
 /// Asks each question of its node, and returns the answers by the questions' keys.
-async fn ask_all<K: Ord + Send, Q: Question>(
-    events: &Arc<Events>,
+async fn ask_all<K: Ord, Q: Serialize, A: DeserializeOwned>(
     member: &MemberHandle,
+    route: Route<Q, A>,
     questions: Vec<(K, NodeId, Q)>,
-) -> BTreeMap<K, Result<Q::Answer, String>> {
+) -> BTreeMap<K, Result<A, String>> {
     let mut asked = Vec::new();
     for (key, node, question) in questions {
-        asked.push(async move { (key, ask(events, member, node, question).await) });
+        asked.push(async move { (key, ask(member, node, route, question).await) });
     }
     stream::iter(asked).buffer_unordered(MAX_CONCURRENT).collect().await
+}
+
+/// Asks a node by its id. The error is in words, because the trace only shows it.
+async fn ask<Q: Serialize, A: DeserializeOwned>(
+    member: &MemberHandle,
+    node: NodeId,
+    route: Route<Q, A>,
+    question: Q,
+) -> Result<A, String> {
+    let intent = member.intent();
+    let node = intent.nodes.get(&node).ok_or("it is not a member")?;
+    member.peers.ask(node, route, &question).await.map_err(|error| error.to_string())
 }

@@ -9,7 +9,7 @@ use overlay_core::datapath::tunnel::without_session;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_kernel::clock;
 
-use crate::datapath::encryption::{announcement, keys};
+use crate::datapath::encryption::{announcement, keys, laggards};
 use crate::error::not_member;
 use crate::localapi::{Context, consistency};
 use crate::node::state::{MemberHandle, TunnelState};
@@ -21,13 +21,15 @@ pub(crate) async fn progress(context: Context) -> Result<EncryptionProgress, Api
     let member = context.member()?;
     let encryption = member.intent().encryption();
     let laggards = match encryption.step {
-        Some(_) => context.readiness.laggards(&member, encryption).await,
+        Some(_) => laggards(&member, encryption).await,
         None => Vec::new(),
     };
     let waiting_for = laggards.into_iter().map(|(node, answer)| AwaitedNode {
         hostname: node.hostname,
-        cause: answer
-            .unwrap_or_else(|_| "its agent does not answer; start it, or remove the node".to_owned()),
+        cause: answer.map_or_else(
+            |_| "its agent does not answer; start it, or remove the node".to_owned(),
+            String::from,
+        ),
     });
     Ok(EncryptionProgress { waiting_for: waiting_for.collect(), ..without_nodes(encryption) })
 }
@@ -46,23 +48,23 @@ pub(crate) async fn change(
     if intent.encryption().wanted != on {
         if on && !intent.encryption().has_tunnel() && intent.is_manager(member.node) {
             intent.check_level(Level::FOURTH)?;
-            check_hosts(&context, &member).await?;
+            check_hosts(&member).await?;
         }
         member.log.propose(Command::SetEncryption { wanted: on }).await?;
     }
     Ok(without_nodes(member.intent().encryption()))
 }
 
-async fn check_hosts(context: &Context, member: &MemberHandle) -> Result<(), ApiError> {
-    let laggards =
-        context.readiness.laggards(member, Encryption { wanted: true, ..Encryption::default() }).await;
+async fn check_hosts(member: &MemberHandle) -> Result<(), ApiError> {
+    let laggards = laggards(member, Encryption { wanted: true, ..Encryption::default() }).await;
     let unfit: Vec<_> =
         laggards.into_iter().filter_map(|(node, answer)| Some((node.hostname, answer.ok()?))).collect();
     let Some((_, first)) = unfit.first() else { return Ok(()) };
     let alike: Vec<&str> =
         unfit.iter().filter(|(_, lack)| lack == first).map(|(hostname, _)| &**hostname).collect();
-    let (cause, cure) = first.split_once("; ").unwrap_or((first, "see `overlayctl status`"));
-    let error = ApiError::new(ErrorCode::Conflict, format!("{} cannot encrypt: {cause}", alike.join(", ")));
+    let cure = first.cure.as_deref().unwrap_or("see `overlayctl status`");
+    let error =
+        ApiError::new(ErrorCode::Conflict, format!("{} cannot encrypt: {}", alike.join(", "), first.cause));
     Err(error.hint(format!(
         "nothing has changed; on {}: {cure}",
         if alike.len() == 1 { alike[0] } else { "each" }

@@ -9,7 +9,8 @@ use overlay_core::cluster::intent::{Command, CreateNetwork, Intent, IntentError,
 use overlay_core::containers::removal::{self, Keep, Need};
 use overlay_core::datapath::reconcile::desired;
 use overlayd_cluster::follower::ProposeError;
-use overlayd_cluster::peers::NeedRequest;
+use overlayd_cluster::peers::table::NEED;
+use overlayd_cluster::peers::wire::NeedRequest;
 
 use crate::containers::network_users;
 use crate::error::internal;
@@ -149,10 +150,11 @@ async fn needs_of_nodes(
     let (asked, down): (Vec<Node>, Vec<Node>) = others.partition(|node| snapshot.alive.contains(&node.id));
     let (own, answers) = tokio::join!(
         network_users::of_this_node(context.store.clone(), request.clone()),
-        member.peers.need(asked, &request)
+        member.peers.ask_each(asked, NEED, &request)
     );
+    let answers = answers.into_iter().map(|(node, answer)| (node, answer.map_err(|error| error.to_string())));
     let down = down.into_iter().map(|node| (node, Err("it is down".to_owned())));
-    let of_others = answers.into_iter().chain(down).filter_map(|(node, answer)| {
+    let of_others = answers.chain(down).filter_map(|(node, answer)| {
         Some((answer.unwrap_or_else(|cause| Some(Need::Unknown(cause)))?, node.hostname))
     });
     of_others.chain(own.map(|need| (need, intent.hostname(member.node))))

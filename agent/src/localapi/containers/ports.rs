@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{Node, NodeId, Publish, PublishMode};
 use overlay_api::{ApiError, EndpointAttach, ErrorCode};
+use overlayd_cluster::peers::table::PORTS_IN_USE;
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
 
 use crate::error::internal;
 use crate::node::state::MemberHandle;
 
 /// The programs of Podman. It keeps sockets on the ports of its containers, so that nobody else takes them.
-const PODMAN: [&str; 3] = ["(podman)", "(conmon)", "(netavark)"];
+const PODMAN: [&str; 3] = ["podman", "conmon", "netavark"];
 
 /// The labels of endpoints that Podman attaches, by its own plugins or by those of CNI.
 const OF_PODMAN: [&str; 2] = ["podman.container", "cni.container"];
@@ -30,7 +31,7 @@ pub(crate) async fn check_ingress_ports(
         member.intent().nodes.values().cloned().partition(|node| node.id == member.node);
     let (asked, down): (Vec<Node>, Vec<Node>) = others.into_iter().partition(|node| alive.contains(&node.id));
     let (own, answers) =
-        tokio::join!(used_on_this_node(ports.clone()), member.peers.ports_in_use(asked, &ports));
+        tokio::join!(used_on_this_node(ports.clone()), member.peers.ask_each(asked, PORTS_IN_USE, &ports));
     if let (Some(node), Some(held)) = (this_node.first(), own?.first()) {
         return Err(port_in_use(held, &node.hostname));
     }
@@ -69,8 +70,9 @@ pub(crate) async fn check_ports_of_endpoint(
     request: &EndpointAttach,
 ) -> Result<(), ApiError> {
     let by_podman = OF_PODMAN.iter().any(|label| request.labels.contains_key(*label));
-    let is_kept =
-        |held: &&PortInUse| by_podman && PODMAN.iter().any(|program| held.holder.ends_with(program));
+    let is_kept = |held: &&PortInUse| {
+        by_podman && held.program.as_deref().is_some_and(|program| PODMAN.contains(&program))
+    };
     match used_on_this_node(request.publish.clone()).await?.iter().find(|held| !is_kept(held)) {
         Some(held) => Err(port_in_use(held, &member.intent().hostname(member.node))),
         None => Ok(()),
@@ -86,7 +88,7 @@ async fn used_on_this_node(ports: Vec<Publish>) -> Result<Vec<PortInUse>, ApiErr
 }
 
 fn port_in_use(held: &PortInUse, hostname: &str) -> ApiError {
-    let PortInUse { protocol, port, holder } = held;
+    let PortInUse { protocol, port, holder, .. } = held;
     let error = format!("{} port {port} is in use by {holder} on the node {hostname}", protocol.upper());
     ApiError::new(ErrorCode::Conflict, error).hint("stop that process, or publish another port")
 }

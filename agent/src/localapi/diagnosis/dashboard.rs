@@ -52,9 +52,9 @@ pub(crate) async fn connect(
 
 /// Begins to keep this node's history, and serves the clients of `listener`.
 pub(crate) fn start(context: &Context, listener: Option<TcpListener>) -> Arc<Server> {
-    let Context { config, store, state, connections, events, .. } = context.clone();
+    let Context { config, store, state, connections, events, meter, .. } = context.clone();
     Server::start(
-        Sources::new(config, store, state, connections, events, Box::new(context.clone())),
+        Sources::new(config, store, state, connections, events, meter, Box::new(context.clone())),
         listener,
     )
 }

@@ -2,7 +2,8 @@
 
 use overlay_api::{ApiError, Diagnosis, DoctorRequest, ErrorCode};
 use overlay_core::diagnosis::doctor::of_lone_host;
-use overlayd_cluster::peers::ExamineRequest;
+use overlayd_cluster::peers::table::EXAMINE;
+use overlayd_cluster::peers::wire::ExamineRequest;
 use overlayd_kernel::clock;
 
 use crate::diagnosis::doctor::{self, Answers};
@@ -20,10 +21,8 @@ pub(crate) async fn examine(
         };
         let intent = member.intent();
         let others = intent.nodes.values().filter(|node| node.id != member.node).cloned().collect();
-        member
-            .peers
-            .examine(others, ExamineRequest { repair: repair && intent.is_manager(member.node) })
-            .await
+        let request = ExamineRequest { repair: repair && intent.is_manager(member.node) };
+        member.peers.ask_each(others, EXAMINE, &request).await
     };
     let (own, others) = tokio::join!((context.examine)(ExamineRequest { repair }), ask_others);
     let own = own.ok_or_else(|| ApiError::new(ErrorCode::Unavailable, "the agent is stopping"))?;

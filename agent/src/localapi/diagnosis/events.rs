@@ -25,7 +25,7 @@ pub(crate) async fn stream(
     let since = query.since_seconds.map(|seconds| now.saturating_sub(seconds.saturating_mul(1000)));
     let (outlet, mut queue) = Outlet::new();
     let changes = match query.follow {
-        true => peers::follow(&context.events, &member, filter, since, outlet),
+        true => peers::follow(&context.events, context.state.clone(), &member, filter, since, outlet),
         false => context.events.read(&filter, since, None),
     };
     let changes = changes.map_err(|error| {

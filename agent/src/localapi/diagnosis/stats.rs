@@ -10,6 +10,8 @@ use overlay_api::{
 };
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic::{self, Traffic};
+use overlayd_cluster::peers::PeerError;
+use overlayd_cluster::peers::table::TRAFFIC;
 
 use super::flows;
 use crate::localapi::containers::endpoints;
@@ -54,11 +56,11 @@ async fn ask(
     context: &Context,
     member: &MemberHandle,
     others: Vec<Node>,
-) -> Result<Vec<(Node, Result<Traffic, String>)>, ApiError> {
+) -> Result<Vec<(Node, Result<Traffic, PeerError>)>, ApiError> {
     let connections = Arc::clone(&context.connections);
     let (own, mut answers) = tokio::join!(
         flows::run_blocking(context, move |_| connections.traffic()),
-        member.peers.traffic(others)
+        member.peers.ask_each(others, TRAFFIC, &())
     );
     let own = own?;
     answers.extend(member.intent().nodes.get(&member.node).map(|node| (node.clone(), Ok(own))));
@@ -71,7 +73,7 @@ async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> 
     for (Node { hostname, .. }, answer) in ask(context, member, alive).await? {
         match answer {
             Ok(traffic) => sum.add(traffic),
-            Err(cause) => missing.push(UnconfirmedNode { hostname, cause }),
+            Err(error) => missing.push(UnconfirmedNode { hostname, cause: error.to_string() }),
         }
     }
     let (intent, rows) = (member.intent(), endpoints::rows(context, member));

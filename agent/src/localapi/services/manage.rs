@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
-use overlay_api::model::Bandwidth;
 use overlay_api::model::{
     Endpoint, Health, HealthState, Labels, NetworkId, Node, NodeId, Preference, Publish, Service, ServiceId,
 };
@@ -17,12 +16,14 @@ use overlay_core::cluster::intent::{
     self, Command, CreateService, DrainState, Intent, Reply, ServiceChange, apply,
 };
 use overlay_core::cluster::reachability::RoundTrips;
+use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
 use overlay_core::services::declared::Members;
 use overlay_core::services::declared::overruled;
 use overlay_core::services::preference::keep_preferred;
-use overlay_core::services::reset_after;
+use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
+use overlayd_cluster::peers::wire::AppliedRequest;
 use overlayd_kernel::clock;
 
 use crate::error::internal;
@@ -182,9 +183,10 @@ pub(crate) async fn confirm(
     let member = context.member()?;
     let OtherNodes { alive, down } = other_nodes(&member);
     let mut applied = member.applied.clone();
+    let request = AppliedRequest::new(version, wait.duration());
     let (own, mut answers) = tokio::join!(
         wait_until_applied(&mut applied, version, wait.duration()),
-        member.peers.applied(alive, version, wait.duration()),
+        member.peers.ask_each(alive, APPLIED, &request),
     );
     answers.extend(member.intent().nodes.get(&member.node).map(|node| (node.clone(), Ok(own))));
     let mut outcome = ConfirmResponse { down, ..ConfirmResponse::default() };
@@ -194,7 +196,7 @@ pub(crate) async fn confirm(
             Ok(_) => outcome
                 .missing
                 .push(UnconfirmedNode { hostname, cause: "it has not applied the change yet".to_owned() }),
-            Err(cause) => outcome.missing.push(UnconfirmedNode { hostname, cause }),
+            Err(error) => outcome.missing.push(UnconfirmedNode { hostname, cause: error.to_string() }),
         }
     }
     Ok(outcome)
@@ -217,12 +219,10 @@ pub(crate) fn other_nodes(member: &MemberHandle) -> OtherNodes {
 }
 
 fn check_labels(labels: &Labels) -> Result<(), ApiError> {
-    Bandwidth::check_labels(labels)
-        .map_err(|error| ApiError::new(ErrorCode::Invalid, error.to_string()).hint("correct or remove it"))?;
-    reset_after::of_labels(labels).map(drop).map_err(|error| {
-        let error = ApiError::new(ErrorCode::Invalid, format!("the label {}: {error}", reset_after::LABEL));
-        error.hint("give a time such as 30s or 5m")
-    })
+    match TypedService::of(labels).invalid.into_iter().next() {
+        Some(invalid) => Err(ApiError::new(ErrorCode::Invalid, invalid.cause).hint(invalid.hint)),
+        None => Ok(()),
+    }
 }
 
 fn network_ids(intent: &Intent, references: &[String]) -> Result<Vec<NetworkId>, ApiError> {

@@ -110,7 +110,7 @@ async fn check_on_nodes(
         unused.map_err(|error| manifest.cannot_remove(network, error))?;
     }
     for address in &plan.batch.put_floating {
-        let checked = inspection::check(&context.events, member, address).await;
+        let checked = inspection::check(member, address).await;
         checked.map_err(|error| manifest.locate_floating(&address.name, error))?;
     }
     for opens in plan.opens.chunks(PORTS_PER_QUESTION) {

@@ -9,8 +9,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
-use axum::http::StatusCode;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::{ApiError, hex};
 use overlay_core::cluster::address::Addresses;
@@ -25,7 +23,7 @@ use overlayd_cluster::identity::{Credentials, Identity};
 use overlayd_cluster::managers::{
     self, CaRotation, EndpointOwnerLookup, GossipKeyRotation, ManagerRole, ManagerRoleTask, RecallTask,
 };
-use overlayd_cluster::peers::{Peers, REPORT, Server, blocking_route, common_routes};
+use overlayd_cluster::peers::{Answers, Peers, Server, add_common_answers};
 use overlayd_cluster::store::{Key, Store};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
@@ -36,7 +34,7 @@ use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
 use crate::error::internal;
-use crate::node::state::{AddressState, MemberHandle, ReportLookup};
+use crate::node::state::{AddressState, MemberHandle};
 
 /// The interval at which this node checks its description and proposes a changed one.
 const DESCRIPTION_INTERVAL: Duration = Duration::from_secs(30);
@@ -59,7 +57,6 @@ pub struct Member {
     role_task: ManagerRoleTask,
     server: Server,
     peers: Arc<Peers>,
-    report: ReportLookup,
     /// The version of the intent that this node has applied to the kernel.
     applied: watch::Sender<u64>,
     gossip: Gossip,
@@ -72,7 +69,7 @@ pub struct Member {
 
 impl Member {
     /// Starts the stored membership; returns `None` if the store has none. `seeds` are managers to follow, in addition
-    /// to those that the stored intent names. `peer_routes` are those on which the rest of the agent answers other nodes.
+    /// to those that the stored intent names. `answers` are the handlers of the rest of the agent.
     ///
     /// # Errors
     /// A port is in use, or the store cannot be read or written.
@@ -80,7 +77,7 @@ impl Member {
         config: &Config,
         store: &Store,
         seeds: Vec<SocketAddr>,
-        peer_routes: Router,
+        mut answers: Answers,
     ) -> Result<Option<Self>, ApiError> {
         let Some(identity) = store.get::<Identity>(Key::Identity)? else { return Ok(None) };
         let node = identity.node;
@@ -94,9 +91,7 @@ impl Member {
         let (role, role_task) = ManagerRole::start(Arc::clone(&credentials), store.clone(), log.watch());
         let applied = watch::Sender::new(0);
         let facts_cell = Arc::new(OnceLock::new());
-        let report = ReportLookup::default();
-        let answers =
-            peer_routes.merge(common_routes(applied.subscribe())).merge(report_route(Arc::clone(&report)));
+        add_common_answers(&mut answers, &applied.subscribe());
         let server = managers::serve(
             listen,
             Arc::clone(&log),
@@ -106,13 +101,14 @@ impl Member {
             endpoint_owner(Arc::clone(&facts_cell)),
         )
         .await?;
-        let peers = Arc::new(Peers::new(Arc::clone(&credentials)));
+        debug_assert!(server.unanswered().is_empty(), "no handler for {:?}", server.unanswered());
         let intent = Arc::clone(&log.watch().borrow());
         let (peers_sender, peers_receiver) = watch::channel(gossip_peers(&intent));
         let (keys_sender, keys_receiver) = watch::channel(gossip_keys(&intent)?);
         let gossip =
             start_gossip(config, store, Arc::clone(&credentials), addresses, peers_receiver, keys_receiver)
                 .await?;
+        let peers = Arc::new(Peers::of_member(Arc::clone(&credentials), &server, gossip.watch()));
         let facts = GrantedFacts::new(gossip.watch(), log.watch());
         drop(facts_cell.set(facts.clone()));
         let last_error = watch::Sender::new(None);
@@ -171,7 +167,6 @@ impl Member {
             role_task,
             server,
             peers,
-            report,
             applied,
             gossip,
             intent,
@@ -274,7 +269,6 @@ impl Member {
             role: self.role.clone(),
             peers: Arc::clone(&self.peers),
             pinger: self.gossip.pinger(),
-            report: Arc::clone(&self.report),
             applied: self.applied.subscribe(),
             certificate_error: self.certificate_error.clone(),
         }
@@ -309,13 +303,6 @@ impl Member {
         self.role_task.stop().await;
         self.follower.stop();
     }
-}
-
-/// The route on which this node answers the dashboards of other nodes.
-fn report_route(report: ReportLookup) -> Router {
-    blocking_route(REPORT, StatusCode::SERVICE_UNAVAILABLE, move || {
-        report.get().ok_or_else(|| anyhow::anyhow!("its agent is starting"))?()
-    })
 }
 
 /// Finds the node that has an endpoint, by the facts, as soon as there are some.

@@ -1,0 +1,44 @@
+//! The answers that need nothing of the agent: which ports are in use, which version of the intent is applied, and the time.
+
+use std::time::Duration;
+
+use overlay_api::model::Publish;
+use overlayd_kernel::clock;
+use overlayd_kernel::ports::{self, PortHolder};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::answer::Answers;
+use super::table::{APPLIED, PORTS_IN_USE, TIME};
+use super::wire::{MAX_WAIT, PortInUse};
+
+/// Adds these answers. `applied` is the version of the intent that this node has applied to its kernel.
+pub fn add_common_answers(answers: &mut Answers, applied: &watch::Receiver<u64>) {
+    answers.add(PORTS_IN_USE, &(), |(), ports, _| async move {
+        Ok(tokio::task::spawn_blocking(move || ports_in_use(&ports)).await.map_err(anyhow::Error::new)?)
+    });
+    answers.add(APPLIED, applied, |mut applied, request, _| async move {
+        Ok(wait_until_applied(&mut applied, request.version, request.wait).await)
+    });
+    answers.add(TIME, &(), |(), (), _| async { Ok(clock::since_epoch()) });
+}
+
+/// The lowest port of each range that a process of this node uses. It reads `/proc`, so it blocks.
+pub fn ports_in_use(publish: &[Publish]) -> Vec<PortInUse> {
+    let describe = |(protocol, port, holder)| {
+        let (holder, program) = match holder {
+            PortHolder::Process(process) => (ports::describe_process(process), ports::program_of(process)),
+            PortHolder::Unknown => ("a process outside of overlayd's container".to_owned(), None),
+        };
+        PortInUse { protocol, port, holder, program }
+    };
+    ports::lowest_ports_in_use(publish).into_iter().map(describe).collect()
+}
+
+/// Waits until this node has applied `version` of the intent to its kernel, or until `wait` is over. Returns the
+/// version that it has applied then.
+pub async fn wait_until_applied(applied: &mut watch::Receiver<u64>, version: u64, wait: Duration) -> u64 {
+    let reached = applied.wait_for(|applied| *applied >= version);
+    drop(timeout(wait.min(MAX_WAIT), reached).await);
+    *applied.borrow()
+}
