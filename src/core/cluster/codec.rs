@@ -37,7 +37,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 pub fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     let mut unknown = None;
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
-    let value = serde_ignored::deserialize(&mut deserializer, |path| unknown = Some(path.to_string()))?;
+    // A closure would have another type for each `T`, so the compiler would copy the decoders of all fields for each.
+    let note: &mut dyn FnMut(serde_ignored::Path<'_>) = &mut |path| unknown = Some(path.to_string());
+    let value = serde_ignored::deserialize(&mut deserializer, note)?;
     match unknown {
         None => Ok(value),
         Some(field) => {
