@@ -17,6 +17,7 @@ use crate::cluster::intent::{
     IntentError, Reply, Secrets, State,
 };
 use crate::cluster::reachability::RoundTrips;
+use crate::cluster::typed::TypedMap;
 use crate::containers::attach::AttachContext;
 
 pub(crate) fn node_id(n: u8) -> NodeId {
@@ -232,8 +233,8 @@ pub(crate) struct World {
     pub(crate) me: NodeId,
     pub(crate) intent: Intent,
     pub(crate) view: View,
-    pub(crate) attachments: BTreeMap<EndpointId, Attachment>,
-    pub(crate) missing: BTreeMap<EndpointId, Attachment>,
+    pub(crate) attachments: TypedMap<EndpointId, Attachment>,
+    pub(crate) missing: TypedMap<EndpointId, Attachment>,
     pub(crate) ifnames: BTreeSet<String>,
     pub(crate) released: BTreeSet<(NetworkId, IpAddr)>,
     pub(crate) round_trips: RoundTrips,
@@ -251,8 +252,8 @@ impl World {
             me: node_id(1),
             intent,
             view: View::default(),
-            attachments: BTreeMap::new(),
-            missing: BTreeMap::new(),
+            attachments: TypedMap::default(),
+            missing: TypedMap::default(),
             ifnames: BTreeSet::from(["lo".to_owned()]),
             released: BTreeSet::new(),
             round_trips: RoundTrips::new(),

@@ -18,6 +18,7 @@ use overlay_core::cluster::facts::{CheckedVteps, Delta, FactStore, GrantedView, 
 use overlay_core::cluster::intent::{
     Batch, Block, Cluster, Command, CreateNetwork, CreateService, GossipKeys, Intent, State, apply,
 };
+use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::Directory;
 use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex};
@@ -71,7 +72,7 @@ struct Agent {
     data_path: DataPath,
     directory: Directory,
     local: Arc<NodeView>,
-    attachments: BTreeMap<EndpointId, Attachment>,
+    attachments: TypedMap<EndpointId, Attachment>,
     ifindexes: BTreeMap<String, u32>,
     config: Config,
     underlay: Underlay,
@@ -177,7 +178,7 @@ impl ReconcileBench {
 impl Agent {
     fn new(intent: Intent, store: FactStore, data_path: DataPath) -> Self {
         let (config, view) = (Config::default(), store.view(&intent.nodes.keys().copied().collect()));
-        let attachments: BTreeMap<_, _> =
+        let attachments: TypedMap<_, _> =
             view.endpoints_of(node(0)).map(|it| (it.id, attachment(it.clone()))).collect();
         let names = attachments.values().map(|it| it.host_ifname(&config.veth_prefix));
         let ifindexes = [config.vxlan_device.clone()].into_iter().chain(names).zip(10..).collect();

@@ -232,7 +232,8 @@ impl Tended {
             return (false, false);
         }
         let exit = Some(ExitId::of(&self.address));
-        let is_here = attachments.values().any(|it| ExitId::of_container(&[&it.endpoint], intent) == exit);
+        let is_here =
+            attachments.values().any(|it| ExitId::of_container(&[&it.endpoint], attachments, intent) == exit);
         let mut stances = view.nodes().filter_map(|(_, fact)| fact.stances.get(&key(&self.address)));
         (is_here, is_here || stances.any(|it| it.is_exit) || intent.leaving_from(&self.address).is_some())
     }

@@ -13,6 +13,7 @@ use overlay_api::model::{
     ServiceMembership,
 };
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::typed::TypedMap;
 use overlay_core::services::backends;
 use overlayd_cluster::store::{Key, Store, StoreError};
 use overlayd_kernel::clock;
@@ -20,7 +21,7 @@ use overlayd_kernel::netns::{self, MountWatch, ProcessWatch};
 use tracing::{info, warn};
 
 /// The attachments of local endpoints, by endpoint id.
-pub type Endpoints = BTreeMap<EndpointId, Attachment>;
+pub type Endpoints = TypedMap<EndpointId, Attachment>;
 
 /// The endpoints on this node.
 pub struct Attachments {

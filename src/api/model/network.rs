@@ -56,7 +56,8 @@ impl Network {
         self.labels.get(IFNAME_PREFIX_OPTION).map(String::as_str).filter(|prefix| !prefix.is_empty())
     }
 
-    /// What it allows, if it carries broadcasts and multicasts.
+    /// What it allows, if it carries broadcasts and multicasts. Each call parses the labels, and a wrong value gives `None`.
+    /// [`Multicast::of_labels`] tells what is wrong.
     pub fn multicast(&self) -> Option<Multicast> {
         Multicast::of_labels(&self.labels).ok().flatten()
     }

@@ -90,7 +90,8 @@ impl<'a> Roster<'a> {
 
     /// The service whose backends share this address.
     pub fn sharing(&self, network: &Network, address: IpAddr) -> Option<&'a Service> {
-        self.intent.service_named(network.multicast()?.shared.get(&address)?)
+        self.intent
+            .service_named(self.intent.networks.typed(network.id).multicast.as_ref()?.shared.get(&address)?)
     }
 
     /// The service of which the endpoint is a backend.

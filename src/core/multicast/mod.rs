@@ -55,10 +55,8 @@ impl Memberships {
         attachments: &'a BTreeMap<EndpointId, Attachment>,
         now: Duration,
     ) -> Vec<&'a Attachment> {
-        let networks = BTreeSet::from_iter(
-            intent.networks.values().filter(|it| it.multicast().is_some()).map(|it| it.id),
-        );
-        let counts = |it: &Attachment| networks.contains(&it.endpoint.network) && !it.endpoint.is_of_host();
+        let has_multicast = |it: &Attachment| intent.networks.typed(it.endpoint.network).multicast.is_some();
+        let counts = |it: &Attachment| has_multicast(it) && !it.endpoint.is_of_host();
         self.endpoints.retain(|id, member| {
             attachments.get(id).is_some_and(|it| counts(it) && it.netns.id == member.netns)
         });

@@ -10,7 +10,6 @@ use overlay_api::model::{
 
 use crate::cluster::intent::Intent;
 use crate::services::health::checked_port;
-use crate::services::stand_in;
 
 /// How fit a backend is for new flows. They go to the fittest backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,9 +39,9 @@ pub fn fitness(endpoint: &Endpoint) -> Fitness {
 
 /// As [`fitness`], for the virtual address. If aliases lead there, it is open while no backend is healthy, as on a bridge: the
 /// health of a container can depend on a client that connects first.
-pub(crate) fn fitness_for_vip(service: &Service, endpoint: &Endpoint) -> Fitness {
+pub(crate) fn fitness_for_vip(endpoint: &Endpoint, has_aliases: bool) -> Fitness {
     let runs = endpoint.container_info.as_ref().is_none_or(|info| info.state == ContainerState::Running);
-    let least = if runs && stand_in::has_aliases(service) { Fitness::LastResort } else { Fitness::Unfit };
+    let least = if runs && has_aliases { Fitness::LastResort } else { Fitness::Unfit };
     fitness(endpoint).max(least)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, Name, VIP_LABEL};
+use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Name, VIP_LABEL};
 
 /// One such option.
 #[derive(Clone, Copy)]
@@ -47,11 +47,6 @@ impl LabelledOption {
     pub fn choose(self, text: &str) -> Result<Choice, String> {
         let is_set = !text.trim().eq_ignore_ascii_case(self.unset);
         Ok(Choice(self.label, is_set.then(|| (self.read)(text.trim())).transpose()?))
-    }
-
-    /// The option's value among labels, if that is valid.
-    pub(super) fn of_labels(self, labels: &Labels) -> Option<String> {
-        self.choose(labels.get(self.label)?).ok()?.1
     }
 }
 

@@ -5,32 +5,17 @@
 //! ignore both.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::time::Duration;
 
 use overlay_api::EndpointSockets;
 use overlay_api::model::{ContainerInfo, EndpointMode, Service};
 
-/// With this label, the aliases of a service's backends lead to its virtual address.
-pub const ALIASES_LABEL: (&str, &str) = ("overlay.aliases", "vip");
-
-/// The label that has an [`Awaited`].
-pub const AWAIT_LABEL: &str = "overlay.await";
+use crate::cluster::intent::Intent;
+pub use crate::cluster::typed::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
 
 /// Whether the aliases of its backends lead to the service.
-pub fn has_aliases(service: &Service) -> bool {
-    let (key, value) = ALIASES_LABEL;
-    service.options.endpoint_mode == EndpointMode::Vip
-        && service.labels.get(key).is_some_and(|it| it == value)
-}
-
-/// What a container without a health check of its own must do before it counts as serving.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Awaited {
-    /// It listens on any port, or has run for [`Awaited::TIMEOUT`].
-    AnyPort,
-    /// It listens on all of these TCP ports, however long that takes.
-    Ports(BTreeSet<u16>),
+pub fn has_aliases(intent: &Intent, service: &Service) -> bool {
+    service.options.endpoint_mode == EndpointMode::Vip && intent.services.typed(service.id).takes_aliases
 }
 
 impl Awaited {
@@ -40,15 +25,10 @@ impl Awaited {
     /// The kernel chooses ports from here on for sockets that name none (`ip_local_port_range`).
     const FIRST_EPHEMERAL: u16 = 32768;
 
-    /// What the service's label says. A wrong value awaits any port.
-    pub fn of_service(service: &Service) -> Option<Self> {
-        let ports = service.labels.get(AWAIT_LABEL)?.split(',').map(|port| port.trim().parse().ok());
-        Some(ports.collect::<Option<_>>().map_or(Self::AnyPort, Self::Ports))
-    }
-
     /// What a backend of the service waits for. Its own health check knows better.
-    pub fn of_backend(service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {
-        Self::of_service(service).filter(|_| container.is_none_or(|it| it.health.is_none()))
+    pub fn of_backend(intent: &Intent, service: &Service, container: Option<&ContainerInfo>) -> Option<Self> {
+        let awaited = &intent.services.typed(service.id).awaited;
+        awaited.clone().filter(|_| container.is_none_or(|it| it.health.is_none()))
     }
 
     /// What to expect of a new container. Files and images name ports that never open, so a port is certain only if the
@@ -81,19 +61,9 @@ impl Awaited {
     }
 }
 
-impl fmt::Display for Awaited {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::AnyPort => f.write_str("any"),
-            Self::Ports(ports) => f.write_str(&Vec::from_iter(ports.iter().map(u16::to_string)).join(",")),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::bare_service;
 
     #[test]
     fn only_ports_that_are_known_to_open_are_awaited() {
@@ -109,9 +79,7 @@ mod tests {
                 [listened, in_file, in_image].map(|it| it.iter().copied().collect());
             let awaited = Awaited::after(&listened, &in_file, &in_image);
             assert_eq!(awaited.to_string(), expected, "{listened:?} {in_file:?} {in_image:?}");
-            let mut service = bare_service(1, &[]);
-            service.labels.insert(AWAIT_LABEL.to_owned(), expected.to_owned());
-            assert_eq!(Awaited::of_service(&service), Some(awaited));
+            assert_eq!(expected.parse(), Ok(awaited));
         }
     }
 

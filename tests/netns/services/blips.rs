@@ -51,6 +51,11 @@ fn connections_wait_for_the_only_backend_and_as_long_as_a_service_chooses() {
             &["service", "update", "web", "--label-add", "overlay.reset-after=1h"],
             &["at most 15m"],
         )?;
+        expect_error(
+            n1,
+            &["service", "update", "web", "--label-add", "overlay.await=http"],
+            &["the label overlay.await", "is not a TCP port"],
+        )?;
 
         lab.disconnect(n2)?;
         wait_for_endpoints(&[n1], &["blue/app", "blue/patient1", "blue/web1"])?;

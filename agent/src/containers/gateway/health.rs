@@ -98,7 +98,7 @@ impl HealthChecks {
             let (id, mac, checks) = (endpoint.id, endpoint.mac, Checks::of(service, container));
             let udp_ports = health::awaited_udp_ports(service, container);
             // A check knows more than that any port is open.
-            let awaited = Awaited::of_backend(service, container)
+            let awaited = Awaited::of_backend(&intent, service, container)
                 .filter(|it| checks.is_none() || *it != Awaited::AnyPort);
             let backend = Backend {
                 endpoint: id,

@@ -36,7 +36,7 @@ pub(super) async fn observe(
         let health = it.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
         health.is_some_and(|health| health.state != HealthState::Healthy || !health.closed_ports.is_empty())
             || without_link.contains(&it.host_ifname(&config.veth_prefix))
-            || without_exit(&intent, &it.endpoint).is_some()
+            || without_exit(&intent, &state.attachments, &it.endpoint).is_some()
             || named.contains(&it.endpoint.name.to_string())
     };
     let chosen = state

@@ -6,6 +6,7 @@ use std::time::Duration;
 use overlay_api::model::{Endpoint, EndpointId};
 
 use super::{NodeFact, RecordKey, endpoint, group, node, report, restart};
+use crate::cluster::typed::TypedMap;
 
 /// The facts of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -13,7 +14,7 @@ pub struct NodeView {
     /// What the node announces about itself.
     pub fact: Option<NodeFact>,
     /// The node's endpoints.
-    pub endpoints: BTreeMap<EndpointId, Endpoint>,
+    pub endpoints: TypedMap<EndpointId, Endpoint>,
     /// The endpoints that it announces in networks whose constraints it does not meet. They are only shown to users.
     pub ignored: BTreeMap<EndpointId, Endpoint>,
     /// Set if the node's agent has stopped and will start again. The other nodes keep its facts for this time, because

@@ -183,7 +183,7 @@ impl View {
     pub fn only_ignored(&self) -> Self {
         let mut view = Self::default();
         for (owner, node) in self.node_views().filter(|(_, node)| !node.ignored.is_empty()) {
-            view.node_view_mut(owner).endpoints.clone_from(&node.ignored);
+            view.node_view_mut(owner).endpoints = node.ignored.clone().into();
         }
         view
     }

@@ -1,9 +1,12 @@
 //! Creates and removes floating addresses.
 
-use overlay_api::model::{EGRESS_LABEL, FloatingAddress, Labels, Level, Name, Service};
+use std::net::IpAddr;
+
+use overlay_api::model::{FloatingAddress, Level, Name, Service};
 use serde::{Deserialize, Serialize};
 
 use super::{FloatingError, Intent, IntentError};
+use crate::cluster::typed::{Egress, TypedService};
 
 /// How many floating addresses a cluster has at most. What a node says about them travels in one record.
 pub const MAX_FLOATING: usize = 16;
@@ -23,8 +26,20 @@ impl Intent {
     /// # Errors
     /// [`FloatingError::NoSuchAddress`].
     pub fn floating_address(&self, reference: &str) -> Result<&FloatingAddress, IntentError> {
+        self.find_floating(reference, reference.parse().ok())
+    }
+
+    /// Finds the floating address that a container or a service is to leave from.
+    ///
+    /// # Errors
+    /// [`FloatingError::NoSuchAddress`].
+    pub fn egress_address(&self, egress: &Egress) -> Result<&FloatingAddress, IntentError> {
+        self.find_floating(&egress.reference, egress.ip)
+    }
+
+    fn find_floating(&self, reference: &str, ip: Option<IpAddr>) -> Result<&FloatingAddress, IntentError> {
         let is_meant = |it: &&FloatingAddress| {
-            it.name.as_str() == reference || reference.parse().is_ok_and(|ip| it.ips.contains(&ip))
+            it.name.as_str() == reference || ip.is_some_and(|ip| it.ips.contains(&ip))
         };
         self.floating
             .values()
@@ -34,15 +49,17 @@ impl Intent {
 
     /// A service that leaves from this address.
     pub fn leaving_from(&self, address: &FloatingAddress) -> Option<&Service> {
-        let names_it =
-            |text: &String| self.floating_address(text.trim()).is_ok_and(|it| it.name == address.name);
-        self.services.values().find(|service| service.labels.get(EGRESS_LABEL).is_some_and(names_it))
+        let names_it = |egress: &Egress| self.egress_address(egress).is_ok_and(|it| it.name == address.name);
+        let mut services = self.services.with_options();
+        services
+            .find(|(_, typed)| typed.traffic.egress.as_ref().is_some_and(names_it))
+            .map(|(service, _)| service)
     }
 
-    /// Checks that the address exists from which a service with these labels is to leave.
-    pub(super) fn check_egress(&self, labels: &Labels) -> Result<(), IntentError> {
-        let named = labels.get(EGRESS_LABEL).filter(|_| self.level() >= Level::FIFTH);
-        named.map_or(Ok(()), |text| self.floating_address(text.trim()).map(drop))
+    /// Checks that the address exists from which a service with these options is to leave.
+    pub(super) fn check_egress(&self, typed: &TypedService) -> Result<(), IntentError> {
+        let named = typed.traffic.egress.as_ref().filter(|_| self.level() >= Level::FIFTH);
+        named.map_or(Ok(()), |egress| self.egress_address(egress).map(drop))
     }
 
     /// Checks that no service leaves from the address with this name.

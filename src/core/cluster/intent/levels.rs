@@ -1,12 +1,10 @@
 //! The cluster's level. It rises when a command first needs that, and only if all nodes support the new level. The rise
 //! is an entry of the log, so the entries before it keep their meaning.
 
-use overlay_api::model::{
-    Bandwidth, Direction, EGRESS_LABEL, Labels, Level, Multicast, Network, NetworkOptions, Node, Preference,
-    Service, ServiceOptions, VIP_LABEL,
-};
+use overlay_api::model::{Labels, Level, Network, NetworkOptions, Node, Preference, Service, ServiceOptions};
 
 use super::{Batch, Command, CreateService, Intent, IntentError, ServiceChange};
+use crate::cluster::typed::{TypedNetwork, TypedService};
 
 impl Command {
     /// The level that a cluster needs for this command. A new command, field or value needs a new level, because older
@@ -93,28 +91,13 @@ impl NeedsLevel for CreateService {
 }
 
 fn of_network(options: &NetworkOptions, labels: &Labels) -> Level {
-    if Multicast::of_labels(labels) != Ok(None) {
-        Level::FIFTH
-    } else if options.constraints.is_empty() {
-        Level::BASE
-    } else {
-        Level::FOURTH
-    }
+    let is_of_base = options.constraints.is_empty();
+    TypedNetwork::of(labels).level().max(if is_of_base { Level::BASE } else { Level::FOURTH })
 }
 
 fn of_service(options: &ServiceOptions, labels: &Labels) -> Level {
     let is_of_base = options.constraints.is_empty() && options.prefer == Preference::None;
-    of_service_labels(labels).max(if is_of_base { Level::BASE } else { Level::FOURTH })
-}
-
-/// Older nodes would ignore the options among them.
-fn of_service_labels(labels: &Labels) -> Level {
-    let limits = [Direction::In, Direction::Out].map(Bandwidth::label);
-    if limits.iter().chain(&[EGRESS_LABEL, VIP_LABEL]).any(|key| labels.contains_key(*key)) {
-        Level::FIFTH
-    } else {
-        Level::BASE
-    }
+    TypedService::of(labels).level.max(if is_of_base { Level::BASE } else { Level::FOURTH })
 }
 
 impl ServiceChange {
@@ -131,7 +114,7 @@ impl ServiceChange {
             && self.options.constraints.is_none()
             && self.constraints_rm.is_empty()
             && self.constraints_add.is_empty();
-        of_service_labels(&self.labels_add).max(if is_of_base { Level::BASE } else { Level::FOURTH })
+        TypedService::of(&self.labels_add).level.max(if is_of_base { Level::BASE } else { Level::FOURTH })
     }
 }
 

@@ -79,9 +79,11 @@ pub use floating::{FloatingCommand, MAX_FLOATING};
 pub use members::MAX_MANAGERS;
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
 pub use recovery::{Leftovers, Recovered, Witness, recover};
-pub(crate) use services::MAX_PUBLISHED;
+pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
 pub use subnets::warning_of_docker_pool;
+
+use crate::cluster::typed::TypedMap;
 
 /// Everything that users asked for, as of one version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,11 +98,11 @@ pub struct Intent {
     /// managers [forget](Command::ForgetNodes) it.
     pub removed: BTreeSet<NodeId>,
     /// The networks.
-    pub networks: BTreeMap<NetworkId, Network>,
+    pub networks: TypedMap<NetworkId, Network>,
     /// The address blocks that nodes were granted in each network.
     pub grants: BTreeMap<NetworkId, Grants>,
     /// The services.
-    pub services: BTreeMap<ServiceId, Service>,
+    pub services: TypedMap<ServiceId, Service>,
     /// The policies.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<Name, Policy>,

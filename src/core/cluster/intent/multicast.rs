@@ -1,23 +1,23 @@
 //! The shared addresses of networks with multicast. No node is granted one, and no service has one as its virtual address.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use overlay_api::model::{Labels, Level, Multicast, Name, Network, NetworkId, Subnet};
+use overlay_api::model::{Labels, Level, Multicast, Network, NetworkId, Subnet};
 use overlay_api::{ApiError, ErrorCode, NetworkUpdate};
 
 use super::{Command, Intent, IntentError, MulticastError, Reply};
+use crate::cluster::typed::TypedNetwork;
 
 impl Intent {
     /// Below the fifth level, the labels are a user's own, and entries of the log must keep their meaning.
-    fn shared_in(&self, network: NetworkId) -> BTreeMap<IpAddr, Name> {
-        let network = self.networks.get(&network).filter(|_| self.level() >= Level::FIFTH);
-        network.and_then(Network::multicast).unwrap_or_default().shared
+    fn checked_multicast(&self, network: NetworkId) -> Option<&Multicast> {
+        self.networks.typed(network).multicast.as_ref().filter(|_| self.level() >= Level::FIFTH)
     }
 
     /// The shared addresses of a network.
-    pub(super) fn shared_addresses(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> + use<> {
-        self.shared_in(network).into_keys()
+    pub(super) fn shared_addresses(&self, network: NetworkId) -> impl Iterator<Item = IpAddr> {
+        self.checked_multicast(network).into_iter().flat_map(|multicast| multicast.shared.keys().copied())
     }
 
     /// What an address is, if it can be neither shared nor virtual.
@@ -40,7 +40,8 @@ impl Intent {
     }
 
     pub(super) fn check_not_shared(&self, network: &Network, address: IpAddr) -> Result<(), MulticastError> {
-        match self.shared_in(network.id).remove(&address) {
+        match self.checked_multicast(network.id).and_then(|multicast| multicast.shared.get(&address)).cloned()
+        {
             Some(service) => Err(MulticastError::Shared { address, network: network.name.clone(), service }),
             None => Ok(()),
         }
@@ -52,8 +53,10 @@ pub(super) fn check(intent: &Intent, network: &Network) -> Result<(), MulticastE
     if intent.level() < Level::FIFTH {
         return Ok(());
     }
-    let multicast = Multicast::of_labels(&network.labels)
-        .map_err(|error| MulticastError::Invalid { what: error.to_string() })?;
+    let TypedNetwork { multicast, invalid } = TypedNetwork::of(&network.labels);
+    if let Some(what) = invalid {
+        return Err(MulticastError::Invalid { what });
+    }
     for address in multicast.unwrap_or_default().shared.into_keys() {
         let subnet = network.subnet_of(address);
         let what = match (subnet, intent.service_with_vip(network.id, address)) {
@@ -69,10 +72,10 @@ pub(super) fn check(intent: &Intent, network: &Network) -> Result<(), MulticastE
 }
 
 /// The labels of a network after a change.
-fn changed_labels(network: &Network, change: &NetworkUpdate) -> Labels {
-    let (mut labels, before) = (network.labels.clone(), network.multicast());
-    let is_on = change.multicast.unwrap_or(before.is_some());
-    let mut multicast = before.unwrap_or_default();
+fn changed_labels(network: &Network, before: &TypedNetwork, change: &NetworkUpdate) -> Labels {
+    let mut labels = network.labels.clone();
+    let is_on = change.multicast.unwrap_or(before.multicast.is_some());
+    let mut multicast = before.multicast.clone().unwrap_or_default();
     multicast.shared.retain(|address, _| !change.shared_addresses_rm.contains(address));
     multicast.shared.extend(change.shared_addresses_add.clone());
     Multicast::remove_labels(&mut labels);
@@ -87,7 +90,8 @@ pub(super) fn update(
 ) -> Result<Reply, IntentError> {
     let unknown = || IntentError::NoSuchNetwork { reference: id.to_string() };
     let before = intent.networks.get(&id).ok_or_else(unknown)?;
-    let network = Network { labels: changed_labels(before, change), ..before.clone() };
+    let network =
+        Network { labels: changed_labels(before, intent.networks.typed(id), change), ..before.clone() };
     check(intent, &network)?;
     intent.version += u64::from(network != *before);
     intent.networks.insert(id, network.clone());
@@ -100,17 +104,19 @@ impl Command {
     /// # Errors
     /// An address to remove is not shared.
     pub fn of_update(network: &Network, change: NetworkUpdate) -> Result<Option<Self>, ApiError> {
-        let (name, shared) = (&network.name, network.multicast().unwrap_or_default().shared);
-        if let Some(address) = change.shared_addresses_rm.iter().find(|address| !shared.contains_key(address))
-        {
+        let name = &network.name;
+        let before = TypedNetwork::of(&network.labels);
+        let is_shared =
+            |address: &IpAddr| before.multicast.as_ref().is_some_and(|it| it.shared.contains_key(address));
+        if let Some(address) = change.shared_addresses_rm.iter().find(|address| !is_shared(address)) {
             let error =
                 ApiError::new(ErrorCode::NotFound, format!("{address} is no shared address of {name}"));
             return Err(
                 error.hint(format!("`overlayctl network inspect {name}` lists them among the labels"))
             );
         }
-        let after = Multicast::of_labels(&changed_labels(network, &change));
-        let changes = after.is_err() || after != Multicast::of_labels(&network.labels);
+        let after = TypedNetwork::of(&changed_labels(network, &before, &change));
+        let changes = after.invalid.is_some() || after != before;
         Ok(changes.then_some(Self::UpdateNetwork { id: network.id, change }))
     }
 }

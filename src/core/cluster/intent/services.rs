@@ -4,20 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    EndpointId, EndpointMode, Labels, Level, Network, NetworkId, Node, PortRange, Protocol, Publish, Seconds,
+    EndpointId, EndpointMode, Level, Network, NetworkId, Node, PortRange, Protocol, Publish, Seconds,
     Service, ServiceId, Subnet, VIP_LABEL, Vip,
 };
 
 use super::error::service::PortUse;
 use super::taken::{Taken, ports_of_node};
 use super::{CreateService, Grants, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
+use crate::cluster::typed::TypedService;
 
 /// The largest number of ports and ranges that a service can publish. There is a limit because each is compared with
 /// every other.
-pub(crate) const MAX_PUBLISHED: usize = 100;
+pub const MAX_PUBLISHED: usize = 100;
 
 pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
-    intent.check_egress(&request.labels)?;
+    intent.check_egress(&TypedService::of(&request.labels))?;
     create_beside(intent, &mut Taken::of(intent), request)
 }
 
@@ -72,7 +73,7 @@ pub(super) fn update(
     change: &ServiceChange,
 ) -> Result<Reply, IntentError> {
     let mut service = find(intent, id)?.clone();
-    intent.check_egress(&change.labels_add)?;
+    intent.check_egress(&TypedService::of(&change.labels_add))?;
     service.networks.retain(|network| !change.networks_rm.contains(network));
     service.networks.extend(&change.networks_add);
     service.networks = deduplicated(&service.networks);
@@ -128,7 +129,8 @@ pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Repl
             && !intent.reserved_in(*network).contains(address)
     });
     let is_kept = |address: &IpAddr| service.vips.iter().any(|vip| vip.address == *address);
-    if !chosen_vips(intent, &service.labels).is_ok_and(|chosen| chosen.iter().all(is_kept)) {
+    if !chosen_vips(intent, &TypedService::of(&service.labels)).is_ok_and(|chosen| chosen.iter().all(is_kept))
+    {
         service.labels.remove(VIP_LABEL);
     }
     check_and_store(intent, &mut Taken::of(intent), service)
@@ -243,15 +245,12 @@ fn port_of_node(node: &Node, publish: &Publish) -> Option<(Protocol, u16, PortUs
         .find(|(protocol, port, _)| publish.protocol() == *protocol && publish.published().contains(*port))
 }
 
-/// The virtual addresses that a user has chosen for a service with these labels.
-pub(super) fn chosen_vips(intent: &Intent, labels: &Labels) -> Result<BTreeSet<IpAddr>, ServiceError> {
-    let list = labels.get(VIP_LABEL).filter(|_| intent.level() >= Level::FIFTH);
-    let read = |text: &str| {
-        text.trim()
-            .parse()
-            .map_err(|_| ServiceError::InvalidVip { what: format!("{text:?} is no IP address") })
-    };
-    list.into_iter().flat_map(|list| list.split(',')).map(read).collect()
+/// The virtual addresses that a user has chosen for a service. Below the fifth level, their label is a user's own.
+pub(super) fn chosen_vips(intent: &Intent, typed: &TypedService) -> Result<BTreeSet<IpAddr>, ServiceError> {
+    if intent.level() < Level::FIFTH {
+        return Ok(BTreeSet::new());
+    }
+    typed.vips.clone().map_err(|what| ServiceError::InvalidVip { what })
 }
 
 /// Checks that a service can have the address that a user has chosen in this subnet.
@@ -279,7 +278,8 @@ fn check_vip(
 /// Chooses the service's virtual addresses, one in each subnet of its networks. Existing addresses stay, unless a user has chosen
 /// others.
 fn vips(intent: &Intent, taken: &mut Taken, service: &Service) -> Result<Vec<Vip>, ServiceError> {
-    let (mut vips, chosen) = (Vec::new(), chosen_vips(intent, &service.labels)?);
+    let chosen = chosen_vips(intent, &TypedService::of(&service.labels))?;
+    let mut vips = Vec::new();
     let networks = service.networks.iter().filter(|_| service.options.endpoint_mode == EndpointMode::Vip);
     for network in networks.filter_map(|id| intent.networks.get(id)) {
         let no_grants = Grants::default();

@@ -199,7 +199,8 @@ pub fn update(
         && let Some(membership) = &mut endpoint.service
     {
         let service = context.intent.service_named(&membership.service);
-        membership.health = health::before_checks(service, endpoint.container_info.as_ref(), context.now);
+        membership.health =
+            health::before_checks(context.intent, service, endpoint.container_info.as_ref(), context.now);
     }
     Ok(attachment)
 }
@@ -278,7 +279,8 @@ impl<'a> AttachContext<'a> {
         }
         self.intent.check_in_service(self.me, service).map_err(IntentError::from)?;
         let weight = request.weight.unwrap_or_default();
-        let health = health::before_checks(Some(service), request.container_info.as_ref(), self.now);
+        let health =
+            health::before_checks(self.intent, Some(service), request.container_info.as_ref(), self.now);
         Ok(Some(ServiceMembership { health, ..ServiceMembership::new(service.name.clone(), weight) }))
     }
 

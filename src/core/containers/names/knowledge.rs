@@ -1,6 +1,6 @@
 //! All that a node needs to answer its containers' queries, and the updates by which another process keeps a copy of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use super::DockerContainers;
 use crate::cluster::facts::{NodeFact, NodeView, Presence, Report, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
+use crate::cluster::typed::TypedMap;
 
 /// What one node knows about names at one moment.
 #[derive(Debug, Clone)]
@@ -26,7 +27,7 @@ pub struct Knowledge {
     /// Whether the node has just started, and may not know the names on other nodes yet.
     pub lacks_facts: bool,
     /// Its endpoints.
-    pub attachments: Arc<BTreeMap<EndpointId, Attachment>>,
+    pub attachments: Arc<TypedMap<EndpointId, Attachment>>,
     /// Its Docker's containers.
     pub docker: Arc<DockerContainers>,
     /// How far the other nodes are.

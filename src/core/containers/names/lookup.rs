@@ -132,7 +132,9 @@ impl Directory {
     /// Compose, and still leads to the container.
     fn stand_in(&self, network: NetworkId, alias: &str) -> Option<&Service> {
         let named = self.named(network, alias);
-        let service = self.service_of(named.first()?.1).filter(|service| stand_in::has_aliases(service))?;
+        let service = self
+            .service_of(named.first()?.1)
+            .filter(|service| stand_in::has_aliases(&self.intent, service))?;
         let is_alias_of_backend = |(_, endpoint): &(NodeId, &Endpoint)| {
             let mut own_names = endpoint.dns_names().chain([endpoint.name.as_str()]);
             service.is_backend(endpoint)

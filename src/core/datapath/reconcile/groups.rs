@@ -66,8 +66,8 @@ impl GroupSources<'_> {
         let mut desired = GroupTables::default();
         let local = BTreeSet::from_iter(self.attachments.values().map(|it| it.endpoint.network));
         for network in local.iter().filter_map(|id| self.intent.networks.get(id)) {
-            if let Some(multicast) = network.multicast() {
-                self.add_network(network, &multicast, observed, &mut desired);
+            if let Some(multicast) = &self.intent.networks.typed(network.id).multicast {
+                self.add_network(network, multicast, observed, &mut desired);
             }
         }
         for receivers in desired.groups.values_mut() {

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
 use overlay_api::model::{
-    ContainerState, Endpoint, Health, HealthCheck, HealthState, Network, NodeId, Protocol, Service,
+    Attachment, ContainerState, Endpoint, EndpointId, Health, HealthCheck, HealthState, Network, NodeId,
+    Protocol, Service,
 };
 use overlay_api::model::{Direction, PolicyMode};
 
@@ -16,6 +17,7 @@ use super::text::list;
 use crate::addresses::wanted_exit;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
 use crate::policies::{Identity, Selection};
 use crate::services::health::{Checks, Probe};
 
@@ -72,7 +74,14 @@ pub struct Listener {
 impl EndpointObservation {
     /// What is wrong with an endpoint of the node `me`: the first of the worst faults on a packet's way to its program.
     /// `now` is in seconds since the Unix epoch.
-    pub fn symptom(&self, intent: &Intent, me: NodeId, endpoint: &Endpoint, now: u64) -> Option<Symptom> {
+    pub fn symptom(
+        &self,
+        intent: &Intent,
+        me: NodeId,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        endpoint: &Endpoint,
+        now: u64,
+    ) -> Option<Symptom> {
         let network = intent.networks.get(&endpoint.network)?;
         let found = match self {
             Self::Missing(netns) => Some(missing(netns)),
@@ -81,7 +90,7 @@ impl EndpointObservation {
                 .chain(interface.symptom(network, endpoint))
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
                 .chain(interface.closed_by_policy(intent, endpoint))
-                .chain(without_exit(intent, endpoint))
+                .chain(without_exit(intent, attachments, endpoint))
                 .chain(of_backend(intent, me, endpoint, listeners, now))
                 .min_by_key(|symptom| Reverse(symptom.severity)),
         };
@@ -126,8 +135,14 @@ fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint)
 }
 
 /// The symptom of a container that is to leave from a floating address which does not exist.
-pub fn without_exit(intent: &Intent, endpoint: &Endpoint) -> Option<Symptom> {
-    let name = wanted_exit(&[endpoint], intent).filter(|name| intent.floating_address(name).is_err())?;
+pub fn without_exit(
+    intent: &Intent,
+    attachments: &TypedMap<EndpointId, Attachment>,
+    endpoint: &Endpoint,
+) -> Option<Symptom> {
+    let egress =
+        wanted_exit(&[endpoint], attachments, intent).filter(|it| intent.egress_address(it).is_err())?;
+    let name = &egress.reference;
     let texts = [
         &format!("a container is to leave from the floating address {name:?}, which does not exist"),
         "that container reaches nothing outside the cluster",

@@ -170,7 +170,7 @@ kinds! {
         AddressUnannounced = "address_unannounced", Error, "No node announces a floating address.";
         AddressContested = "address_contested", Error, "A machine outside the cluster answers for a floating address.";
         PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
-        LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say.";
+        LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say, or the label of an option has a wrong value.";
         ImageLabelsUsed = "image_labels_used", Warning,
             "The labels of a container's image declare its service, in a cluster that nobody has told to allow that.";
     }

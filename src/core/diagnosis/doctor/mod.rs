@@ -18,6 +18,7 @@
 //! | `symptoms` | merges the symptoms that several nodes have |
 //! | `settings` | finds full subnets and devices with a small MTU |
 //! | `constraints` | finds endpoints that are ignored because of a constraint |
+//! | `labels` | finds labels of options whose values are wrong |
 //! | `announced` | finds endpoints without a grant, shared names and too large labels |
 //! | `split_data` | finds services of Compose that keep separate data on several hosts |
 //! | `versions` | finds agents that do not support the cluster's level |
@@ -39,6 +40,7 @@ mod harm;
 mod history;
 mod host;
 mod kinds;
+mod labels;
 mod multicast;
 mod paths;
 mod probing;
@@ -84,6 +86,7 @@ use crate::cluster::intent::Intent;
 pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     let mut of_settings = settings::findings(examination);
     of_settings.extend(constraints::findings(examination));
+    of_settings.extend(labels::findings(examination));
     of_settings.extend(floating::findings(examination));
     of_settings.extend(versions::finding(examination));
     of_settings.extend(examination.announced.findings());

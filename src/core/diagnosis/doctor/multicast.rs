@@ -21,7 +21,8 @@ pub fn multicast_symptoms(
     let of_endpoint = |(id, reason): (EndpointId, Option<&str>)| {
         let endpoint = &attachments.get(&id).filter(|it| !it.endpoint.is_of_host())?.endpoint;
         let network = intent.networks.get(&endpoint.network)?;
-        let (kind, text, affected, hint) = match (reason, network.multicast().is_some()) {
+        let has_multicast = intent.networks.typed(network.id).multicast.is_some();
+        let (kind, text, affected, hint) = match (reason, has_multicast) {
             (Some("broadcast" | "multicast"), false) => (
                 FindingKind::MulticastOff,
                 "a container keeps sending broadcasts or multicasts, which its network does not carry".to_owned(),

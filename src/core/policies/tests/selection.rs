@@ -76,7 +76,7 @@ fn an_address_keeps_its_latest_names() {
 fn a_selector_that_matches_nothing_gets_the_nearest_name() {
     let mut view = View::default();
     view.node_view_mut(node_id(2)).endpoints =
-        [endpoint(2, "shop/postgres"), endpoint(3, "blog/web")].map(|it| (it.id, it)).into();
+        [endpoint(2, "shop/postgres"), endpoint(3, "blog/web")].into_iter().map(|it| (it.id, it)).collect();
     let population = Population::new((node_id(1), &[].into()), &intent_with([]), &view);
     for (selector, ending) in [
         ("service=postgress", Some("did you mean service=postgres?")),

@@ -4,6 +4,7 @@
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
 use overlay_api::text::Hinted;
 
+use crate::cluster::typed::TypedEndpoint;
 use crate::services::labelled::LabelledOption;
 
 /// The size of a container's tags in bytes. They travel in the record of each of its endpoints.
@@ -39,13 +40,14 @@ pub(super) fn labels<'a>(
     own.chain([(IDENTITY_LABEL.to_owned(), identity)]).collect()
 }
 
-/// Checks the tags and the limits among the labels of an endpoint.
+/// Checks the tags and the options among the labels of an endpoint.
 ///
 /// # Errors
 /// One is invalid, or the tags are too large.
 pub fn check_identity(labels: &Labels) -> Result<(), Hinted> {
-    Bandwidth::check_labels(labels)
-        .map_err(|error| Hinted::new(error.to_string(), "correct or remove it"))?;
+    if let Some(invalid) = TypedEndpoint::of(labels).invalid.into_iter().next() {
+        return Err(Hinted::new(invalid.cause, invalid.hint));
+    }
     if let Some(text) = labels.get(EGRESS_LABEL) {
         let hint = "give it the name of a floating address, as `overlayctl address ls` shows it";
         let choice = LabelledOption::EGRESS.choose(text);

@@ -14,7 +14,6 @@ use crate::cluster::intent::{
     Command, Constrained, CreateService, Intent, IntentError, ServiceChange, ServiceError, State,
     UnmetConstraint, apply,
 };
-use crate::services::stand_in::Awaited;
 
 /// What to do before a container starts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,7 +63,7 @@ pub fn plan(
     }
     let open = members.open_ports(service);
     // Whoever replaces the containers of such a service gives a port its new target, once a new container serves.
-    if Awaited::of_service(service).is_some() {
+    if intent.services.typed(service.id).awaited.is_some() {
         ports.retain(|port| open.contains(port) || !overlaps(port, &open));
     }
     let opens = ports.iter().filter(|port| !overlaps(port, &open)).copied().collect();

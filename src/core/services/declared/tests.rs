@@ -181,7 +181,7 @@ fn a_node_that_was_away_gets_back_what_its_containers_declare() {
     cluster.start(1, declare("web", "shop", "mynet other", "8080:80")).unwrap();
     let away = std::mem::take(&mut cluster.0.attachments);
     cluster.start(2, declare("web", "shop", "mynet", "8081:80")).unwrap();
-    cluster.0.attachments.extend(away);
+    away.into_values().for_each(|it| cluster.0.add_local(it));
     assert_eq!(cluster.ports("web"), "8081:80");
     for command in missing(&cluster.0.intent, cluster.0.attachments.values().map(|it| &it.endpoint)) {
         apply(&mut cluster.0.intent, &command).unwrap();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{ContainerInfo, Health, HealthCheck, HealthState, Protocol, Publish, Service};
 
+use crate::cluster::intent::Intent;
 use crate::services::stand_in::Awaited;
 
 /// The longest time between two checks of a backend that has just started. So it gets traffic soon after it is ready.
@@ -60,6 +61,7 @@ pub struct Failure {
 
 /// The health of a backend that is new, or whose container has changed its state. It gets clients after its first check.
 pub fn before_checks(
+    intent: &Intent,
     service: Option<&Service>,
     container: Option<&ContainerInfo>,
     now: Duration,
@@ -69,7 +71,7 @@ pub fn before_checks(
         Some((state, reason)) => Some(Health { state, error: Some(reason.to_owned()), ..starting }),
         None => {
             let is_checked = Checks::of(service?, container).is_some()
-                || Awaited::of_backend(service?, container).is_some()
+                || Awaited::of_backend(intent, service?, container).is_some()
                 || !awaited_udp_ports(service?, container).is_empty();
             is_checked.then_some(starting)
         }

@@ -1,8 +1,7 @@
 //! Reads a manifest. Its keys are the fields of the API's requests, and its values are written as for the flags.
 
 use overlay_api::model::{
-    Bandwidth, IFNAME_PREFIX_OPTION, Multicast, Name, NetworkOptions, Publish, ServiceOptions,
-    check_ifname_prefix,
+    IFNAME_PREFIX_OPTION, Multicast, Name, NetworkOptions, Publish, ServiceOptions, check_ifname_prefix,
 };
 use overlay_api::{ApiError, NetworkCreate, ServiceCreate};
 use serde::Serialize;
@@ -13,6 +12,7 @@ use super::entry::{EXAMPLE, Entry, labels_of, usual_spelling};
 use super::file::{Manifest, ManifestSource, invalid, not_yaml};
 use super::settings::fields;
 use super::{floating, policies};
+use crate::cluster::typed::TypedService;
 use crate::services::labelled::LabelledOption;
 use crate::services::reset_after;
 use crate::services::yaml::{self, Value};
@@ -116,7 +116,10 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             "publish" => service.publish = entry.each(port)?,
             "labels" => service.labels.extend(labels_of(&entry)?),
             "reset_after" => {
-                drop(service.labels.insert(reset_after::LABEL.to_owned(), entry.text()?.to_owned()));
+                let text = entry.text()?;
+                reset_after::parse(text)
+                    .map_err(|error| entry.error(error, "write it as in `reset_after: 1m`"))?;
+                service.labels.insert(reset_after::LABEL.to_owned(), text.to_owned());
             }
             "constraints" => service.options.constraints = entry.each(Entry::parse)?.into_iter().collect(),
             "prefer" => service.options.prefer = entry.parse()?,
@@ -127,10 +130,9 @@ fn service(entry: &Entry<'_>) -> Result<ServiceCreate, ApiError> {
             _ => set_option(&mut service.options, key, &entry)?,
         }
     }
-    reset_after::of_labels(&service.labels)
-        .map_err(|error| entry.error(error, "write it as in `reset_after: 1m`"))?;
-    Bandwidth::check_labels(&service.labels)
-        .map_err(|error| entry.error(error, "write it as in `bandwidth_out: 10mbit`"))?;
+    if let Some(invalid) = TypedService::of(&service.labels).invalid.first() {
+        return Err(entry.error(&invalid.cause, invalid.hint));
+    }
     if service.networks.is_empty() {
         return Err(entry.error("the service is in no network", "add one, as in `networks: [mynet]`"));
     }

@@ -10,7 +10,8 @@ use serde_json::Value as Json;
 
 use super::file::OWNER;
 use crate::cluster::intent::Intent;
-use crate::services::labelled::LabelledOption;
+use crate::cluster::typed::TypedNetwork;
+use crate::services::labelled::{Choice, LabelledOption};
 use crate::services::yaml::{Map, Value};
 
 /// The request that makes this network.
@@ -68,8 +69,8 @@ pub(super) struct Settings {
 impl Settings {
     pub(super) fn of_network(network: &NetworkCreate) -> Self {
         let lists = [("subnets", list(&network.subnets)), ("gateways", list(&network.gateways))];
-        let (mut labels, multicast) =
-            (network.labels.clone(), Multicast::of_labels(&network.labels).ok().flatten());
+        let mut labels = network.labels.clone();
+        let multicast = TypedNetwork::of(&labels).multicast;
         if multicast.is_some() {
             Multicast::remove_labels(&mut labels);
         }
@@ -91,7 +92,9 @@ impl Settings {
         let ports: Vec<String> = service.publish.iter().map(port).collect();
         let (mut labels, mut labelled) = (service.labels.clone(), Map::new());
         for option in LabelledOption::ALL {
-            if let Some(value) = option.of_labels(&labels) {
+            // A stored label with a wrong value stays among the labels, where users see it as it is.
+            if let Some(Ok(Choice(_, Some(value)))) = labels.get(option.label).map(|text| option.choose(text))
+            {
                 labels.remove(option.label);
                 labelled.insert(option.key.to_owned(), value.into());
             }

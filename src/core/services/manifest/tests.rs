@@ -172,6 +172,12 @@ fn limits_on_bandwidth_are_keys_that_labels_store() {
         let error = read("app.yaml", &file(keys)).unwrap_err().error;
         assert!(error.contains("line 2") && error.contains("is not a bandwidth"), "{error}");
     }
+    for (keys, cause) in
+        [("labels: [overlay.await=http]", "is not a TCP port"), ("reset_after: 1h", "at most 15m")]
+    {
+        let error = read("app.yaml", &file(keys)).unwrap_err().error;
+        assert!(error.contains("line 2") && error.contains(cause), "{error}");
+    }
 }
 
 #[test]

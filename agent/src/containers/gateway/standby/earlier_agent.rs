@@ -1,7 +1,6 @@
 //! An agent of version 0.1.0 knows no standby. So that an upgrade from it stalls no look-up, the standby helps itself: to the
 //! agent's descriptor of the device, and to the names in its local API.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +10,7 @@ use overlay_api::model::{Attachment, CONTAINER_LABEL, DefaultRoute};
 use overlay_api::{EndpointRow, routes};
 use overlay_core::cluster::facts::{NodeFact, Report, View};
 use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::{DockerContainers, Knowledge};
 use overlayd_docker::{Agent, Inspection};
@@ -72,7 +72,8 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
         services: services.into_iter().map(|it| (it.service.id, it.service)).collect(),
         ..Intent::default()
     };
-    let (mut view, mut attachments, mut docker) = (View::default(), BTreeMap::new(), DockerContainers::new());
+    let (mut view, mut attachments, mut docker) =
+        (View::default(), TypedMap::default(), DockerContainers::new());
     for EndpointRow { endpoint, node, local, .. } in agent.call(routes::LIST_ENDPOINTS.request()).await? {
         let Some(local) = local else {
             let (underlay_mtu, version, unreached, shuts_down, private, ejected) = Default::default();

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::cluster::typed::{Labelled, TypedMap};
+
 /// The difference between two maps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MapDelta<K: Ord, V> {
@@ -38,6 +40,15 @@ impl<K: Ord, V> MapDelta<K, V> {
     }
 
     pub(super) fn apply_to(self, map: &mut BTreeMap<K, V>) {
+        for key in &self.gone {
+            map.remove(key);
+        }
+        map.extend(self.put);
+    }
+}
+
+impl<K: Ord + Copy, V: Labelled> MapDelta<K, V> {
+    pub(super) fn apply_to_typed(self, map: &mut TypedMap<K, V>) {
         for key in &self.gone {
             map.remove(key);
         }

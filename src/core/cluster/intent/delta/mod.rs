@@ -140,7 +140,7 @@ impl IntentDelta {
         }
         self.nodes.apply_to(&mut intent.nodes);
         self.removed.apply_to(&mut intent.removed);
-        self.networks.apply_to(&mut intent.networks);
+        self.networks.apply_to_typed(&mut intent.networks);
         for id in self.grants_gone {
             intent.grants.remove(&id);
         }
@@ -150,7 +150,7 @@ impl IntentDelta {
             changes.apply_to(&mut blocks);
             grants.blocks = blocks.into_values().collect();
         }
-        self.services.apply_to(&mut intent.services);
+        self.services.apply_to_typed(&mut intent.services);
         self.policies.apply_to(&mut intent.policies);
         self.floating.apply_to(&mut intent.floating);
         Ok(())

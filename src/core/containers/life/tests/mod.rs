@@ -73,8 +73,9 @@ impl Agent {
 
     /// Makes reservations of endpoints, as the agent does if their namespace or their interface is gone.
     fn withdraw(&mut self, is_gone: impl Fn(&Attachment) -> bool) {
-        let gone: Vec<_> = self.world.attachments.extract_if(.., |_, it| is_gone(it)).collect();
-        for (_, mut attachment) in gone {
+        let gone: Vec<_> = self.world.attachments.values().filter(|it| is_gone(it)).cloned().collect();
+        for mut attachment in gone {
+            self.world.attachments.remove(&attachment.endpoint.id);
             assert!(attachment.reserve());
             self.insert(attachment);
         }

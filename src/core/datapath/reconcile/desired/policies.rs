@@ -15,6 +15,7 @@ use super::Host;
 use crate::addresses::ExitId;
 use crate::cluster::facts::{NodeView, View};
 use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::links::BridgePort;
 use crate::datapath::reconcile::tables::{GuardEntry, PolicyTables};
 use crate::policies::{Class, Id, Identity, Rulebook, Selection, announced};
@@ -82,11 +83,11 @@ struct NodeClasses {
 
 impl DesiredPolicies {
     /// Whether any container may need a guard.
-    pub fn are_needed(intent: &Intent, attachments: &BTreeMap<EndpointId, Attachment>) -> bool {
+    pub fn are_needed(intent: &Intent, attachments: &TypedMap<EndpointId, Attachment>) -> bool {
         let needs_one = |it: &Attachment| {
             it.endpoint.is_of_host()
-                || limits(&[it], intent) != [0; 2]
-                || ExitId::of_container(&[&it.endpoint], intent).is_some()
+                || limits(&[it], attachments, intent) != [0; 2]
+                || ExitId::of_container(&[&it.endpoint], attachments, intent).is_some()
         };
         !intent.policies.is_empty() || attachments.values().any(needs_one)
     }
@@ -97,7 +98,7 @@ impl DesiredPolicies {
         host: &Host<'_>,
         intent: &Intent,
         view: &View,
-        attachments: &BTreeMap<EndpointId, Attachment>,
+        attachments: &TypedMap<EndpointId, Attachment>,
         found: PolicyHost<'_>,
     ) {
         let index = |it: &Attachment| found.ifindexes.get(&it.host_ifname(&host.config.veth_prefix)).copied();
@@ -107,8 +108,12 @@ impl DesiredPolicies {
         for (identity, all) in Identity::of_local(of_containers, intent) {
             let restrictions = Restrictions {
                 selection: Selection::of(&identity, intent),
-                rates: limits(&all, intent),
-                exit: ExitId::of_container(&Vec::from_iter(all.iter().map(|it| &it.endpoint)), intent),
+                rates: limits(&all, attachments, intent),
+                exit: ExitId::of_container(
+                    &Vec::from_iter(all.iter().map(|it| &it.endpoint)),
+                    attachments,
+                    intent,
+                ),
             };
             if restrictions.selection.is_watched()
                 || restrictions.rates != [0; 2]
@@ -130,7 +135,8 @@ impl DesiredPolicies {
         let networks = restricted
             .flat_map(|(it, ..)| it.endpoints.values())
             .filter_map(|it| intent.networks.get(&it.endpoint.network));
-        let networks = networks.map(|network| (network.id, (network.vni, network.multicast()))).collect();
+        let multicast = |id| intent.networks.typed(id).multicast.clone();
+        let networks = networks.map(|network| (network.id, (network.vni, multicast(network.id)))).collect();
         let is_outdated = self.tables.classes.is_empty()
             || !self.book.has(in_force.values().copied())
             || (&networks, &found.addresses) != (&self.networks, &self.host_addresses)
@@ -327,13 +333,16 @@ pub const fn container_id(netns: &NetnsRef) -> u32 {
 }
 
 /// The lowest limits among those of a container's endpoints and of their services.
-fn limits(attachments: &[&Attachment], intent: &Intent) -> [u64; 2] {
+fn limits(
+    container: &[&Attachment],
+    attachments: &TypedMap<EndpointId, Attachment>,
+    intent: &Intent,
+) -> [u64; 2] {
     let services =
-        attachments.iter().filter_map(|it| intent.service_named(&it.endpoint.service.as_ref()?.service));
-    let labels =
-        Vec::from_iter(attachments.iter().map(|it| &it.endpoint.labels).chain(services.map(|it| &it.labels)));
-    DIRECTIONS.map(|direction| {
-        let all = labels.iter().filter_map(|labels| Bandwidth::of_labels(labels, direction).ok().flatten());
-        all.min().map_or(0, Bandwidth::bits)
-    })
+        container.iter().filter_map(|it| intent.service_named(&it.endpoint.service.as_ref()?.service));
+    let of_services = services.map(|service| &intent.services.typed(service.id).traffic);
+    let own = container.iter().map(|it| &attachments.typed(it.endpoint.id).traffic);
+    let all = Vec::from_iter(own.chain(of_services));
+    DIRECTIONS
+        .map(|direction| all.iter().filter_map(|it| it.bandwidth(direction)).min().map_or(0, Bandwidth::bits))
 }

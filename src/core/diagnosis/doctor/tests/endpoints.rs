@@ -37,8 +37,13 @@ fn symptom(interface: Interface, tcp: &[&str], udp: &[&str], health: Option<Heal
         Vec::from_iter(sockets.map(|socket| Listener { protocol, address: socket.ip(), port: socket.port() }))
     };
     let listeners = [of(Protocol::Tcp, tcp), of(Protocol::Udp, udp)].concat();
-    let found =
-        EndpointObservation::Present { interface, listeners }.symptom(&intent, node_id(1), &endpoint, NOW);
+    let found = EndpointObservation::Present { interface, listeners }.symptom(
+        &intent,
+        node_id(1),
+        &Default::default(),
+        &endpoint,
+        NOW,
+    );
     found.map(|symptom| format!("{}: {}", symptom.kind, symptom.text)).unwrap_or_default()
 }
 
@@ -86,7 +91,7 @@ fn a_broken_interface_explains_the_failed_checks() {
 /// The kind of the symptom of an endpoint on node 1 in which nothing listens.
 fn kind_without_program(intent: &Intent, endpoint: &Endpoint) -> Option<String> {
     let observed = EndpointObservation::Present { interface: intact(), listeners: Vec::new() };
-    Some(observed.symptom(intent, node_id(1), endpoint, NOW)?.kind)
+    Some(observed.symptom(intent, node_id(1), &Default::default(), endpoint, NOW)?.kind)
 }
 
 #[test]

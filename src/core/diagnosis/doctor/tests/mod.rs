@@ -2,6 +2,7 @@
 
 mod announced;
 mod endpoints;
+mod labels;
 mod nodes;
 mod paths;
 mod readiness;

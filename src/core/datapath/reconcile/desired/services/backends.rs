@@ -10,12 +10,13 @@ use overlay_api::model::{
 
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::{DrainState, Intent};
+use crate::cluster::typed::{TypedEndpoint, TypedService};
 use crate::datapath::reconcile::desired::tables::{peers, vteps};
 use crate::datapath::reconcile::desired::{Host, ObservedHost};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
-use crate::services::reset_after;
+use crate::services::{reset_after, stand_in};
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;
@@ -30,6 +31,8 @@ pub(super) struct Candidate<'a> {
     is_active: bool,
     /// Whether published ports may lead to it.
     is_published: bool,
+    /// Whether its aliases lead to the virtual address of its service.
+    has_aliases: bool,
     /// Its node, unless only the tables know it.
     pub(super) node: Option<NodeId>,
     /// That of its node.
@@ -44,14 +47,14 @@ impl Candidate<'_> {
         match self.endpoint {
             _ if !self.is_published => Fitness::Unfit,
             Some(endpoint) if self.is_active => backends::fitness_for(service, endpoint, port),
-            _ => self.fitness(service),
+            _ => self.fitness(),
         }
     }
 
     /// How fit it is for new flows to the virtual address.
-    pub(super) fn fitness(&self, service: &Service) -> Fitness {
+    pub(super) fn fitness(&self) -> Fitness {
         match self.endpoint {
-            Some(endpoint) if self.is_active => backends::fitness_for_vip(service, endpoint),
+            Some(endpoint) if self.is_active => backends::fitness_for_vip(endpoint, self.has_aliases),
             _ if self.entry.accepts => Fitness::Healthy,
             _ => Fitness::Unfit,
         }
@@ -127,6 +130,7 @@ pub(super) fn known_backends<'a>(
             endpoint: Some(endpoint),
             is_active,
             is_published,
+            has_aliases: stand_in::has_aliases(intent, service),
             node: Some(node),
             presence,
             is_ejected: view.is_ejected(node, endpoint.backend_id()),
@@ -154,16 +158,19 @@ pub(super) fn known_backends<'a>(
 }
 
 /// Removes the backends on lost nodes whose clients have waited long enough. These get a reset then, and can connect again.
-pub(super) fn give_up_lost(
-    service: &Service,
+/// `options_of` finds the options of an endpoint on a node.
+pub(super) fn give_up_lost<'a>(
+    service: &TypedService,
     backends: &mut BTreeMap<EndpointId, Candidate<'_>>,
+    options_of: &impl Fn(NodeId, EndpointId) -> Option<&'a TypedEndpoint>,
     lost_for: &BTreeMap<IpAddr, Duration>,
 ) {
     if backends.values().all(|it| it.presence != Presence::Lost) {
         return;
     }
     let serving = serving_networks(backends, |_| true);
-    let chosen = reset_after::of_service(service, backends.values().filter_map(|it| it.endpoint));
+    let of_backends = backends.values().filter_map(|it| options_of(it.node?, it.entry.endpoint));
+    let chosen = reset_after::of_service(service, of_backends);
     backends.retain(|_, backend| match (backend.presence, backend.entry.location) {
         (Presence::Lost, BackendLocation::Remote { vtep, .. }) => {
             // A node that is not in the list has just come back, and its facts follow in a moment.
@@ -234,6 +241,7 @@ pub(super) fn keep_observed_backends(
                 endpoint: None,
                 is_active,
                 is_published,
+                has_aliases: stand_in::has_aliases(intent, service),
                 node: None,
                 presence,
                 is_ejected: false,

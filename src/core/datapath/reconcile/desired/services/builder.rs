@@ -80,7 +80,7 @@ impl ServiceBuilder<'_, '_> {
             let backends = self.fittest(|backend| {
                 let is_there = backend.entry.vni == vni && has_family(&backend.entry, vip.address.is_ipv4());
                 (
-                    if is_there { backend.fitness(self.service) } else { Fitness::Unfit },
+                    if is_there { backend.fitness() } else { Fitness::Unfit },
                     usize::MAX - backend.closed_ports(),
                 )
             });

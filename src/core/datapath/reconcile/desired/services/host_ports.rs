@@ -10,6 +10,7 @@ use overlay_api::model::{
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
 use crate::services::declared::Members;
 
 /// Returns the cluster's state and the attachments with these services, if there are any. A port that a service of the
@@ -18,8 +19,8 @@ pub(super) fn added(
     me: NodeId,
     intent: &Intent,
     view: &View,
-    attachments: &BTreeMap<EndpointId, Attachment>,
-) -> Option<(Intent, BTreeMap<EndpointId, Attachment>)> {
+    attachments: &TypedMap<EndpointId, Attachment>,
+) -> Option<(Intent, TypedMap<EndpointId, Attachment>)> {
     if attachments.values().all(|attachment| attachment.ports.is_empty()) {
         return None;
     }

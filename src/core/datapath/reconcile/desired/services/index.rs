@@ -8,6 +8,7 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, Name, NodeId, Prefere
 use super::{DesiredServices, ObservedHost, Part, Room, local_backends, of_part};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::desired::Host;
 use crate::datapath::reconcile::tables::{PortKey, ServiceTables};
 use crate::services::lb::{BackendSlot, ServiceSlot, Slot as _};
@@ -69,7 +70,7 @@ impl ServiceIndex {
         host: &Host<'_>,
         intent: &Intent,
         ([before, view], nodes): ([&View; 2], &[NodeId]),
-        attachments: &BTreeMap<EndpointId, Attachment>,
+        attachments: &TypedMap<EndpointId, Attachment>,
         found: ObservedHost<'_>,
     ) -> Option<(DesiredServices, ServiceTables)> {
         let names = self.follow_endpoints(before, view, nodes);

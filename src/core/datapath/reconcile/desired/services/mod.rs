@@ -23,6 +23,7 @@ use super::Host;
 use crate::cluster::facts::{Presence, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
+use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::tables::{
     AddressEntry, BackendEntry, BackendLocation, Lookups, PortKey, ServiceTables,
 };
@@ -82,7 +83,7 @@ pub fn services(
     host: &Host<'_>,
     intent: &Intent,
     view: &View,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &TypedMap<EndpointId, Attachment>,
     found: ObservedHost<'_>,
     complete: bool,
 ) -> DesiredServices {
@@ -131,7 +132,7 @@ fn of_part(
     host: &Host<'_>,
     intent: &Intent,
     view: &View,
-    attachments: &BTreeMap<EndpointId, Attachment>,
+    attachments: &TypedMap<EndpointId, Attachment>,
     found: ObservedHost<'_>,
     complete: bool,
     Part { services, remote, room }: Part<'_>,
@@ -154,8 +155,14 @@ fn of_part(
         };
         backends::keep_observed_backends(&mut backends, &reachable, intent, view, found, presence);
     }
+    let options_of = |node: NodeId, endpoint: EndpointId| {
+        if node == host.me {
+            return Some(attachments.typed(endpoint));
+        }
+        Some(view.node_view(node)?.endpoints.typed(endpoint))
+    };
     for (id, of_service) in &mut backends {
-        backends::give_up_lost(reachable[id].1, of_service, found.lost_for);
+        backends::give_up_lost(intent.services.typed(*id), of_service, &options_of, found.lost_for);
         backends::eject(of_service);
     }
     let used_slots =

@@ -95,7 +95,10 @@ fn detach(world: &mut World, n: u8) {
 }
 
 fn remove_service(world: &mut World, n: u8) {
-    world.intent.services.retain(|_, service| service.name.as_str() != format!("s{n}"));
+    let named = world.intent.services.values().find(|service| service.name.as_str() == format!("s{n}"));
+    if let Some(id) = named.map(|service| service.id) {
+        world.intent.services.remove(&id);
+    }
 }
 
 fn serve(world: &mut World, n: u8, shape: &ServiceShape) {

@@ -24,7 +24,7 @@ pub(super) fn tcp_backends(world: &World, port: u16) -> Option<Vec<u8>> {
 }
 
 /// Changes endpoint 11, which is local, or 12 on node 2.
-fn change(world: &mut World, n: u8, change: impl FnOnce(&mut Endpoint)) {
+pub(super) fn change(world: &mut World, n: u8, change: impl FnOnce(&mut Endpoint)) {
     match world.attachments.get_mut(&endpoint(n)) {
         Some(attachment) => change(&mut attachment.endpoint),
         None => change(world.view.node_view_mut(node_id(2)).endpoints.get_mut(&endpoint(n)).unwrap()),

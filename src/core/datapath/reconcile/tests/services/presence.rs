@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use overlay_api::model::HealthState;
 
-use super::containers::{numbers, set_health, tcp_backends};
+use super::containers::{change, numbers, set_health, tcp_backends};
 use super::*;
 use crate::cluster::facts::Presence;
 
@@ -93,6 +93,21 @@ fn flows_wait_for_a_node_out_of_reach_as_long_as_that_can_help() {
     assert_eq!([59, 60].map(|seconds| after_silence(&mut world, seconds)), [2, 1]);
     world.attachments.values_mut().for_each(|it| it.endpoint.service = None);
     assert_eq!([899, 900].map(|seconds| after_silence(&mut world, seconds)), [1, 0]);
+}
+
+#[test]
+fn the_label_of_a_backend_on_any_node_lets_flows_wait() {
+    for (backend, expected) in [(None, &[11][..]), (Some(11), &[11, 12]), (Some(12), &[11, 12])] {
+        let mut world = world();
+        if let Some(n) = backend {
+            change(&mut world, n, |it| {
+                it.labels = [("overlay.reset-after".to_owned(), "1m".to_owned())].into();
+            });
+        }
+        world.view.set_presence(node_id(2), Presence::Lost);
+        world.lost_for = [(IpAddr::from([192, 0, 2, 2]), Duration::from_secs(59))].into();
+        assert_eq!(kept(&world), expected, "{backend:?}");
+    }
 }
 
 #[test]
