@@ -7,7 +7,7 @@ use std::time::Duration;
 use overlay_api::http::CallError;
 use overlay_api::text::{Hinted, for_terminal};
 use overlay_api::{ApiError, ErrorCode, Severity};
-use overlay_core::containers::stack::StackError;
+use overlay_deploy::stack::StackError;
 
 use crate::ssh::{self, Destination};
 

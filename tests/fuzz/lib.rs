@@ -17,9 +17,9 @@ use overlay_core::cluster::facts::{Delta, FactStore, Pull};
 use overlay_core::cluster::intent::{Command, State, apply};
 use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
-use overlay_core::containers::compose;
+use overlay_deploy::compose;
 use overlay_core::containers::names::ResolvConf;
-use overlay_core::containers::stack::{Deployment, Files};
+use overlay_deploy::stack::{Deployment, Files};
 use overlay_core::datapath::firewall::{Route, iptables, nftables};
 use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
 use overlay_core::services::manifest;
@@ -132,13 +132,14 @@ pub fn stack(bytes: &[u8]) {
     let deployment = Deployment { folder: "shop".to_owned(), ..Deployment::default() };
     let contents: Vec<&[u8]> = bytes.split(|byte| *byte == 0).collect();
     let files = Files { contents: &contents, stem: "", read: &|_| contents.last().map(|last| last.to_vec()) };
-    if let Ok(converted) = overlay_core::containers::stack::convert_files(files, &deployment) {
+    if let Ok(converted) = overlay_deploy::stack::convert_files(files, &deployment) {
         let _ = converted.to_string();
     }
 }
 
 /// Reads Compose's output, plans its deployment on one host, and writes the files for Compose.
 pub fn compose(bytes: &[u8]) {
+    drop(compose::Outline::read(&String::from_utf8_lossy(bytes)));
     let Ok(project) = compose::Project::read(&String::from_utf8_lossy(bytes), "", Path::new("/p")) else {
         return;
     };

@@ -9,15 +9,13 @@
 //! | [`own_data`] | whether a container of Compose keeps data on its own host |
 //! | [`removal`] | whether a network may be removed |
 //! | [`catalog`] | the containers of all nodes, as Docker's API shows them to proxies |
-//! | [`compose`] | deploying a Compose file on several hosts |
-//! | [`stack`] | the conversion of Swarm's stack files into Compose files |
+//! | [`locks`] | the locks that keep two clients from deploying one project at once |
 
 pub mod attach;
 pub mod catalog;
-pub mod compose;
 pub mod exposure;
 pub mod life;
+pub mod locks;
 pub mod names;
 pub mod own_data;
 pub mod removal;
-pub mod stack;

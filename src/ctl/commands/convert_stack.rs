@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use overlay_api::model::Name;
 use overlay_api::text;
-use overlay_core::containers::stack::{self, Deployment, Files, MAX_FILES};
 use overlay_core::services::yaml::MAX_FILE_BYTES;
+use overlay_deploy::stack::{self, Deployment, Files, MAX_FILES};
 
 use crate::error::Error;
 use crate::files;

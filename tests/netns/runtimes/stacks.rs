@@ -96,7 +96,7 @@ fn docker_and_compose_agree_on_the_values(machine: &Machine) -> Result<()> {
         let json = machine.run(&format!("{line} | docker compose -p shop -f - config --format json"))?;
         Ok::<Value, anyhow::Error>(serde_json::from_str(&json)?)
     };
-    let samples = binaries::workspace().join("src/core/containers/stack/tests");
+    let samples = binaries::workspace().join("src/deploy/stack/tests");
     for file in ["example.yml", "spelling.yml", "base.yml", "override.yml"] {
         machine.copy(&samples.join(file), &format!("/root/{file}"))?;
     }

@@ -6,7 +6,7 @@ use overlay_api::{ApiError, ErrorCode, NetworkCreate, ServiceCreate};
 use crate::services::yaml::{self, Lines, YamlError};
 
 /// The label that has the name of the manifest which has created a network, a service or a policy.
-pub(crate) const OWNER: &str = "overlay.apply";
+pub const OWNER: &str = "overlay.apply";
 
 /// The networks, services and policies that a file describes.
 #[derive(Debug)]

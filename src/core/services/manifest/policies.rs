@@ -13,7 +13,7 @@ use crate::services::yaml::{self, Map, Value};
 const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
 
 /// Reads the settings of a policy that stand in another kind of file. An error names the key, and the caller adds the place.
-pub(crate) fn read_policy(name: Name, settings: &serde_json::Value) -> Result<Policy, ApiError> {
+pub fn read_policy(name: Name, settings: &serde_json::Value) -> Result<Policy, ApiError> {
     let (value, _) = yaml::read_verbatim(settings.to_string().as_bytes())
         .map_err(|error| not_yaml(name.as_str(), &error))?;
     read_named(
@@ -123,7 +123,7 @@ fn of_mapping(entry: &Entry<'_>, direction: Direction) -> Result<Vec<Rule>, ApiE
 }
 
 /// What must change, so that a policy is as wanted.
-pub(crate) fn differences(present: Option<&Policy>, wanted: &Policy) -> Vec<Difference> {
+pub fn differences(present: Option<&Policy>, wanted: &Policy) -> Vec<Difference> {
     item_differences(&present.map(settings).unwrap_or_default(), &settings(wanted))
 }
 

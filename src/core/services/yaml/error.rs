@@ -3,10 +3,11 @@
 /// A file is not YAML, or exceeds a limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{cause}")]
-pub(crate) struct YamlError {
-    pub(crate) cause: String,
+pub struct YamlError {
+    /// What is wrong.
+    pub cause: String,
     /// An error of syntax has none.
-    pub(crate) hint: Option<&'static str>,
+    pub hint: Option<&'static str>,
 }
 
 impl YamlError {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// The line of a value, and those of its entries. The key of a list's item is its position, from 0.
 #[derive(Debug, Default)]
-pub(crate) struct Lines {
+pub struct Lines {
     line: usize,
     inner: BTreeMap<String, Lines>,
 }
@@ -28,7 +28,7 @@ impl Lines {
 
     /// The line of the value that these keys lead to. For one that is missing or that an alias has brought, it is the line
     /// of the nearest value around it.
-    pub(crate) fn of(&self, keys: &[&str]) -> usize {
+    pub fn of(&self, keys: &[&str]) -> usize {
         let inner = keys.split_first().and_then(|(key, rest)| Some(self.inner.get(*key)?.of(rest)));
         inner.unwrap_or(self.line.max(1))
     }

@@ -12,10 +12,9 @@ mod tests;
 mod value;
 mod write;
 
-pub(crate) use error::YamlError;
-pub(crate) use lines::Lines;
-pub(crate) use read::{read, read_verbatim};
-pub use source::MAX_FILE_BYTES;
-pub(crate) use source::decode;
-pub(crate) use value::{Map, Value, map};
-pub(crate) use write::{is_printable, write};
+pub use error::YamlError;
+pub use lines::Lines;
+pub use read::{read, read_verbatim};
+pub use source::{MAX_FILE_BYTES, decode};
+pub use value::{Map, Value, map};
+pub use write::{is_printable, write};

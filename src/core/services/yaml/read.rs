@@ -20,12 +20,12 @@ const MAX_KEY_BYTES: usize = 1024;
 const MAX_REREAD_BYTES: usize = 16 << 20;
 
 /// Reads as Docker does, which ignores all that follows the first document.
-pub(crate) fn read(file: &[u8]) -> Result<Value, YamlError> {
+pub fn read(file: &[u8]) -> Result<Value, YamlError> {
     read_as(file, Dialect::Docker).map(|(value, _)| value)
 }
 
 /// Reads a file that has one document. Each single value is the text that stands in the file, so `1.10` stays `1.10`.
-pub(crate) fn read_verbatim(file: &[u8]) -> Result<(Value, Lines), YamlError> {
+pub fn read_verbatim(file: &[u8]) -> Result<(Value, Lines), YamlError> {
     read_as(file, Dialect::Verbatim)
 }
 

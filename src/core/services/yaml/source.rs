@@ -8,7 +8,7 @@ use super::error::YamlError;
 pub const MAX_FILE_BYTES: usize = 2 << 20;
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes.
-pub(crate) fn decode(file: &[u8]) -> Result<String, YamlError> {
+pub fn decode(file: &[u8]) -> Result<String, YamlError> {
     if file.len() > MAX_FILE_BYTES {
         let cause = format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20);
         return Err(YamlError::new(cause, "split it into several"));

@@ -3,21 +3,26 @@
 use indexmap::IndexMap;
 
 /// The entries keep the order of the file.
-pub(crate) type Map = IndexMap<String, Value>;
+pub type Map = IndexMap<String, Value>;
 
+/// A value of a document.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) enum Value {
+pub enum Value {
+    /// No value.
     #[default]
     Null,
     /// A truth value or a number, as the file spells it.
     Literal(String),
+    /// A text.
     Text(String),
+    /// A sequence.
     List(Vec<Value>),
+    /// A mapping.
     Map(Map),
 }
 
 /// Makes a mapping.
-pub(crate) fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {
+pub fn map<const N: usize>(entries: [(&str, Value); N]) -> Value {
     Value::Map(entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
 }
 
@@ -35,7 +40,7 @@ impl Value {
     }
 
     /// The value of a key, if this is a mapping that has one.
-    pub(crate) fn get(&self, key: &str) -> Option<&Self> {
+    pub fn get(&self, key: &str) -> Option<&Self> {
         match self {
             Self::Map(map) => map.get(key).filter(|value| **value != Self::Null),
             _ => None,
@@ -43,7 +48,7 @@ impl Value {
     }
 
     /// The text that Docker makes of a single value: `0x10` becomes `16`.
-    pub(crate) fn text(&self) -> Option<String> {
+    pub fn text(&self) -> Option<String> {
         match self {
             Self::Text(text) => Some(text.clone()),
             Self::Literal(word) => canonical(word).or_else(|| Some(word.clone())),
@@ -52,7 +57,7 @@ impl Value {
     }
 
     /// The items of a list. A single value is a list of one.
-    pub(crate) fn items(&self) -> &[Self] {
+    pub fn items(&self) -> &[Self] {
         match self {
             Self::Null => &[],
             Self::List(items) => items,
@@ -61,13 +66,13 @@ impl Value {
     }
 
     /// The entries of a mapping. Other values have none.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, &Self)> {
+    pub fn entries(&self) -> impl Iterator<Item = (&str, &Self)> {
         let map = if let Self::Map(map) = self { Some(map) } else { None };
         map.into_iter().flatten().map(|(key, value)| (key.as_str(), value))
     }
 
     /// Calls `change` for each text in this value. Keys are left out, as Docker replaces no variables in them.
-    pub(crate) fn change_texts(&mut self, change: &mut impl FnMut(&mut String)) {
+    pub fn change_texts(&mut self, change: &mut impl FnMut(&mut String)) {
         match self {
             Self::Null | Self::Literal(_) => {}
             Self::Text(text) => change(text),

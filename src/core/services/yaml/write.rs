@@ -5,14 +5,15 @@ use super::value::{Map, Value};
 /// A longer key needs a `?` in front (YAML 1.2, section 8.2.2).
 const MAX_IMPLICIT_KEY: usize = 1000;
 
-pub(crate) fn write(map: &Map) -> String {
+/// Writes a document that Docker and Compose read as this mapping.
+pub fn write(map: &Map) -> String {
     let mut out = String::new();
     mapping(map, "", &mut out);
     out
 }
 
 /// Whether a character stands for itself in a line of YAML. Docker also ends a line at U+2028 and U+2029.
-pub(crate) fn is_printable(character: char) -> bool {
+pub fn is_printable(character: char) -> bool {
     !character.is_control() && !"\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(character)
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use overlay_api::model::{Endpoint, Service};
 use overlay_api::text::list;
 use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
-use overlay_core::containers::compose::{ComposeContainer, DRAIN_TIME, Observation, Patience, Progress};
+use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, Observation, Patience, Progress};
 
 use super::hosts::Host;
 use super::steps::Reporter;
@@ -186,13 +186,8 @@ impl Clients<'_> {
         Ok(BTreeSet::new())
     }
 
-    /// Stops containers and removes them. `options` are those of `docker rm`.
-    pub(super) fn remove(
-        self,
-        host: &Host,
-        containers: &[&ComposeContainer],
-        options: &[&str],
-    ) -> Result<(), Error> {
+    /// Stops containers and removes them. Their volumes stay.
+    pub(super) fn remove(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
         if containers.is_empty() {
             return Ok(());
         }
@@ -201,7 +196,6 @@ impl Clients<'_> {
         self.reporter.say(&host.name, format!("removing {names}"));
         // Whether the containers are gone is for the second command to say.
         host.script("stop containers", r#"docker stop "$@" || true"#, &ids)?;
-        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"], options, &ids].concat())
-            .map(drop)
+        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
     }
 }

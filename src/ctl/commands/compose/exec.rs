@@ -49,7 +49,7 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let ((service, words), logins) = (args.words.split_at(1), Logins::new(client)?);
-    let mut placed = containers(&logins, &logins.survey(project, None)?, service, progress)?;
+    let mut placed = containers(&logins, &logins.find(project)?, service, progress)?;
     placed.retain(|(host, container)| {
         container.runs() && args.node.as_ref().is_none_or(|node| *node == host.name)
     });

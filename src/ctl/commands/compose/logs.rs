@@ -58,7 +58,7 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let mut logins = Logins::new(client)?;
-    let hosts = logins.survey(project, None)?;
+    let hosts = logins.find(project)?;
     logins.warn_if_unknown(project, &hosts, progress)?;
     let mut placed = containers(&logins, &hosts, &args.services, progress)?;
     let width = placed.iter().map(|it| title(it).len()).max().unwrap_or_default();
@@ -103,9 +103,8 @@ pub(super) fn run(
             }
         }
         // The agent may be restarting, and the logs go on without it.
-        let found = logins
-            .refresh()
-            .and_then(|()| containers(&logins, &logins.survey(project, None)?, &[], &mut io::sink()));
+        let found =
+            logins.refresh().and_then(|()| containers(&logins, &logins.find(project)?, &[], &mut io::sink()));
         placed = found.unwrap_or_default();
         placed.retain(|(_, it)| {
             args.services.is_empty() || args.services.iter().any(|name| name == it.service())

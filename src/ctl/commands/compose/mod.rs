@@ -1,5 +1,5 @@
-//! `overlayctl compose`: runs a Compose file on all hosts. It acts only while it runs. The core makes the plan, Compose reads the
-//! file and runs the containers, and the agents tell when a container gets clients.
+//! `overlayctl compose`: runs a Compose file on all hosts. It acts only while it runs. `overlay-deploy` makes the plan, Compose
+//! reads the file and runs the containers, and the agents tell when a container gets clients.
 //!
 //! | module | does |
 //! |---|---|
@@ -54,11 +54,14 @@ In place of Compose's \"build\", \"pull\" and \"stop\", use \"up --build\", \"up
 enum ComposeCommand {
     /// Deploy the project, or bring it up to date
     ///
-    /// Prints its plan, and carries it out. A container that has changed is replaced without losing requests: the new one
-    /// starts first, and the old one stops when all nodes send their clients to the new one. The command ends when all
-    /// containers serve. If it is interrupted, run it again.
+    /// Prints its plan, and carries it out. A container that has changed is replaced: the new one starts first, and the
+    /// old one stops when all nodes send their clients to the new one. A service with data stops first instead, and refuses
+    /// clients meanwhile. The command ends when all containers serve. If it is interrupted, run it again.
     Up(up::UpArgs),
     /// Remove the project's containers and networks, and keep its data
+    ///
+    /// Prints its plan, and carries it out without asking. It removes only what "up" has deployed, and what Docker Compose
+    /// would remove too. The plan names all that it keeps, with the reason.
     Down(down::DownArgs),
     /// List the project's containers on all hosts
     Ps(ps::PsArgs),
@@ -81,7 +84,7 @@ pub(crate) fn run(
     let source = &args.source;
     match &args.command {
         ComposeCommand::Up(args) => up::run(client, &Source::find(source)?, args, out, progress),
-        ComposeCommand::Down(args) => down::run(client, &source.project_name()?, args, out, progress),
+        ComposeCommand::Down(args) => down::run(client, source, args, out, progress),
         ComposeCommand::Ps(args) => ps::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Logs(args) => logs::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Exec(args) => exec::run(client, &source.project_name()?, args, progress),

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use overlay_api::model::{Name, Policy};
 use overlay_api::{Apply, PolicyRow, routes};
-use overlay_core::containers::compose::{POLICIES_KEY, PROJECT_LABEL, PolicyPlan};
 use overlay_core::services::manifest;
+use overlay_deploy::compose::{POLICIES_KEY, PROJECT_LABEL, PolicyPlan};
 
 use super::hosts::Host;
 use super::steps::Reporter;
@@ -52,17 +52,13 @@ pub(super) fn finish(
     Ok(())
 }
 
-/// Removes all policies of a project.
-pub(super) fn remove_all(manager: &Host, project: &str, reporter: &Reporter) -> Result<(), Error> {
-    own(manager, project)?.iter().try_for_each(|row| remove(manager, &row.policy.name, reporter))
-}
-
-fn own(manager: &Host, project: &str) -> Result<Vec<PolicyRow>, Error> {
+/// The policies of a project.
+pub(super) fn own(manager: &Host, project: &str) -> Result<Vec<PolicyRow>, Error> {
     let is_own = |row: &PolicyRow| row.policy.labels.get(PROJECT_LABEL).is_some_and(|it| it == project);
     Ok(all(manager)?.into_iter().filter(is_own).collect())
 }
 
-fn remove(manager: &Host, name: &Name, reporter: &Reporter) -> Result<(), Error> {
+pub(super) fn remove(manager: &Host, name: &Name, reporter: &Reporter) -> Result<(), Error> {
     unless_gone(manager.call(routes::REMOVE_POLICY.request(name.as_str())))?;
     reporter.say("cluster", format!("removed the policy {name}"));
     Ok(())

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use overlay_api::model::Publish;
 use overlay_api::{BackendState, ServiceDetail, routes};
-use overlay_core::containers::compose::ComposeContainer;
+use overlay_deploy::compose::ComposeContainer;
 use serde::Serialize;
 
 use super::hosts::{Host, Logins, containers};
@@ -66,7 +66,7 @@ pub(super) fn run(
     args.ls.show(client, out, progress, || {
         let mut logins = logins.borrow_mut();
         logins.refresh()?;
-        let hosts = logins.survey(project, None)?;
+        let hosts = logins.find(project)?;
         logins.warn_if_unknown(project, &hosts, &mut io::stderr())?;
         let placed = containers(&logins, &hosts, &args.services, &mut io::stderr())?;
         let mut rows = Vec::new();

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_core::containers::compose::{Patience, Progress};
 use overlay_core::services::stand_in::Awaited;
+use overlay_deploy::compose::{Patience, Progress};
 
 use super::clients::Clients;
 use super::count;
@@ -36,7 +36,7 @@ pub(super) fn run(
     let logins = Logins::new(client)?;
     let manager = logins.manager()?;
     let lock = ProjectLock::take(&manager, project, progress)?;
-    let hosts = logins.survey(project, None)?;
+    let hosts = logins.find(project)?;
     logins.warn_if_unknown(project, &hosts, progress)?;
     let mut placed = containers(&logins, &hosts, &args.services, progress)?;
     let is_done = |service: &str| hosts.iter().any(|host| host.footprint.completed.contains(service));
@@ -65,7 +65,7 @@ pub(super) fn run(
             reporter.say(&host.name, format!("restarting {}", container.name()));
             host.run(&format!("restart {}", container.name()), &["docker", "restart", &container.id])?;
             match clients.await_start(host, &container.id, &patience)? {
-                Progress::Failed(why) => {
+                Progress::Failed(why) | Progress::TimedOut(why) => {
                     return Err(Clients::failed(
                         host,
                         container,

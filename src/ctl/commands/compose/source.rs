@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::env;
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{self, IsTerminal as _, Write};
 use std::path::{self, Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
 use clap::Args;
-use overlay_core::containers::compose::{ComposeError, Project};
 use overlay_core::services::yaml::MAX_FILE_BYTES;
+use overlay_deploy::compose::{ComposeError, KnownFile, Outline, Project};
 
 use super::failure;
 use super::hosts::{DOCKER, capture, capture_both};
@@ -57,10 +57,36 @@ impl SourceArgs {
         if let Some(name) = &self.project_name {
             return Ok(name.clone());
         }
-        let [config, _] = Source::find(self)?.config(&["--format=json"])?;
-        let config: serde_json::Value = serde_json::from_str(&config).unwrap_or_default();
-        let name = config["name"].as_str().map(str::to_owned);
-        name.ok_or_else(|| failure("Compose has not told the project's name", "give it with --project-name"))
+        Ok(Source::find(self)?.outline()?.name)
+    }
+
+    /// The project's name, and what is known of its file. With `--project-name`, a file that cannot be read is only warned of.
+    pub(super) fn project_and_file(&self, progress: &mut dyn Write) -> Result<(String, KnownFile), Error> {
+        let Some(name) = &self.project_name else {
+            let outline = Source::find(self)?.outline()?;
+            return Ok((outline.name.clone(), KnownFile::Read(outline)));
+        };
+        let file = match self.outline_if_any() {
+            Ok(outline) => outline.map_or(KnownFile::Missing, KnownFile::Read),
+            Err(error) => {
+                warn(&[error.to_string()], progress)?;
+                KnownFile::Unreadable
+            }
+        };
+        Ok((name.clone(), file))
+    }
+
+    /// Whether a file that is found may be another project's, because the user has named only the project.
+    pub(super) fn is_file_a_guess(&self) -> bool {
+        self.project_name.is_some() && self.files.is_empty()
+    }
+
+    fn outline_if_any(&self) -> Result<Option<Outline>, Error> {
+        if self.files.iter().any(|file| files::is_stdin(file)) && io::stdin().is_terminal() {
+            return Err(failure("the file is not read from a terminal", "pipe it into the command"));
+        }
+        let source = Source::find(self)?;
+        (!source.files.is_empty()).then(|| source.outline()).transpose()
     }
 }
 
@@ -106,6 +132,12 @@ impl<'a> Source<'a> {
         // Without it, only the paths in the project's folder count as the project's.
         let [unresolved, _] = self.config(&["--format=json", "--no-path-resolution"]).unwrap_or_default();
         Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))
+    }
+
+    fn outline(&self) -> Result<Outline, Error> {
+        let [config, _] = self.config(&["--format=json"])?;
+        Outline::read(&config)
+            .ok_or_else(|| failure("Compose has not told the project's name", "give it with --project-name"))
     }
 
     /// The names of the services of all profiles.

@@ -1,6 +1,7 @@
 //! `overlayctl compose` from a laptop, over the real sshd, on a manager and a worker.
 
 mod data;
+mod down;
 mod multicast;
 mod policies;
 mod requests;

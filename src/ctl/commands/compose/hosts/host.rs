@@ -13,7 +13,7 @@ use std::time::Duration;
 use overlay_api::http::{Call, Json};
 use overlay_api::model::{CONTAINER_LABEL, Endpoint};
 use overlay_api::{EndpointSockets, routes};
-use overlay_core::containers::compose::{ComposeContainer, Image, PROJECT_LABEL};
+use overlay_deploy::compose::{ComposeContainer, Image, PROJECT_LABEL};
 use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use overlay_api::model::NodeId;
-use overlay_api::{ErrorCode, NodeDetail, NodeStatus, routes};
+use overlay_api::{NodeDetail, NodeStatus, routes};
 use parking_lot::Mutex;
 
 use super::Host;
@@ -44,12 +44,7 @@ impl<'a> Logins<'a> {
 
     /// Reads the nodes again.
     pub(crate) fn refresh(&mut self) -> Result<(), Error> {
-        self.nodes = match self.entry.call(routes::LIST_NODE_DETAILS.request()) {
-            Err(Error::Api(error)) if error.code == ErrorCode::NotFound => {
-                return Err(too_old(&self.entry.call(routes::STATUS.request())?.hostname));
-            }
-            nodes => nodes?,
-        };
+        self.nodes = self.entry.call(routes::LIST_NODE_DETAILS.request())?;
         self.nodes.sort_by_key(|node| (!node.row.this, node.row.hostname.len(), node.row.hostname.clone()));
         Ok(())
     }

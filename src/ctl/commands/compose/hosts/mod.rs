@@ -15,4 +15,4 @@ mod survey;
 pub(super) use self::host::Host;
 pub(super) use self::logins::Logins;
 pub(super) use self::process::{DOCKER, capture, capture_both, pass_through};
-pub(super) use self::survey::{Placed, containers, record};
+pub(super) use self::survey::{Placed, containers, foreign_note, inventory, record};

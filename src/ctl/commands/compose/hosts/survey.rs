@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use overlay_api::text::list;
 use overlay_api::{NodeStatus, NodeUpdate, routes};
-use overlay_core::containers::compose::{
-    Access, ComposeContainer, Footprint, HostSurvey, PROJECT_LABEL, Project, SERVICE_LABEL, SurveyedHost,
+use overlay_deploy::compose::{
+    Access, ComposeContainer, Footprint, HostSurvey, Inventory, PROJECT_LABEL, Project, SERVICE_LABEL,
+    SurveyedHost,
 };
 
 use super::{Host, Logins};
@@ -47,6 +48,17 @@ impl Logins<'_> {
         for host in hosts.iter_mut().filter(|host| host.survey().is_none()) {
             let own = with_containers.iter().filter(|(node, _)| *node == host.node.id);
             host.footprint.services.extend(own.map(|(_, service)| (*service).clone()));
+        }
+        Ok(hosts)
+    }
+
+    /// Asks the hosts for the containers that a project's name stands for. If `up` has deployed none of that name, they are those
+    /// of plain Compose.
+    pub(crate) fn find(&self, name: &str) -> Result<Vec<SurveyedHost>, Error> {
+        let mut hosts = self.survey(name, None)?;
+        let is_recorded = self.nodes.iter().any(|node| !Footprint::of(name, &node.labels).is_empty());
+        if !is_recorded && hosts.iter().all(|host| host.containers().is_empty()) {
+            hosts.iter_mut().for_each(SurveyedHost::adopt_foreign);
         }
         Ok(hosts)
     }
@@ -100,7 +112,8 @@ fn survey(
     project: Option<&Project>,
     footprint: &Footprint,
 ) -> Result<HostSurvey, Error> {
-    let mut survey = HostSurvey { containers: host.containers(name, None)?, ..HostSurvey::default() };
+    let deployed = Vec::from_iter(project.iter().flat_map(|it| it.services.keys()).map(String::as_str));
+    let mut survey = HostSurvey::new(host.containers(name, None)?, footprint, &deployed);
     let Some(project) = project else { return Ok(survey) };
     let script = r#"
         docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}}'
@@ -158,6 +171,7 @@ pub(in crate::commands::compose) fn containers(
             )?;
             known.extend(host.footprint.services.iter().map(String::as_str));
         }
+        warn(&Vec::from_iter(foreign_note(host)), progress)?;
         for container in host.containers() {
             known.insert(container.service());
             if services.is_empty() || services.iter().any(|service| service == container.service()) {
@@ -176,6 +190,41 @@ pub(in crate::commands::compose) fn containers(
         (container.service().to_owned(), host.name.len(), host.name.clone())
     });
     Ok(placed)
+}
+
+/// Names the containers of a host that only share the project's name.
+pub(in crate::commands::compose) fn foreign_note(host: &SurveyedHost) -> Option<String> {
+    let names = Vec::from_iter(host.foreign().iter().map(ComposeContainer::name));
+    let note = format!(
+        "{} also has {}, which `overlayctl compose` has not deployed and leaves alone",
+        host.name(),
+        list(&names, 5)
+    );
+    (!names.is_empty()).then_some(note)
+}
+
+/// Asks a host for its volumes, who mounts them, and its own networks with a project's label.
+pub(in crate::commands::compose) fn inventory(host: &Host, project: &str) -> Result<Inventory, Error> {
+    let script = r#"
+        docker volume ls --format "volume [{{json .Name}}, {{json (.Label \"$1\")}}]"
+        docker network ls -f "label=$1=$2" --format 'network [{{json .Name}}, {{json .Driver}}]'
+        docker ps -a --no-trunc --format \
+            'container {"id": {{json .ID}}, "name": {{json .Names}}, "mounts": {{json .Mounts}}}'"#;
+    let output = host.script("list the volumes and networks", script, &[PROJECT_LABEL, project])?;
+    let mut inventory = Inventory::default();
+    for (kind, json) in output.lines().filter_map(|line| line.split_once(' ')) {
+        match kind {
+            "volume" => inventory.volumes.extend([host.parse::<(String, String)>(json)?]),
+            "container" => inventory.containers.push(host.parse(json)?),
+            "network" => {
+                // Docker would take a network of the cluster from all hosts.
+                let (name, driver): (String, String) = host.parse(json)?;
+                inventory.networks.extend((driver != DRIVER).then_some(name));
+            }
+            _ => {}
+        }
+    }
+    Ok(inventory)
 }
 
 /// Stores what a project has on a host, in the label of its node.

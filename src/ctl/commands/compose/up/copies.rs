@@ -7,9 +7,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use overlay_core::containers::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
+use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
 
-use super::REVISIONS;
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
 
@@ -128,12 +127,14 @@ impl Folder<'_> {
     /// Keeps the file from which a container was made.
     pub(super) fn keep_revision(&self, revision: &str, file: &str) -> Result<(), Error> {
         let script = r#"umask 077; cat >"$2.part"; [ "$(wc -c <"$2.part")" = "$3" ]; mv "$2.part" "$2""#;
-        let (path, length) = (self.path.join(REVISIONS).join(revision), file.len().to_string());
+        let (path, length) = (self.path.join(Placing::REVISIONS).join(revision), file.len().to_string());
         self.at(&path, script, &length, &mut |input| input.write_all(file.as_bytes()))
     }
 
     pub(super) fn revision(&self, revision: &str) -> Option<String> {
-        self.host.run("read a file", &["cat", "--", self.path.join(REVISIONS).join(revision).to_str()?]).ok()
+        self.host
+            .run("read a file", &["cat", "--", self.path.join(Placing::REVISIONS).join(revision).to_str()?])
+            .ok()
     }
 
     /// Removes the copies and revisions that are not among these names.
@@ -145,7 +146,7 @@ impl Folder<'_> {
             .script(
                 &format!("remove old files from {}", self.path.display()),
                 script,
-                &[&self.path.to_string_lossy(), Placing::COPIES, REVISIONS, &used],
+                &[&self.path.to_string_lossy(), Placing::COPIES, Placing::REVISIONS, &used],
             )
             .map(drop)
     }

@@ -3,8 +3,9 @@
 
 use overlay_api::model::{Labels, Publish, Service};
 use overlay_api::{ServiceCreate, ServiceUpdate, Unpublish, routes};
-use overlay_core::containers::compose::{PROJECT_LABEL, ServicePlan};
+use overlay_core::cluster::typed::TypedService;
 use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL, Awaited};
+use overlay_deploy::compose::{PROJECT_LABEL, ServicePlan};
 
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
@@ -22,8 +23,10 @@ pub(super) fn ensure(
     };
     let found = unless_gone(manager.call(routes::INSPECT_SERVICE.request(front.name.as_str())))?;
     let found = found.map(|detail| detail.service).filter(|service| service.name == front.name);
-    let awaited =
-        awaited.cloned().or_else(|| Awaited::of_service(found.as_ref()?)).unwrap_or(Awaited::AnyPort);
+    let awaited = awaited
+        .cloned()
+        .or_else(|| TypedService::of(&found.as_ref()?.labels).awaited)
+        .unwrap_or(Awaited::AnyPort);
     let mut labels = Labels::from([pair((AWAIT_LABEL, &awaited.to_string()))]);
     labels.extend(front.has_aliases.then(|| pair(ALIASES_LABEL)));
     // Any change would take the service from the containers' labels.

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use overlay_core::containers::compose::{
+use overlay_deploy::compose::{
     Access, ClusterSurvey, ComposeService, Engine, Holder, Image, ImageSource, Project, ProjectPlan,
     PullPolicy,
 };

@@ -5,7 +5,8 @@
 //! | `text` | prints the plan |
 //! | `images` | builds images, and brings them to the hosts |
 //! | `copies` | brings the project's files to the hosts |
-//! | `deployment` | carries out the plan of the project |
+//! | `deployment` | holds what the steps below share |
+//! | `project` | carries out the plan of the project |
 //! | `rollout` | carries out the plan of one service |
 //! | `front` | keeps the cluster's service for a service of the file |
 
@@ -13,6 +14,7 @@ mod copies;
 mod deployment;
 mod front;
 mod images;
+mod project;
 mod rollout;
 mod text;
 
@@ -22,15 +24,12 @@ use std::time::Duration;
 
 use clap::Args;
 use overlay_api::routes;
-use overlay_core::containers::compose::{
-    Access, ClusterSurvey, ComposeError, Project, ProjectPlan, UpOptions, plan,
-};
+use overlay_deploy::compose::{Access, ClusterSurvey, ComposeError, Project, ProjectPlan, UpOptions, plan};
 
 use self::deployment::Deployment;
 use self::images::Workshop;
-pub(super) use self::rollout::REVISIONS;
 use super::clients::Clients;
-use super::hosts::{Host, Logins};
+use super::hosts::{Host, Logins, foreign_note};
 use super::lock::ProjectLock;
 use super::policies;
 use super::source::Source;
@@ -112,6 +111,7 @@ pub(super) fn run(
     let orphans = orphans(source, project, &cluster)?;
     options.removed.extend(orphans.iter().filter(|_| args.remove_orphans).cloned());
     let mut first_plan = plan(project, &cluster, &options).map_err(blame)?;
+    first_plan.notes.extend(cluster.hosts.iter().filter_map(foreign_note));
     check_ports(&manager, source, &mut first_plan)?;
     policies::check(&manager, &first_plan.policies)?;
     out.write_all(text::plan(project, &cluster, &first_plan, &orphans, args.remove_orphans).as_bytes())?;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
 
-use overlay_core::containers::compose::{
+use overlay_core::services::stand_in::Awaited;
+use overlay_deploy::compose::{
     Change, ComposeContainer, HostPlan, Patience, Placing, Progress, ServicePlan, render, with_image,
 };
-use overlay_core::services::stand_in::Awaited;
 use parking_lot::Mutex;
 
 use super::copies::Folder;
@@ -17,9 +17,6 @@ use crate::commands::compose::clients::Clients;
 use crate::commands::compose::hosts::{Host, capture};
 use crate::commands::compose::{count, steps};
 use crate::error::Error;
-
-/// The folder in which a host keeps the files that Compose has got, so that a failed change can be taken back.
-pub(in crate::commands::compose) const REVISIONS: &str = "revisions";
 
 const TIMEOUT_HINT: &str =
     "if the program only needs more time, raise --wait-timeout or give it a health check";
@@ -218,7 +215,7 @@ impl<'a> Rollout<'a> {
             self.deployment.lock.check()?;
             self.clients.drain(&site.host, old)?;
         }
-        self.clients.remove(&site.host, old, &[])
+        self.clients.remove(&site.host, old)
     }
 
     /// Starts containers beside those of the host, and returns the new ones.
@@ -234,7 +231,7 @@ impl<'a> Rollout<'a> {
         let mut new = self.containers(site)?;
         new.retain(|container| before.iter().all(|old| old.id != container.id));
         if started.is_err() {
-            self.clients.remove(&site.host, &Vec::from_iter(new.iter().filter(|it| !it.runs())), &[])?;
+            self.clients.remove(&site.host, &Vec::from_iter(new.iter().filter(|it| !it.runs())))?;
         }
         started.map(|()| new)
     }
@@ -328,13 +325,9 @@ impl<'a> Rollout<'a> {
         );
         let end = self.clients.await_start(host, &container.id, &patience)?;
         match &end {
-            Progress::Failed(why) => {
-                let hint = if why.starts_with("after") {
-                    format!("{outcome}; {TIMEOUT_HINT}")
-                } else {
-                    outcome.to_owned()
-                };
-                return Err(Clients::failed(host, container, why, &hint));
+            Progress::Failed(why) => return Err(Clients::failed(host, container, why, outcome)),
+            Progress::TimedOut(why) => {
+                return Err(Clients::failed(host, container, why, &format!("{outcome}; {TIMEOUT_HINT}")));
             }
             Progress::Serves if is_new => {
                 self.clients.await_known(host, container, true)?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use overlay_api::model::Publish;
 use overlay_api::text::list;
-use overlay_core::containers::compose::{
+use overlay_deploy::compose::{
     Change, ClusterSurvey, ComposeContainer, Holder, HostPlan, ImageSource, Project, ProjectPlan,
     ServicePlan, Store,
 };

@@ -1,0 +1,91 @@
+//! Finds and removes a project's policies, services and networks. What an operator has changed, or what others still use, stays.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use overlay_api::model::{Name, Network, Service};
+use overlay_api::routes;
+use overlay_deploy::compose::{Fate, Teardown};
+
+use crate::commands::compose::hosts::Host;
+use crate::commands::compose::policies;
+use crate::commands::compose::steps::Reporter;
+use crate::error::Error;
+use crate::list::unless_gone;
+
+/// How long the nodes may take to forget the endpoints of removed containers.
+const FORGET_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What a project has in the cluster.
+#[derive(Default)]
+pub(super) struct ClusterTeardown {
+    pub(super) policies: Vec<Name>,
+    pub(super) services: Vec<Service>,
+    pub(super) networks: Vec<(Network, Fate)>,
+}
+
+impl ClusterTeardown {
+    pub(super) fn find(manager: &Host, teardown: &Teardown<'_>) -> Result<Self, Error> {
+        if !teardown.is_whole() {
+            return Ok(Self::default());
+        }
+        let policies = policies::own(manager, teardown.project)?.into_iter().map(|row| row.policy.name);
+        let services = manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service);
+        let mut networks = Vec::new();
+        for network in manager.call(routes::LIST_NETWORKS.request())? {
+            if teardown.owns(&network.labels) {
+                let fate = teardown.of_network(&network);
+                networks.push((network, fate));
+            }
+        }
+        Ok(Self {
+            policies: policies.collect(),
+            services: services.filter(|it| teardown.owns(&it.labels) && it.follows_labels()).collect(),
+            networks,
+        })
+    }
+
+    pub(super) fn carry_out(&self, manager: &Host, reporter: &Reporter) -> Result<(), Error> {
+        self.policies.iter().try_for_each(|name| policies::remove(manager, name, reporter))?;
+        let going = self.networks.iter().filter(|(_, fate)| *fate == Fate::Goes);
+        let mut networks = Vec::from_iter(going.map(|(network, _)| network));
+        let deadline = Instant::now() + FORGET_TIMEOUT;
+        loop {
+            let mut obstacles = self.remove_services(manager)?;
+            for network in std::mem::take(&mut networks) {
+                match unless_gone(manager.call(routes::REMOVE_NETWORK.request(&network.id.to_string()))) {
+                    Ok(_) => reporter.say("cluster", format!("removed the network {}", network.name)),
+                    Err(error) if error.is_conflict() => {
+                        obstacles.push(format!("the network {} stays: {error}", network.name));
+                        networks.push(network);
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            if obstacles.is_empty() || Instant::now() > deadline {
+                obstacles.iter().for_each(|obstacle| reporter.warn(obstacle));
+                return Ok(());
+            }
+            thread::sleep(Duration::from_millis(500));
+        }
+    }
+
+    /// Removes those of the services that have no backends, and says why the others stay.
+    fn remove_services(&self, manager: &Host) -> Result<Vec<String>, Error> {
+        let mut obstacles = Vec::new();
+        if self.services.is_empty() {
+            return Ok(obstacles);
+        }
+        for row in manager.call(routes::LIST_SERVICES.request())? {
+            let Service { id, name, .. } = &row.service;
+            if !row.service.follows_labels() || self.services.iter().all(|planned| planned.id != *id) {
+                continue;
+            }
+            match row.backends {
+                0 => drop(unless_gone(manager.call(routes::REMOVE_SERVICE.request(&id.to_string())))?),
+                _ => obstacles.push(format!("the service {name} stays, because it has other backends")),
+            }
+        }
+        Ok(obstacles)
+    }
+}

@@ -1,0 +1,174 @@
+//! `compose down`: makes a plan, prints it, and carries it out.
+//!
+//! | module | does |
+//! |---|---|
+//! | `cluster` | finds and removes the project's policies, services and networks |
+//! | `text` | prints the plan |
+
+mod cluster;
+mod text;
+
+use std::io::{self, Write};
+
+use clap::Args;
+use overlay_deploy::compose::{Access, Fate, HostTeardown, Inventory, Placing, SurveyedHost, Teardown};
+
+use self::cluster::ClusterTeardown;
+use super::clients::Clients;
+use super::failure;
+use super::hosts::{Host, Logins, containers, inventory, record};
+use super::lock::ProjectLock;
+use super::source::SourceArgs;
+use super::steps::{self, Reporter};
+use crate::client::Client;
+use crate::error::Error;
+
+#[derive(Debug, Args)]
+pub(super) struct DownArgs {
+    /// Remove only the containers of these services
+    #[arg(value_name = "NAME")]
+    services: Vec<String>,
+    /// Also delete the project's volumes with their data; external volumes and the folders of bind mounts stay
+    #[arg(short, long, conflicts_with = "services")]
+    volumes: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Has no effect, since all containers of the project are removed
+    #[arg(long, hide = true)]
+    remove_orphans: bool,
+}
+
+/// A host that answers, and its part of the plan.
+struct Site<'a> {
+    /// Its place among the nodes.
+    index: usize,
+    surveyed: &'a SurveyedHost,
+    plan: HostTeardown<'a>,
+}
+
+pub(super) fn run(
+    client: &Client,
+    source: &SourceArgs,
+    args: &DownArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let (project, mut file) = source.project_and_file(progress)?;
+    let mut logins = Logins::new(client)?;
+    let manager = logins.manager()?;
+    let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project, progress)).transpose()?;
+    logins.refresh()?;
+    let hosts = logins.survey(&project, None)?;
+    logins.warn_if_unknown(&project, &hosts, progress)?;
+    // This refuses a service that no host has.
+    containers(&logins, &hosts, &args.services, &mut io::sink())?;
+    if source.is_file_a_guess() {
+        file = file.unless_unrelated(&hosts);
+    }
+    let teardown =
+        Teardown { project: &project, file: &file, services: &args.services, volumes: args.volumes };
+
+    let inventories = inventories(&logins, &hosts, &teardown)?;
+    let mut sites = Vec::new();
+    for (index, (surveyed, inventory)) in hosts.iter().zip(&inventories).enumerate() {
+        let plan = surveyed.survey().map(|survey| teardown.on_host(&surveyed.footprint, survey, inventory));
+        sites.extend(plan.map(|plan| Site { index, surveyed, plan }));
+    }
+    let in_cluster = ClusterTeardown::find(&manager, &teardown)?;
+    let absences = Vec::from_iter(hosts.iter().filter_map(|host| absence(host, &teardown)));
+    let plans = Vec::from_iter(sites.iter().map(|site| (site.surveyed.name(), &site.plan)));
+    out.write_all(text::plan(&project, &plans, &in_cluster, &absences).as_bytes())?;
+    out.flush()?;
+    let Some(lock) = &lock else { return Ok(()) };
+
+    Reporter::show(progress, |reporter| {
+        let clients = Clients { manager: &manager, reporter };
+        // Databases stop after their clients.
+        for has_data in [false, true] {
+            lock.check()?;
+            steps::try_map(&sites, |site| {
+                let due = site.plan.containers.iter().copied().filter(|it| it.writes_to_mount() == has_data);
+                clients.remove(&*logins.host(site.index)?, &Vec::from_iter(due))
+            })?;
+        }
+        lock.check()?;
+        steps::try_map(&sites, |site| {
+            if teardown.is_whole() {
+                clean(&*logins.host(site.index)?, site, reporter)?;
+            }
+            let footprint = teardown.footprint_after(&site.surveyed.footprint, &site.plan);
+            if footprint == site.surveyed.footprint {
+                return Ok(());
+            }
+            record(&manager, &project, site.surveyed, &footprint)
+        })?;
+        // The containers of a host that does not answer still need their policies and networks.
+        if let Some(absence) = absences.into_iter().next() {
+            return Err(absence);
+        }
+        in_cluster.carry_out(&manager, reporter)
+    })?;
+    sites.iter().try_for_each(check_deleted)?;
+    Ok(out.write_all(text::summary(&teardown, &plans).as_bytes())?)
+}
+
+/// Asks each host that has answered for its volumes and networks, unless only containers go.
+fn inventories(
+    logins: &Logins<'_>,
+    hosts: &[SurveyedHost],
+    teardown: &Teardown<'_>,
+) -> Result<Vec<Inventory>, Error> {
+    steps::try_map(&Vec::from_iter(0..hosts.len()), |index| match hosts[*index].survey() {
+        Some(_) if teardown.is_whole() => inventory(&*logins.host(*index)?, teardown.project),
+        _ => Ok(Inventory::default()),
+    })
+}
+
+/// The error for a host that does not answer, if something is to go there.
+fn absence(host: &SurveyedHost, teardown: &Teardown<'_>) -> Option<Error> {
+    let Access::Absent { cause, hint, .. } = &host.access else { return None };
+    let cause =
+        format!("{} still has a part of {}, and does not answer: {cause}", host.name(), teardown.project);
+    teardown.concerns(&host.footprint).then(|| failure(cause, format!("{hint}; then run this again")))
+}
+
+/// Removes what only the containers have needed, and the volumes that go.
+fn clean(host: &Host, site: &Site<'_>, reporter: &Reporter) -> Result<(), Error> {
+    for network in site.plan.going_networks() {
+        match host.run(&format!("remove the network {network}"), &["docker", "network", "rm", "--", network])
+        {
+            Ok(_) => reporter.say(&host.name, format!("removed the network {network}")),
+            // Other containers may be in it.
+            Err(error) => reporter.warn(error.to_string()),
+        }
+    }
+    if let Some(folder) = &site.surveyed.footprint.folder {
+        let script = r#"[ -d "$1" ] || exit 0; cd "$1"; chmod -Rf u+w "$2" || true; rm -rf "$2" "$3" || true; cd /; rmdir "$1" 2>/dev/null || echo kept"#;
+        let arguments = [folder, Placing::COPIES, Placing::REVISIONS];
+        if !host.script("remove the project's files", script, &arguments)?.is_empty() {
+            reporter.say(&host.name, format!("the data in {folder} stays"));
+        }
+    }
+    for volume in site.plan.going_volumes() {
+        host.run(&format!("delete the volume {volume}"), &["docker", "volume", "rm", "--", volume])?;
+        reporter.say(&host.name, format!("deleted the volume {volume}"));
+    }
+    Ok(())
+}
+
+/// Fails if a volume of the project has stayed for another container. The next `up` would start on its data.
+fn check_deleted(site: &Site<'_>) -> Result<(), Error> {
+    for (volume, fate) in &site.plan.volumes {
+        if let Fate::InUse(container) = fate {
+            let host = site.surveyed.name();
+            return Err(failure(
+                format!("{host}: cannot delete the volume {volume}: the container {container} mounts it"),
+                format!(
+                    "if the data may go, run `docker rm --force {container}` on {host}, and then this again"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}

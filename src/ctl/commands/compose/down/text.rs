@@ -1,0 +1,73 @@
+//! The texts of `compose down`: its plan, and its result.
+
+use overlay_deploy::compose::{Fate, HostTeardown, Teardown};
+
+use super::cluster::ClusterTeardown;
+use crate::commands::compose::count;
+use crate::error::Error;
+use crate::output::{TableArgs, printable};
+
+/// `hosts` has the name and the plan of each host that answers, and `absences` the errors of the others.
+pub(super) fn plan(
+    project: &str,
+    hosts: &[(&str, &HostTeardown<'_>)],
+    cluster: &ClusterTeardown,
+    absences: &[Error],
+) -> String {
+    let mut rows = Vec::new();
+    let mut add = |node: &str, kind: &str, name: &str, fate: &Fate| {
+        rows.push([node, kind, name, &change(kind, fate)].map(printable));
+    };
+    for (node, plan) in hosts {
+        plan.containers.iter().for_each(|it| add(node, "container", it.name(), &Fate::Goes));
+        plan.foreign.iter().for_each(|it| add(node, "container", it.name(), &Fate::NotDeployed));
+        plan.networks.iter().for_each(|(name, fate)| add(node, "network", name, fate));
+        for (name, fate) in plan.volumes.iter().chain(&plan.anonymous_volumes) {
+            add(node, "volume", name, fate);
+        }
+    }
+    cluster.policies.iter().for_each(|name| add("cluster", "policy", name.as_str(), &Fate::Goes));
+    cluster.services.iter().for_each(|it| add("cluster", "service", it.name.as_str(), &Fate::Goes));
+    cluster.networks.iter().for_each(|(it, fate)| add("cluster", "network", it.name.as_str(), fate));
+    // A volume that stays is deleted by its whole name.
+    let whole = TableArgs { no_trunc: true, ..TableArgs::default() };
+    let changes = match rows.is_empty() {
+        true => "Nothing is removed.\n".to_owned(),
+        false => whole.table(["NODE", "KIND", "NAME", "CHANGE"], rows),
+    };
+    let mut text = format!("Plan for {project}:\n\n{changes}\n");
+    for absence in absences {
+        text += &format!(
+            "Note: {}. Until it answers, the cluster keeps its part.\n\n",
+            printable(&absence.to_string())
+        );
+    }
+    text
+}
+
+fn change(kind: &str, fate: &Fate) -> String {
+    let reason = match fate {
+        Fate::Goes if kind == "volume" => return "delete, with its data".to_owned(),
+        Fate::Goes => return "remove".to_owned(),
+        Fate::NotDeployed => "it may be another application's",
+        Fate::NotCreated => "Compose has not made it for this project",
+        Fate::External => "the file declares it external",
+        Fate::NotInFile => "no service of the file has it",
+        Fate::NeedsFile => "only the project's file tells whether it may go",
+        Fate::Inherited => "it is from an earlier container",
+        Fate::InUse(container) => &format!("the container {container} mounts it"),
+    };
+    format!("keep: {reason}")
+}
+
+pub(super) fn summary(teardown: &Teardown<'_>, hosts: &[(&str, &HostTeardown<'_>)]) -> String {
+    let removed = hosts.iter().map(|(_, plan)| plan.containers.len()).sum();
+    let fates =
+        hosts.iter().flat_map(|(_, plan)| plan.volumes.values().chain(plan.anonymous_volumes.values()));
+    let kept = match fates.filter(|fate| **fate != Fate::Goes).count() {
+        _ if !teardown.volumes => " Its volumes stay.".to_owned(),
+        0 => String::new(),
+        kept => format!(" Kept {}, which the plan names.", count(kept, "volume")),
+    };
+    format!("Removed {} of {}.{kept}\n", count(removed, "container"), teardown.project)
+}

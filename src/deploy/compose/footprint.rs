@@ -1,0 +1,77 @@
+//! What a project has on a host. A label of the node keeps it, so it is known while the host does not answer, and it goes with
+//! the node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::model::Labels;
+use serde::{Deserialize, Serialize};
+
+/// The start of the label's key. The project's name follows.
+const PREFIX: &str = "overlay.compose.";
+
+/// What a project has on a host. It is recorded before the host changes, so it may name more than there is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Footprint {
+    /// The services with containers.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub services: BTreeSet<String>,
+    /// The services with data, and the names of their volumes and folders. Anonymous volumes have none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub data: BTreeMap<String, BTreeSet<String>>,
+    /// The volumes that the services use, and that the file of the last `up` has declared as its own. An `overlayctl` of 0.2.0
+    /// writes none.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub volumes: BTreeSet<String>,
+    /// The services whose containers have ended by themselves, with success.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed: BTreeSet<String>,
+    /// The folder with the project's files. It depends on the user who has first logged in.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub folder: Option<String>,
+}
+
+impl Footprint {
+    /// The key of the label.
+    pub fn key(project: &str) -> String {
+        format!("{PREFIX}{project}")
+    }
+
+    /// The projects that have a footprint in the labels of a node.
+    pub fn projects(labels: &Labels) -> impl Iterator<Item = &str> {
+        labels.keys().filter_map(|key| key.strip_prefix(PREFIX))
+    }
+
+    /// Reads the footprint from the labels of a node.
+    pub fn of(project: &str, labels: &Labels) -> Self {
+        labels.get(&Self::key(project)).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The value of the label, unless the project has nothing on the host.
+    pub fn label(&self) -> Option<String> {
+        serde_json::to_string(self).ok().filter(|_| !self.is_empty())
+    }
+
+    /// Whether the project has neither containers nor data on the host.
+    pub fn is_empty(&self) -> bool {
+        self.services.is_empty() && self.data.is_empty() && self.volumes.is_empty()
+    }
+
+    /// Whether a service of the project has used a volume on the host.
+    pub(super) fn has_volume(&self, volume: &str) -> bool {
+        self.volumes.contains(volume) || self.data.values().any(|stores| stores.contains(volume))
+    }
+
+    /// The containers of a service are gone. Nothing leads to their anonymous volumes any more.
+    pub fn remove_containers(&mut self, service: &str) {
+        self.services.remove(service);
+        self.completed.remove(service);
+        self.data.retain(|name, stores| name != service || !stores.is_empty());
+    }
+
+    /// A volume is gone.
+    pub fn remove_volume(&mut self, volume: &str) {
+        self.volumes.remove(volume);
+        self.data.retain(|_, stores| !(stores.remove(volume) && stores.is_empty()));
+    }
+}

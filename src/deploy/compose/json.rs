@@ -1,0 +1,27 @@
+//! Reads the JSON that Compose and Docker print. A value that is missing, or of another type, counts as empty.
+
+use serde_json::{Map, Value};
+
+/// The text of a setting, or an empty one.
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(super) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    value.as_object().into_iter().flatten()
+}
+
+/// The map below a key, which is made if there is none.
+pub(super) fn section<'a>(parent: &'a mut Map<String, Value>, key: &str) -> &'a mut Map<String, Value> {
+    match parent.entry(key).or_insert(Value::Null) {
+        Value::Object(map) => map,
+        other => {
+            *other = Value::Object(Map::new());
+            other.as_object_mut().expect("it has just become a map")
+        }
+    }
+}

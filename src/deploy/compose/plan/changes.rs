@@ -1,0 +1,191 @@
+//! Decides what happens to the containers of one service on one host.
+
+use std::path::PathBuf;
+
+use super::{ImageSource, Planner, ServicePlan};
+use crate::compose::json::text;
+use crate::compose::project::{Source, data_path};
+use crate::compose::{ComposeContainer, ComposeError, Store, SurveyedHost};
+
+/// One service on one host.
+#[derive(Debug, Clone)]
+pub struct HostPlan<'a> {
+    /// How many containers it has in the end.
+    pub count: usize,
+    /// The containers that are up to date.
+    pub kept: Vec<&'a ComposeContainer>,
+    /// What happens to the others.
+    pub changes: Vec<Change<'a>>,
+    /// Why containers are replaced.
+    pub reason: Option<String>,
+    /// Whether a container runs that is not up to date.
+    pub has_outdated: bool,
+    /// How the host gets the image, if it needs it.
+    pub image: ImageSource,
+    /// The data that begins there.
+    pub new_data: Vec<&'a Store>,
+    /// The folders that the host gets for data.
+    pub folders: Vec<DataFolder>,
+}
+
+/// A change of containers.
+#[derive(Debug, Clone)]
+pub enum Change<'a> {
+    /// Starts those of the kept containers that are stopped, and so many new ones.
+    Add(usize),
+    /// Starts a container beside this one, and removes this one once the new one serves.
+    Replace(&'a ComposeContainer),
+    /// Stops these containers, and starts [`HostPlan::count`] new ones with their anonymous volumes.
+    Recreate(Vec<&'a ComposeContainer>),
+    /// Removes a container, without its volumes.
+    Remove(&'a ComposeContainer),
+}
+
+/// A folder for data that a host does not have yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataFolder {
+    /// Its path on the host.
+    pub path: PathBuf,
+    /// Its path on the user's machine. What is there becomes its first content.
+    pub origin: PathBuf,
+    /// Where the host has the data already. The folder then becomes a link to that.
+    pub existing: Option<PathBuf>,
+}
+
+impl HostPlan<'_> {
+    /// Whether any container starts.
+    pub fn starts(&self) -> bool {
+        self.changes.iter().any(|change| !matches!(change, Change::Remove(_)))
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// `earlier` has the plans of the services that this one depends on.
+    pub(super) fn on_host(
+        self,
+        plan: &mut ServicePlan<'a>,
+        index: usize,
+        count: usize,
+        earlier: &[ServicePlan<'a>],
+    ) -> Result<HostPlan<'a>, ComposeError> {
+        let (service, host) = (plan.service, &self.cluster.hosts[index]);
+        let (image, source) =
+            if count > 0 { self.image(service, index)? } else { (None, ImageSource::Present) };
+        let image = image.map(|image| image.fingerprint());
+        let replaced =
+            earlier.iter().find(|other| service.follows.contains(&other.service.name) && other.replaces());
+        let difference = |container: &ComposeContainer| {
+            let is_joined = |id| host.containers().iter().any(|other| other.id == id);
+            Some(match container {
+                _ if self.options.force_recreate => "--force-recreate".to_owned(),
+                _ if container.status() == "created" => "it has never started".to_owned(),
+                _ if container.revision() != plan.revision => "its settings or files have changed".to_owned(),
+                _ if self.options.unknown_images.contains(&service.image) => {
+                    "if its image changes".to_owned()
+                }
+                _ if image.as_ref().is_some_and(|it| it != container.image_fingerprint()) => {
+                    "its image has changed".to_owned()
+                }
+                _ if !container.joined().all(is_joined) => {
+                    "the container that it has joined is gone".to_owned()
+                }
+                _ => format!("{} is replaced", replaced?.service.name),
+            })
+        };
+        let mut containers: Vec<_> = host.containers_of(&service.name).collect();
+        containers.sort_by_key(|it| {
+            (!it.runs(), it.health() == Some("unhealthy"), it.status() == "created", it.started())
+        });
+        let (mut kept, mut outdated): (Vec<_>, Vec<_>) =
+            containers.into_iter().partition(|it| difference(it).is_none());
+        let mut surplus = kept.split_off(count.min(kept.len()));
+        let missing = count - kept.len();
+        let reason = outdated.first().filter(|_| missing > 0).and_then(|container| difference(container));
+        let (has_outdated, mut changes) = (outdated.iter().any(|container| container.runs()), Vec::new());
+        if plan.stops_first.is_some() && reason.is_some() {
+            let mut old = [std::mem::take(&mut kept), outdated].concat();
+            // Compose makes the new container before it stops the old one, so an interrupted run may have left both.
+            let is_rest = |(place, it): &(usize, &ComposeContainer)| {
+                *place >= count || *place > 0 && it.status() == "created"
+            };
+            let end = old.iter().copied().enumerate().find(is_rest).map_or(old.len(), |(place, _)| place);
+            surplus.extend(old.split_off(end));
+            changes.push(Change::Recreate(old));
+        } else {
+            let replaced = outdated.iter().take(missing).take_while(|it| it.runs()).count();
+            surplus.extend(outdated.split_off(replaced));
+            let is_stopped = |it: &&ComposeContainer| {
+                !it.runs() && it.status() != "restarting" && !is_complete(plan, host, it)
+            };
+            if missing > replaced || kept.iter().any(is_stopped) {
+                changes.push(Change::Add(missing - replaced));
+            }
+            changes.extend(outdated.into_iter().map(Change::Replace));
+        }
+        changes.extend(surplus.into_iter().map(Change::Remove));
+        let mut on_host = HostPlan {
+            count,
+            kept,
+            changes,
+            reason,
+            has_outdated,
+            image: ImageSource::Present,
+            new_data: Vec::new(),
+            folders: Vec::new(),
+        };
+        if on_host.starts() {
+            if !host.takes_containers() {
+                return Err(self.unavailable(service, index));
+            }
+            on_host.image = source;
+            self.add_stores(plan, host, &mut on_host);
+        }
+        Ok(on_host)
+    }
+
+    /// Finds the data that a host lacks, and the folders for it.
+    fn add_stores(self, plan: &mut ServicePlan<'a>, host: &SurveyedHost, on_host: &mut HostPlan<'a>) {
+        let (Some(survey), service) = (host.survey(), plan.service) else { return };
+        for store in service.data.iter().filter(|store| !self.has(host, store) && !self.is_remote(store)) {
+            let Store::Folder(origin) = store else {
+                on_host.new_data.push(store);
+                continue;
+            };
+            // Plain Compose has used the path of the machine that it ran on.
+            let mounts = host.containers_of(&service.name).flat_map(|container| &container.mounts);
+            let mounted = mounts.filter(|it| it.kind == "bind" && it.is_writable).find(|mount| {
+                service.binds.get(&mount.destination) == Some(&Source::Data(origin.clone()))
+                    && !mount.source.starts_with(&survey.folder)
+            });
+            let existing = mounted.map(|mount| &mount.source).or(survey.paths.get(origin)).cloned();
+            let path = data_path(&survey.folder, &self.project.folder, origin);
+            match &existing {
+                Some(existing) => {
+                    let name = self.project.describe(store);
+                    plan.notes.push(format!("{name} is {} on {}", existing.display(), host.name()));
+                }
+                None => on_host.new_data.push(store),
+            }
+            on_host.folders.push(DataFolder { path, origin: origin.clone(), existing });
+        }
+    }
+}
+
+impl ServicePlan<'_> {
+    fn replaces(&self) -> bool {
+        self.hosts.values().any(|host| host.reason.is_some())
+    }
+
+    /// The folders of the project that it writes to. Only a host that has none gets a copy.
+    pub fn data_folders(&self) -> impl Iterator<Item = &Store> {
+        self.service.data.iter().filter(|store| matches!(store, Store::Folder(_)))
+    }
+}
+
+/// Whether a container has done its work. One that a user has stopped may have the code 0, too.
+fn is_complete(plan: &ServicePlan<'_>, host: &SurveyedHost, container: &ComposeContainer) -> bool {
+    let restarts =
+        ["always", "unless-stopped"].contains(&text(&container.host_config.restart_policy["Name"]));
+    let is_job = plan.is_job || host.footprint.completed.contains(&plan.service.name);
+    is_job && !restarts && container.status() == "exited" && container.exit_code() == 0
+}

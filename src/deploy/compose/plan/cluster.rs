@@ -1,0 +1,179 @@
+//! What a project needs of the cluster itself: its networks and its ports.
+
+use overlay_api::NetworkCreate;
+use overlay_api::model::Multicast;
+use overlay_api::model::{Name, Network, Publish, Service};
+
+use super::{Planner, ServicePlan};
+use crate::compose::project::ProjectNetwork;
+use crate::compose::{ComposeContainer, ComposeError, ComposeService};
+
+impl<'a> Planner<'a> {
+    pub(super) fn network(self, name: &str) -> Option<&'a Network> {
+        self.cluster.networks.iter().find(|network| network.name.as_str() == name)
+    }
+
+    /// The names of a service's networks in the cluster, and the keys of its other networks.
+    pub(super) fn networks_of(self, service: &ComposeService) -> (Vec<Name>, Vec<String>) {
+        let (mut in_cluster, mut local) = (Vec::new(), Vec::new());
+        for (key, network) in self.project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
+            match (network, self.network(network.name())) {
+                (ProjectNetwork::Own(network, _), _) => in_cluster.push(network.name.clone()),
+                (ProjectNetwork::External(_), Some(network)) => in_cluster.push(network.name.clone()),
+                _ => local.push(key.clone()),
+            }
+        }
+        (in_cluster, local)
+    }
+
+    pub(super) fn networks_to_create(
+        self,
+        notes: &mut Vec<String>,
+    ) -> Result<Vec<NetworkCreate>, ComposeError> {
+        let mut missing: Vec<NetworkCreate> = Vec::new();
+        let used = self
+            .project
+            .networks
+            .iter()
+            .filter(|(key, _)| self.selected().any(|it| it.networks.contains(key)));
+        for (key, network) in used {
+            let name = network.name();
+            let refuse = |setting, cause: String, hint: String| {
+                Err(ComposeError::new("networks", key, setting, cause, hint))
+            };
+            let mut with_own =
+                self.hosts().filter(|(_, host)| host.survey().is_some_and(|it| it.networks.contains(name)));
+            let with_own = with_own.next().map(|(_, host)| host.name());
+            match (network, self.network(name), with_own) {
+                (ProjectNetwork::Local(_), ..) | (ProjectNetwork::External(_), Some(_), None) => {}
+                (ProjectNetwork::External(_), None, Some(host)) => {
+                    notes.push(format!(
+                        "the network {name} is not the cluster's, so its services stay on {host}"
+                    ));
+                }
+                (ProjectNetwork::External(_), None, None) => {
+                    let hint = format!("create it with `overlayctl network create {name}`");
+                    return refuse("external", format!("the cluster has no network {name}"), hint);
+                }
+                (_, _, Some(host)) => {
+                    let hint = format!(
+                        "run `docker compose -p {} down` on {host}, which keeps the volumes, or `docker network rm {name}`",
+                        self.project.name
+                    );
+                    return refuse("", format!("Docker on {host} has a network {name} of its own"), hint);
+                }
+                (ProjectNetwork::Own(wanted, _), Some(found), None) => {
+                    let has = |subnet| found.subnets.iter().any(|it| it.net == subnet);
+                    let difference =
+                        (wanted.options.internal != found.options.internal).then_some("internal");
+                    if let Some(setting) =
+                        difference.or((!wanted.subnets.iter().copied().all(has)).then_some("ipam"))
+                    {
+                        let hint = "`overlayctl compose down` removes it, and keeps the volumes; or give it another name";
+                        return refuse(
+                            setting,
+                            format!("the network {name} exists with other settings"),
+                            hint.to_owned(),
+                        );
+                    }
+                    let multicast = Multicast::of_labels(&wanted.labels);
+                    if multicast != Ok(None) && multicast != Ok(found.multicast()) {
+                        notes.push(format!("the network {name} keeps its multicast as it is; `overlayctl network update` changes that"));
+                    }
+                }
+                (ProjectNetwork::Own(wanted, ignored), None, None) => {
+                    notes.extend(
+                        ignored.iter().map(|setting| format!("the network {name} goes without {setting}")),
+                    );
+                    missing.extend(missing.iter().all(|it| it.name != wanted.name).then(|| wanted.clone()));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Finds the ports that a service opens on all hosts, but for those that its own containers have on theirs so far. It can take
+    /// a port over from one of the `earlier` services, or from an orphan that goes.
+    pub(super) fn add_ports(
+        self,
+        plan: &mut ServicePlan<'a>,
+        earlier: &[ServicePlan<'a>],
+    ) -> Result<(), ComposeError> {
+        let service = plan.service;
+        let own = self
+            .cluster
+            .services
+            .iter()
+            .filter(|it| it.name == service.cluster_service && it.follows_labels());
+        for port in own.flat_map(|it| &it.publish) {
+            if !self
+                .project
+                .services
+                .values()
+                .any(|it| Publish::first_shared(&[*port], &it.ports.everywhere).is_some())
+            {
+                plan.notes.push(format!("{}/{} is no longer public", port.published(), port.protocol()));
+            }
+        }
+        if plan.front.is_none() || plan.hosts.values().all(|host| host.count == 0) {
+            return Ok(());
+        }
+        for port in &service.ports.everywhere {
+            let Some((holder, number)) = self.holder(port) else {
+                plan.new_ports.extend(self.held_on_host(service, port).is_none().then_some(*port));
+                continue;
+            };
+            if holder.name == service.cluster_service {
+                continue;
+            }
+            let port = format!("{number}/{}", port.protocol());
+            let gives_way = |other: &str| {
+                self.options.removed.contains(other) || earlier.iter().any(|it| it.service.name == other)
+            };
+            let hint = match self.behind(holder) {
+                Some(other) if gives_way(other) => {
+                    plan.notes.push(format!(
+                        "it takes {port} over from {other}, so the port is closed until it serves"
+                    ));
+                    plan.takes_ports_of.insert(other);
+                    continue;
+                }
+                Some(other) if self.project.services.contains_key(other) => {
+                    format!("run `overlayctl compose down {other}` first, or choose another port")
+                }
+                Some(other) => format!("the file no longer has {other}, so add --remove-orphans"),
+                None => "choose another port, or take it from that service first".to_owned(),
+            };
+            let cause = format!("the service {} publishes port {port}", holder.name);
+            return Err(ComposeError::of_service(&service.name, "ports", cause, hint));
+        }
+        Ok(())
+    }
+
+    /// Whether a service wants a port that another one of the project has.
+    pub(super) fn wants_port_of(self, service: &ComposeService, other: &ComposeService) -> bool {
+        let mut holders = service.ports.everywhere.iter().filter_map(|port| self.holder(port));
+        service.name != other.name && holders.any(|(holder, _)| self.behind(holder) == Some(&other.name))
+    }
+
+    /// The cluster's service that has one of these ports, and that port.
+    fn holder(self, ports: &Publish) -> Option<(&'a Service, u16)> {
+        self.cluster.services.iter().find_map(|it| Some((it, Publish::first_shared(&[*ports], &it.publish)?)))
+    }
+
+    /// The project's service whose containers decide the ports of a service of the cluster.
+    fn behind(self, holder: &Service) -> Option<&'a str> {
+        let mut containers = self.hosts().flat_map(|(_, host)| host.containers());
+        let found = containers
+            .find(|it| holder.follows_labels() && it.label("overlay.service") == holder.name.as_str());
+        found.map(ComposeContainer::service)
+    }
+
+    /// The first of these ports that Docker has opened for a container of the service.
+    pub(super) fn held_on_host(self, service: &ComposeService, ports: &Publish) -> Option<u16> {
+        let containers = self.hosts().flat_map(|(_, host)| host.containers_of(&service.name));
+        let mut held = containers.flat_map(|container| container.fixed_host_ports());
+        held.find(|(protocol, port)| *protocol == ports.protocol() && ports.published().contains(*port))
+            .map(|it| it.1)
+    }
+}

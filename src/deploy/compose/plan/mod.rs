@@ -1,0 +1,341 @@
+//! Compares a project with what the hosts have, and decides the changes. The same input gives the same plan, and a project that
+//! runs as its file says gives one without changes.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `cluster` | the networks to create, and whether the ports are free |
+//! | `policies` | which policies change before the containers, and which after them |
+//! | `groups` | which services must stay together |
+//! | `placement` | how many containers of a service each host has |
+//! | `home` | which host has the data of a group |
+//! | `images` | which image a name stands for, and where a host gets it |
+//! | `changes` | what happens to the containers of a service on a host |
+
+mod changes;
+mod cluster;
+mod groups;
+mod home;
+mod images;
+mod placement;
+mod policies;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use overlay_api::NetworkCreate;
+use overlay_api::model::{Name, Network, Policy, Publish, Service};
+
+pub use self::changes::{Change, DataFolder, HostPlan};
+pub use self::images::{Holder, ImageSource};
+pub use self::policies::PolicyPlan;
+use super::outline::Declarations;
+use super::project::{Scale, Store};
+use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render};
+
+/// What the cluster and the user's machine have.
+#[derive(Debug, Clone, Default)]
+pub struct ClusterSurvey {
+    /// All nodes. A plan names a host by its place here. The first one gets what can run anywhere.
+    pub hosts: Vec<SurveyedHost>,
+    /// All networks.
+    pub networks: Vec<Network>,
+    /// All services, with the ports that are open.
+    pub services: Vec<Service>,
+    /// All policies.
+    pub policies: Vec<Policy>,
+    /// The project's images on the user's machine, by their names.
+    pub images: BTreeMap<String, Image>,
+    /// The fingerprint of each of [`ComposeService::copies`].
+    pub copies: BTreeMap<PathBuf, String>,
+}
+
+/// What the user asks of `up`.
+#[derive(Debug, Clone, Default)]
+pub struct UpOptions {
+    /// The services to deploy.
+    pub services: BTreeSet<String>,
+    /// The services that the file no longer has, and whose containers go.
+    pub removed: BTreeSet<String>,
+    /// Whether containers that are up to date are replaced too.
+    pub force_recreate: bool,
+    /// The images that a dry run has not built or pulled, although it would have.
+    pub unknown_images: BTreeSet<String>,
+}
+
+/// The changes that make a project run as its file says.
+#[derive(Debug, Clone)]
+pub struct ProjectPlan<'a> {
+    /// The networks to create.
+    pub networks: Vec<NetworkCreate>,
+    /// The changes of its policies.
+    pub policies: PolicyPlan,
+    /// The services, each after those that it depends on.
+    pub services: Vec<ServicePlan<'a>>,
+    /// The hosts that must be asked before the plan holds.
+    pub unasked: BTreeSet<usize>,
+    /// What the user should know about the whole.
+    pub notes: Vec<String>,
+    volumes: Declarations,
+}
+
+/// The changes of one service.
+#[derive(Debug, Clone)]
+pub struct ServicePlan<'a> {
+    /// The service.
+    pub service: &'a ComposeService,
+    /// Sums up its settings and files.
+    pub revision: String,
+    /// The hosts that have containers of it, or get some.
+    pub hosts: BTreeMap<usize, HostPlan<'a>>,
+    /// What forbids a new container beside an old one.
+    pub stops_first: Option<String>,
+    /// The cluster's service of which its containers are backends.
+    pub front: Option<Front>,
+    /// The ports that no node has open for it so far.
+    pub new_ports: Vec<Publish>,
+    /// The services whose old containers must be gone before it can have their ports.
+    pub takes_ports_of: BTreeSet<&'a str>,
+    /// Whether another service waits for its end.
+    pub is_job: bool,
+    /// How many containers are replaced at once.
+    pub parallelism: usize,
+    /// The pause after those.
+    pub delay: Duration,
+    /// The names of the cluster's networks that it is in.
+    pub networks: Vec<Name>,
+    /// What the user should know about it.
+    pub notes: Vec<String>,
+    /// The names of its stores with data, unless it has no data.
+    data: Option<BTreeSet<String>>,
+    /// The keys of its networks that are not the cluster's.
+    pub(super) local_networks: Vec<String>,
+    pub(super) has_data_per_host: bool,
+}
+
+/// The cluster's service for a service of the file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Front {
+    /// Its name.
+    pub name: Name,
+    /// The ports that it opens on all hosts.
+    pub publish: Vec<Publish>,
+    /// Whether it [stands in](overlay_core::services::stand_in) for the containers.
+    pub has_aliases: bool,
+}
+
+/// All that a decision can depend on.
+#[derive(Clone, Copy)]
+struct Planner<'a> {
+    project: &'a Project,
+    cluster: &'a ClusterSurvey,
+    options: &'a UpOptions,
+}
+
+/// Plans `up`.
+///
+/// # Errors
+/// The project cannot run in this cluster as it is, or data would move or double.
+pub fn plan<'a>(
+    project: &'a Project,
+    cluster: &'a ClusterSurvey,
+    options: &'a UpOptions,
+) -> Result<ProjectPlan<'a>, ComposeError> {
+    let planner = Planner { project, cluster, options };
+    let mut notes = Vec::new();
+    let networks = planner.networks_to_create(&mut notes)?;
+    let policies = planner.policies(&mut notes)?;
+    let mut placements = BTreeMap::new();
+    for group in
+        planner.groups()?.iter().filter(|group| group.iter().any(|it| options.services.contains(&it.name)))
+    {
+        placements.extend(planner.place(group)?);
+    }
+    let (mut services, mut unasked) = (Vec::new(), BTreeSet::new());
+    for service in planner.in_order()? {
+        let Some(placement) = placements.remove(service.name.as_str()) else { continue };
+        // Any host may have the data from a time before this command.
+        let is_asked = |host: &usize| placement.may_be_anywhere || placement.counts.contains_key(host);
+        unasked.extend(
+            planner
+                .hosts()
+                .filter(|(_, it)| matches!(it.access, Access::Unasked))
+                .map(|it| it.0)
+                .filter(is_asked),
+        );
+        services.push(planner.service(service, placement, &services)?);
+    }
+    for (_, host) in planner.hosts() {
+        if let Access::Absent { cause, .. } = &host.access {
+            notes.push(format!("{} is left out: {cause}", host.name()));
+        }
+    }
+    let volumes = Declarations::read(&project.document["volumes"]);
+    Ok(ProjectPlan { networks, policies, services, unasked, notes, volumes })
+}
+
+impl<'a> Planner<'a> {
+    fn hosts(self) -> impl Iterator<Item = (usize, &'a SurveyedHost)> + Clone {
+        self.cluster.hosts.iter().enumerate()
+    }
+
+    fn selected(self) -> impl Iterator<Item = &'a ComposeService> {
+        self.project.services.values().filter(|service| self.options.services.contains(&service.name))
+    }
+
+    /// Joins the names of hosts.
+    fn names(self, hosts: impl IntoIterator<Item = usize>) -> String {
+        overlay_api::text::list(
+            &Vec::from_iter(hosts.into_iter().map(|host| self.cluster.hosts[host].name())),
+            5,
+        )
+    }
+
+    fn in_order(self) -> Result<Vec<&'a ComposeService>, ComposeError> {
+        let (mut open, mut ordered): (Vec<_>, Vec<&ComposeService>) = (self.selected().collect(), Vec::new());
+        while let Some(first) = open.first() {
+            let is_free =
+                |it: &&ComposeService| open.iter().all(|other| !it.dependencies.contains_key(&other.name));
+            let circle = || {
+                ComposeError::of_service(
+                    &first.name,
+                    "depends_on",
+                    "it leads in a circle",
+                    "remove a dependency",
+                )
+            };
+            let has_ports = |it: &&ComposeService| open.iter().all(|other| !self.wants_port_of(it, other));
+            let best = open.iter().position(|it| is_free(it) && has_ports(it));
+            let next = best.or_else(|| open.iter().position(is_free)).ok_or_else(circle)?;
+            ordered.push(open.remove(next));
+        }
+        Ok(ordered)
+    }
+
+    fn service(
+        self,
+        service: &'a ComposeService,
+        placement: placement::Placement,
+        earlier: &[ServicePlan<'a>],
+    ) -> Result<ServicePlan<'a>, ComposeError> {
+        let (networks, local_networks) = self.networks_of(service);
+        let anonymous = self.anonymous_volume(service);
+        let identity = self.identity(service, anonymous);
+        let stops_first = identity.clone().or_else(|| self.forbids_two(service));
+        let has_aliases = identity.is_none() && !service.deploy.is_dnsrr;
+        let publish = service.ports.everywhere.clone();
+        let is_backend =
+            has_aliases || !publish.is_empty() || service.setting("labels").get("overlay.service").is_some();
+        let is_job = self
+            .project
+            .services
+            .values()
+            .any(|it| it.dependencies.get(&service.name).is_some_and(|on| on.is_completed));
+        let has_data = !service.data.is_empty() || anonymous.is_some();
+        let mut plan =
+            ServicePlan {
+                service,
+                revision: render::revision(self.project, service, &local_networks, &self.cluster.copies),
+                hosts: BTreeMap::new(),
+                stops_first: stops_first.or(is_job.then(|| "it is a job".to_owned())),
+                front: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
+                    .then(|| Front { name: service.cluster_service.clone(), publish, has_aliases }),
+                new_ports: Vec::new(),
+                takes_ports_of: BTreeSet::new(),
+                is_job,
+                parallelism: service.deploy.parallelism,
+                delay: service.deploy.delay,
+                networks,
+                notes: [service.notes.clone(), placement.notes].concat(),
+                data: has_data
+                    .then(|| service.data.iter().map(|store| self.project.describe(store)).collect()),
+                local_networks,
+                has_data_per_host: has_data
+                    && (service.deploy.is_spread()
+                        || service.deploy.scale != Scale::Replicas(1) && !self.is_tied(service)),
+            };
+        for (index, host) in self.hosts() {
+            let count = placement.counts.get(&index).copied().unwrap_or_default();
+            if count > 0 || host.containers_of(&service.name).next().is_some() {
+                let on_host = self.on_host(&mut plan, index, count, earlier)?;
+                plan.hosts.insert(index, on_host);
+            }
+        }
+        self.add_ports(&mut plan, earlier)?;
+        Ok(plan)
+    }
+
+    /// Why a container of the service is one of a kind, so that no other can stand in for it.
+    fn identity(self, service: &ComposeService, anonymous: Option<&str>) -> Option<String> {
+        let written =
+            service.stores.iter().find(|(_, writes)| **writes).map(|(store, _)| self.project.describe(store));
+        let joiner = self.project.services.values().find(|other| other.joins.contains(&service.name));
+        (written.map(|store| format!("it writes to {store}")))
+            .or(anonymous.map(|path| format!("it has a volume at {path}")))
+            .or(service.settings.get("container_name").map(|_| "it has a container_name".to_owned()))
+            .or(service.fixed_address().map(|address| format!("it has the address {address}")))
+            .or(service.joins.first().map(|other| format!("it is joined to {other}")))
+            .or(joiner.map(|other| format!("{} is joined to it", other.name)))
+    }
+
+    /// What else forbids two containers of the service on one host.
+    fn forbids_two(self, service: &ComposeService) -> Option<String> {
+        let held = || service.ports.everywhere.iter().find_map(|ports| self.held_on_host(service, ports));
+        let port = service.ports.fixed_on_host().or_else(held);
+        (port.map(|port| format!("it has port {port} of its host")))
+            .or((service.setting("network_mode") == "host").then(|| "it has its host's network".to_owned()))
+            .or(service.deploy.stops_first.then(|| "the file says stop-first".to_owned()))
+    }
+}
+
+impl ProjectPlan<'_> {
+    /// Whether any network, policy or container changes.
+    pub fn has_changes(&self) -> bool {
+        !self.networks.is_empty()
+            || self.policies.has_changes()
+            || self.services.iter().any(ServicePlan::has_changes)
+    }
+
+    /// Adds what the project is about to have on a host. A volume that the file no longer owns is no longer recorded as its own.
+    pub fn record_start(&self, host: usize, footprint: &mut Footprint) {
+        self.services.iter().for_each(|service| service.record_start(host, footprint));
+        footprint.volumes.retain(|name| self.volumes.owns(name));
+    }
+}
+
+impl ServicePlan<'_> {
+    /// Whether any container changes.
+    pub fn has_changes(&self) -> bool {
+        self.hosts.values().any(|host| !host.changes.is_empty())
+    }
+
+    /// The ports that are open only on the hosts of its containers.
+    pub fn own_host_ports(&self) -> Vec<String> {
+        self.service.ports.own_host_texts()
+    }
+
+    /// Adds what the service is about to have on a host.
+    fn record_start(&self, host: usize, footprint: &mut Footprint) {
+        if self.hosts.get(&host).is_some_and(|it| it.count > 0) {
+            footprint.services.insert(self.service.name.clone());
+            footprint.data.extend(self.data.clone().map(|stores| (self.service.name.clone(), stores)));
+            for store in self.service.stores.keys() {
+                if let Store::Volume(name) = store {
+                    footprint.volumes.insert(name.clone());
+                }
+            }
+        }
+    }
+
+    /// Removes what the service has left behind on a host. Its data counts only until it runs elsewhere.
+    pub fn record_end(&self, host: usize, footprint: &mut Footprint) {
+        let runs_here = self.hosts.get(&host).is_some_and(|it| it.count > 0);
+        if !runs_here {
+            footprint.remove_containers(&self.service.name);
+        }
+        let has_moved = !runs_here && !self.has_data_per_host && self.hosts.values().any(|it| it.count > 0);
+        if self.data.is_none() || has_moved {
+            footprint.data.remove(&self.service.name);
+        }
+    }
+}

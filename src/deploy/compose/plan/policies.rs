@@ -1,0 +1,142 @@
+//! Brings a project's policies into the cluster in two steps. Before any container starts, the new ones hold, so it is closed from its
+//! first packet. What the file no longer allows goes in the end, when no old container needs it.
+
+use overlay_api::model::{Direction, Name, Policy, SelectorKey};
+
+use super::Planner;
+use crate::compose::project::is_confined;
+use crate::compose::{ComposeError, PROJECT_LABEL};
+use overlay_core::services::manifest::{OWNER, policy_differences};
+
+/// The changes of a project's policies.
+#[derive(Debug, Clone, Default)]
+pub struct PolicyPlan {
+    /// The policies to create or to change before any container starts.
+    pub before: Vec<Policy>,
+    /// The policies that lose rules once all containers are as the file says.
+    pub after: Vec<Policy>,
+    /// The policies that go then.
+    pub removed: Vec<Name>,
+    /// What happens, for people: a line for each policy, and indented ones for its settings.
+    pub lines: Vec<String>,
+}
+
+impl PolicyPlan {
+    /// Whether any policy changes.
+    pub fn has_changes(&self) -> bool {
+        !self.before.is_empty() || self.takes_away()
+    }
+
+    /// Whether anything is left for the end.
+    pub fn takes_away(&self) -> bool {
+        !self.after.is_empty() || !self.removed.is_empty()
+    }
+
+    fn describe(&mut self, present: Option<&Policy>, wanted: &Policy) {
+        let differences = policy_differences(present, wanted);
+        let verb = if present.is_some() { "changes" } else { "is created" };
+        self.lines.extend((!differences.is_empty()).then(|| format!("The policy {} {verb}:", wanted.name)));
+        for it in
+            differences.iter().filter(|it| it.key != format!("labels.{PROJECT_LABEL}") || present.is_some())
+        {
+            let signed = [('-', &it.from), ('+', &it.to)].into_iter();
+            self.lines.extend(
+                signed.filter_map(|(sign, value)| Some(format!("  {sign} {}: {}", it.key, value.as_ref()?))),
+            );
+        }
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn policies(self, notes: &mut Vec<String>) -> Result<PolicyPlan, ComposeError> {
+        let is_whole = self.selected().count() == self.project.services.len();
+        let (mut plan, mut outdated) = (PolicyPlan::default(), Vec::new());
+        for (keys, wanted) in &self.project.policies {
+            let present = self.cluster.policies.iter().find(|it| it.name == wanted.name);
+            let mut wanted = wanted.clone();
+            if let Some(present) = present {
+                self.check_takeover(keys, present)?;
+                // Applying keeps this label.
+                if let Some(owner) = present.labels.get(OWNER) {
+                    wanted.labels.entry(OWNER.to_owned()).or_insert_with(|| owner.clone());
+                }
+            }
+            let meanwhile =
+                present.map_or_else(|| wanted.clone(), |present| with_former_rules(&wanted, present));
+            let loses_rules = meanwhile != wanted;
+            plan.describe(present, if is_whole { &wanted } else { &meanwhile });
+            if !policy_differences(present, &meanwhile).is_empty() {
+                plan.before.push(meanwhile);
+            }
+            match (loses_rules, is_whole) {
+                (true, true) => plan.after.push(wanted),
+                (true, false) => outdated.push(wanted.name),
+                (false, _) => {}
+            }
+        }
+        let is_own = |it: &&Policy| it.labels.get(PROJECT_LABEL) == Some(&self.project.name);
+        let is_wanted = |name: &Name| self.project.policies.values().any(|it| it.name == *name);
+        for policy in self.cluster.policies.iter().filter(is_own).filter(|it| !is_wanted(&it.name)) {
+            let name = policy.name.clone();
+            if !is_whole {
+                outdated.push(name);
+            } else if let Some(orphan) = self.orphan_under(policy) {
+                notes.push(format!(
+                    "the file no longer has the policy {name}, which stays as long as {orphan} does"
+                ));
+            } else {
+                plan.lines.push(format!("The policy {name} is removed, because the file no longer has it."));
+                plan.removed.push(name);
+            }
+        }
+        notes.extend(outdated.iter().map(|name| {
+            format!("what the file no longer has of the policy {name} stays until all services are deployed")
+        }));
+        Ok(plan)
+    }
+
+    /// A project takes over a policy that is only for its own containers, such as the one that has learned its rules.
+    fn check_takeover(self, keys: &[String], present: &Policy) -> Result<(), ComposeError> {
+        if is_confined(&present.selector, &self.project.name)
+            || present.labels.get(PROJECT_LABEL) == Some(&self.project.name)
+        {
+            return Ok(());
+        }
+        Err(ComposeError::of_policy(
+            &Vec::from_iter(keys.iter().map(String::as_str)),
+            format!("the cluster has a policy {} for other containers: {}", present.name, present.selector),
+            "choose another name",
+        ))
+    }
+
+    /// A service that this run does not know, whose containers stay, and which the policy may select.
+    fn orphan_under(self, policy: &Policy) -> Option<String> {
+        let services = self.hosts().flat_map(|(_, host)| {
+            let recorded =
+                host.footprint.services.iter().map(String::as_str).filter(|_| host.survey().is_none());
+            host.containers().iter().map(|it| it.service()).chain(recorded)
+        });
+        let mut orphans = services
+            .filter(|it| !self.project.services.contains_key(*it) && !self.options.removed.contains(*it));
+        let named =
+            || policy.selector.terms().filter(|it| it.key == SelectorKey::Service && !it.values.is_empty());
+        orphans
+            .find(|orphan| named().all(|it| it.values.contains(*orphan) != it.is_negated))
+            .map(str::to_owned)
+    }
+}
+
+/// The wanted policy, which still allows what the present one does. Rules that were for other containers, or only on trial, do not
+/// count.
+fn with_former_rules(wanted: &Policy, present: &Policy) -> Policy {
+    let mut policy = wanted.clone();
+    if (&wanted.selector, wanted.mode) == (&present.selector, present.mode) {
+        for direction in [Direction::In, Direction::Out] {
+            if let Some((rules, former)) = policy.rules_mut(direction).as_mut().zip(present.rules(direction))
+            {
+                rules.extend(Vec::from_iter(former.iter().filter(|it| !rules.contains(it)).cloned()));
+            }
+        }
+    }
+    policy
+}

@@ -1,0 +1,153 @@
+//! The section `deploy` of a service, with the meaning that it has in Docker Swarm.
+
+use std::fmt;
+use std::time::Duration;
+
+use overlay_api::model::{Constraint, parse_duration};
+use overlay_api::text::split_hint;
+use serde_json::Value;
+
+use crate::compose::json::{entries, items, text};
+use crate::compose::survey::image_architecture;
+use crate::compose::{ComposeError, SurveyedHost};
+
+/// The most containers of a service.
+pub(super) const MAX_REPLICAS: usize = 10_000;
+
+/// The keys that only this module reads. Compose does not get them.
+pub(super) const OWN_KEYS: [&str; 7] =
+    ["mode", "replicas", "placement", "update_config", "rollback_config", "endpoint_mode", "labels"];
+
+/// How many containers a service has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scale {
+    Replicas(usize),
+    /// One on each host.
+    Global,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Deploy {
+    pub(crate) scale: Scale,
+    pub(crate) max_per_host: Option<usize>,
+    pub(crate) constraints: Vec<HostConstraint>,
+    pub(crate) stops_first: bool,
+    /// How many containers are replaced at once, and the pause after them.
+    pub(crate) parallelism: usize,
+    pub(crate) delay: Duration,
+    /// Whether the service's name must lead to its containers, and not to a virtual address.
+    pub(crate) is_dnsrr: bool,
+}
+
+impl Deploy {
+    pub(super) fn read(
+        service: &str,
+        settings: &Value,
+        notes: &mut Vec<String>,
+    ) -> Result<Self, ComposeError> {
+        let deploy = &settings["deploy"];
+        let (placement, update) = (&deploy["placement"], &deploy["update_config"]);
+        let number = |value: &Value| value.as_u64().map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+        let scale = match text(&deploy["mode"]) {
+            "" | "replicated" => {
+                Scale::Replicas(number(&deploy["replicas"]).or(number(&settings["scale"])).unwrap_or(1))
+            }
+            "global" => Scale::Global,
+            mode => {
+                let hint = "use replicated or global; for a job, let other services depend on it with the \
+                            condition service_completed_successfully";
+                return Err(ComposeError::of_service(
+                    service,
+                    "deploy.mode",
+                    format!("{mode} needs Swarm"),
+                    hint,
+                ));
+            }
+        };
+        let constraints =
+            items(&placement["constraints"]).iter().map(|it| HostConstraint::parse(service, text(it)));
+        if !items(&placement["preferences"]).is_empty() {
+            notes.push(
+                "deploy.placement.preferences is ignored: containers spread evenly over the hosts".to_owned(),
+            );
+        }
+        if entries(&deploy["labels"]).next().is_some() {
+            notes.push("deploy.labels is ignored; proxies read the setting labels".to_owned());
+        }
+        Ok(Self {
+            scale,
+            max_per_host: number(&placement["max_replicas_per_node"]).filter(|max| *max > 0),
+            constraints: constraints.collect::<Result<_, _>>()?,
+            stops_first: update["order"] == "stop-first",
+            parallelism: number(&update["parallelism"])
+                .map_or(1, |count| if count == 0 { usize::MAX } else { count }),
+            delay: parse_duration(text(&update["delay"])).unwrap_or_default(),
+            is_dnsrr: deploy["endpoint_mode"] == "dnsrr",
+        })
+    }
+
+    /// Whether the file asks for containers on several hosts, so that each of them has data of its own.
+    pub(crate) fn is_spread(&self) -> bool {
+        match self.scale {
+            Scale::Replicas(count) => self.max_per_host.is_some_and(|max| max < count),
+            Scale::Global => true,
+        }
+    }
+}
+
+/// A constraint on the node, or on what only its Docker knows.
+#[derive(Debug, Clone)]
+pub(crate) enum HostConstraint {
+    Node(Constraint),
+    Engine { key: String, is_negated: bool, value: String },
+}
+
+impl HostConstraint {
+    fn parse(service: &str, constraint: &str) -> Result<Self, ComposeError> {
+        let split = |operator, is_negated| Some((constraint.split_once(operator)?, is_negated));
+        if let Some(((key, value), is_negated)) = split("==", false).or_else(|| split("!=", true))
+            && (["node.platform.os", "node.platform.arch"].contains(&key.trim())
+                || key.trim().starts_with("engine.labels."))
+        {
+            return Ok(Self::Engine {
+                key: key.trim().to_owned(),
+                is_negated,
+                value: value.trim().to_owned(),
+            });
+        }
+        constraint.parse().map(Self::Node).map_err(|error| {
+            let error = error.to_string();
+            let (cause, hint) = split_hint(&error);
+            ComposeError::of_service(service, "deploy.placement.constraints", cause, hint.unwrap_or_default())
+        })
+    }
+
+    /// A host that has not been asked may meet it.
+    pub(crate) fn is_met_by(&self, host: &SurveyedHost) -> bool {
+        let (key, is_negated, value) = match self {
+            Self::Node(constraint) => return constraint.is_met_by(&host.node),
+            Self::Engine { key, is_negated, value } => (key, is_negated, value),
+        };
+        let Some(engine) = host.survey().map(|survey| &survey.engine) else { return true };
+        let is_equal = match key.strip_prefix("engine.labels.") {
+            Some(label) => {
+                let mut labels = engine.labels.iter().flatten().filter_map(|it| it.split_once('='));
+                labels.any(|(key, actual)| key == label && actual.eq_ignore_ascii_case(value))
+            }
+            None if key == "node.platform.os" => value.eq_ignore_ascii_case("linux"),
+            None => image_architecture(&value.to_ascii_lowercase()) == engine.image_architecture(),
+        };
+        is_equal != *is_negated
+    }
+}
+
+impl fmt::Display for HostConstraint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(constraint) => constraint.fmt(f),
+            Self::Engine { key, is_negated, value } => {
+                write!(f, "{key}{}{value}", if *is_negated { "!=" } else { "==" })
+            }
+        }
+    }
+}

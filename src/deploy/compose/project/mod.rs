@@ -1,0 +1,160 @@
+//! What a Compose file asks for. Compose has merged its files, replaced the variables, and written each setting in its long
+//! form. This module reads only what matters across hosts, and refuses what cannot work there. The rest goes back to Compose.
+//!
+//! | module | reads |
+//! |---|---|
+//! | `service` | a service, with its dependencies |
+//! | `deploy` | how many containers it has, where, and how they are replaced |
+//! | `ports` | which ports are open on all hosts |
+//! | `mounts` | which files are copied, and which are data |
+//! | `networks` | which networks become the cluster's |
+//! | `policies` | the policies, with the names that they have in the cluster |
+
+mod deploy;
+mod mounts;
+mod networks;
+mod policies;
+mod ports;
+mod service;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use overlay_api::model::Policy;
+use serde_json::Value;
+
+pub(super) use self::deploy::{HostConstraint, Scale};
+pub use self::mounts::Store;
+pub(super) use self::mounts::{Source, data_path};
+pub(super) use self::networks::ProjectNetwork;
+pub(super) use self::policies::is_confined;
+pub(super) use self::service::NAMESPACE_KEYS;
+pub use self::service::{ComposeService, Condition, PullPolicy};
+use super::ComposeError;
+use super::json::{entries, text};
+
+/// A project of Compose.
+#[derive(Debug, Clone)]
+pub struct Project {
+    /// The project's name.
+    pub name: String,
+    /// The folder from which relative paths start, on the user's machine.
+    pub folder: PathBuf,
+    /// The services by their names.
+    pub services: BTreeMap<String, ComposeService>,
+    /// The networks by their keys.
+    pub(super) networks: BTreeMap<String, ProjectNetwork>,
+    /// The policies by the keys that lead to them in the file.
+    pub(super) policies: BTreeMap<Vec<String>, Policy>,
+    /// Compose's output, for the definitions of volumes, configs and secrets.
+    pub(super) document: Value,
+}
+
+impl Project {
+    /// Reads what `docker compose config --format json` prints. `unresolved` is the same with `--no-path-resolution`.
+    ///
+    /// # Errors
+    /// The text is not Compose's, or a setting cannot work on several hosts.
+    pub fn read(config: &str, unresolved: &str, folder: &Path) -> Result<Self, ComposeError> {
+        // Compose prints a file that it could read again.
+        let parse = |text: &str| serde_json::from_str::<Value>(&text.replace("$$", "$")).unwrap_or_default();
+        let (mut document, unresolved) = (parse(config), parse(unresolved));
+        let name = text(&document["name"]).to_owned();
+        if name.is_empty() || entries(&document["services"]).next().is_none() {
+            return Err(ComposeError::new(
+                "services",
+                "",
+                "",
+                "there are none",
+                "add one, or choose a --profile",
+            ));
+        }
+        service::links_to_aliases(&mut document["services"]);
+        let mut networks = BTreeMap::new();
+        for (key, definition) in entries(&document["networks"]) {
+            networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
+        }
+        let (services, policies) = Default::default();
+        let mut project = Self { name, folder: folder.to_owned(), services, networks, policies, document };
+        let mut services = BTreeMap::new();
+        for (name, settings) in entries(&project.document["services"]) {
+            let unresolved = &unresolved["services"][name];
+            services.insert(name.clone(), ComposeService::read(&project, name, settings, unresolved)?);
+        }
+        mounts::find_data(&mut services);
+        ports::check_unique(&services)?;
+        project.services = services;
+        project.policies = policies::read(&project)?;
+        Ok(project)
+    }
+
+    /// Gives a service another number of containers.
+    ///
+    /// # Errors
+    /// There is no such service, or it cannot have that many.
+    pub fn scale(&mut self, service: &str, replicas: usize) -> Result<(), ComposeError> {
+        self.service(service)?;
+        self.services.get_mut(service).map_or(Ok(()), |it| it.set_scale(Scale::Replicas(replicas)))
+    }
+
+    /// Finds a service that the user has named.
+    ///
+    /// # Errors
+    /// There is no such service.
+    pub fn service(&self, name: &str) -> Result<&ComposeService, ComposeError> {
+        self.services.get(name).ok_or_else(|| {
+            let known = overlay_api::text::list(&Vec::from_iter(self.services.keys()), 20);
+            ComposeError::of_service(name, "", "there is no such service", format!("the project has {known}"))
+        })
+    }
+
+    /// These services, and those that they need. Without names, all services.
+    ///
+    /// # Errors
+    /// A service is unknown.
+    pub fn select(
+        &self,
+        names: &[String],
+        with_dependencies: bool,
+    ) -> Result<BTreeSet<String>, ComposeError> {
+        let mut open =
+            if names.is_empty() { self.services.keys().cloned().collect() } else { names.to_vec() };
+        let mut selected = BTreeSet::new();
+        while let Some(name) = open.pop() {
+            let service = self.service(&name)?;
+            if selected.insert(name.clone()) {
+                let needed = service.dependencies.keys().filter(|_| with_dependencies);
+                // A container in the namespace of another one must be replaced with it.
+                let joiners = self.services.values().filter(|it| it.joins.contains(&name)).map(|it| &it.name);
+                open.extend(needed.chain(joiners).cloned());
+            }
+        }
+        Ok(selected)
+    }
+
+    /// The paths whose existence on a host matters. `folder` is the project's folder there.
+    pub fn paths_on_host(&self, folder: &Path) -> BTreeSet<PathBuf> {
+        let stores = self.services.values().flat_map(|service| service.stores.keys());
+        let paths = stores.flat_map(|store| match store {
+            Store::Folder(path) => vec![path.clone(), data_path(folder, &self.folder, path)],
+            Store::HostPath(path) => vec![path.clone()],
+            Store::Volume(_) | Store::Network(_) => Vec::new(),
+        });
+        paths.collect()
+    }
+
+    /// How the file names a store.
+    pub fn describe(&self, store: &Store) -> String {
+        match store {
+            Store::Volume(name) | Store::Network(name) => name.clone(),
+            Store::Folder(path) => mounts::relative(&self.folder, path).display().to_string(),
+            Store::HostPath(path) => path.display().to_string(),
+        }
+    }
+
+    /// The definition of the volume with this name.
+    pub(super) fn volume(&self, name: &str) -> &Value {
+        let mut definitions = entries(&self.document["volumes"]).map(|(_, definition)| definition);
+        definitions.find(|definition| definition["name"] == name).unwrap_or(&Value::Null)
+    }
+}

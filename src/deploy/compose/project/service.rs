@@ -1,0 +1,330 @@
+//! A service of a Compose file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use overlay_api::model::{Name, Protocol, Publish};
+use serde_json::{Map, Value, json};
+
+use super::deploy::{self, Deploy, MAX_REPLICAS, Scale};
+use super::mounts::{self, Source, Store};
+use super::ports::Ports;
+use super::{Project, ProjectNetwork};
+use crate::compose::ComposeError;
+use crate::compose::json::{entries, items, section, text};
+
+/// The settings that can name the container whose namespace a service shares.
+pub(crate) const NAMESPACE_KEYS: [&str; 3] = ["network_mode", "pid", "ipc"];
+
+/// The settings that do not describe a container. Compose does not get them.
+const OWN_KEYS: [&str; 7] = ["build", "depends_on", "develop", "links", "profiles", "pull_policy", "scale"];
+
+/// A service of a Compose file.
+#[derive(Debug, Clone)]
+pub struct ComposeService {
+    /// The service's name.
+    pub name: String,
+    /// The name of its image.
+    pub image: String,
+    /// Whether Compose can build the image.
+    pub is_built: bool,
+    /// When the image is pulled or built.
+    pub pull_policy: PullPolicy,
+    /// The platform of the image, if the file names one.
+    pub platform: Option<String>,
+    /// What it waits for, by the names of the other services.
+    pub dependencies: BTreeMap<String, Condition>,
+    /// The name of the cluster's service, if its containers are backends.
+    pub cluster_service: Name,
+    /// The services whose namespaces or volumes it takes over.
+    pub joins: BTreeSet<String>,
+    /// The services that take its containers with them when theirs are replaced.
+    pub(crate) follows: BTreeSet<String>,
+    pub(crate) deploy: Deploy,
+    pub(crate) ports: Ports,
+    /// The keys of its networks.
+    pub(crate) networks: Vec<String>,
+    /// What it uses of its host, and whether it writes to that.
+    pub(crate) stores: BTreeMap<Store, bool>,
+    /// Those of the stores that any service writes to.
+    pub(crate) data: BTreeSet<Store>,
+    /// The path at which it writes to a volume without a name.
+    pub(crate) anonymous_volume: Option<String>,
+    /// Its bind mounts by their targets.
+    pub(crate) binds: BTreeMap<String, Source>,
+    /// The files of its configs and secrets, with the name of their setting.
+    pub(crate) files: BTreeMap<PathBuf, &'static str>,
+    /// What works differently than on one host.
+    pub(crate) notes: Vec<String>,
+    /// What Compose gets of it.
+    pub(crate) settings: Map<String, Value>,
+}
+
+/// When a service's image is pulled or built.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PullPolicy {
+    /// If no machine has it.
+    Missing,
+    /// It is pulled each time.
+    Always,
+    /// It is never pulled.
+    Never,
+    /// It is built each time.
+    Build,
+}
+
+/// What a service waits for before it starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Condition {
+    /// The other service must serve, and not only run.
+    pub is_healthy: bool,
+    /// The other service must end with success.
+    pub is_completed: bool,
+    /// Whether a failure of the other service stops this one.
+    pub is_required: bool,
+}
+
+impl ComposeService {
+    pub(super) fn read(
+        project: &Project,
+        name: &str,
+        settings: &Value,
+        unresolved: &Value,
+    ) -> Result<Self, ComposeError> {
+        let refuse = |key, cause: &str, hint: &str| Err(ComposeError::of_service(name, key, cause, hint));
+        if let Some(key) = ["provider", "models"].into_iter().find(|key| !settings[key].is_null()) {
+            return refuse(
+                key,
+                "only Compose on one machine can run it",
+                "run it there with `docker compose up`",
+            );
+        }
+        let mut notes = Vec::new();
+        let networks: Vec<String> = entries(&settings["networks"]).map(|(key, _)| key.clone()).collect();
+        let can_publish =
+            networks.iter().filter_map(|key| project.networks.get(key)).any(|network| match network {
+                ProjectNetwork::Own(network, _) => !network.options.internal,
+                ProjectNetwork::External(_) => true,
+                ProjectNetwork::Local(_) => false,
+            });
+        let cluster_service = match text(&settings["labels"]["overlay.service"]).trim() {
+            "" => Name::fit(&format!("{}_{name}", project.name)),
+            label => label.parse().map_err(|error| {
+                ComposeError::of_service(
+                    name,
+                    "labels",
+                    format!("overlay.service: {error}"),
+                    "choose another name",
+                )
+            })?,
+        };
+        let dependencies = || {
+            entries(&settings["depends_on"]).filter(|(it, _)| project.document["services"].get(it).is_some())
+        };
+        let condition = |on: &Value| Condition {
+            is_healthy: on["condition"] == "service_healthy",
+            is_completed: on["condition"] == "service_completed_successfully",
+            is_required: on["required"] != false,
+        };
+        let mut service = Self {
+            name: name.to_owned(),
+            image: settings["image"]
+                .as_str()
+                .map_or_else(|| format!("{}-{name}", project.name), str::to_owned),
+            is_built: !settings["build"].is_null(),
+            pull_policy: match text(&settings["pull_policy"]) {
+                "always" => PullPolicy::Always,
+                "never" => PullPolicy::Never,
+                "build" => PullPolicy::Build,
+                _ => PullPolicy::Missing,
+            },
+            platform: settings["platform"].as_str().map(str::to_owned),
+            dependencies: dependencies().map(|(other, on)| (other.clone(), condition(on))).collect(),
+            cluster_service,
+            joins: BTreeSet::new(),
+            // Compose says `restart` for each link.
+            follows: dependencies()
+                .filter(|(other, on)| {
+                    on["restart"] == true && !links(settings).any(|(linked, _)| linked == *other)
+                })
+                .map(|(other, _)| other.clone())
+                .collect(),
+            deploy: Deploy::read(name, settings, &mut notes)?,
+            ports: Ports::read(name, settings, can_publish)?,
+            networks,
+            stores: BTreeMap::new(),
+            data: BTreeSet::new(),
+            anonymous_volume: None,
+            binds: BTreeMap::new(),
+            files: BTreeMap::new(),
+            notes,
+            settings: for_compose(settings),
+        };
+        mounts::read(project, &mut service, settings, unresolved);
+        service.read_joins(project)?;
+        service.check_files(project)?;
+        service.set_scale(service.deploy.scale)?;
+        if !items(&settings["pre_stop"]).is_empty() {
+            service.notes.push("pre_stop does not run when a container is removed".to_owned());
+        }
+        if service
+            .stores
+            .keys()
+            .any(|store| matches!(store, Store::HostPath(path) if path.ends_with("docker.sock")))
+        {
+            service.notes.push("Docker's socket shows only the containers of one host".to_owned());
+        }
+        Ok(service)
+    }
+
+    /// Finds the services whose namespaces and volumes it uses. Afterwards, the settings name each as `service:NAME`.
+    fn read_joins(&mut self, project: &Project) -> Result<(), ComposeError> {
+        let mut join =
+            |key: &str, reference: &str| {
+                let (kind, rest) = reference.split_once(':').unwrap_or_default();
+                let (name, mode) = rest.split_at(rest.find(':').unwrap_or(rest.len()));
+                let mut services = entries(&project.document["services"]);
+                let found = services.find(|(other, it)| {
+                    if kind == "service" { *other == name } else { it["container_name"] == name }
+                });
+                let (other, _) = found.ok_or_else(|| {
+                    let cause = format!("{name} is not of this project, so its host is unknown");
+                    ComposeError::of_service(
+                        &self.name,
+                        key,
+                        cause,
+                        "make it a service of the file, and name that",
+                    )
+                })?;
+                self.joins.insert(other.clone());
+                Ok(Value::from(format!("service:{other}{mode}")))
+            };
+        for key in NAMESPACE_KEYS {
+            if let Some(setting) = self.settings.get_mut(key)
+                && ["service:", "container:"].iter().any(|kind| text(setting).starts_with(kind))
+            {
+                *setting = join(key, text(setting))?;
+            }
+        }
+        for setting in
+            self.settings.get_mut("volumes_from").and_then(Value::as_array_mut).into_iter().flatten()
+        {
+            let kind = if text(setting).starts_with("container:") { "" } else { "service:" };
+            *setting = join("volumes_from", &format!("{kind}{}", text(setting)))?;
+        }
+        for other in &self.joins {
+            let started = Condition { is_healthy: false, is_completed: false, is_required: true };
+            self.dependencies.entry(other.clone()).or_insert(started);
+            self.follows.insert(other.clone());
+        }
+        Ok(())
+    }
+
+    fn check_files(&self, project: &Project) -> Result<(), ComposeError> {
+        for kind in ["configs", "secrets"] {
+            let mut keys = items(self.setting(kind)).iter().map(|it| text(&it["source"]));
+            if let Some(key) = keys.find(|key| project.document[kind][key]["external"] == true) {
+                let cause = format!("{key} is external, and only Swarm stores those");
+                return Err(ComposeError::of_service(
+                    &self.name,
+                    kind,
+                    cause,
+                    "define it with `file` or `environment`",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_scale(&mut self, scale: Scale) -> Result<(), ComposeError> {
+        let refuse = |key, cause: String, hint| Err(ComposeError::of_service(&self.name, key, cause, hint));
+        match (scale, self.fixed_address()) {
+            (Scale::Replicas(count), _) if count > MAX_REPLICAS => refuse(
+                "deploy.replicas",
+                format!("a service has at most {MAX_REPLICAS} containers"),
+                "ask for fewer",
+            ),
+            (Scale::Replicas(2..), _) if self.settings.contains_key("container_name") => {
+                refuse("container_name", "several containers cannot have one name".to_owned(), "remove it")
+            }
+            (Scale::Replicas(2..) | Scale::Global, Some(address)) => refuse(
+                "networks",
+                format!("several containers cannot have the address {address}"),
+                "remove the address",
+            ),
+            _ => {
+                self.deploy.scale = scale;
+                Ok(())
+            }
+        }
+    }
+
+    pub(crate) fn setting(&self, key: &str) -> &Value {
+        self.settings.get(key).unwrap_or(&Value::Null)
+    }
+
+    pub(crate) fn fixed_address(&self) -> Option<&str> {
+        let of_networks = entries(self.setting("networks"))
+            .flat_map(|(_, it)| ["ipv4_address", "ipv6_address", "mac_address"].map(|key| &it[key]));
+        of_networks.chain([self.setting("mac_address")]).find_map(Value::as_str)
+    }
+
+    /// The paths of the user's machine that each of its hosts gets a copy of, with the name of their setting.
+    pub fn copies(&self) -> impl Iterator<Item = (&Path, &'static str)> {
+        let binds = self.binds.values().filter_map(|source| match source {
+            Source::Copy(path) => Some((path.as_path(), "volumes")),
+            Source::Data(_) | Source::Host(_) => None,
+        });
+        binds.chain(self.files.iter().map(|(path, kind)| (path.as_path(), *kind)))
+    }
+
+    /// The TCP ports on which the file says that the container listens.
+    pub const fn listed_ports(&self) -> &BTreeSet<u16> {
+        &self.ports.listed
+    }
+
+    /// The single UDP ports that it publishes, if it has no TCP port to be judged by. Those of a range open on demand.
+    pub fn only_udp_ports(&self) -> BTreeSet<u16> {
+        let targets = self.ports.everywhere.iter().map(Publish::targets);
+        let single = targets.filter(|it| it.first() == it.last()).map(|it| it.first());
+        single.filter(|_| self.ports.everywhere.iter().all(|it| it.protocol() == Protocol::Udp)).collect()
+    }
+}
+
+/// The settings without those that only say where and when containers run, and without what versions of Compose differ in.
+fn for_compose(settings: &Value) -> Map<String, Value> {
+    let mut settings = settings.as_object().cloned().unwrap_or_default();
+    section(&mut settings, "deploy")
+        .retain(|key, it| !deploy::OWN_KEYS.contains(&key.as_str()) && *it != json!({}));
+    settings.retain(|key, it| {
+        !OWN_KEYS.contains(&key.as_str()) && !key.starts_with("x-") && !it.is_null() && *it != json!({})
+    });
+    let mounts = settings.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
+    for mount in mounts.filter(|mount| mount["type"] == "bind").filter_map(Value::as_object_mut) {
+        section(mount, "bind").insert("create_host_path".to_owned(), true.into());
+    }
+    settings
+}
+
+/// The services that one is linked to, each with the name that it uses for it.
+fn links(settings: &Value) -> impl Iterator<Item = (&str, &str)> {
+    items(&settings["links"]).iter().map(text).map(|link| link.split_once(':').unwrap_or((link, link)))
+}
+
+/// Compose links only the containers of one host. An alias works on all.
+pub(super) fn links_to_aliases(services: &mut Value) {
+    let all = entries(services)
+        .flat_map(|(_, settings)| links(settings))
+        .filter(|(service, alias)| service != alias);
+    let all: BTreeSet<(String, String)> =
+        all.map(|(service, alias)| (service.to_owned(), alias.to_owned())).collect();
+    for (service, alias) in all {
+        let networks =
+            services.get_mut(&service).and_then(|it| it.get_mut("networks")).and_then(Value::as_object_mut);
+        let Some(networks) = networks else { continue };
+        for key in Vec::from_iter(networks.keys().cloned()) {
+            let aliases = section(networks, &key).entry("aliases").or_insert(Value::Null);
+            *aliases = items(aliases).iter().cloned().chain([alias.as_str().into()]).collect();
+        }
+    }
+}

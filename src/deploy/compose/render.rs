@@ -1,0 +1,184 @@
+//! The file that Compose gets to run one service on one host. It has the user's settings, with the cluster's networks, the
+//! labels that publish the ports, and the host's paths.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use overlay_api::model::{Publish, parse_duration};
+use serde_json::{Map, Value, json};
+
+use super::json::{items, section, text};
+use super::project::{NAMESPACE_KEYS, Source, data_path};
+use super::{
+    ComposeContainer, ComposeService, DRAIN_TIME, Fingerprint, IMAGE_LABEL, Project, REVISION_LABEL,
+    ServicePlan,
+};
+
+/// What the settings of a service depend on, on one host.
+#[derive(Debug, Clone, Copy)]
+pub struct Placing<'a> {
+    /// The host's folder for the project's files.
+    pub folder: &'a Path,
+    /// The fingerprint of the image there.
+    pub image: &'a str,
+    /// The fingerprint of each of [`ComposeService::copies`].
+    pub copies: &'a BTreeMap<PathBuf, String>,
+    /// The id of a container there, for each of [`ComposeService::joins`].
+    pub joined: &'a BTreeMap<String, String>,
+}
+
+impl Placing<'_> {
+    /// The folder with a host's copies. Each has its fingerprint as its name, and so never changes under a container.
+    pub const COPIES: &'static str = "files";
+
+    /// The folder in which a host keeps the files that Compose has got, so that a failed change can be taken back.
+    pub const REVISIONS: &'static str = "revisions";
+
+    fn copy(&self, path: &Path) -> PathBuf {
+        self.folder.join(Self::COPIES).join(self.copies.get(path).map_or("", String::as_str))
+    }
+}
+
+/// The file for Compose.
+pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) -> String {
+    let mut document = document(project, plan.service, &plan.local_networks, placing);
+    let labels = section(section(section(&mut document, "services"), &plan.service.name), "labels");
+    let mut label = |key: &str, value: &str| {
+        labels.entry(key).or_insert(value.into());
+    };
+    label(REVISION_LABEL, &plan.revision);
+    label(IMAGE_LABEL, placing.image);
+    if let Some(front) = &plan.front {
+        label("overlay.service", front.name.as_str());
+        // The nodes must not reset connections while the program may still end them.
+        if let Some(grace) = parse_duration(text(plan.service.setting("stop_grace_period"))) {
+            label("overlay.stop-grace-period", &(DRAIN_TIME + grace.max(DRAIN_TIME)).as_secs().to_string());
+        }
+    }
+    if plan.has_data_per_host {
+        label("overlay.volumes", "per-host");
+    }
+    let mut document = Value::Object(document);
+    escape(&mut document);
+    document.to_string()
+}
+
+/// Makes a file of [`render`] into the one of a container of the same revision. The name of its image may stand for another by
+/// now. `None` if the text is not such a file.
+pub fn with_image(rendered: &str, container: &ComposeContainer) -> Option<String> {
+    let mut document: Value = serde_json::from_str(rendered).ok()?;
+    let settings = document.get_mut("services")?.get_mut(container.service())?.as_object_mut()?;
+    settings.insert("image".to_owned(), container.image.as_str().into());
+    section(settings, "labels").insert(IMAGE_LABEL.to_owned(), container.image_fingerprint().into());
+    Some(document.to_string())
+}
+
+/// Sums up all that makes a container of the service what it is, but for its image. It is the same for all hosts and users.
+pub(super) fn revision(
+    project: &Project,
+    service: &ComposeService,
+    local_networks: &[String],
+    copies: &BTreeMap<PathBuf, String>,
+) -> String {
+    let placing = Placing { folder: Path::new("/"), image: "", copies, joined: &BTreeMap::new() };
+    Fingerprint::of(json!([document(project, service, local_networks, &placing), service.deploy.is_dnsrr]))
+}
+
+fn document(
+    project: &Project,
+    service: &ComposeService,
+    local_networks: &[String],
+    placing: &Placing<'_>,
+) -> Map<String, Value> {
+    let (mut document, mut settings) = (Map::new(), service.settings.clone());
+    settings.insert("image".to_owned(), service.image.as_str().into());
+    // In a network of one host, Docker publishes the ports.
+    if local_networks.len() < service.networks.len() {
+        settings.insert("ports".to_owned(), service.ports.own_host.clone().into());
+        publish(&mut settings, &service.ports.everywhere);
+    }
+    for (key, network) in project.networks.iter().filter(|(key, _)| service.networks.contains(key)) {
+        let definition = match local_networks.contains(key) {
+            true => project.document["networks"][key].clone(),
+            false => json!({"name": network.name(), "external": true}),
+        };
+        section(&mut document, "networks").insert(key.clone(), definition);
+    }
+    for mount in settings.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten() {
+        let path = match service.binds.get(text(&mount["target"])) {
+            Some(Source::Copy(path)) => placing.copy(path),
+            Some(Source::Data(path)) => data_path(placing.folder, &project.folder, path),
+            Some(Source::Host(_)) => continue,
+            None => {
+                let definition = project.document["volumes"]
+                    .get(text(&mount["source"]))
+                    .filter(|_| mount["type"] == "volume");
+                let entry = definition.map(|it| (text(&mount["source"]).to_owned(), it.clone()));
+                section(&mut document, "volumes").extend(entry);
+                continue;
+            }
+        };
+        if let Some(mount) = mount.as_object_mut() {
+            mount.insert("source".to_owned(), path.to_string_lossy().into());
+        }
+    }
+    for kind in ["configs", "secrets"] {
+        for key in items(service.setting(kind)).iter().map(|it| text(&it["source"])) {
+            let mut definition = project.document[kind][key].clone();
+            if let Some(file) = definition.get_mut("file") {
+                *file = placing.copy(Path::new(text(file))).to_string_lossy().into();
+            }
+            section(&mut document, kind).insert(key.to_owned(), definition);
+        }
+    }
+    join(&mut settings, placing.joined);
+    document.insert("services".to_owned(), json!({&service.name: settings}));
+    document
+}
+
+/// Publishes ports by the label. They stay exposed, as proxies expect.
+fn publish(settings: &mut Map<String, Value>, ports: &[Publish]) {
+    if ports.is_empty() {
+        return;
+    }
+    let word = |port: &Publish| {
+        let address =
+            port.address().map(|it| if it.is_ipv6() { format!("[{it}]:") } else { format!("{it}:") });
+        format!("{}{}:{}/{}", address.unwrap_or_default(), port.published(), port.targets(), port.protocol())
+    };
+    let words: Vec<String> = ports.iter().map(word).collect();
+    section(settings, "labels").insert("overlay.publish".to_owned(), words.join(",").into());
+    let exposed = settings.entry("expose").or_insert(Value::Null);
+    let targets = ports.iter().map(|port| Value::from(format!("{}/{}", port.targets(), port.protocol())));
+    let mut all = items(exposed).to_vec();
+    targets.for_each(|target| all.extend((!all.contains(&target)).then_some(target)));
+    *exposed = all.into();
+}
+
+/// Names containers in place of services, because the file has no other service.
+fn join(settings: &mut Map<String, Value>, joined: &BTreeMap<String, String>) {
+    let joining = settings
+        .iter_mut()
+        .filter(|(key, _)| NAMESPACE_KEYS.contains(&key.as_str()) || *key == "volumes_from");
+    let references = joining.flat_map(|(_, setting)| match setting {
+        Value::Array(list) => list.iter_mut(),
+        one => std::slice::from_mut(one).iter_mut(),
+    });
+    for reference in references {
+        let Some(rest) = text(reference).strip_prefix("service:") else { continue };
+        let (service, mode) = rest.split_at(rest.find(':').unwrap_or(rest.len()));
+        if let Some(id) = joined.get(service) {
+            *reference = format!("container:{id}{mode}").into();
+        }
+    }
+}
+
+/// Keeps Compose from replacing variables a second time. It replaces none in keys.
+fn escape(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = text.replace('$', "$$"),
+        Value::Array(list) => list.iter_mut().for_each(escape),
+        Value::Object(map) => map.values_mut().for_each(escape),
+        _ => {}
+    }
+}

@@ -1,0 +1,141 @@
+//! Decides whether a container serves: when its health check passes, or else when its ports listen, or else after some seconds.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use overlay_api::EndpointSockets;
+use overlay_api::model::{Endpoint, HealthState};
+
+use super::ComposeContainer;
+use super::json::{items, text};
+use overlay_core::services::stand_in::Awaited;
+
+/// A container that replaces one that works has nothing to wait for. After so many ends, it is given up.
+const MAX_RESTARTS: u32 = 3;
+
+/// With these codes, a shell says that it cannot run a command. No other service's start mends that.
+const CANNOT_RUN: [i32; 2] = [126, 127];
+
+/// What is seen of a container at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Observation<'a> {
+    /// What Docker says.
+    pub container: &'a ComposeContainer,
+    /// How long ago it has started, by its host's clock.
+    pub age: Duration,
+    /// Its endpoints in the cluster's networks.
+    pub endpoints: &'a [Endpoint],
+    /// Its sockets, as far as known.
+    pub sockets: &'a EndpointSockets,
+}
+
+/// What a container is expected to do, and in what time.
+#[derive(Debug, Clone)]
+pub struct Patience {
+    /// What it must listen on, unless it has a health check.
+    pub awaited: Awaited,
+    /// The UDP ports of which it must also open one, if there are any.
+    pub udp_ports: BTreeSet<u16>,
+    /// Whether it must end with success.
+    pub must_complete: bool,
+    /// Whether a container that works is to go for it.
+    pub replaces: bool,
+    /// Whether it must be a backend.
+    pub is_backend: bool,
+    /// The user's limit. Without one, a health check and a job take their time.
+    pub timeout: Option<Duration>,
+}
+
+/// How far a container is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    /// It does not serve yet, for this reason.
+    Waiting(String),
+    /// It serves.
+    Serves,
+    /// It has ended with success.
+    Completed,
+    /// It will not serve, for this reason.
+    Failed(String),
+    /// It has not served in time, for this reason, and may only be slow.
+    TimedOut(String),
+}
+
+impl Patience {
+    /// The limit for containers that have no health check.
+    pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Judges a container that has been awaited for `waited`, and has ended and started again `restarts` times meanwhile.
+    pub fn judge(&self, seen: &Observation<'_>, waited: Duration, restarts: u32) -> Progress {
+        let progress = match self.state(seen) {
+            Progress::Waiting(_) if self.replaces && restarts >= MAX_RESTARTS => {
+                return Progress::Failed(format!("it has ended and started again {restarts} times"));
+            }
+            progress => progress,
+        };
+        let has_own_limit =
+            restarts == 0 && (self.must_complete || seen.container.health() == Some("starting"));
+        // The age of a container with a health check does not tell since when its ports could have been open.
+        let elapsed = if seen.container.health().is_some() { waited } else { waited.max(seen.age) };
+        match (progress, self.timeout.or((!has_own_limit).then_some(Self::TIMEOUT))) {
+            (Progress::Waiting(why), Some(limit))
+                if elapsed >= limit && waited >= limit.min(Awaited::TIMEOUT) =>
+            {
+                Progress::TimedOut(format!("after {} s, {why}", elapsed.as_secs()))
+            }
+            (progress, _) => progress,
+        }
+    }
+
+    fn state(&self, &Observation { container, age, endpoints, sockets }: &Observation<'_>) -> Progress {
+        let (code, waiting) = (container.exit_code(), |why: &str| Progress::Waiting(why.to_owned()));
+        match container.status() {
+            "running" => {}
+            "exited" if code == 0 && (self.must_complete || !self.replaces) => return Progress::Completed,
+            "exited" => return Progress::Failed(format!("it has ended with the code {code}")),
+            "restarting" if CANNOT_RUN.contains(&code) => {
+                return Progress::Failed(format!("it keeps ending with the code {code}"));
+            }
+            "restarting" => return waiting(&format!("it keeps ending with the code {code}")),
+            _ if !container.state.error.is_empty() => return Progress::Failed(container.state.error.clone()),
+            status => return Progress::Failed(format!("it is {status}")),
+        }
+        let lack = match container.health() {
+            _ if self.must_complete => Some("it has not ended".to_owned()),
+            Some("healthy") => None,
+            Some("starting") => Some("its health check has not passed".to_owned()),
+            Some(_) => return Progress::Failed(failed_check(container)),
+            None => self.awaited.lack(sockets, age).or_else(|| self.lack_of_udp(sockets)),
+        };
+        lack.or_else(|| self.lack_as_backend(endpoints)).map_or(Progress::Serves, Progress::Waiting)
+    }
+
+    fn lack_of_udp(&self, sockets: &EndpointSockets) -> Option<String> {
+        let port = self.udp_ports.first().filter(|_| self.udp_ports.is_disjoint(&sockets.udp));
+        port.map(|port| format!("it does not listen on UDP port {port}"))
+    }
+
+    fn lack_as_backend(&self, endpoints: &[Endpoint]) -> Option<String> {
+        let mut memberships = endpoints.iter().filter_map(|endpoint| endpoint.service.as_ref()).peekable();
+        if self.is_backend && memberships.peek().is_none() {
+            return Some("it is no backend of its service".to_owned());
+        }
+        let health = memberships.filter_map(|it| it.health.as_ref()).find(|health| {
+            // A port that the container before had open must not go without a backend.
+            let is_closed = |port| matches!(&self.awaited, Awaited::Ports(ports) if ports.contains(port));
+            health.state != HealthState::Healthy || health.closed_ports.iter().any(is_closed)
+        })?;
+        Some(health.error.clone().unwrap_or_else(|| "it has not passed a check".to_owned()))
+    }
+}
+
+/// A program says why it fails at its start, as before a usage, or at its end, as after a meter of progress.
+fn failed_check(container: &ComposeContainer) -> String {
+    let output = items(&container.state.health["Log"]).last().map_or("", |check| text(&check["Output"]));
+    let mut lines = output.lines().map(str::trim).filter(|line| !line.is_empty());
+    match (lines.next(), lines.next_back()) {
+        (None, _) => "its health check fails".to_owned(),
+        (Some(only), None) => format!("its health check fails: {only}"),
+        (Some(first), Some(last)) => format!("its health check fails: {first} … {last}"),
+    }
+}

@@ -1,0 +1,425 @@
+//! What the hosts have, read from the JSON that Docker prints.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use chrono::DateTime;
+use overlay_api::NodeDetail;
+use overlay_api::model::{Availability, Labels, Node, Protocol};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::json::{entries, items};
+use super::{Fingerprint, Footprint, IMAGE_LABEL, REVISION_LABEL, SERVICE_LABEL};
+
+/// A node of the cluster, and what is known about its host.
+#[derive(Debug, Clone)]
+pub struct SurveyedHost {
+    /// The node, as far as constraints ask for it.
+    pub node: Node,
+    /// What the cluster remembers of the project on this host.
+    pub footprint: Footprint,
+    /// Whether the host was asked, and what it has said.
+    pub access: Access,
+}
+
+/// Whether a host was asked, and what it has said.
+#[derive(Debug, Clone)]
+pub enum Access {
+    /// Nothing suggests that the project has anything there.
+    Unasked,
+    /// The host has answered.
+    Answered(Box<HostSurvey>),
+    /// The host does not answer.
+    Absent {
+        /// Why not.
+        cause: String,
+        /// What the user can do about it.
+        hint: String,
+        /// Whether its containers still get clients.
+        serves: bool,
+    },
+}
+
+/// What a host has of a project.
+#[derive(Debug, Clone, Default)]
+pub struct HostSurvey {
+    /// Its Docker.
+    pub engine: Engine,
+    /// The project's containers, without those of `docker compose run`.
+    pub containers: Vec<ComposeContainer>,
+    /// The containers that have the project's name in their label, but may be another application's.
+    pub foreign: Vec<ComposeContainer>,
+    /// The names of all volumes.
+    pub volumes: BTreeSet<String>,
+    /// The names of the networks that only this host has.
+    pub networks: BTreeSet<String>,
+    /// The project's images by their names.
+    pub images: BTreeMap<String, Image>,
+    /// The folder for the project's files.
+    pub folder: PathBuf,
+    /// Those of [`Project::paths_on_host`](super::Project::paths_on_host) that exist.
+    pub paths: BTreeSet<PathBuf>,
+}
+
+impl HostSurvey {
+    /// Tells the project's containers from the others with its label. Compose names a project after its folder, so two
+    /// applications can have one name. A container is the project's if `overlayctl compose` has made it, or has recorded its
+    /// service on the host.
+    ///
+    /// `deployed` has the services of a file that is to be deployed. If the host runs one of them, the file takes over.
+    pub fn new(labelled: Vec<ComposeContainer>, footprint: &Footprint, deployed: &[&str]) -> Self {
+        let is_known =
+            |it: &ComposeContainer| !it.revision().is_empty() || footprint.services.contains(it.service());
+        let is_taken_over = labelled.iter().any(|it| !is_known(it) && deployed.contains(&it.service()));
+        let (containers, foreign) = labelled.into_iter().partition(|it| is_taken_over || is_known(it));
+        Self { containers, foreign, ..Self::default() }
+    }
+}
+
+impl SurveyedHost {
+    /// A node whose host has not been asked.
+    pub fn new(project: &str, NodeDetail { row, labels, underlay, tunnel, .. }: NodeDetail) -> Self {
+        let footprint = Footprint::of(project, &labels);
+        let (gossip_port, api_port, data_port, facts_key, drained_at, ca_generation, key) =
+            Default::default();
+        let node = Node {
+            id: row.id,
+            hostname: row.hostname,
+            addr: row.addr,
+            version: row.version,
+            manager: row.manager.is_some(),
+            availability: row.availability,
+            labels,
+            underlay,
+            tunnel,
+            gossip_port,
+            api_port,
+            data_port,
+            facts_key,
+            drained_at,
+            ca_generation,
+            key,
+        };
+        Self { node, footprint, access: Access::Unasked }
+    }
+
+    /// The node's host name.
+    pub fn name(&self) -> &str {
+        &self.node.hostname
+    }
+
+    /// What the host has said.
+    pub fn survey(&self) -> Option<&HostSurvey> {
+        match &self.access {
+            Access::Answered(survey) => Some(survey),
+            Access::Unasked | Access::Absent { .. } => None,
+        }
+    }
+
+    /// The project's containers.
+    pub fn containers(&self) -> &[ComposeContainer] {
+        self.survey().map_or(&[], |survey| &survey.containers)
+    }
+
+    /// The containers that only have the project's name.
+    pub fn foreign(&self) -> &[ComposeContainer] {
+        self.survey().map_or(&[], |survey| &survey.foreign)
+    }
+
+    /// Lets the name stand for the containers that plain Compose has made.
+    pub fn adopt_foreign(&mut self) {
+        if let Access::Answered(survey) = &mut self.access {
+            survey.containers.append(&mut survey.foreign);
+        }
+    }
+
+    /// The containers of one service, as far as known.
+    pub fn containers_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ComposeContainer> {
+        self.containers().iter().filter(move |container| container.service() == service)
+    }
+
+    pub(super) const fn is_absent(&self) -> bool {
+        matches!(self.access, Access::Absent { .. })
+    }
+
+    pub(super) fn takes_containers(&self) -> bool {
+        self.node.availability == Availability::Active && !self.is_absent()
+    }
+}
+
+/// The output of `docker info`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Engine {
+    /// As `uname -m` prints it.
+    pub(super) architecture: String,
+    pub(super) labels: Option<Vec<String>>,
+}
+
+impl Engine {
+    /// The architecture, as images name it.
+    pub fn image_architecture(&self) -> &str {
+        image_architecture(&self.architecture)
+    }
+}
+
+pub(super) fn image_architecture(machine: &str) -> &str {
+    match machine {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}
+
+/// The output of `docker image inspect`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Image {
+    pub(super) architecture: String,
+    repo_digests: Option<Vec<String>>,
+    created: Option<String>,
+    metadata: Value,
+    config: Value,
+    #[serde(rename = "RootFS")]
+    root_fs: Value,
+}
+
+impl Image {
+    /// Tells images apart by their content. An image's id depends on how a host stores it, and versions of Docker differ in
+    /// the empty settings that they print.
+    pub fn fingerprint(&self) -> String {
+        const KEYS: [&str; 10] = [
+            "Cmd",
+            "Entrypoint",
+            "Env",
+            "ExposedPorts",
+            "Healthcheck",
+            "Labels",
+            "StopSignal",
+            "User",
+            "Volumes",
+            "WorkingDir",
+        ];
+        let is_set = |value: &&Value| ![json!(null), json!(""), json!([]), json!({})].contains(value);
+        let settings = KEYS.map(|key| self.config.get(key).filter(is_set));
+        Fingerprint::of(json!([self.root_fs["Layers"], settings]))
+    }
+
+    /// The name under which a registry may have exactly this image.
+    pub(super) fn digest(&self, name: &str) -> Option<&str> {
+        let digests = self.repo_digests.as_deref().unwrap_or_default();
+        let is_named =
+            |digest: &&String| digest.split('@').next().is_some_and(|repository| name.contains(repository));
+        digests.iter().find(is_named).or(digests.first()).map(String::as_str)
+    }
+
+    /// When it was made, or has got its name.
+    pub(super) fn renewed(&self) -> Option<i64> {
+        let times = [self.created.as_deref(), self.metadata["LastTagTime"].as_str()];
+        times.into_iter().flatten().filter_map(unix_millis).max()
+    }
+
+    /// The paths at which it asks for volumes.
+    pub(super) fn volumes(&self) -> impl Iterator<Item = &String> {
+        entries(&self.config["Volumes"]).map(|(path, _)| path)
+    }
+
+    /// The TCP ports that it exposes.
+    pub fn exposed(&self) -> BTreeSet<u16> {
+        tcp_ports(&self.config["ExposedPorts"])
+    }
+}
+
+/// The output of `docker inspect`.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ComposeContainer {
+    /// The container's id.
+    pub id: String,
+    name: String,
+    /// The id of its image.
+    pub image: String,
+    /// How often Docker has started it again by itself.
+    pub restart_count: u32,
+    pub(super) state: ProcessState,
+    config: Settings,
+    pub(super) host_config: HostSettings,
+    pub(super) mounts: Vec<MountPoint>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ProcessState {
+    pub(super) status: String,
+    pub(super) exit_code: i32,
+    pub(super) error: String,
+    started_at: String,
+    pub(super) health: Value,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Settings {
+    image: String,
+    labels: Option<Labels>,
+    exposed_ports: Value,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct HostSettings {
+    network_mode: String,
+    pid_mode: String,
+    ipc_mode: String,
+    port_bindings: Option<BTreeMap<String, Value>>,
+    pub(super) restart_policy: Value,
+    binds: Option<Vec<String>>,
+    mounts: Value,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct MountPoint {
+    #[serde(rename = "Type")]
+    pub(super) kind: String,
+    pub(super) name: String,
+    pub(super) source: PathBuf,
+    pub(super) destination: String,
+    #[serde(rename = "RW")]
+    pub(super) is_writable: bool,
+}
+
+impl ComposeContainer {
+    /// The container's name.
+    pub fn name(&self) -> &str {
+        self.name.trim_start_matches('/')
+    }
+
+    /// The value of a label, or an empty text.
+    pub fn label(&self, key: &str) -> &str {
+        self.config.labels.as_ref().and_then(|labels| labels.get(key)).map_or("", String::as_str)
+    }
+
+    /// The name of its service in the Compose file.
+    pub fn service(&self) -> &str {
+        self.label(SERVICE_LABEL)
+    }
+
+    /// The digest of the settings from which `overlayctl compose` has made it.
+    pub fn revision(&self) -> &str {
+        self.label(REVISION_LABEL)
+    }
+
+    pub(super) fn image_fingerprint(&self) -> &str {
+        self.label(IMAGE_LABEL)
+    }
+
+    /// The name by which it has got its image.
+    pub fn image_name(&self) -> &str {
+        &self.config.image
+    }
+
+    /// Docker's word for its state, such as `running` or `exited`.
+    pub fn status(&self) -> &str {
+        &self.state.status
+    }
+
+    /// Whether it has processes.
+    pub fn runs(&self) -> bool {
+        ["running", "paused"].contains(&self.status())
+    }
+
+    /// The code with which it has ended last.
+    pub const fn exit_code(&self) -> i32 {
+        self.state.exit_code
+    }
+
+    /// The result of its own health check, if it has one.
+    pub fn health(&self) -> Option<&str> {
+        self.state.health["Status"].as_str().filter(|status| *status != "none")
+    }
+
+    /// When it has started last, in milliseconds since the Unix epoch.
+    pub fn started(&self) -> Option<i64> {
+        unix_millis(&self.state.started_at)
+    }
+
+    /// Whether its labels make it a backend of a service of the cluster.
+    pub fn is_backend(&self) -> bool {
+        !self.label("overlay.service").is_empty()
+    }
+
+    /// The TCP ports that it exposes.
+    pub fn exposed(&self) -> BTreeSet<u16> {
+        tcp_ports(&self.config.exposed_ports)
+    }
+
+    /// Whether it can write to a volume, or to a path of its host.
+    pub fn writes_to_mount(&self) -> bool {
+        self.mounts.iter().any(|mount| mount.is_writable && mount.kind != "tmpfs")
+    }
+
+    /// The paths of the host that it mounts.
+    pub fn mounted_paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.mounts.iter().map(|mount| &mount.source)
+    }
+
+    /// The ports that it has asked of its own host, each with its target.
+    pub fn host_ports(&self) -> impl Iterator<Item = (&str, &str, &str)> {
+        self.host_config.port_bindings.iter().flatten().flat_map(|(target, bindings)| {
+            let bindings = bindings.as_array().into_iter().flatten();
+            bindings.map(move |it| {
+                let [address, port] = ["HostIp", "HostPort"].map(|key| it[key].as_str().unwrap_or_default());
+                (address, port, target.as_str())
+            })
+        })
+    }
+
+    /// Those of its host's ports that no other container can have.
+    pub(super) fn fixed_host_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        self.host_ports()
+            .filter_map(|(_, port, target)| {
+                Some((target.rsplit('/').next()?.parse().ok()?, port.parse().ok()?))
+            })
+            .filter(|(_, port)| *port != 0)
+    }
+
+    /// The ids of the containers whose namespaces it shares.
+    pub fn joined(&self) -> impl Iterator<Item = &str> {
+        let HostSettings { network_mode, pid_mode, ipc_mode, .. } = &self.host_config;
+        [network_mode, pid_mode, ipc_mode].into_iter().filter_map(|mode| mode.strip_prefix("container:"))
+    }
+
+    /// The first path at which it writes to a volume without a name.
+    pub(super) fn anonymous_volume(&self) -> Option<&str> {
+        let mount =
+            self.mounts.iter().find(|it| it.kind == "volume" && it.is_writable && is_anonymous(&it.name));
+        mount.map(|mount| mount.destination.as_str())
+    }
+
+    pub(super) fn mounts_volume(&self, name: &str) -> bool {
+        self.mounts.iter().any(|mount| mount.kind == "volume" && mount.name == name)
+    }
+
+    /// Whether it was created with the name of a volume. Docker never removes such a volume with the container.
+    pub(super) fn asks_for_volume(&self, name: &str) -> bool {
+        let HostSettings { binds, mounts, .. } = &self.host_config;
+        binds.iter().flatten().any(|bind| bind.split(':').next() == Some(name))
+            || items(mounts).iter().any(|mount| mount["Source"] == name)
+    }
+}
+
+/// Docker makes up a name of 64 digits for a volume that has none.
+pub(super) fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn unix_millis(text: &str) -> Option<i64> {
+    DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis())
+}
+
+/// Reads a map whose keys are like `80/tcp`.
+fn tcp_ports(ports: &Value) -> BTreeSet<u16> {
+    entries(ports).filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect()
+}

@@ -1,0 +1,259 @@
+//! Plans `compose down`. A thing goes only if it is known to be this project's, and if Compose would remove it too.
+//!
+//! Compose's label alone proves nothing. It has the project's name, which is often that of a folder such as `docker`. And it
+//! stays on a volume that the file has since dropped, or has declared external.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::model::{Labels, Network};
+use serde::Deserialize;
+
+use super::outline::Declarations;
+use super::survey::is_anonymous;
+use super::{ComposeContainer, Footprint, HostSurvey, Outline, PROJECT_LABEL, SurveyedHost};
+
+/// What the user asks of `down`.
+#[derive(Debug, Clone, Copy)]
+pub struct Teardown<'a> {
+    /// The project's name.
+    pub project: &'a str,
+    /// What is known of its file.
+    pub file: &'a KnownFile,
+    /// The services whose containers go. Without any, the whole project goes.
+    pub services: &'a [String],
+    /// Whether the volumes go too.
+    pub volumes: bool,
+}
+
+/// What is known of a project's file.
+#[derive(Debug, Clone)]
+pub enum KnownFile {
+    /// Compose has read it.
+    Read(Outline),
+    /// There is none, so the record of the last `up` counts.
+    Missing,
+    /// There is one, but what it says is unknown.
+    Unreadable,
+}
+
+/// What a host's Docker has besides the project's containers.
+#[derive(Debug, Clone, Default)]
+pub struct Inventory {
+    /// All volumes by their names, each with the project in its label, or an empty text.
+    pub volumes: BTreeMap<String, String>,
+    /// The networks of this host alone that have the project's label.
+    pub networks: BTreeSet<String>,
+    /// All containers, of whatever project.
+    pub containers: Vec<VolumeUser>,
+}
+
+/// A container, as `docker ps` lists it.
+#[derive(Debug, Clone, Deserialize)]
+pub struct VolumeUser {
+    id: String,
+    name: String,
+    /// The names of its volumes and the paths of its bind mounts, with commas between them.
+    mounts: String,
+}
+
+/// What becomes of a container, a volume or a network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fate {
+    /// It goes.
+    Goes,
+    /// It stays, because it may be another application's.
+    NotDeployed,
+    /// It stays, because it does not have the project's label.
+    NotCreated,
+    /// It stays, because the file declares it external.
+    External,
+    /// It stays, because the file does not have it, or only for a profile that is off.
+    NotInFile,
+    /// It stays, because only the file can tell whether it may go.
+    NeedsFile,
+    /// It stays, because a container has taken it over from an earlier one. Compose keeps those too.
+    Inherited,
+    /// It stays, because the container with this name stays and mounts it.
+    InUse(String),
+}
+
+/// What `down` does on one host.
+#[derive(Debug, Clone, Default)]
+pub struct HostTeardown<'a> {
+    /// The containers that go.
+    pub containers: Vec<&'a ComposeContainer>,
+    /// The containers that stay, although they have the project's label.
+    pub foreign: Vec<&'a ComposeContainer>,
+    /// The volumes with a name that may be the project's.
+    pub volumes: BTreeMap<&'a str, Fate>,
+    /// The anonymous volumes of the containers that go.
+    pub anonymous_volumes: BTreeMap<&'a str, Fate>,
+    /// The networks of this host alone.
+    pub networks: BTreeMap<&'a str, Fate>,
+}
+
+impl KnownFile {
+    /// For a file that the user has not named. If it has none of the project's services, it is another project's.
+    pub fn unless_unrelated(self, hosts: &[SurveyedHost]) -> Self {
+        let Self::Read(outline) = &self else { return self };
+        let footprints = hosts.iter().map(|host| &host.footprint);
+        let recorded = Vec::from_iter(footprints.flat_map(|it| it.services.iter().chain(it.data.keys())));
+        let is_related = recorded.is_empty() || recorded.iter().any(|name| outline.services.contains(*name));
+        // What a file declares external is never deleted, whoever's file it is.
+        let mut volumes = hosts.iter().flat_map(|host| &host.footprint.volumes);
+        let protects = volumes.any(|name| outline.volumes.is_external(name));
+        if is_related || protects { self } else { Self::Missing }
+    }
+}
+
+impl Teardown<'_> {
+    /// Whether the whole project goes, and not only some services.
+    pub const fn is_whole(&self) -> bool {
+        self.services.is_empty()
+    }
+
+    /// Whether the containers of a service go.
+    pub fn includes(&self, service: &str) -> bool {
+        self.is_whole() || self.services.iter().any(|name| name == service)
+    }
+
+    /// Whether a network, a service or a policy of the cluster with these labels is the project's.
+    pub fn owns(&self, labels: &Labels) -> bool {
+        labels.get(PROJECT_LABEL).is_some_and(|project| project == self.project)
+    }
+
+    /// Whether something that is to go is on a host with this footprint.
+    pub fn concerns(&self, footprint: &Footprint) -> bool {
+        footprint.services.iter().any(|name| self.includes(name)) || self.volumes && !footprint.is_empty()
+    }
+
+    /// Decides about a network of the cluster that the project [owns](Self::owns).
+    pub fn of_network(&self, network: &Network) -> Fate {
+        self.of_declared_network(network.name.as_str())
+    }
+
+    /// Decides about all that a host has.
+    pub fn on_host<'a>(
+        &self,
+        footprint: &Footprint,
+        survey: &'a HostSurvey,
+        inventory: &'a Inventory,
+    ) -> HostTeardown<'a> {
+        let included = |all: &'a [ComposeContainer]| all.iter().filter(|it| self.includes(it.service()));
+        let mut plan = HostTeardown {
+            containers: included(&survey.containers).collect(),
+            foreign: included(&survey.foreign).collect(),
+            ..HostTeardown::default()
+        };
+        if !self.is_whole() {
+            return plan;
+        }
+        // Docker also removes a network that a stopped container needs.
+        let is_alone = survey.foreign.is_empty() && !(footprint.is_empty() && survey.containers.is_empty());
+        for name in &inventory.networks {
+            plan.networks
+                .insert(name, if is_alone { self.of_declared_network(name) } else { Fate::NotDeployed });
+        }
+        if !self.volumes {
+            return plan;
+        }
+        for (name, project) in &inventory.volumes {
+            let users = Vec::from_iter(survey.containers.iter().filter(|it| it.mounts_volume(name)));
+            let is_used = !users.is_empty() || footprint.has_volume(name);
+            let (fates, fate) = if !users.is_empty() && is_anonymous(name) {
+                (&mut plan.anonymous_volumes, self.of_anonymous_volume(name, &users))
+            } else if is_used || project == self.project {
+                (&mut plan.volumes, self.of_volume(name, project, is_used, footprint))
+            } else {
+                continue;
+            };
+            let holder = inventory.other_user(name, &survey.containers).filter(|_| fate == Fate::Goes);
+            fates.insert(name, holder.map_or(fate, |holder| Fate::InUse(holder.name.clone())));
+        }
+        plan
+    }
+
+    /// `project` is from the volume's label. `is_used` says that the project has had the volume on this host.
+    fn of_volume(&self, name: &str, project: &str, is_used: bool, footprint: &Footprint) -> Fate {
+        let by_file = match self.file {
+            KnownFile::Read(outline) => of_declared(&outline.volumes, name),
+            KnownFile::Missing if footprint.volumes.contains(name) => Fate::Goes,
+            KnownFile::Missing | KnownFile::Unreadable => Fate::NeedsFile,
+        };
+        match by_file {
+            Fate::External | Fate::NotInFile => by_file,
+            _ if project != self.project => Fate::NotCreated,
+            _ if !is_used => Fate::NotDeployed,
+            _ => by_file,
+        }
+    }
+
+    fn of_anonymous_volume(&self, name: &str, users: &[&ComposeContainer]) -> Fate {
+        match self.file {
+            KnownFile::Unreadable => Fate::NeedsFile,
+            KnownFile::Read(outline) if outline.volumes.is_external(name) => Fate::External,
+            KnownFile::Read(outline) if users.iter().any(|it| !outline.services.contains(it.service())) => {
+                Fate::NotInFile
+            }
+            _ if users.iter().any(|it| it.asks_for_volume(name)) => Fate::Inherited,
+            _ => Fate::Goes,
+        }
+    }
+
+    /// A network has no data, so without the file its label is enough.
+    fn of_declared_network(&self, name: &str) -> Fate {
+        match self.file {
+            KnownFile::Read(outline) => of_declared(&outline.networks, name),
+            KnownFile::Missing | KnownFile::Unreadable => Fate::Goes,
+        }
+    }
+
+    /// The footprint of a host on which its plan has been carried out.
+    pub fn footprint_after(&self, before: &Footprint, plan: &HostTeardown<'_>) -> Footprint {
+        let mut after = before.clone();
+        for service in before.services.iter().filter(|name| self.includes(name)) {
+            after.remove_containers(service);
+        }
+        going(&plan.volumes).for_each(|volume| after.remove_volume(volume));
+        if self.volumes {
+            // The plan has each recorded volume that exists.
+            let missing = before.volumes.iter().filter(|name| !plan.volumes.contains_key(name.as_str()));
+            missing.for_each(|volume| after.remove_volume(volume));
+        }
+        after
+    }
+}
+
+impl HostTeardown<'_> {
+    /// The volumes that go, with or without a name.
+    pub fn going_volumes(&self) -> impl Iterator<Item = &str> {
+        going(&self.volumes).chain(going(&self.anonymous_volumes))
+    }
+
+    /// The networks that go.
+    pub fn going_networks(&self) -> impl Iterator<Item = &str> {
+        going(&self.networks)
+    }
+}
+
+impl Inventory {
+    /// A container that mounts a volume, and is none of these.
+    fn other_user(&self, volume: &str, own: &[ComposeContainer]) -> Option<&VolumeUser> {
+        let mut users = self.containers.iter().filter(|it| it.mounts.split(',').any(|name| name == volume));
+        users.find(|user| own.iter().all(|container| container.id != user.id))
+    }
+}
+
+fn of_declared(declarations: &Declarations, name: &str) -> Fate {
+    if declarations.owns(name) {
+        Fate::Goes
+    } else if declarations.is_external(name) {
+        Fate::External
+    } else {
+        Fate::NotInFile
+    }
+}
+
+fn going<'a>(fates: &BTreeMap<&'a str, Fate>) -> impl Iterator<Item = &'a str> {
+    fates.iter().filter(|(_, fate)| **fate == Fate::Goes).map(|(name, _)| *name)
+}

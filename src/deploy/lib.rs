@@ -1,0 +1,12 @@
+//! Decides how applications get onto a cluster. Only `overlayctl` uses this package, and carries its decisions out.
+//!
+//! It is as pure as the core: no module here uses the clock, files, sockets or other programs.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`compose`] | deploying a Compose file on several hosts, and taking it down |
+//! | [`stack`] | the conversion of Swarm's stack files into Compose files |
+#![forbid(unsafe_code)]
+
+pub mod compose;
+pub mod stack;
