@@ -6,8 +6,11 @@ SHELL := bash
 .PHONY: help setup build package demo demo-voting demo-etcd test worlds kernels arm64 fresh test-long setup-runtimes test-runtimes \
   first-hour release rehearsal affected sim fuzz check bench clean record-interface reference
 
-# Debug builds: the demo and the tests start seconds after a change.
+# The demo takes the programs from a folder that the user names, and then builds nothing.
+INSTALLED := $(OVERLAY_BIN_DIR)
+# Debug builds: they are not optimized, so the demo and the tests start soon after a change.
 export OVERLAY_BIN_DIR := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/debug
+IS_FIRST_BUILD := $(if $(wildcard $(OVERLAY_BIN_DIR)/overlayd),,yes)
 # Benchmarks need optimized builds.
 RELEASE := $(or $(CARGO_TARGET_DIR),$(CURDIR)/target)/release
 
@@ -42,11 +45,14 @@ help: ## Lists the targets
 setup: ## Installs what building and testing need (quick when nothing is missing)
 	@scripts/setup
 
+FORECAST := $(if $(IS_FIRST_BUILD),The first build takes about 8 minutes on two cores.)
+demo: FORECAST := The demo takes about $(if $(INSTALLED),a minute,$(if $(IS_FIRST_BUILD),9 minutes on two cores with the first build,a minute)).
+
 # There are no examples. Asking for them gives the dependencies the features that they have in tests, so that
 # `cargo test` builds none of them again.
 build: ## Builds overlayd and overlayctl
-	@scripts/setup demo
-	@[ -e $(OVERLAY_BIN_DIR)/overlayd ] || echo "The first build takes about 15 minutes on two cores; later ones take seconds."
+	@$(if $(FORECAST),echo '$(FORECAST)')
+	@scripts/setup build
 	cargo build --bin overlayd --bin overlayctl --examples
 
 package: setup ## Builds the Debian package, the RPM, the archive and the container image in target/package (ARCH=arm64: for that architecture)
@@ -59,8 +65,12 @@ release: ## Builds all packages for both architectures, with checksums, in targe
 	@$(MAKE) --no-print-directory package ARCH=arm64
 	@packaging/release
 
-demo: build ## Shows three nodes on this machine, one network, and traffic between them
-	@netns-scripts/demo.sh
+demo: $(if $(INSTALLED),,build) ## Shows three nodes on this machine, one network, and traffic between them (OVERLAY_BIN_DIR=FOLDER: with the programs there)
+ifneq ($(INSTALLED),)
+	@echo '$(FORECAST)'
+	@scripts/setup demo
+endif
+	@$(if $(INSTALLED),OVERLAY_BIN_DIR='$(INSTALLED)') netns-scripts/demo.sh
 
 demo-voting: build ## Shows an application that votes, while parts of it are killed (VARIANT=haproxy: with HAProxy)
 	@scripts/setup examples
@@ -79,10 +89,10 @@ test: $(if $(ONLY),,build) ## Runs the quick tests, with labs of network namespa
 worlds: setup build ## Prints what works on which kinds of hosts and networks (needs root)
 	@cargo test --quiet --test netns --features overlay-netns/long worlds:: -- --show-output | scripts/worlds-table
 
-kernels: build ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (KERNELS=6.1,7.3:igb: only these; needs root)
+kernels: setup ## Runs some tests of the data path and the demo on other Linux kernels, in virtual machines (KERNELS=6.1,7.3:igb: only these; needs root)
 	@scripts/kernels $$(tr , ' ' <<<'$(KERNELS)')
 
-arm64: setup ## Builds a package for arm64 without optimization, and lets containers ping in a virtual machine that has it
+arm64: setup ## Builds a package for arm64 with little optimization, and lets containers ping in a virtual machine that has it
 	@scripts/setup arm64
 	@ARCH=arm64 packaging/build debug
 	@scripts/arm64
@@ -121,7 +131,7 @@ record-interface: build ## Records new commands, flags, settings, routes and JSO
 	OVERLAY_RECORD_INTERFACE=1 cargo test --test interface
 
 reference: ## Writes what is generated from the code: docs/reference
-	@scripts/setup demo
+	@scripts/setup build
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 

@@ -9,7 +9,19 @@ use overlay_harness::command::output;
 
 #[test]
 fn the_demo_runs_and_shows_its_results() -> Result<()> {
-    let output_text = output(script("demo.sh")?.env("OVERLAY_LAB", unique("demo")))?;
+    // As a user who has the programs, and no compiler.
+    let without_rust = tempfile::tempdir()?;
+    for program in ["cargo", "rustc", "rustup"] {
+        std::os::unix::fs::symlink("/bin/false", without_rust.path().join(program))?;
+    }
+    let mut make = Command::new("make");
+    make.current_dir(binaries::workspace()).env_remove("MAKEFLAGS").env("OVERLAY_LAB", unique("demo"));
+    make.env("PATH", format!("{}:{}", without_rust.path().display(), std::env::var("PATH")?));
+    let output_text = output(make.arg("demo").arg(format!("OVERLAY_BIN_DIR={}", programs()?.display())))?;
+    ensure!(
+        output_text.matches("takes about").count() == 1,
+        "the demo must tell its time once:\n{output_text}"
+    );
     for text in [
         "overlayctl cluster init",
         "overlayctl network create mynet",
@@ -69,11 +81,13 @@ fn an_interactive_lab_starts_and_stops() -> Result<()> {
 }
 
 fn script(name: &str) -> Result<Command> {
-    let programs: PathBuf =
-        binaries::overlayd()?.parent().context("the program has no parent folder")?.into();
     let mut command = Command::new(binaries::workspace().join("netns-scripts").join(name));
-    command.env("OVERLAY_BIN_DIR", programs);
+    command.env("OVERLAY_BIN_DIR", programs()?);
     Ok(command)
+}
+
+fn programs() -> Result<PathBuf> {
+    Ok(binaries::overlayd()?.parent().context("the program has no parent folder")?.into())
 }
 
 /// A name for a lab that no other test run uses.
