@@ -79,6 +79,11 @@ impl Worker {
         }
     }
 
+    /// For a node that is not the holder. The machine that it has heard may be the holder.
+    pub(super) fn forget_rival(&self) {
+        self.shared.findings.lock().rival = None;
+    }
+
     pub(super) fn assign(&mut self, duty: &Duty) {
         if self.duty == *duty {
             return;
@@ -144,11 +149,8 @@ impl Shared {
                 }
             }
             if pause >= Duration::from_secs(1) {
-                let rivals =
-                    join_all(lans.iter().map(|(ip, device)| Netlink::rivals_for_own(*ip, *device))).await;
-                self.report(|it| {
-                    it.rival = rivals.into_iter().flatten().flatten().next().map(|mac| mac.bytes());
-                });
+                // The answer of a rival silences this node, and so ends this duty. The check must still report it.
+                tokio::spawn(self.clone().look_for_rival(lans.to_vec())).await?;
                 self.count(
                     &mut failures,
                     router_answers(&netlink, lans).await == Some(false),
@@ -158,6 +160,11 @@ impl Shared {
             sleep(pause).await;
         }
         Ok(())
+    }
+
+    async fn look_for_rival(self, lans: Vec<(IpAddr, u32)>) {
+        let rivals = join_all(lans.iter().map(|(ip, device)| Netlink::rivals_for_own(*ip, *device))).await;
+        self.report(|it| it.rival = rivals.into_iter().flatten().flatten().next().map(|mac| mac.bytes()));
     }
 
     async fn keep_routed(&self, program: PathBuf, ips: BTreeSet<IpAddr>) -> Result<()> {

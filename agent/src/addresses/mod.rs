@@ -197,6 +197,9 @@ impl Tended {
         }
         self.is_witness = circle.is_witness(*me);
         let is_holder = claim.is_some_and(|claim| claim.holder == *me);
+        if !is_holder {
+            self.worker.forget_rival();
+        }
         let stance = Stance {
             obstacle,
             claim: claim.filter(|_| self.is_witness || is_holder),
