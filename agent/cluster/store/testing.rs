@@ -8,8 +8,9 @@ use std::process::Command;
 use nix::mount::{MntFlags, umount2};
 use tempfile::TempDir;
 
-/// The releases that have a fixture. From format 3 on, it has the name of its format.
-pub(crate) const RELEASES: [&str; 5] = ["3b8f79e", "98b5dfd", "format3", "format4", "format5"];
+/// The fixtures. One with the name of a commit was written by that release, and one with the name of a format by a build
+/// before the format's release.
+pub(crate) const RELEASES: [&str; 6] = ["3b8f79e", "98b5dfd", "format3", "format4", "format5", "173ed4e"];
 
 /// Unpacks the fixture of a release: see `tests/fixtures/make`.
 pub(crate) fn fixture(release: &str) -> TempDir {

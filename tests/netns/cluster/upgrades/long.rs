@@ -223,9 +223,18 @@ fn a_cluster_of_format_4_comes_up_whole() {
 
 #[test]
 fn a_cluster_of_format_5_comes_up_whole() {
+    comes_up_at_level_5("format5");
+}
+
+#[test]
+fn a_cluster_of_173ed4e_comes_up_whole() {
+    comes_up_at_level_5("173ed4e");
+}
+
+fn comes_up_at_level_5(fixture: &str) {
     Lab::run(Topology::of(4), |lab| {
         let _tunnels = Tunnel::on_all(lab)?;
-        super::comes_up_whole(lab, "format5", 5)?;
+        super::comes_up_whole(lab, fixture, 5)?;
         let status = lab.all_nodes()[3].ctl(&["status"])?;
         ensure!(status.contains("of images: ignore"), "{status}");
         let exported = lab.all_nodes()[0].ctl(&["export"])?;
