@@ -257,6 +257,8 @@ fn hears_from_all_nodes(lab: &Lab, manager: &Node) -> Result<()> {
     let desk = lab.namespace(&format!("desk-{}", manager.name()))?;
     let (_command, url) = open_dashboard(&desk, manager, &["--listen", "127.0.0.1:0"])?;
     eventually("the dashboard has the paths of all nodes", READY_TIMEOUT, || {
+        // The request for the overview makes the agent ask the nodes.
+        get(&desk, &format!("{url}overview.json"), &[])?;
         let paths: Value = serde_json::from_str(&get(&desk, &format!("{url}paths.json"), &[])?)?;
         ensure!((0..4).all(|from| paths["rows"][from][(from + 1) % 4][0] == true), "{paths}");
         Ok(())
