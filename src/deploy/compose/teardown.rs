@@ -1,4 +1,5 @@
-//! Plans `compose down`. A thing goes only if it is known to be this project's, and if Compose would remove it too.
+//! Plans `compose down`. A thing goes only if it is known to be this project's. A volume or a network also stays if Compose
+//! would keep it.
 //!
 //! Compose's label alone proves nothing. It has the project's name, which is often that of a folder such as `docker`. And it
 //! stays on a volume that the file has since dropped, or has declared external.
@@ -73,8 +74,8 @@ pub enum Fate {
     NeedsFile,
     /// It stays, because a container has taken it over from an earlier one. Compose keeps those too.
     Inherited,
-    /// It stays, because the container with this name stays and mounts it.
-    InUse(String),
+    /// It stays, because the containers with these names stay and mount it.
+    InUse(Vec<String>),
 }
 
 /// What `down` does on one host.
@@ -93,16 +94,15 @@ pub struct HostTeardown<'a> {
 }
 
 impl KnownFile {
-    /// For a file that the user has not named. If it has none of the project's services, it is another project's.
-    pub fn unless_unrelated(self, hosts: &[SurveyedHost]) -> Self {
-        let Self::Read(outline) = &self else { return self };
-        let footprints = hosts.iter().map(|host| &host.footprint);
-        let recorded = Vec::from_iter(footprints.flat_map(|it| it.services.iter().chain(it.data.keys())));
-        let is_related = recorded.is_empty() || recorded.iter().any(|name| outline.services.contains(*name));
+    /// Whether it seems to be another application's, because it has none of the services that the project has recorded.
+    pub fn is_unrelated(&self, hosts: &[SurveyedHost]) -> bool {
+        let Self::Read(outline) = self else { return false };
+        let footprints = || hosts.iter().map(|host| &host.footprint);
+        let recorded = Vec::from_iter(footprints().flat_map(|it| it.services.iter().chain(it.data.keys())));
+        let has_service = recorded.iter().any(|name| outline.services.contains(*name));
         // What a file declares external is never deleted, whoever's file it is.
-        let mut volumes = hosts.iter().flat_map(|host| &host.footprint.volumes);
-        let protects = volumes.any(|name| outline.volumes.is_external(name));
-        if is_related || protects { self } else { Self::Missing }
+        let protects = footprints().flat_map(|it| &it.volumes).any(|name| outline.volumes.is_external(name));
+        !(recorded.is_empty() || outline.services.is_empty() || has_service || protects)
     }
 }
 
@@ -167,8 +167,11 @@ impl Teardown<'_> {
             } else {
                 continue;
             };
-            let holder = inventory.other_user(name, &survey.containers).filter(|_| fate == Fate::Goes);
-            fates.insert(name, holder.map_or(fate, |holder| Fate::InUse(holder.name.clone())));
+            let others = inventory.other_users(name, &survey.containers);
+            fates.insert(
+                name,
+                if fate == Fate::Goes && !others.is_empty() { Fate::InUse(others) } else { fate },
+            );
         }
         plan
     }
@@ -183,9 +186,16 @@ impl Teardown<'_> {
         match by_file {
             Fate::External | Fate::NotInFile => by_file,
             _ if project != self.project => Fate::NotCreated,
-            _ if !is_used => Fate::NotDeployed,
+            _ if !is_used || self.is_of_other_services(name, footprint) => Fate::NotDeployed,
             _ => by_file,
         }
+    }
+
+    /// Whether the data in a volume is only that of services which the file does not have. The file may be another application's.
+    fn is_of_other_services(&self, volume: &str, footprint: &Footprint) -> bool {
+        let KnownFile::Read(outline) = self.file else { return false };
+        let mut owners = footprint.data.iter().filter(|(_, stores)| stores.contains(volume)).peekable();
+        owners.peek().is_some() && owners.all(|(service, _)| !outline.services.contains(service))
     }
 
     fn of_anonymous_volume(&self, name: &str, users: &[&ComposeContainer]) -> Fate {
@@ -220,6 +230,10 @@ impl Teardown<'_> {
             let missing = before.volumes.iter().filter(|name| !plan.volumes.contains_key(name.as_str()));
             missing.for_each(|volume| after.remove_volume(volume));
         }
+        if let KnownFile::Read(outline) = self.file {
+            // A later run without the file must not delete what this file has given up.
+            after.volumes.retain(|name| outline.volumes.owns(name));
+        }
         after
     }
 }
@@ -237,10 +251,11 @@ impl HostTeardown<'_> {
 }
 
 impl Inventory {
-    /// A container that mounts a volume, and is none of these.
-    fn other_user(&self, volume: &str, own: &[ComposeContainer]) -> Option<&VolumeUser> {
-        let mut users = self.containers.iter().filter(|it| it.mounts.split(',').any(|name| name == volume));
-        users.find(|user| own.iter().all(|container| container.id != user.id))
+    /// The names of the containers that mount a volume, and are none of these.
+    fn other_users(&self, volume: &str, own: &[ComposeContainer]) -> Vec<String> {
+        let users = self.containers.iter().filter(|it| it.mounts.split(',').any(|name| name == volume));
+        let others = users.filter(|user| own.iter().all(|container| container.id != user.id));
+        others.map(|user| user.name.clone()).collect()
     }
 }
 

@@ -60,8 +60,9 @@ enum ComposeCommand {
     Up(up::UpArgs),
     /// Remove the project's containers and networks, and keep its data
     ///
-    /// Prints its plan, and carries it out without asking. It removes only what "up" has deployed, and what Docker Compose
-    /// would remove too. The plan names all that it keeps, with the reason.
+    /// Prints its plan, and carries it out without asking. It removes all containers that "up" has deployed, also those of
+    /// other profiles and of services that the file no longer has. Of the volumes and networks, only those go that Docker
+    /// Compose would remove too. The plan names what stays, with the reason.
     Down(down::DownArgs),
     /// List the project's containers on all hosts
     Ps(ps::PsArgs),

@@ -43,7 +43,9 @@ impl<'a> Planner<'a> {
             };
             let mut with_own =
                 self.hosts().filter(|(_, host)| host.survey().is_some_and(|it| it.networks.contains(name)));
-            let with_own = with_own.next().map(|(_, host)| host.name());
+            let with_own = with_own.next().map(|(_, host)| host);
+            let is_foreign = with_own.is_some_and(|host| !host.foreign().is_empty());
+            let with_own = with_own.map(|host| host.name());
             match (network, self.network(name), with_own) {
                 (ProjectNetwork::Local(_), ..) | (ProjectNetwork::External(_), Some(_), None) => {}
                 (ProjectNetwork::External(_), None, Some(host)) => {
@@ -56,10 +58,16 @@ impl<'a> Planner<'a> {
                     return refuse("external", format!("the cluster has no network {name}"), hint);
                 }
                 (_, _, Some(host)) => {
-                    let hint = format!(
-                        "run `docker compose -p {} down` on {host}, which keeps the volumes, or `docker network rm {name}`",
-                        self.project.name
-                    );
+                    let project = &self.project.name;
+                    let hint = if is_foreign {
+                        format!(
+                            "another application on {host} is called {project}; give this project another name with --project-name"
+                        )
+                    } else {
+                        format!(
+                            "run `docker compose -p {project} down` on {host}, which keeps the volumes, or `docker network rm {name}`"
+                        )
+                    };
                     return refuse("", format!("Docker on {host} has a network {name} of its own"), hint);
                 }
                 (ProjectNetwork::Own(wanted, _), Some(found), None) => {

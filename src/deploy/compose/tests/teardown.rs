@@ -66,8 +66,15 @@ fn a_volume_stays_that_the_file_has_given_up() {
     for (mut stage, why) in [(external, Fate::External), (twice, Fate::External), (dropped, Fate::NotInFile)]
     {
         assert_eq!(fate(&stage, &file_of(&stage), 1, &own), Some(why));
+        let before = stage.cluster.hosts[0].footprint.clone();
+        stage.cluster.hosts[0].footprint = down(&file_of(&stage)).footprint_after(
+            &before,
+            &HostTeardown { volumes: [("shop_data", Fate::External)].into(), ..HostTeardown::default() },
+        );
+        assert_eq!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::NeedsFile), "after down");
+        stage.cluster.hosts[0].footprint = before;
         stage.up();
-        assert_ne!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::Goes));
+        assert_ne!(fate(&stage, &KnownFile::Missing, 1, &own), Some(Fate::Goes), "after up");
     }
 }
 
@@ -92,7 +99,7 @@ fn a_volume_stays_for_a_container_that_stays() {
     inventory.containers.push(user(&stage.host(1).containers[0].id).unwrap());
     assert_eq!(fate(&stage, &file_of(&stage), 1, &inventory), Some(Fate::Goes));
     inventory.containers.push(user("other").unwrap());
-    assert_eq!(fate(&stage, &file_of(&stage), 1, &inventory), Some(Fate::InUse("backup".to_owned())));
+    assert_eq!(fate(&stage, &file_of(&stage), 1, &inventory), Some(Fate::InUse(vec!["backup".to_owned()])));
 }
 
 #[test]
@@ -156,10 +163,27 @@ fn the_file_of_another_project_does_not_count() {
     let stage = deployed();
     let counts = |document: Value| {
         let file = KnownFile::Read(Outline::read(&document.to_string()).unwrap());
-        matches!(file.unless_unrelated(&stage.cluster.hosts), KnownFile::Read(_))
+        !file.is_unrelated(&stage.cluster.hosts)
     };
     assert!(counts(stage.document.clone()));
     assert!(!counts(json!({"name": "shop", "services": {"wiki": {}}})));
     let volumes = json!({"data": {"name": "shop_data", "external": true}});
     assert!(counts(json!({"name": "shop", "services": {"renamed": {}}, "volumes": volumes})));
+}
+
+#[test]
+fn the_file_of_another_application_deletes_no_volume_of_the_same_name() {
+    let mut stage = deployed();
+    stage.down();
+    stage.document["services"] = json!({"wiki": {"volumes": [volume("data")]}});
+    assert_eq!(fate(&stage, &file_of(&stage), 1, &with_volume("shop_data", "shop")), Some(Fate::NotDeployed));
+}
+
+#[test]
+fn no_hint_tells_the_user_to_take_another_application_down() {
+    let mut stage = Stage::new(json!({"web": {}}));
+    stage.host(2).networks.insert("shop_default".to_owned());
+    stage.host(2).foreign.push(container("wiki", json!({})));
+    let error = stage.with_plan(|_, _| ()).unwrap_err();
+    assert!(error.hint().ends_with("give this project another name with --project-name"), "{}", error.hint());
 }

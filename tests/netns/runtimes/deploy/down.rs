@@ -69,15 +69,20 @@ fn down_keeps_and_names_what_is_not_the_projects() {
             "n1 volume shop_data delete",
             "n1 volume shop_seed delete",
             "n1 volume shop_archive keep: the file declares it external",
-            "n1 volume shop_old keep: no service of the file has it",
+            "n1 volume shop_old keep: no active service of the file has it",
             "n2 container shop-wiki-1 keep",
             "n2 volume shop_data keep",
             "cluster network shop_default remove",
         ];
         stage.expect("compose down --volumes --dry-run | tr -s ' '", &plan)?;
-        ensure!(remains(stage)? == before, "the dry run has changed something");
+        stage.write("other.yaml", OTHER)?;
+        stage.expect("! compose -f other.yaml down --volumes", &["none of the services of shop"])?;
+        ensure!(remains(stage)? == before, "the dry run or the other file has changed something");
 
-        stage.expect("compose down --volumes", &["n1: deleted the volume shop_data", "Kept 3 volumes"])?;
+        stage.expect(
+            "compose down --volumes",
+            &["n1: deleted the volume shop_data", "Deleted 3 volumes, and kept the 3"],
+        )?;
         expect_remains(stage, ["shop_archive shop_old", "shop-wiki-1 shop_data"])?;
         ensure!(stage.containers("wiki")? == wiki, "the other application was started again");
         Ok(())
@@ -92,7 +97,7 @@ fn down_without_the_file_deletes_only_what_up_has_recorded() {
         stage.write("compose.yaml", &second())?;
         stage.sh("compose up")?;
         stage.hosts[0].run("docker create --name backup --network none -v shop_seed:/seed busybox true")?;
-        let in_use = ["cannot delete the volume shop_seed: the container backup mounts it"];
+        let in_use = ["cannot delete the volume shop_seed: it is in use by backup"];
         stage.expect("cd /; ! compose -p shop down --volumes", &in_use)?;
         expect_remains(stage, ["backup shop_archive shop_old shop_seed", ""])?;
         stage.hosts[0].run("docker rm backup")?;
@@ -100,7 +105,7 @@ fn down_without_the_file_deletes_only_what_up_has_recorded() {
         // The label as 0.2.0 writes it does not say which volumes are external.
         stage.sh(r#"compose up db; compose down
             overlayctl node update n1 --label-add 'overlay.compose.shop={"data":{"db":["shop_archive","shop_data"]}}'"#)?;
-        stage.expect("cd /; compose -p shop down --volumes", &["only the project's file tells"])?;
+        stage.expect("cd /; compose -p shop down --volumes", &["without the file, it is unknown"])?;
         stage.write("broken.yaml", "services: [")?;
         stage.expect("compose -p shop -f broken.yaml down --volumes", &["warning: Compose cannot read"])?;
         expect_remains(stage, ["shop_archive shop_data shop_old shop_seed", ""])?;

@@ -8,10 +8,14 @@
 mod cluster;
 mod text;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 
 use clap::Args;
-use overlay_deploy::compose::{Access, Fate, HostTeardown, Inventory, Placing, SurveyedHost, Teardown};
+use overlay_api::text::list;
+use overlay_deploy::compose::{
+    Access, Fate, HostTeardown, Inventory, KnownFile, Placing, SurveyedHost, Teardown,
+};
 
 use self::cluster::ClusterTeardown;
 use super::clients::Clients;
@@ -34,8 +38,8 @@ pub(super) struct DownArgs {
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Has no effect, since all containers of the project are removed
-    #[arg(long, hide = true)]
+    /// Remove the project also if the file has none of its services
+    #[arg(long)]
     remove_orphans: bool,
 }
 
@@ -63,8 +67,12 @@ pub(super) fn run(
     logins.warn_if_unknown(&project, &hosts, progress)?;
     // This refuses a service that no host has.
     containers(&logins, &hosts, &args.services, &mut io::sink())?;
-    if source.is_file_a_guess() {
-        file = file.unless_unrelated(&hosts);
+    if args.services.is_empty() && file.is_unrelated(&hosts) {
+        if source.is_file_a_guess() {
+            file = KnownFile::Missing;
+        } else if !args.remove_orphans {
+            check_nothing_runs(&project, &hosts)?;
+        }
     }
     let teardown =
         Teardown { project: &project, file: &file, services: &args.services, volumes: args.volumes };
@@ -111,6 +119,19 @@ pub(super) fn run(
     })?;
     sites.iter().try_for_each(check_deleted)?;
     Ok(out.write_all(text::summary(&teardown, &plans).as_bytes())?)
+}
+
+/// For the file of another application, whose folder has the project's name.
+fn check_nothing_runs(project: &str, hosts: &[SurveyedHost]) -> Result<(), Error> {
+    let services = BTreeSet::from_iter(hosts.iter().flat_map(|host| &host.footprint.services));
+    if services.is_empty() {
+        return Ok(());
+    }
+    let services = list(&Vec::from_iter(services), 5);
+    Err(failure(
+        format!("the file has none of the services of {project}, which runs {services}"),
+        "it may be another application's file; to remove that project all the same, add --remove-orphans",
+    ))
 }
 
 /// Asks each host that has answered for its volumes and networks, unless only containers go.
@@ -160,12 +181,13 @@ fn clean(host: &Host, site: &Site<'_>, reporter: &Reporter) -> Result<(), Error>
 /// Fails if a volume of the project has stayed for another container. The next `up` would start on its data.
 fn check_deleted(site: &Site<'_>) -> Result<(), Error> {
     for (volume, fate) in &site.plan.volumes {
-        if let Fate::InUse(container) = fate {
+        if let Fate::InUse(containers) = fate {
             let host = site.surveyed.name();
+            let containers = list(containers, 20);
             return Err(failure(
-                format!("{host}: cannot delete the volume {volume}: the container {container} mounts it"),
+                format!("{host}: cannot delete the volume {volume}: it is in use by {containers}"),
                 format!(
-                    "if the data may go, run `docker rm --force {container}` on {host}, and then this again"
+                    "if nobody needs them or the data, remove those containers on {host}, and run this again"
                 ),
             ));
         }

@@ -1,5 +1,6 @@
 //! The texts of `compose down`: its plan, and its result.
 
+use overlay_api::text::list;
 use overlay_deploy::compose::{Fate, HostTeardown, Teardown};
 
 use super::cluster::ClusterTeardown;
@@ -52,10 +53,10 @@ fn change(kind: &str, fate: &Fate) -> String {
         Fate::NotDeployed => "it may be another application's",
         Fate::NotCreated => "Compose has not made it for this project",
         Fate::External => "the file declares it external",
-        Fate::NotInFile => "no service of the file has it",
-        Fate::NeedsFile => "only the project's file tells whether it may go",
+        Fate::NotInFile => "no active service of the file has it",
+        Fate::NeedsFile => "without the file, it is unknown whether it may go",
         Fate::Inherited => "it is from an earlier container",
-        Fate::InUse(container) => &format!("the container {container} mounts it"),
+        Fate::InUse(containers) => &format!("it is in use by {}", list(containers, 5)),
     };
     format!("keep: {reason}")
 }
@@ -64,10 +65,12 @@ pub(super) fn summary(teardown: &Teardown<'_>, hosts: &[(&str, &HostTeardown<'_>
     let removed = hosts.iter().map(|(_, plan)| plan.containers.len()).sum();
     let fates =
         hosts.iter().flat_map(|(_, plan)| plan.volumes.values().chain(plan.anonymous_volumes.values()));
-    let kept = match fates.filter(|fate| **fate != Fate::Goes).count() {
-        _ if !teardown.volumes => " Its volumes stay.".to_owned(),
-        0 => String::new(),
-        kept => format!(" Kept {}, which the plan names.", count(kept, "volume")),
+    let (deleted, kept): (Vec<_>, Vec<_>) = fates.partition(|fate| **fate == Fate::Goes);
+    let deleted = count(deleted.len(), "volume");
+    let volumes = match kept.len() {
+        _ if !teardown.volumes => "Its volumes stay.".to_owned(),
+        0 => format!("Deleted {deleted}."),
+        kept => format!("Deleted {deleted}, and kept the {kept} that the plan names."),
     };
-    format!("Removed {} of {}.{kept}\n", count(removed, "container"), teardown.project)
+    format!("Removed {} of {}. {volumes}\n", count(removed, "container"), teardown.project)
 }
