@@ -182,6 +182,8 @@ remove_lab_at_exit() {
 
 end_with_lab() {
     local code=$? namespace
+    # The script has ended before it made a lab, so its own error is the last word.
+    [ -e "$DIR" ] || exit $code
     if [ $code != 0 ]; then find "$DIR" -name '*.log' -exec tail -v -n 15 {} + >&2 || true; fi
     for namespace in $(ip netns list | cut -d' ' -f1); do
         case $namespace in "$LAB"-*) end_in "${namespace#"$LAB"-}" 2>/dev/null || true ;; esac
