@@ -1,5 +1,8 @@
 //! Reads the JSON that Compose and Docker print. A value that is missing, or of another type, counts as empty.
 
+use std::collections::BTreeSet;
+
+use chrono::DateTime;
 use serde_json::{Map, Value};
 
 /// The text of a setting, or an empty one.
@@ -24,4 +27,13 @@ pub(super) fn section<'a>(parent: &'a mut Map<String, Value>, key: &str) -> &'a 
             other.as_object_mut().expect("it has just become a map")
         }
     }
+}
+
+pub(super) fn unix_millis(text: &str) -> Option<i64> {
+    DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis())
+}
+
+/// Reads a map whose keys are like `80/tcp`.
+pub(super) fn tcp_ports(ports: &Value) -> BTreeSet<u16> {
+    entries(ports).filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect()
 }

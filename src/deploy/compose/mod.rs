@@ -6,6 +6,7 @@
 //! | `project` | what the file asks for, read from the output of `docker compose config` |
 //! | `outline` | only the names in the file |
 //! | `survey` | what the hosts have |
+//! | `image` | what Docker tells of an image |
 //! | `footprint` | what the cluster remembers of a host, for the time when the host does not answer |
 //! | `plan` | where each service runs, and the changes that lead there |
 //! | `render` | the file that Compose gets for one service on one host |
@@ -14,6 +15,7 @@
 
 mod error;
 mod footprint;
+mod image;
 mod json;
 mod outline;
 mod plan;
@@ -33,6 +35,7 @@ use siphasher::sip128::{Hasher128 as _, SipHasher};
 
 pub use self::error::ComposeError;
 pub use self::footprint::Footprint;
+pub use self::image::Image;
 pub use self::outline::Outline;
 pub use self::plan::{
     Change, ClusterSurvey, DataFolder, Front, Holder, HostPlan, ImageSource, PolicyPlan, ProjectPlan,
@@ -41,7 +44,7 @@ pub use self::plan::{
 pub use self::project::{ComposeService, Condition, Project, PullPolicy, Store};
 pub use self::render::{Placing, render, with_image};
 pub use self::serving::{Observation, Patience, Progress};
-pub use self::survey::{Access, ComposeContainer, Engine, HostSurvey, Image, SurveyedHost};
+pub use self::survey::{Access, ComposeContainer, Engine, HostSurvey, SurveyedHost};
 pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
 
 /// The labels by which Compose knows its containers, networks and volumes.

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use chrono::DateTime;
 use overlay_api::NodeDetail;
 use overlay_api::model::{Availability, Labels, Node, Protocol};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::json::{entries, items};
-use super::{Fingerprint, Footprint, IMAGE_LABEL, REVISION_LABEL, SERVICE_LABEL};
+use super::json::{items, tcp_ports, unix_millis};
+use super::{Footprint, IMAGE_LABEL, Image, REVISION_LABEL, SERVICE_LABEL};
 
 /// A node of the cluster, and what is known about its host.
 #[derive(Debug, Clone)]
@@ -169,65 +168,6 @@ pub(super) fn image_architecture(machine: &str) -> &str {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
-    }
-}
-
-/// The output of `docker image inspect`.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct Image {
-    pub(super) architecture: String,
-    repo_digests: Option<Vec<String>>,
-    created: Option<String>,
-    metadata: Value,
-    config: Value,
-    #[serde(rename = "RootFS")]
-    root_fs: Value,
-}
-
-impl Image {
-    /// Tells images apart by their content. An image's id depends on how a host stores it, and versions of Docker differ in
-    /// the empty settings that they print.
-    pub fn fingerprint(&self) -> String {
-        const KEYS: [&str; 10] = [
-            "Cmd",
-            "Entrypoint",
-            "Env",
-            "ExposedPorts",
-            "Healthcheck",
-            "Labels",
-            "StopSignal",
-            "User",
-            "Volumes",
-            "WorkingDir",
-        ];
-        let is_set = |value: &&Value| ![json!(null), json!(""), json!([]), json!({})].contains(value);
-        let settings = KEYS.map(|key| self.config.get(key).filter(is_set));
-        Fingerprint::of(json!([self.root_fs["Layers"], settings]))
-    }
-
-    /// The name under which a registry may have exactly this image.
-    pub(super) fn digest(&self, name: &str) -> Option<&str> {
-        let digests = self.repo_digests.as_deref().unwrap_or_default();
-        let is_named =
-            |digest: &&String| digest.split('@').next().is_some_and(|repository| name.contains(repository));
-        digests.iter().find(is_named).or(digests.first()).map(String::as_str)
-    }
-
-    /// When it was made, or has got its name.
-    pub(super) fn renewed(&self) -> Option<i64> {
-        let times = [self.created.as_deref(), self.metadata["LastTagTime"].as_str()];
-        times.into_iter().flatten().filter_map(unix_millis).max()
-    }
-
-    /// The paths at which it asks for volumes.
-    pub(super) fn volumes(&self) -> impl Iterator<Item = &String> {
-        entries(&self.config["Volumes"]).map(|(path, _)| path)
-    }
-
-    /// The TCP ports that it exposes.
-    pub fn exposed(&self) -> BTreeSet<u16> {
-        tcp_ports(&self.config["ExposedPorts"])
     }
 }
 
@@ -413,13 +353,4 @@ impl ComposeContainer {
 /// Docker makes up a name of 64 digits for a volume that has none.
 pub(super) fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn unix_millis(text: &str) -> Option<i64> {
-    DateTime::parse_from_rfc3339(text).ok().map(|time| time.timestamp_millis())
-}
-
-/// Reads a map whose keys are like `80/tcp`.
-fn tcp_ports(ports: &Value) -> BTreeSet<u16> {
-    entries(ports).filter_map(|(port, _)| port.trim_end_matches("/tcp").parse().ok()).collect()
 }
