@@ -29,6 +29,8 @@ sim test-long: export OVERLAY_SEED := $(SEED)
 export PROPTEST_RNG_SEED ?= 1
 # The path of a dockerd that the machines of the tests run in place of Debian's.
 export OVERLAY_DOCKERD := $(abspath $(DOCKERD))
+# If it is not empty, those machines run the newest Compose of conda-forge in place of Debian's.
+export OVERLAY_NEWEST_COMPOSE := $(NEWEST_COMPOSE)
 # How long each fuzz target runs.
 FUZZ_SECONDS ?= 20
 
@@ -110,7 +112,7 @@ test-long: setup build ## Runs the tests that take more than half a minute each 
 setup-runtimes: setup ## Installs what test-runtimes needs, such as the files of its machines (needs root)
 	@scripts/setup runtimes
 
-test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (ONLY as above; DOCKERD=PATH: with that dockerd; needs root)
+test-runtimes: build package setup-runtimes ## Runs the tests with Docker, Podman and CNI, and of the packages (ONLY as above; DOCKERD=PATH: with that dockerd; NEWEST_COMPOSE=1: with conda-forge's Compose; needs root)
 	scripts/test-only '$(ONLY)' runtimes
 
 first-hour: build package ## Follows README on servers as providers hand them out, and tries a real card's driver (DOCKERD as above; needs root)

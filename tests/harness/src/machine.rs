@@ -1,6 +1,7 @@
 //! Machines with files and processes of their own. Debian's systemd and container runtimes run on them, so a test can
 //! install packages and start containers as a user does.
 
+mod compose;
 mod disk;
 mod images;
 mod ssh;
@@ -162,6 +163,7 @@ impl Machine {
         let mut machine = Self::new(node, system);
         let disk = Disk::at(machine.folder.join("changes"));
         disk.replace_dockerd()?;
+        disk.replace_compose()?;
         prepare(&disk)?;
         machine.switch_on()?;
         machine.run(PREPARE_RUNTIMES)?;
