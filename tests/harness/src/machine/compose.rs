@@ -19,7 +19,17 @@ impl Machine {
     /// # Errors
     /// That Compose is not installed, or the machine is off.
     pub fn use_newest_compose(&self) -> Result<()> {
-        Disk::at(self.path("/")?).copy(&program()?, PLUGIN)
+        Disk::at(self.path("/")?).copy(&Self::newest_compose()?, PLUGIN)
+    }
+
+    /// The path of that program on the machine that runs the tests.
+    ///
+    /// # Errors
+    /// It is not installed.
+    pub fn newest_compose() -> Result<PathBuf> {
+        let program = binaries::target()?.join("machines/docker-compose/bin/docker-compose");
+        ensure!(program.exists(), "{} does not exist\nhint: run `scripts/setup compose`", program.display());
+        Ok(program)
     }
 }
 
@@ -28,12 +38,6 @@ impl Disk {
         if std::env::var_os(EVERYWHERE).is_none_or(|value| value.is_empty()) {
             return Ok(());
         }
-        self.copy(&program()?, PLUGIN)
+        self.copy(&Machine::newest_compose()?, PLUGIN)
     }
-}
-
-fn program() -> Result<PathBuf> {
-    let program = binaries::target()?.join("machines/docker-compose/bin/docker-compose");
-    ensure!(program.exists(), "{} does not exist\nhint: run `scripts/setup compose`", program.display());
-    Ok(program)
 }

@@ -31,6 +31,15 @@ impl Machine {
         self.import("prom/prometheus", &changes)
     }
 
+    /// Gives the machine itself the program `docker-registry`, without settings and without a service.
+    ///
+    /// # Errors
+    /// The program is not installed, or the machine is off.
+    pub fn install_registry(&self) -> Result<()> {
+        let program = binaries::target()?.join("machines/registry/usr/bin/docker-registry");
+        self.copy(&program, "/usr/local/bin/docker-registry").context("hint: run `scripts/setup runtimes`")
+    }
+
     /// `part` is the part of `scripts/setup` that installs the program.
     fn copy_program(&self, program: &Path, part: &str) -> Result<()> {
         self.run("mkdir /root/image; mkdir -m 1777 /root/image/tmp")?;
