@@ -7,7 +7,7 @@ use crate::tally::Tally;
 /// With fewer new connections a second, a step proves too little.
 const MIN_RATE: u128 = 50;
 
-/// No budget allows an answer from the wrong application.
+/// No budget allows an answer from the wrong application, or the loss of an acknowledged row.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
     pub(crate) failed_requests: usize,
@@ -18,7 +18,7 @@ pub(crate) struct Budget {
     pub(crate) unanswered_datagrams: usize,
     pub(crate) broken_connections: usize,
     pub(crate) ended_connections: usize,
-    pub(crate) lost_rows: usize,
+    pub(crate) failed_writes: usize,
     pub(crate) longest_write: Duration,
 }
 
@@ -33,7 +33,7 @@ impl Budget {
         unanswered_datagrams: 0,
         broken_connections: 0,
         ended_connections: 0,
-        lost_rows: 0,
+        failed_writes: 0,
         longest_write: Duration::from_secs(1),
     };
 
@@ -52,10 +52,16 @@ impl Budget {
     /// A drain runs out while nobody stops its server, so the nodes end the long connections.
     pub(crate) const DRAIN_RUNS_OUT: Self = Self { broken_connections: usize::MAX, ..Self::DRAINED };
 
-    /// What a host costs that shuts down: its long connections, and the rows that need its database or its writer.
+    /// While a service with data is replaced, its clients wait. One that waits for 15 seconds must get its answer.
+    pub(crate) const HELD: Self = Self { longest_write: Duration::from_secs(15), ..Self::NOTHING };
+
+    /// While data is copied, the clients wait for as long as the hold lasts.
+    pub(crate) const HELD_FOR_A_COPY: Self = Self { longest_write: Duration::MAX, ..Self::NOTHING };
+
+    /// What a host costs that shuts down: its long connections, and the writes that need its database or its writer.
     pub(crate) const REBOOT: Self = Self {
         broken_connections: usize::MAX,
-        lost_rows: usize::MAX,
+        failed_writes: usize::MAX,
         longest_write: Duration::MAX,
         ..Self::NOTHING
     };
@@ -78,7 +84,8 @@ impl Budget {
             ("wrong answers", &tally.wrong_answers, 0),
             ("broken connections", &tally.broken_connections, self.broken_connections),
             ("ended connections", &tally.ended_connections, self.ended_connections),
-            ("lost rows", &tally.lost_rows, self.lost_rows),
+            ("failed writes", &tally.failed_writes, self.failed_writes),
+            ("lost rows", &tally.lost_rows, 0),
         ] {
             if losses.len() > allowed {
                 faults.push(format!("{what}: {}, allowed {allowed}; the first: {}", losses.len(), losses[0]));
@@ -132,6 +139,17 @@ mod tests {
             faults(|tally| tally.lost_rows.push("7".into())),
             ["lost rows: 1, allowed 0; the first: 7"]
         );
+    }
+
+    #[test]
+    fn only_a_host_that_goes_down_fails_writes_and_no_step_loses_a_row() {
+        let refuse = |tally: &mut Tally| tally.failed_writes.push("refused".into());
+        assert_eq!(
+            faults(Budget::HELD_FOR_A_COPY, refuse),
+            ["failed writes: 1, allowed 0; the first: refused"]
+        );
+        assert!(faults(Budget::FAILURE, refuse).is_empty());
+        assert_eq!(faults(Budget::FAILURE, |tally| tally.lost_rows.push("7".into())).len(), 1);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, eventually};
 
-use crate::application::{self, Application, BLOG, CHAT, SHOP, STORE};
+use crate::application::{self, Application, BLOG, CHAT, ORDERS, SHOP, STORE};
 use crate::intruder::Intruder;
 use crate::load::requests::ask_for_page;
 use crate::load::{HEALTH_PORT, Load};
@@ -41,6 +41,7 @@ pub(crate) static FLOATING: Scene = Scene { is_floating: true, ..UPGRADED };
 pub(crate) static SIDE_BY_SIDE: Scene = Scene { managers: 1, applications: &[&BLOG, &CHAT], ..UPGRADED };
 pub(crate) static ON_MANAGERS: Scene = Scene { managers: 3, ..SIDE_BY_SIDE };
 pub(crate) static FROM_LAPTOP: Scene = Scene { applications: &[&STORE], ..SIDE_BY_SIDE };
+pub(crate) static WITH_DATA: Scene = Scene { applications: &[&ORDERS], ..SIDE_BY_SIDE };
 
 pub(crate) struct Stage<'a> {
     pub(crate) lab: &'a Lab,

@@ -1,5 +1,7 @@
 //! The table of results, in Markdown.
 
+use std::time::Duration;
+
 use crate::tally::Tally;
 
 pub(crate) struct Row {
@@ -20,14 +22,17 @@ const COLUMNS: &[Column] = &[
     ("cut", |row| row.tally.cut_requests.len().to_string()),
     ("longest wait", |row| format!("{} ms", row.tally.longest_wait.as_millis())),
     ("at a stop", |row| format!("{} ms", row.tally.longest_wait_at_stop.as_millis())),
-    ("outage", |row| row.tally.outage.map_or("-".to_owned(), |time| format!("{} ms", time.as_millis()))),
+    ("outage", |row| if_measured(row.tally.outage)),
     ("UDP", |row| row.tally.datagrams.to_string()),
     ("unanswered", |row| row.tally.unanswered_datagrams.len().to_string()),
     ("broken", |row| row.tally.broken_connections.len().to_string()),
     ("ended", |row| row.tally.ended_connections.len().to_string()),
     ("rows", |row| row.tally.rows.to_string()),
+    ("posts", |row| row.tally.posts.to_string()),
+    ("unwritten", |row| row.tally.failed_writes.len().to_string()),
     ("lost", |row| row.tally.lost_rows.len().to_string()),
     ("longest write", |row| format!("{} ms", row.tally.longest_write.as_millis())),
+    ("pause", |row| if_measured(row.tally.pause)),
     ("wrong", |row| row.tally.wrong_answers.len().to_string()),
     ("result", |row| if row.faults.is_empty() { "ok" } else { "FAILED" }.to_owned()),
 ];
@@ -48,10 +53,12 @@ pub(crate) fn render(rows: &[Row]) -> String {
     lines.join("\n")
 }
 
+fn if_measured(time: Option<Duration>) -> String {
+    time.map_or("-".to_owned(), |time| format!("{} ms", time.as_millis()))
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]
@@ -71,15 +78,18 @@ mod tests {
             ended_connections: vec![String::new(); 6],
             broken_connections: vec![String::new(); 2],
             rows: 150,
+            posts: 100,
+            failed_writes: vec![String::new(); 8],
             lost_rows: vec![String::new()],
             longest_write: Duration::from_millis(70),
+            pause: Some(Duration::from_millis(120)),
         };
         assert_eq!(
             render(&[Row { step: "backup", tally, faults: vec!["too much".into()] }]),
             "\
-| step   | time | rate | requests | failed | cut | longest wait | at a stop | outage | UDP | unanswered | broken | ended | rows | lost | longest write | wrong | result |
-| ------ | ---- | ---- | -------- | ------ | --- | ------------ | --------- | ------ | --- | ---------- | ------ | ----- | ---- | ---- | ------------- | ----- | ------ |
-| backup | 10 s | 60/s | 1800     | 3      | 4   | 40 ms        | 1010 ms   | 800 ms | 450 | 5          | 2      | 6     | 150  | 1    | 70 ms         | 7     | FAILED |
+| step   | time | rate | requests | failed | cut | longest wait | at a stop | outage | UDP | unanswered | broken | ended | rows | posts | unwritten | lost | longest write | pause  | wrong | result |
+| ------ | ---- | ---- | -------- | ------ | --- | ------------ | --------- | ------ | --- | ---------- | ------ | ----- | ---- | ----- | --------- | ---- | ------------- | ------ | ----- | ------ |
+| backup | 10 s | 60/s | 1800     | 3      | 4   | 40 ms        | 1010 ms   | 800 ms | 450 | 5          | 2      | 6     | 150  | 100   | 8         | 1    | 70 ms         | 120 ms | 7     | FAILED |
 
 backup: too much"
         );

@@ -25,10 +25,18 @@ pub(crate) struct Tally {
     pub(crate) broken_connections: Vec<String>,
     /// Long connections that their own server has closed when it stopped.
     pub(crate) ended_connections: Vec<String>,
+    /// Those of the writers, which connect to the database themselves.
     pub(crate) rows: usize,
+    /// The rows that clients outside have sent to the application.
+    pub(crate) posts: usize,
+    /// Rows of both kinds without an acknowledgement.
+    pub(crate) failed_writes: Vec<String>,
+    /// Rows of both kinds that were acknowledged, and that the database lacks.
     pub(crate) lost_rows: Vec<String>,
     /// With the look-up of the database's name.
     pub(crate) longest_write: Duration,
+    /// The longest time in which the application acknowledged no post.
+    pub(crate) pause: Option<Duration>,
 }
 
 impl Tally {

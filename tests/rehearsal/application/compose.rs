@@ -70,7 +70,19 @@ impl Application {
     /// The ids of the rows in the database, one in each line.
     pub(crate) fn stored_rows(&self, hosts: &[Machine]) -> Result<String> {
         let query = "psql --host 127.0.0.1 -Atc 'SELECT id FROM numbers'";
-        hosts[self.db].run(&format!("docker exec {}-db-1 {query}", self.name))
+        let (host, container) = self.database(hosts)?;
+        host.run(&format!("docker exec {container} {query}"))
+    }
+
+    /// The host and the id of the only database that runs.
+    pub(crate) fn database<'a>(&self, hosts: &'a [Machine]) -> Result<(&'a Machine, String)> {
+        let mut found = Vec::new();
+        for host in hosts {
+            let ids = host.run(&format!("docker ps --quiet --filter name=^{}-db-", self.name))?;
+            found.extend(ids.lines().map(|id| (host, id.to_owned())));
+        }
+        ensure!(found.len() == 1, "{} databases of {} run", found.len(), self.name);
+        Ok(found.remove(0))
     }
 }
 

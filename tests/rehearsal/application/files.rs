@@ -87,7 +87,7 @@ impl Application {
         host.run(&format!("cd /root/{}; {command}", self.name))
     }
 
-    fn write(&self, host: &Machine, file: &str, text: &str) -> Result<()> {
+    pub(super) fn write(&self, host: &Machine, file: &str, text: &str) -> Result<()> {
         Ok(std::fs::write(host.path(&format!("/root/{}/{file}", self.name))?, text)?)
     }
 }

@@ -12,7 +12,7 @@ source=$(apt-get indextargets 'Created-By: Packages' 'Origin: Debian' 'Label: De
 apt-config dump | grep -E '^Acquire::(https?::|Check-)' >"$folder/apt.conf" || true
 # PostgreSQL's compiler for queries and the translations would be half of the image.
 # shellcheck disable=SC2016  # so does mmdebstrap
-mmdebstrap --quiet --variant=essential --mode=root --aptopt="$folder/apt.conf" --include=nginx,postgresql \
+mmdebstrap --quiet --variant=essential --mode=root --aptopt="$folder/apt.conf" --include=libdbd-pg-perl,nginx,postgresql \
     --customize-hook='rm -rf "$1"/usr/lib/*/libLLVM* "$1"/usr/lib/*/libz3* "$1"/usr/share/doc "$1"/usr/share/locale "$1"/var/lib/postgresql/*' \
     bookworm "$folder/new.tar" "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $source bookworm main"
 mv "$folder/new.tar" "$folder/image.tar"

@@ -14,6 +14,9 @@ impl Application {
         import_image(laptop)?;
         self.copy_to(laptop)?;
         self.build_web(laptop, NGINX)?;
+        if self.app_port.is_some() {
+            self.build_release(laptop, 1)?;
+        }
         self.on_laptop(laptop, "overlayctl compose up").map(drop)
     }
 

@@ -6,10 +6,12 @@
 //! | `files` | puts an application's images and files on a host |
 //! | `compose` | starts its containers, and looks at them |
 //! | `laptop` | deploys it with `overlayctl compose` |
+//! | `release` | builds the releases of `orders` |
 
 mod compose;
 mod files;
 mod laptop;
+mod release;
 
 pub(crate) use files::import_image;
 pub(crate) use laptop::NGINX;
@@ -23,6 +25,8 @@ pub(crate) struct Application {
     /// The TCP port that its file publishes at first.
     pub(crate) port: u16,
     pub(crate) udp_port: Option<u16>,
+    /// The port of its service `app`, through which clients outside write rows.
+    pub(crate) app_port: Option<u16>,
     /// The names of its services in Overlay.
     pub(crate) web_service: &'static str,
     db_service: &'static str,
@@ -47,6 +51,7 @@ pub(crate) static SHOP: Application = Application {
     source: Source::Compose(include_str!("shop.yaml"), &["shop"]),
     port: 8080,
     udp_port: None,
+    app_port: None,
     web_service: "site",
     db_service: "database",
     proxies: &[],
@@ -60,6 +65,7 @@ pub(crate) static BLOG: Application = Application {
     source: Source::Stack(include_str!("blog.yaml")),
     port: 8081,
     udp_port: None,
+    app_port: None,
     web_service: "blog_web",
     db_service: "blog_db",
     proxies: &[1, 2],
@@ -73,6 +79,7 @@ pub(crate) static CHAT: Application = Application {
     source: Source::Compose(include_str!("chat.yaml"), &["chat_front", "chat_back --internal"]),
     port: 8082,
     udp_port: Some(7000),
+    app_port: None,
     web_service: "chat_web",
     db_service: "chat_db",
     proxies: &[],
@@ -86,12 +93,22 @@ pub(crate) static STORE: Application = Application {
     source: Source::Unchanged(include_str!("store.yaml")),
     port: 8083,
     udp_port: None,
+    app_port: None,
     web_service: "store_web",
     db_service: "",
     proxies: &[],
     webs: &[0, 1],
     db: 0,
     writers: &[0],
+};
+
+pub(crate) static ORDERS: Application = Application {
+    name: "orders",
+    source: Source::Unchanged(include_str!("orders/compose.yaml")),
+    port: 8084,
+    app_port: Some(8085),
+    web_service: "orders_web",
+    ..STORE
 };
 
 impl Application {

@@ -1,16 +1,17 @@
 #!/usr/bin/env bash
 # usage: writer.sh APPLICATION DATABASE_SERVICE
 # Writes five numbered rows a second. Each has its own look-up and connection, waits for no other row, and is tried once.
-# The log gets the line "ID" before a row, and "ID MILLISECONDS ERROR" after it.
+# The log gets the line "ID" before a row, and "ID MILLISECONDS ERROR" after it. An acknowledged row has no error.
 set -u
-export PGCONNECT_TIMEOUT=5 PGSSLMODE=disable PGGSSENCMODE=disable
+export PGCONNECT_TIMEOUT=${PGCONNECT_TIMEOUT:-5} PGSSLMODE=disable PGGSSENCMODE=disable
 exec >>/app/writer.log
 trap 'wait; exit' TERM
 
 write() {
     local id=$1 name=$2 start=${EPOCHREALTIME/./} error
     echo "$id"
-    error=$(timeout 20 psql --quiet --host "$name" --command "INSERT INTO numbers VALUES ('$id')" 2>&1)
+    error=$(timeout $((PGCONNECT_TIMEOUT + 15)) psql --quiet --host "$name" --command "INSERT INTO numbers VALUES ('$id')" 2>&1) ||
+        error+=" (exit code $?)"
     echo "$id $(((${EPOCHREALTIME/./} - start) / 1000)) ${error//$'\n'/ }"
 }
 

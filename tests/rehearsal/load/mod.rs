@@ -5,13 +5,15 @@
 //! | `requests`, `connections` | the clients outside, which use `http` and `answer`, and report to `shared` |
 //! | `balancer` | asks a host whether it wants clients |
 //! | `outcome`, `stops` | count their losses, and apart those that a stopping server has caused |
-//! | `rows` | counts the writers' losses |
+//! | `posts` | the clients outside that write rows through an application |
+//! | `rows` | counts their losses, and those of the writers |
 
 mod answer;
 mod balancer;
 mod connections;
 pub(crate) mod http;
 mod outcome;
+pub(crate) mod posts;
 pub(crate) mod requests;
 mod rows;
 mod shared;
@@ -74,6 +76,10 @@ impl Load {
         applications.iter().try_for_each(|application| load.set_port(application, Some(application.port)))?;
         load.threads.push(requests::start(client, &load.shared));
         load.threads.extend(connections::start(client, &load.shared));
+        for application in applications {
+            let ports = application.app_port.map(|port| [port, application.port]);
+            load.threads.extend(ports.map(|ports| posts::start(client, &load.shared, application, ports)));
+        }
         load.check_point()?;
         Ok(load)
     }
@@ -142,7 +148,14 @@ impl Load {
         let mut tally = Tally::default();
         for application in self.applications {
             let writes = rows::finished_writes(application, hosts)?;
-            self.ledger.count(application.name, &writes, &application.stored_rows(hosts)?, &mut tally);
+            tally.rows += self.ledger.note(application.name, writes, &mut tally);
+            if application.app_port.is_some() {
+                let posts = take(&mut self.shared.lock().posts);
+                tally.pause = posts::longest_pause(&posts);
+                let writes = posts.into_iter().map(|post| (post.id, Some(post.end))).collect();
+                tally.posts += self.ledger.note(application.name, writes, &mut tally);
+            }
+            self.ledger.compare(application.name, &application.stored_rows(hosts)?, &mut tally);
         }
         let stops = stops::since(self.step_start, hosts)?;
         let mut state = self.shared.lock();

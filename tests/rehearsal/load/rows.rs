@@ -1,6 +1,7 @@
-//! Compares the rows that the writers have begun with those in the database.
+//! Compares the rows that writers and clients have begun with those in the database.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::mem::take;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -14,9 +15,9 @@ use crate::tally::Tally;
 type Writes = BTreeMap<String, Option<End>>;
 
 pub(super) struct End {
-    duration: Duration,
-    /// Empty if psql has printed none.
-    error: String,
+    pub(super) duration: Duration,
+    /// A row without one is acknowledged.
+    pub(super) error: Option<String>,
 }
 
 /// All rows that were begun until now, after their end.
@@ -42,14 +43,31 @@ pub(super) fn finished_writes(application: &Application, hosts: &[Machine]) -> R
 /// Remembers what earlier steps have counted.
 #[derive(Default)]
 pub(super) struct Ledger {
-    written: HashSet<String>,
-    lost: HashSet<String>,
+    begun: HashSet<String>,
+    /// The rows that the database of each application must have.
+    acknowledged: BTreeMap<&'static str, BTreeSet<String>>,
     misplaced: HashSet<String>,
 }
 
 impl Ledger {
-    /// A row is lost if the database lacks it, whatever its writer was told, and also if it was there after an earlier step.
-    pub(super) fn count(&mut self, application: &str, writes: &Writes, stored: &str, tally: &mut Tally) {
+    /// Notes how the writes have ended, and returns how many of them are new.
+    pub(super) fn note(&mut self, application: &'static str, mut writes: Writes, tally: &mut Tally) -> usize {
+        writes.retain(|id, _| self.begun.insert(id.clone()));
+        let count = writes.len();
+        for (id, end) in writes {
+            let end =
+                end.unwrap_or_else(|| End { duration: Duration::ZERO, error: Some("has no end".into()) });
+            tally.longest_write = tally.longest_write.max(end.duration);
+            match end.error {
+                Some(error) => tally.failed_writes.push(format!("{id} {error}")),
+                None => drop(self.acknowledged.entry(application).or_default().insert(id)),
+            }
+        }
+        count
+    }
+
+    /// An acknowledged row is lost if the database lacks it, also if it was there after an earlier step.
+    pub(super) fn compare(&mut self, application: &'static str, stored: &str, tally: &mut Tally) {
         let stored: HashSet<_> = stored.lines().collect();
         let own = format!("{application}:");
         for id in stored.iter().filter(|id| !id.starts_with(&own)) {
@@ -57,17 +75,10 @@ impl Ledger {
                 tally.wrong_answers.push(format!("the database of {application} has the row {id}"));
             }
         }
-        for (id, end) in writes {
-            let (duration, error) =
-                end.as_ref().map_or((Duration::ZERO, ""), |end| (end.duration, end.error.as_str()));
-            if self.written.insert(id.clone()) {
-                tally.rows += 1;
-                tally.longest_write = tally.longest_write.max(duration);
-            }
-            if !stored.contains(id.as_str()) && self.lost.insert(id.clone()) {
-                tally.lost_rows.push(format!("{id} {error}").trim_end().to_owned());
-            }
-        }
+        let acknowledged = self.acknowledged.entry(application).or_default();
+        let (kept, lost) = take(acknowledged).into_iter().partition(|id| stored.contains(id.as_str()));
+        *acknowledged = kept;
+        tally.lost_rows.extend(lost);
     }
 }
 
@@ -78,7 +89,8 @@ fn parse(log: &str) -> Result<Writes> {
         match line.splitn(3, ' ').collect::<Vec<_>>()[..] {
             [id, millis, error] => {
                 let duration = Duration::from_millis(millis.parse()?);
-                writes.insert(id.to_owned(), Some(End { duration, error: error.to_owned() }))
+                let error = (!error.is_empty()).then(|| error.to_owned());
+                writes.insert(id.to_owned(), Some(End { duration, error }))
             }
             _ => writes.insert(line.to_owned(), None),
         };
@@ -97,15 +109,17 @@ mod tests {
 
     fn count(ledger: &mut Ledger, log: &str, stored: &str) -> Tally {
         let mut tally = Tally::default();
-        ledger.count("shop", &parse(log).unwrap(), stored, &mut tally);
+        tally.rows = ledger.note("shop", parse(log).unwrap(), &mut tally);
+        ledger.compare("shop", stored, &mut tally);
         tally
     }
 
     #[test]
-    fn the_database_decides_which_rows_are_lost() {
+    fn a_row_is_lost_if_it_was_acknowledged_and_the_database_lacks_it() {
         let log = "a/1\na/2\na/2 9 \na/1 5000 no such name\na/3\na/3 8 \na/4\na/";
         let tally = count(&mut Ledger::default(), log, "a/2\n");
-        assert_eq!(tally.lost_rows, ["a/1 no such name", "a/3", "a/4"]);
+        assert_eq!(tally.lost_rows, ["a/3"]);
+        assert_eq!(tally.failed_writes, ["a/1 no such name", "a/4 has no end"]);
         assert_eq!((tally.rows, tally.longest_write), (4, Duration::from_secs(5)));
     }
 

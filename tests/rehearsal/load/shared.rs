@@ -7,6 +7,7 @@ use std::thread::ThreadId;
 use std::time::Instant;
 
 use super::outcome::Outcome;
+use super::rows::End;
 use crate::application::Application;
 
 #[derive(Default)]
@@ -21,12 +22,21 @@ pub(super) struct State {
     /// See [`crate::tally::Tally::rounds`].
     pub(super) rounds: u32,
     pub(super) outcomes: Vec<Outcome>,
+    /// In the order of their ends.
+    pub(super) posts: Vec<Post>,
     /// The containers that have answered a request.
     pub(super) have_served: HashSet<String>,
     /// The latest time for which a step has awaited the outcomes. It wakes idle connections.
     pub(super) check_point: Option<Instant>,
     pub(super) counted_until: HashMap<ThreadId, Instant>,
     pub(super) is_stopped: bool,
+}
+
+/// A row that a client outside has sent to the application.
+pub(super) struct Post {
+    pub(super) id: String,
+    pub(super) end: End,
+    pub(super) ended_at: Instant,
 }
 
 impl Shared {

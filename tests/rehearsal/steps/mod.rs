@@ -3,6 +3,7 @@
 mod backup;
 mod changes;
 mod compose_up;
+mod database;
 mod encryption;
 mod maintenance;
 mod outage;
@@ -14,7 +15,9 @@ use anyhow::{Context as _, Result};
 
 use crate::application::{BLOG, CHAT};
 use crate::budget::Budget;
-use crate::stage::{FLOATING, FORMER, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED};
+use crate::stage::{
+    FLOATING, FORMER, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED, WITH_DATA,
+};
 
 pub(crate) struct Step {
     pub(crate) name: &'static str,
@@ -32,10 +35,11 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 6] = [
+static ACTS: [Act; 7] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
     Act { name: "compose", steps: COMPOSE },
+    Act { name: "database", steps: DATABASE },
     Act { name: "hosts", steps: HOSTS },
     Act { name: "encryption", steps: ENCRYPTION },
     Act { name: "policies", steps: POLICIES },
@@ -68,6 +72,12 @@ static COMPOSE: &[Step] = &[
     step("up-slow-image", &FROM_LAPTOP, Budget::DRAINED, compose_up::slow_image),
     step("up-bad-image", &FROM_LAPTOP, Budget::NOTHING, compose_up::bad_image),
     step("up-killed", &FROM_LAPTOP, Budget::DRAIN_RUNS_OUT, compose_up::killed),
+];
+
+static DATABASE: &[Step] = &[
+    step("replace-database", &WITH_DATA, Budget::HELD, database::replace),
+    step("move-database", &WITH_DATA, Budget::HELD_FOR_A_COPY, database::move_to_worker),
+    step("rollback-database", &WITH_DATA, Budget::HELD, database::roll_back),
 ];
 
 static HOSTS: &[Step] = &[
