@@ -1,175 +1,193 @@
-//! Builds images, and brings them to the hosts that lack them.
+//! Pulls images, and brings them to the hosts that lack them. Before a name moves, its image gets a tag of ours: the containerd
+//! store may drop an image without a name, also while a container runs it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write};
+use std::io::Read as _;
 use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, ComposeService, Engine, Holder, Image, ImageSource, Project, ProjectPlan,
-    PullPolicy,
+    Access, ClusterSurvey, ComposeService, Delivery, Holder, Image, ImageSource, ImageTags, Pull, PullGroup,
 };
 
-use super::UpArgs;
+use super::workshop::Workshop;
 use crate::commands::compose::failure;
 use crate::commands::compose::hosts::{DOCKER, Host, Logins, capture};
-use crate::commands::compose::source::Source;
 use crate::commands::compose::steps::{self, Reporter};
 use crate::error::Error;
-use crate::subprocess;
 
 /// The time between two reports of a copy.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The Docker that has the user's images: this machine's. If it has only Docker's command line, the first host builds.
-pub(super) struct Workshop {
-    first_host: Arc<Host>,
-    is_local: bool,
+/// The hosts that have pulled an image, with what they have got, and why an architecture has not got it.
+pub(in crate::commands::compose) type PullOutcome = (Vec<(usize, Image)>, Option<Error>);
+
+/// The images that a project has on one host.
+pub(in crate::commands::compose) struct ImageStore<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) project: &'a str,
 }
 
-impl Workshop {
-    pub(super) fn find(first_host: Arc<Host>) -> Self {
-        let (_, error) = subprocess::run(Command::new(DOCKER).arg("version"));
-        Self { first_host, is_local: error.is_none() }
+impl ImageStore<'_> {
+    /// Keeps an image for a failed release and for a rollback. Each new tag makes an image look newer, so it gets only one.
+    pub(crate) fn keep(&self, image: &Image) -> Result<(), Error> {
+        let tag = ImageTags::of(self.project).kept(&image.fingerprint());
+        if image.has_tag(&tag) { Ok(()) } else { self.tag(&image.id, &tag) }
     }
 
-    /// Builds and pulls what must be known before a plan. Returns the images for which a dry run has left that out.
-    pub(super) fn prepare(
+    /// Keeps the image that has a name, if there is one.
+    pub(crate) fn keep_named(&self, name: &str) -> Result<(), Error> {
+        self.host.image(name)?.map_or(Ok(()), |image| self.keep(&image))
+    }
+
+    /// Gives an image a name. A name with a digest cannot be given.
+    pub(crate) fn tag(&self, image: &str, name: &str) -> Result<(), Error> {
+        if name.contains('@') {
+            return Ok(());
+        }
+        self.host.run(&format!("name an image {name}"), &["docker", "tag", "--", image, name]).map(drop)
+    }
+
+    /// Pulls an image with this machine's credentials. `name` is what messages call it.
+    pub(crate) fn pull(
         &self,
-        source: &Source<'_>,
-        project: &Project,
-        services: &BTreeSet<String>,
-        args: &UpArgs,
-        progress: &mut dyn Write,
-    ) -> Result<BTreeSet<String>, Error> {
-        let (mut built, mut pulled) = (Vec::new(), Vec::new());
-        for service in project.services.values().filter(|service| services.contains(&service.name)) {
-            let is_wanted = args.build || service.pull_policy == PullPolicy::Build;
-            let is_made_here =
-                project.services.values().any(|other| other.is_built && other.image == service.image);
-            if service.is_built && (is_wanted || self.image(&service.image)?.is_none()) {
-                built.push(service);
-            } else if !is_made_here
-                && (service.pull_policy == PullPolicy::Always
-                    || args.pull == "always" && service.pull_policy != PullPolicy::Never)
-            {
-                pulled.push(service);
+        reference: &str,
+        name: &str,
+        platform: Option<&str>,
+        reporter: &Reporter,
+    ) -> Result<Image, Error> {
+        let host = self.host;
+        reporter.say(&host.name, format!("pulling {name}"));
+        let mut command = Command::new(DOCKER);
+        host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);
+        command.args(platform.map(|platform| format!("--platform={platform}"))).args(["--", reference]);
+        capture(&mut command, &mut |_| Ok(())).map_err(|cause| {
+            let hint = "check the name; run `docker login` on this machine; or pull, build or load the image here, and it is copied";
+            host.silence().unwrap_or_else(|| failure(format!("{}: cannot pull {name}: {cause}", host.name), hint))
+        })?;
+        let image = self.arrived(reference)?;
+        self.tag(&image.id, &ImageTags::of(self.project).pulled(&image.fingerprint())).map(|()| image)
+    }
+
+    /// Pulls an image, and makes it the newest one of its name.
+    fn pull_as(
+        &self,
+        reference: &str,
+        name: &str,
+        platform: Option<&str>,
+        reporter: &Reporter,
+    ) -> Result<Image, Error> {
+        let image = self.pull(reference, name, platform, reporter)?;
+        self.tag(&image.id, name)?;
+        self.arrived(name)
+    }
+
+    fn arrived(&self, name: &str) -> Result<Image, Error> {
+        self.host.image(name)?.ok_or_else(|| self.host.error(&format!("find {name}"), "it has not arrived"))
+    }
+}
+
+/// Keeps the images that the containers of these services run, before a build. Any host may be the machine that builds.
+pub(in crate::commands::compose) fn keep_all(
+    logins: &Logins<'_>,
+    project: &str,
+    cluster: &ClusterSurvey,
+    services: &[&ComposeService],
+) -> Result<(), Error> {
+    let kept = steps::try_map(&Vec::from_iter(cluster.hosts.iter().enumerate()), |(index, host)| {
+        let running = services.iter().filter(|service| host.containers_of(&service.name).next().is_some());
+        for image in running.filter_map(|service| host.survey()?.images.get(&service.image)) {
+            ImageStore { host: &*logins.host(*index)?, project }.keep(image)?;
+        }
+        Ok(())
+    });
+    kept.map(drop)
+}
+
+/// Pulls images by their names. The outcomes have the order of the pulls.
+pub(in crate::commands::compose) fn pull_all(
+    logins: &Logins<'_>,
+    project: &str,
+    cluster: &ClusterSurvey,
+    pulls: &[Pull<'_>],
+    reporter: &Reporter,
+) -> Vec<PullOutcome> {
+    let on_host = |pull: &Pull<'_>, index: usize| {
+        let (host, name) = (logins.host(index)?, pull.image.name);
+        let store = ImageStore { host: &host, project };
+        if !cluster.hosts[index].containers().is_empty() {
+            store.keep_named(name)?;
+        }
+        store.pull_as(name, name, pull.image.platform, reporter).map(|image| (index, image))
+    };
+    let in_group = |pull: &Pull<'_>, group: &PullGroup| {
+        let mut results = steps::map(&group.hosts, |host| on_host(pull, *host));
+        if results.iter().all(Result::is_err) {
+            results.extend(group.spare.map(|host| on_host(pull, host)));
+        }
+        if results.iter().any(Result::is_ok) {
+            for error in results.iter().filter_map(|result| result.as_ref().err()) {
+                reporter.warn(format!("{error}; that host gets a copy when it needs one"));
+            }
+            results.retain(Result::is_ok);
+        }
+        results.into_iter().collect::<Result<Vec<_>, Error>>()
+    };
+    steps::map(pulls, |pull| {
+        let (mut pulled, mut first_error) = (Vec::new(), None);
+        for result in steps::map(&pull.groups, |group| in_group(pull, group)) {
+            match result {
+                Ok(images) => pulled.extend(images),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        if args.dry_run {
-            return Ok(built.iter().chain(&pulled).map(|service| service.image.clone()).collect());
-        }
-        let host = &self.first_host;
-        if !built.is_empty() {
-            let script = r#"docker info -f '{"Architecture": {{json .Architecture}}}'"#;
-            let engine: Engine = host.parse(&host.script("ask its Docker", script, &[])?)?;
-            source.build(&Vec::from_iter(built.iter().map(|service| service.name.as_str())), |command| {
-                if std::env::var_os("DOCKER_DEFAULT_PLATFORM").is_none()
-                    && built.iter().all(|it| it.platform.is_none())
-                {
-                    command.env("DOCKER_DEFAULT_PLATFORM", format!("linux/{}", engine.image_architecture()));
-                }
-                self.lend(command)
-            })?;
-        }
-        Reporter::show(progress, |reporter| {
-            steps::try_map(&pulled, |it| pull(host, it, &it.image, reporter))
-        })?;
-        Ok(BTreeSet::new())
-    }
-
-    /// Those of the project's images that are the user's.
-    pub(super) fn images(&self, project: &Project) -> Result<BTreeMap<String, Image>, Error> {
-        let mut images = BTreeMap::new();
-        for service in project.services.values().filter(|service| self.is_local || service.is_built) {
-            images.extend(self.image(&service.image)?.map(|image| (service.image.clone(), image)));
-        }
-        Ok(images)
-    }
-
-    fn image(&self, name: &str) -> Result<Option<Image>, Error> {
-        if !self.is_local {
-            return self.first_host.image(name);
-        }
-        let mut inspect = Command::new(DOCKER);
-        let json =
-            capture(inspect.args(["image", "inspect", "--format={{json .}}", "--", name]), &mut |_| Ok(()));
-        Ok(json.ok().and_then(|json| serde_json::from_str(&json).ok()))
-    }
-
-    fn lend(&self, command: &mut Command) -> Result<(), Error> {
-        if self.is_local { Ok(()) } else { self.first_host.lend_docker(command).map(drop) }
-    }
+        (pulled, first_error)
+    })
 }
 
-/// Brings each host the images that it lacks. Returns what the cluster has then.
-pub(super) fn distribute(
+/// Brings the hosts these images. Returns what the cluster has then.
+pub(super) fn deliver(
     logins: &Logins<'_>,
     workshop: &Workshop,
+    project: &str,
     cluster: &ClusterSurvey,
-    plan: &ProjectPlan<'_>,
+    deliveries: &[Delivery<'_>],
     reporter: &Reporter,
 ) -> Result<ClusterSurvey, Error> {
-    let mut needs: BTreeMap<usize, BTreeMap<&str, (&ComposeService, &ImageSource)>> = BTreeMap::new();
-    for service in &plan.services {
-        for (host, on_host) in service.hosts.iter().filter(|(_, it)| it.image != ImageSource::Present) {
-            needs.entry(*host).or_default().insert(&service.service.image, (service.service, &on_host.image));
-        }
-    }
-    let needs = Vec::from_iter(needs);
-    let arrived = steps::try_map(&needs, |(index, images)| {
-        let host = logins.host(*index)?;
-        let bring = |(service, source): &(&ComposeService, &ImageSource)| {
-            let name = &service.image;
-            match source {
-                // An image that is named by its digest cannot get that name in any other way.
-                ImageSource::Copy { from, digest } if !name.contains('@') => {
-                    if digest.as_ref().is_none_or(|digest| pull(&host, service, digest, reporter).is_err()) {
-                        let mut save = Command::new(DOCKER);
-                        match from {
-                            Holder::User => workshop.lend(&mut save)?,
-                            Holder::Host(from) => _ = logins.host(*from)?.lend_docker(&mut save)?,
-                        }
-                        copy(save, &host, name, reporter)?;
-                    }
+    let bring = |Delivery { host, name, platform, source }: &Delivery<'_>| {
+        let host = logins.host(*host)?;
+        let store = ImageStore { host: &host, project };
+        store.keep_named(name)?;
+        match source {
+            // An image that is named by its digest cannot get that name in any other way.
+            ImageSource::Copy { from, digest } if !name.contains('@') => {
+                if let Some(Ok(image)) =
+                    digest.as_ref().map(|it| store.pull_as(it, name, *platform, reporter))
+                {
+                    return Ok(image);
                 }
-                _ => pull(&host, service, name, reporter)?,
+                let mut save = Command::new(DOCKER);
+                match from {
+                    Holder::User => workshop.lend(&mut save)?,
+                    Holder::Host(from) => _ = logins.host(*from)?.lend_docker(&mut save)?,
+                }
+                copy(save, &host, name, reporter)?;
+                // The classic store does not note when it has loaded an image, but when it has tagged one.
+                store.tag(name, name)?;
+                store.keep_named(name)?;
+                store.arrived(name)
             }
-            let image =
-                host.image(name)?.ok_or_else(|| host.error(&format!("find {name}"), "it has not arrived"))?;
-            Ok((name.clone(), image))
-        };
-        images.values().map(bring).collect::<Result<Vec<_>, Error>>()
-    })?;
+            _ => store.pull_as(name, name, *platform, reporter),
+        }
+    };
+    let by_host = Vec::from_iter(deliveries.chunk_by(|one, other| one.host == other.host));
+    let arrived = steps::try_map(&by_host, |due| due.iter().map(bring).collect::<Result<Vec<_>, Error>>())?;
     let mut cluster = cluster.clone();
-    for ((index, _), images) in needs.iter().zip(arrived) {
-        if let Access::Answered(survey) = &mut cluster.hosts[*index].access {
-            survey.images.extend(images);
+    for (delivery, image) in deliveries.iter().zip(arrived.concat()) {
+        if let Access::Answered(survey) = &mut cluster.hosts[delivery.host].access {
+            survey.images.insert(delivery.name.to_owned(), image);
         }
     }
     Ok(cluster)
-}
-
-/// Lets a host pull an image with this machine's credentials, and gives the image the service's name for it.
-fn pull(host: &Host, service: &ComposeService, reference: &str, reporter: &Reporter) -> Result<(), Error> {
-    let name = &service.image;
-    reporter.say(&host.name, format!("pulling {name}"));
-    let mut command = Command::new(DOCKER);
-    host.lend_docker(&mut command)?.env_remove("DOCKER_DEFAULT_PLATFORM").args(["pull", "--quiet"]);
-    command
-        .args(service.platform.iter().map(|platform| format!("--platform={platform}")))
-        .args(["--", reference]);
-    capture(&mut command, &mut |_| Ok(())).map_err(|cause| {
-        let hint = "check the name; run `docker login` on this machine; or pull, build or load the image here, and it is copied";
-        failure(format!("{}: cannot pull {name}: {cause}", host.name), hint)
-    })?;
-    // That also makes it the newest one of this name.
-    if name.contains('@') {
-        Ok(())
-    } else {
-        host.run("name an image", &["docker", "tag", "--", reference, name]).map(drop)
-    }
 }
 
 fn copy(mut save: Command, host: &Host, name: &str, reporter: &Reporter) -> Result<(), Error> {

@@ -2,36 +2,45 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `deployer` | surveys the cluster and plans, for all commands that start containers |
 //! | `text` | prints the plan |
-//! | `images` | builds images, and brings them to the hosts |
+//! | `workshop` | builds images |
+//! | `images` | pulls images, brings them to the hosts, and keeps those that lose their names |
 //! | `copies` | brings the project's files to the hosts |
-//! | `deployment` | holds what the steps below share |
-//! | `project` | carries out the plan of the project |
-//! | `rollout` | carries out the plan of one service |
+//! | `edits` | brings the user's edits to the files that containers can write to |
+//! | `listing` | lists the files at a path that a container mounts |
+//! | `deployment` | holds what the operations share |
+//! | `rollout` | runs the operations of the rollout, many at once |
+//! | `project` | carries out those for the cluster, a host or a service |
+//! | `containers` | carries out those for containers |
+//! | `hooks` | runs the hooks that come before a container's start |
 //! | `front` | keeps the cluster's service for a service of the file |
 
+mod containers;
 mod copies;
+mod deployer;
 mod deployment;
+mod edits;
 mod front;
-mod images;
+pub(super) mod hooks;
+pub(super) mod images;
+mod listing;
 mod project;
 mod rollout;
-mod text;
+pub(super) mod text;
+mod workshop;
 
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
 use clap::Args;
-use overlay_api::routes;
-use overlay_deploy::compose::{Access, ClusterSurvey, ComposeError, Project, ProjectPlan, UpOptions, plan};
+use overlay_deploy::compose::{ClusterSurvey, ComposeError, ImageRequest, Project, UpOptions, plan};
 
-use self::deployment::Deployment;
-use self::images::Workshop;
+pub(super) use self::deployer::Deployer;
+pub(super) use self::deployment::Deployment;
 use super::clients::Clients;
-use super::hosts::{Host, Logins, foreign_note};
-use super::lock::ProjectLock;
-use super::policies;
+use super::history::{self, Archive};
 use super::source::Source;
 use super::steps::Reporter;
 use crate::client::Client;
@@ -64,6 +73,9 @@ pub(super) struct UpArgs {
     /// Remove the containers of services that are no longer in the file
     #[arg(long)]
     remove_orphans: bool,
+    /// Start this service, or without a name all, also if its data may be elsewhere; data that its host has is used, and none is deleted; may be repeated
+    #[arg(long, value_name = "NAME", num_args = 0..=1, default_missing_value = "")]
+    start_empty: Vec<String>,
     /// How long a container may take until it serves [default: 60, or until its health check fails]
     #[arg(long, value_name = "TIME", value_parser = parse::seconds)]
     wait_timeout: Option<Duration>,
@@ -89,91 +101,49 @@ pub(super) fn run(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let blame = |error: ComposeError| source.blame(&error);
-    let mut project = source.read(progress)?;
+    let mut project = source.read_for(&args.services, progress)?;
     args.scale.iter().try_for_each(|(service, count)| project.scale(service, *count)).map_err(blame)?;
-    let (project, services) = (&project, project.select(&args.services, !args.no_deps).map_err(blame)?);
-    let mut cluster = ClusterSurvey {
-        copies: copies::fingerprints(project, &services).map_err(blame)?,
-        ..Default::default()
+    let project = &project;
+    let mut options = UpOptions {
+        services: project.select(&args.services, !args.no_deps).map_err(blame)?,
+        force_recreate: args.force_recreate,
+        start_empty: project.named_or_all(&args.start_empty).map_err(blame)?,
+        ..UpOptions::default()
     };
+    let copies = copies::fingerprints(project, &options.services).map_err(blame)?;
 
-    let mut logins = Logins::new(client)?;
-    let (manager, workshop) = (logins.manager()?, Workshop::find(logins.host(0)?));
-    let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project.name, progress)).transpose()?;
-    let unknown_images = workshop.prepare(source, project, &services, args, progress)?;
-    let mut options =
-        UpOptions { services, force_recreate: args.force_recreate, unknown_images, ..UpOptions::default() };
-    logins.refresh()?;
-    let logins = &logins;
-    cluster.images = workshop.images(project)?;
-    Reporter::show(progress, |_| survey(logins, &manager, project, &options, &mut cluster))?;
+    let deployer = Deployer::open(client, &project.name, !args.dry_run, progress)?;
+    let (logins, mut cluster) = (&deployer.logins, ClusterSurvey { copies, ..ClusterSurvey::default() });
+    deployer.look(project, &options, &mut cluster, progress)?;
+    let request = ImageRequest { build: args.build, pull: args.pull == "always", is_dry_run: args.dry_run };
+    deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;
+    Reporter::show(progress, |_| edits::compare(logins, project, &mut cluster))?;
 
     let orphans = orphans(source, project, &cluster)?;
     options.removed.extend(orphans.iter().filter(|_| args.remove_orphans).cloned());
-    let mut first_plan = plan(project, &cluster, &options).map_err(blame)?;
-    first_plan.notes.extend(cluster.hosts.iter().filter_map(foreign_note));
-    check_ports(&manager, source, &mut first_plan)?;
-    policies::check(&manager, &first_plan.policies)?;
+    let first_plan = deployer.plan(source, project, &cluster, &options)?;
     out.write_all(text::plan(project, &cluster, &first_plan, &orphans, args.remove_orphans).as_bytes())?;
     out.flush()?;
-    let Some(lock) = &lock else { return Ok(()) };
+    let Some(lock) = &deployer.lock else { return Ok(()) };
 
     let summary = Reporter::show(progress, |reporter| {
         // Only an image itself tells whether it has volumes, so the plan is made again with those that were missing.
-        let cluster = &images::distribute(logins, &workshop, &cluster, &first_plan, reporter)?;
-        let plan = plan(project, cluster, &options).map_err(blame)?;
+        let mut cluster = deployer.distribute(project, &cluster, &options, &first_plan, reporter)?;
+        let archive = Archive::read(logins, &project.name, &cluster.hosts);
+        let planned = plan(project, &cluster, &options).map_err(blame)?;
+        let part = history::part(source, project, &cluster, &planned)?;
+        let histories = archive.history.around_up(&cluster.hosts, &planned, &options.removed, part);
+        let entry = archive.entry(histories, &cluster.hosts, &[&planned]);
+        entry.begin(&deployer.manager, lock, &mut cluster.hosts, reporter)?;
+
+        let plan = plan(project, &cluster, &options).map_err(blame)?;
         text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
-        let clients = Clients { manager: &manager, reporter };
-        let deployment = Deployment::new(source, project, cluster, logins, clients, lock, args.wait_timeout);
-        deployment.run(&plan, &options.removed).map(|()| text::summary(project, &plan))
+        let clients = Clients { manager: &deployer.manager, reporter };
+        let deployment = Deployment::new(source, project, &cluster, logins, clients, lock, args.wait_timeout);
+        deployment.run(&plan, &options.removed)?;
+        entry.finish(lock, &cluster.hosts, reporter).map(|()| text::summary(project, &cluster, &plan))
     })?;
     Ok(out.write_all(summary.as_bytes())?)
-}
-
-/// Asks the cluster, and further hosts until a plan needs no more.
-fn survey(
-    logins: &Logins<'_>,
-    manager: &Host,
-    project: &Project,
-    options: &UpOptions,
-    cluster: &mut ClusterSurvey,
-) -> Result<(), Error> {
-    cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;
-    cluster.services =
-        manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
-    cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();
-    cluster.hosts = logins.survey(&project.name, Some(project))?;
-    loop {
-        let unasked =
-            (0..cluster.hosts.len()).filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked));
-        let needed: Vec<usize> =
-            plan(project, cluster, options).map_or(unasked.collect(), |it| it.unasked.into_iter().collect());
-        if needed.is_empty() {
-            return Ok(());
-        }
-        logins.ask(&project.name, Some(project), &mut cluster.hosts, &needed);
-    }
-}
-
-/// Checks that no program of any host has a port that the project is about to open.
-fn check_ports(manager: &Host, source: &Source<'_>, plan: &mut ProjectPlan<'_>) -> Result<(), Error> {
-    for service in plan.services.iter().filter(|service| !service.new_ports.is_empty()) {
-        match manager.call(routes::CHECK_PORTS.request(&service.new_ports)) {
-            Ok(warnings) => plan.notes.extend(warnings),
-            Err(Error::Api(error)) => {
-                let hint =
-                    "publish another port, or keep this one on its host with an address or `mode: host`";
-                return Err(source.blame(&ComposeError::of_service(
-                    &service.service.name,
-                    "ports",
-                    error,
-                    hint,
-                )));
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
 }
 
 /// The services with containers that the file does not have, in any profile.

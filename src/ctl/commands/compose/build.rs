@@ -1,0 +1,93 @@
+//! `compose build`: builds images where `up` would. No container changes.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use clap::Args;
+use overlay_deploy::compose::{ClusterSurvey, UpOptions};
+
+use super::count;
+use super::source::{Source, SourceArgs};
+use super::steps::Reporter;
+use super::up::{Deployer, images};
+use crate::client::Client;
+use crate::error::Error;
+use crate::output::warn;
+
+#[derive(Debug, Args)]
+pub(super) struct BuildArgs {
+    /// Build only the images of these services
+    #[arg(value_name = "NAME")]
+    services: Vec<String>,
+    /// Also build those of the services that the named ones depend on
+    #[arg(long)]
+    with_dependencies: bool,
+    /// Variable of the build; may be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    build_arg: Vec<String>,
+    /// Build without the cache
+    #[arg(long)]
+    no_cache: bool,
+    /// Pull newer versions of the base images
+    #[arg(long)]
+    pull: bool,
+    /// Push the images to their registries
+    #[arg(long)]
+    push: bool,
+    /// SSH agent or key that the build may use, such as "default"
+    #[arg(long, value_name = "ID[=PATH]")]
+    ssh: Option<String>,
+    /// Builder of Buildx to use
+    #[arg(long, value_name = "NAME")]
+    builder: Option<String>,
+    /// Print only warnings and errors
+    #[arg(short, long)]
+    quiet: bool,
+}
+
+impl BuildArgs {
+    /// The options that Compose gets.
+    fn for_compose(&self) -> Vec<String> {
+        let flags =
+            [("no-cache", self.no_cache), ("pull", self.pull), ("push", self.push), ("quiet", self.quiet)];
+        let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| format!("--{flag}"));
+        flags
+            .chain(self.build_arg.iter().map(|variable| format!("--build-arg={variable}")))
+            .chain(self.ssh.iter().map(|key| format!("--ssh={key}")))
+            .chain(self.builder.iter().map(|builder| format!("--builder={builder}")))
+            .collect()
+    }
+}
+
+pub(super) fn run(
+    client: &Client,
+    source: &SourceArgs,
+    args: &BuildArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let source = Source::find(source)?;
+    let project = &source.read_for(&args.services, progress)?;
+    let services =
+        project.select(&args.services, args.with_dependencies).map_err(|error| source.blame(&error))?;
+    let built =
+        Vec::from_iter(project.services.values().filter(|it| it.is_built && services.contains(&it.name)));
+    if built.is_empty() {
+        return warn(&["none of the services has the setting build".to_owned()], progress);
+    }
+    let deployer = Deployer::open(client, &project.name, false, progress)?;
+    Reporter::show(progress, |_| {
+        let mut cluster = ClusterSurvey::default();
+        deployer.ask(project, &UpOptions::default(), &mut cluster)?;
+        images::keep_all(&deployer.logins, &project.name, &cluster, &built)
+    })?;
+    deployer.workshop.build(&source, &built, &args.for_compose())?;
+    let names = BTreeSet::from_iter(built.iter().map(|service| &service.image));
+    for name in &names {
+        deployer.workshop.mark_built(&project.name, name, !args.build_arg.is_empty())?;
+    }
+    if !args.quiet {
+        writeln!(out, "Built {}. `overlayctl compose up` deploys what is new.", count(names.len(), "image"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,200 @@
+//! Keeps a project's history of releases on its hosts, with the files and images that a rollback needs.
+//!
+//! | module | does |
+//! |---|---|
+//! | `shelf` | reads and writes what one host keeps |
+//! | `restore` | puts the files and images of a release back in their places |
+
+mod restore;
+mod shelf;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use overlay_deploy::compose::{ClusterSurvey, History, Project, ProjectPlan, ReleasePart, SurveyedHost};
+use serde_json::{Value, json};
+
+pub(super) use self::restore::Renames;
+use self::shelf::Shelf;
+pub(super) use self::shelf::forget;
+use super::failure;
+use super::hosts::{Host, Logins, capture, record};
+use super::lock::ProjectLock;
+use super::source::Source;
+use super::steps::{self, Reporter};
+use crate::error::Error;
+
+/// What the hosts keep of a project's releases.
+pub(super) struct Archive<'a> {
+    logins: &'a Logins<'a>,
+    project: &'a str,
+    /// For each host, its shelf, or why that is unknown.
+    shelves: Vec<Result<Shelf, String>>,
+    /// The newest history.
+    pub(super) history: History,
+    /// A host that could not tell its history, which is newer than the others'.
+    ahead: Option<usize>,
+}
+
+/// What one command writes into the history.
+pub(super) struct Entry<'a> {
+    archive: &'a Archive<'a>,
+    begun: History,
+    done: History,
+    /// The hosts that get it. There are none if all have it already.
+    keepers: Vec<usize>,
+}
+
+impl<'a> Archive<'a> {
+    /// Asks the hosts that have answered.
+    pub(super) fn read(logins: &'a Logins<'a>, project: &'a str, hosts: &[SurveyedHost]) -> Self {
+        let shelves = steps::map(&Vec::from_iter(hosts.iter().enumerate()), |(index, host)| {
+            host.survey().ok_or("it does not answer")?;
+            let shelf = logins.host(*index).and_then(|login| Shelf::read(&login, project, &host.footprint));
+            shelf.map_err(|error| error.to_string())
+        });
+        let found = Vec::from_iter(shelves.iter().map(|shelf| shelf.as_ref().ok().map(|it| &it.history)));
+        let (history, ahead) = History::newest(hosts, &found);
+        Self { logins, project, shelves, history, ahead }
+    }
+
+    /// Fails if the newest history is on a host that could not tell it.
+    pub(super) fn check_complete(&self, hosts: &[SurveyedHost]) -> Result<(), Error> {
+        let Some(index) = self.ahead else { return Ok(()) };
+        let (name, cause) =
+            (hosts[index].name(), self.shelves[index].as_ref().err().map_or("", String::as_str));
+        Err(failure(
+            format!("only {name} knows the last release of {}: {cause}", self.project),
+            format!(
+                "bring {name} back, or run `overlayctl compose up` with the file of the release that you want"
+            ),
+        ))
+    }
+
+    /// Prepares the histories of a command with these plans. All hosts get them that the project has used, or will use.
+    pub(super) fn entry(
+        &'a self,
+        [begun, done]: [History; 2],
+        hosts: &[SurveyedHost],
+        plans: &[&ProjectPlan<'_>],
+    ) -> Entry<'a> {
+        let planned = plans.iter().flat_map(|plan| &plan.services).flat_map(|service| service.hosts.keys());
+        let planned = BTreeSet::from_iter(planned);
+        let stored = |host: &usize| self.shelves[*host].as_ref().ok().map(|shelf| &shelf.history);
+        let is_keeper = |host: &usize| {
+            let is_used = planned.contains(host) || !hosts[*host].footprint.is_empty();
+            hosts[*host].survey().is_some() && (is_used || stored(host).is_some_and(|it| it.serial > 0))
+        };
+        let mut keepers = Vec::from_iter((0..hosts.len()).filter(is_keeper));
+        let has_it = |host: &usize| stored(host).is_some_and(|it| it.says_the_same(&done));
+        if begun.says_the_same(&done) && keepers.iter().all(has_it) {
+            keepers.clear();
+        }
+        Entry { archive: self, begun, done, keepers }
+    }
+
+    fn shelf(&self, host: usize) -> Result<&Shelf, Error> {
+        let hint = "mend that, and run the command again";
+        self.shelves[host].as_ref().map_err(|cause| failure(cause, hint))
+    }
+}
+
+impl Entry<'_> {
+    /// Tells the hosts that a change begins, and puts its number into their footprints, also into those of `hosts`.
+    pub(super) fn begin(
+        &self,
+        manager: &Host,
+        lock: &ProjectLock,
+        hosts: &mut [SurveyedHost],
+        reporter: &Reporter,
+    ) -> Result<(), Error> {
+        let written = self.on_keepers(lock, reporter, |_, host, shelf| shelf.write(host, &self.begun))?;
+        written.iter().for_each(|index| hosts[*index].footprint.history = self.begun.serial);
+        // The rollout writes the label of a host that has none yet.
+        let labelled =
+            Vec::from_iter(written.iter().map(|it| &hosts[*it]).filter(|it| !it.footprint.is_empty()));
+        steps::try_map(&labelled, |host| record(manager, self.archive.project, host, &host.footprint))
+            .map(drop)
+    }
+
+    /// Tells the hosts that the change has succeeded. They keep what its releases need, and drop the rest.
+    pub(super) fn finish(
+        &self,
+        lock: &ProjectLock,
+        hosts: &[SurveyedHost],
+        reporter: &Reporter,
+    ) -> Result<(), Error> {
+        let project = self.archive.project;
+        let finished = self.on_keepers(lock, reporter, |index, host, shelf| {
+            let named = hosts[index].survey().into_iter().flat_map(|survey| survey.images.values());
+            shelf.write(host, &self.done)?;
+            shelf.stock(host, project, &self.done, &Vec::from_iter(named))
+        });
+        finished.map(drop)
+    }
+
+    /// Returns the hosts on which the work has succeeded. A full disk must not stop the deployment that mends it.
+    fn on_keepers(
+        &self,
+        lock: &ProjectLock,
+        reporter: &Reporter,
+        work: impl Fn(usize, &Host, &Shelf) -> Result<(), Error> + Sync,
+    ) -> Result<Vec<usize>, Error> {
+        if !self.keepers.is_empty() {
+            lock.check()?;
+        }
+        let succeeded = steps::map(&self.keepers, |index| {
+            let host = self.archive.logins.host(*index);
+            let result = host.and_then(|host| work(*index, &host, self.archive.shelf(*index)?));
+            result
+                .map_err(|error| reporter.warn(format!("{error}; a rollback may not find this release")))
+                .ok()?;
+            Some(*index)
+        });
+        Ok(succeeded.into_iter().flatten().collect())
+    }
+}
+
+/// What `up` deploys with a plan.
+pub(super) fn part(
+    source: &Source<'_>,
+    project: &Project,
+    cluster: &ClusterSurvey,
+    plan: &ProjectPlan<'_>,
+) -> Result<ReleasePart, Error> {
+    let seconds = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let time =
+        chrono::DateTime::from_timestamp(seconds.try_into().unwrap_or_default(), 0).unwrap_or_default();
+    let mut part = ReleasePart::new(project, cluster, plan);
+    part.time = time.format("%F %T UTC").to_string();
+    part.variables = variables(source, project)?;
+    Ok(part)
+}
+
+/// Lets Compose put the variables of configs and secrets into a file, since only it knows all places where they may be set.
+fn variables(source: &Source<'_>, project: &Project) -> Result<BTreeMap<String, String>, Error> {
+    let mut names = project.secret_variables();
+    names.retain(|name| {
+        !name.starts_with(|it: char| it.is_ascii_digit())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+    });
+    if names.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let labels = BTreeMap::from_iter(names.iter().map(|name| (*name, format!("${{{name}-}}"))));
+    let file = json!({"services": {"all": {"image": "none", "labels": labels}}}).to_string();
+    let mut command = source.for_rendered(&project.name)?;
+    let output =
+        capture(command.args(["config", "--format=json"]), &mut |input| input.write_all(file.as_bytes()))
+            .map_err(|cause| {
+                failure(
+                    format!("Compose cannot read the variables of the secrets: {cause}"),
+                    "check the file .env",
+                )
+            })?;
+    // Compose prints a file that it could read again.
+    let document: Value = serde_json::from_str(&output.replace("$$", "$")).unwrap_or_default();
+    let value =
+        |name: &str| document["services"]["all"]["labels"][name].as_str().unwrap_or_default().to_owned();
+    Ok(names.into_iter().map(|name| (name.to_owned(), value(name))).collect())
+}

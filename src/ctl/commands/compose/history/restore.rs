@@ -1,0 +1,127 @@
+//! Puts the files and images of a release back in their places, so that the ordinary rollout finds them.
+
+use std::collections::BTreeSet;
+
+use overlay_deploy::compose::{
+    ClusterSurvey, Holder, Image, ImageTags, KeptImage, ProjectPlan, ReleasePart, UpOptions,
+};
+
+use super::Archive;
+use crate::commands::compose::failure;
+use crate::commands::compose::steps::{self, Reporter};
+use crate::commands::compose::up::images::ImageStore;
+use crate::error::Error;
+
+const HINT: &str = "run `overlayctl compose up` with the sources of that release";
+
+/// The images of a release that get their names back, each with its host and that name.
+pub(in crate::commands::compose) type Renames = Vec<(usize, String, Image)>;
+
+impl Archive<'_> {
+    /// Lets each name in `cluster` stand for the release's image, on the hosts that have that. If none has it, one pulls it by its
+    /// digest; a dry run only names it in `options`.
+    pub(crate) fn find_images(
+        &self,
+        part: &ReleasePart,
+        cluster: &mut ClusterSurvey,
+        options: &mut UpOptions,
+        is_dry_run: bool,
+        reporter: &Reporter,
+    ) -> Result<Renames, Error> {
+        let mut renames = Vec::new();
+        // A name with a digest never stands for another image.
+        for kept in part.images().into_iter().filter(|kept| !kept.name.contains('@')) {
+            let is_suited = |host: &usize| cluster.architecture(*host) == Some(kept.architecture.as_str());
+            let hosts = Vec::from_iter((0..cluster.hosts.len()).filter(is_suited));
+            let named = |host: usize| {
+                let image = cluster.hosts[host].survey()?.images.get(&kept.name)?;
+                (image.fingerprint() == kept.fingerprint).then(|| image.clone())
+            };
+            let tag = ImageTags::of(self.project).kept(&kept.fingerprint);
+            let found = steps::try_map(&hosts, |host| match named(*host) {
+                Some(image) => Ok(Some((*host, image, false))),
+                None => Ok(self.logins.host(*host)?.image(&tag)?.map(|image| (*host, image, true))),
+            })?;
+            let mut found = Vec::from_iter(found.into_iter().flatten());
+            if let Some(first) = hosts.first().filter(|_| found.is_empty()) {
+                if is_dry_run && kept.digest.is_some() {
+                    options.unknown_images.insert(kept.name.clone());
+                    continue;
+                }
+                found.push((*first, self.pull(*first, kept, reporter)?, true));
+            }
+            for (host, image, lacks_name) in found {
+                cluster.choose(Holder::Host(host), &kept.name, &image);
+                renames.extend(lacks_name.then(|| (host, kept.name.clone(), image)));
+            }
+        }
+        Ok(renames)
+    }
+
+    fn pull(&self, host: usize, kept: &KeptImage, reporter: &Reporter) -> Result<Image, Error> {
+        let lost = format!("no host that answers has the image that {} was then", kept.name);
+        let digest = kept.digest.as_ref().ok_or_else(|| failure(&lost, HINT))?;
+        let host = self.logins.host(host)?;
+        let store = ImageStore { host: &host, project: self.project };
+        let pulled = store.pull(digest, &kept.name, kept.platform.as_deref(), reporter);
+        let image = pulled.map_err(|error| failure(format!("{lost}, and {error}"), HINT))?;
+        store.keep(&image).map(|()| image)
+    }
+
+    /// Checks that the hosts have the copies of the services that start.
+    pub(crate) fn check_files(&self, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Result<(), Error> {
+        for service in plan.services.iter().filter(|it| it.hosts.values().any(|on_host| on_host.starts())) {
+            let copy = |path| cluster.copies.get(path).map_or("", String::as_str);
+            if let Some((path, _)) =
+                service.service.copies().find(|(path, _)| self.holder(copy(*path)).is_none())
+            {
+                let cause = format!("no host that answers has {} as it was then", path.display());
+                return Err(failure(cause, HINT));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives the images their names back.
+    pub(crate) fn restore_names(&self, renames: &Renames) -> Result<(), Error> {
+        for (host, name, image) in renames {
+            let host = self.logins.host(*host)?;
+            let store = ImageStore { host: &host, project: self.project };
+            store.keep_named(name)?;
+            store.tag(&image.id, name)?;
+        }
+        Ok(())
+    }
+
+    /// Gives the hosts the copies of the services that start there.
+    pub(crate) fn restore_files(
+        &self,
+        cluster: &ClusterSurvey,
+        plan: &ProjectPlan<'_>,
+        reporter: &Reporter,
+    ) -> Result<(), Error> {
+        let mut copies = BTreeSet::new();
+        for service in &plan.services {
+            for (host, _) in service.hosts.iter().filter(|(_, on_host)| on_host.starts()) {
+                let of_service = service.service.copies().filter_map(|(path, _)| cluster.copies.get(path));
+                copies.extend(of_service.map(|copy| (*host, copy)));
+            }
+        }
+        for (index, copy) in copies {
+            let (host, shelf) = (self.logins.host(index)?, self.shelf(index)?);
+            if !shelf.unpack(&host, copy)? {
+                let from =
+                    self.holder(copy).ok_or_else(|| failure("no host has the release's files", HINT))?;
+                let holder = self.logins.host(from)?;
+                reporter.say(&host.name, format!("copying the release's files from {}", holder.name));
+                shelf.fetch(&host, copy, self.shelf(from)?, &holder)?;
+                shelf.unpack(&host, copy)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn holder(&self, copy: &str) -> Option<usize> {
+        self.shelves.iter().position(|shelf| shelf.as_ref().is_ok_and(|shelf| shelf.copies.contains(copy)))
+    }
+}

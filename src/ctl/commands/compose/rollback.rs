@@ -1,0 +1,208 @@
+//! `compose rollback`: deploys a release that the hosts have kept. It reads nothing of the user's project but its name.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+use clap::Args;
+use overlay_api::routes;
+use overlay_api::text::list;
+use overlay_deploy::compose::{
+    ClusterSurvey, ComposeError, Project, ProjectPlan, ReleasePart, RollbackTarget, SurveyedHost, UpOptions,
+    check_data, plan,
+};
+
+use super::clients::Clients;
+use super::failure;
+use super::history::{Archive, Renames};
+use super::lock::ProjectLock;
+use super::source::{Source, SourceArgs};
+use super::steps::Reporter;
+use super::up::{Deployer, Deployment, text};
+use crate::client::Client;
+use crate::error::Error;
+use crate::output::printable;
+use crate::parse;
+
+#[derive(Debug, Args)]
+pub(super) struct RollbackArgs {
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// How long a container may take until it serves [default: 60, or until its health check fails]
+    #[arg(long, value_name = "TIME", value_parser = parse::seconds)]
+    wait_timeout: Option<Duration>,
+}
+
+/// One run of `up` to repeat, for the services that the release has from it.
+struct Replay<'a> {
+    deployer: &'a Deployer<'a>,
+    archive: &'a Archive<'a>,
+    part: &'a ReleasePart,
+    source: Source<'a>,
+    project: Project,
+    options: UpOptions,
+    cluster: ClusterSurvey,
+    renames: Renames,
+}
+
+pub(super) fn run(
+    client: &Client,
+    source: &SourceArgs,
+    args: &RollbackArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let name = &source.project_name().map_err(|error| {
+        failure(error.to_string(), "a rollback needs no file if you name the project with --project-name")
+    })?;
+    let deployer = &Deployer::open(client, name, !args.dry_run, progress)?;
+    let mut hosts = Reporter::show(progress, |_| deployer.logins.survey(name, None))?;
+    deployer.logins.warn_if_unknown(name, &hosts, progress)?;
+    let archive = &Reporter::show(progress, |_| Archive::read(&deployer.logins, name, &hosts));
+    archive.check_complete(&hosts)?;
+    let target = archive.history.target(&hosts).ok_or_else(|| no_release(name, archive))?;
+    let [removed, staying] = target.release.later_services(&hosts);
+
+    let mut replays = Vec::new();
+    for part in &target.release.parts {
+        let source = Source::of_release(source, part.variables.clone());
+        let project = part.project().map_err(|error| refusal(&error))?;
+        let options =
+            UpOptions { services: part.services(), removed: removed.clone(), ..UpOptions::default() };
+        let (cluster, renames) = Default::default();
+        let mut replay = Replay { deployer, archive, part, source, project, options, cluster, renames };
+        Reporter::show(progress, |reporter| replay.survey(reporter))?;
+        replays.push(replay);
+    }
+    let plans = replays.iter().map(Replay::plan).collect::<Result<Vec<_>, Error>>()?;
+    let has_changes = !removed.is_empty() || plans.iter().any(ProjectPlan::has_changes);
+    out.write_all(heading(name, target).as_bytes())?;
+    for (replay, plan) in replays.iter().zip(&plans) {
+        out.write_all(text::plan(&replay.project, &replay.cluster, plan, &[], false).as_bytes())?;
+    }
+    out.write_all(consequences(&removed, &staying).as_bytes())?;
+    out.flush()?;
+    let Some(lock) = &deployer.lock else { return Ok(()) };
+
+    let entry = archive.entry(archive.history.around_rollback(target), &hosts, &Vec::from_iter(&plans));
+    drop(plans);
+    Reporter::show(progress, |reporter| {
+        entry.begin(&deployer.manager, lock, &mut hosts, reporter)?;
+        for (number, replay) in replays.iter_mut().enumerate() {
+            if number > 0 {
+                replay.survey_again(reporter)?;
+            }
+            hosts = replay.deploy(&hosts, lock, args.wait_timeout, reporter)?;
+        }
+        entry.finish(lock, &hosts, reporter)
+    })?;
+    let state = if has_changes { "is rolled back to" } else { "already runs" };
+    let next = if target.is_current { "goes to the release before" } else { "undoes this one" };
+    Ok(writeln!(out, "{name} {state} the release of {}. Another rollback {next}.", time(target))?)
+}
+
+impl Replay<'_> {
+    fn survey(&mut self, reporter: &Reporter) -> Result<(), Error> {
+        self.cluster = ClusterSurvey { copies: self.part.copies.clone(), ..ClusterSurvey::default() };
+        self.deployer.ask(&self.project, &self.options, &mut self.cluster)?;
+        let is_dry_run = self.deployer.lock.is_none();
+        self.renames = self.archive.find_images(
+            self.part,
+            &mut self.cluster,
+            &mut self.options,
+            is_dry_run,
+            reporter,
+        )?;
+        Ok(())
+    }
+
+    /// After another part was deployed, which has also changed the footprints.
+    fn survey_again(&mut self, reporter: &Reporter) -> Result<(), Error> {
+        self.survey(reporter)?;
+        for node in self.deployer.manager.call(routes::LIST_NODE_DETAILS.request())? {
+            let now = SurveyedHost::new(&self.project.name, node);
+            if let Some(host) = self.cluster.hosts.iter_mut().find(|host| host.node.id == now.node.id) {
+                host.footprint = now.footprint;
+            }
+        }
+        Ok(())
+    }
+
+    fn plan(&self) -> Result<ProjectPlan<'_>, Error> {
+        let Self { project, cluster, options, .. } = self;
+        // Its refusals must not send the user to a file.
+        plan(project, cluster, options)
+            .and_then(|it| check_data(project, cluster, &it))
+            .map_err(|it| refusal(&it))?;
+        let plan = self.deployer.plan(&self.source, project, cluster, options)?;
+        self.archive.check_files(cluster, &plan).map(|()| plan)
+    }
+
+    /// `announced` has the history's number in its footprints. Returns the same with the images that the hosts have now.
+    fn deploy(
+        &self,
+        announced: &[SurveyedHost],
+        lock: &ProjectLock,
+        timeout: Option<Duration>,
+        reporter: &Reporter,
+    ) -> Result<Vec<SurveyedHost>, Error> {
+        let Self { deployer, project, options, .. } = self;
+        let first_plan = self.plan()?;
+        self.archive.restore_names(&self.renames)?;
+        let mut cluster = deployer.distribute(project, &self.cluster, options, &first_plan, reporter)?;
+        for (host, announced) in cluster.hosts.iter_mut().zip(announced) {
+            host.footprint.history = announced.footprint.history;
+        }
+        let plan = plan(project, &cluster, options).map_err(|error| refusal(&error))?;
+        check_data(project, &cluster, &plan).map_err(|error| refusal(&error))?;
+        self.archive.restore_files(&cluster, &plan, reporter)?;
+        text::news(&first_plan, &plan).iter().for_each(|line| reporter.warn(line));
+        let clients = Clients { manager: &deployer.manager, reporter };
+        Deployment::new(&self.source, project, &cluster, &deployer.logins, clients, lock, timeout)
+            .run(&plan, &options.removed)?;
+        Ok(cluster.hosts.clone())
+    }
+}
+
+fn refusal(error: &ComposeError) -> Error {
+    failure(format!("cannot go back to that release: {error}"), error.hint())
+}
+
+fn no_release(project: &str, archive: &Archive<'_>) -> Error {
+    let cause = match archive.history.has_release() {
+        true => format!("the hosts know of no release of {project} before the current one"),
+        false => format!("no host that answers has a record of a release of {project}"),
+    };
+    let hint = "run `overlayctl compose up` with the file of the release that you want; \
+                each `up` that succeeds is recorded, unless it is of version 0.2.0";
+    failure(cause, hint)
+}
+
+fn time(target: RollbackTarget<'_>) -> String {
+    printable(target.release.parts.last().map_or("", |part| &part.time))
+}
+
+fn heading(project: &str, target: RollbackTarget<'_>) -> String {
+    let which = match target.is_current {
+        true => "the last one that is known to have succeeded",
+        false => "the one before the current one",
+    };
+    format!("{project} goes back to the release of {}, {which}.\n\n", time(target))
+}
+
+fn consequences(removed: &BTreeSet<String>, staying: &BTreeSet<String>) -> String {
+    let names = |services: &BTreeSet<String>| printable(&list(&Vec::from_iter(services), 10));
+    let mut text = String::new();
+    if !removed.is_empty() {
+        text +=
+            &format!("The containers of {} are removed, because that release had none.\n", names(removed));
+    }
+    if !staying.is_empty() {
+        text += &format!(
+            "The containers of {} stay for their anonymous volumes, although that release had none.\n",
+            names(staying)
+        );
+    }
+    text + "Data does not go back: volumes and writable mounts stay as they are, also after a migration.\n\n"
+}

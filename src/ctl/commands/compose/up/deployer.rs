@@ -1,0 +1,212 @@
+//! The steps before a rollout, which all commands share that start containers.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use overlay_api::routes;
+use overlay_deploy::compose::{
+    Access, ClusterSurvey, ComposeError, Holder, ImageRequest, Project, ProjectPlan, Renewal, UpOptions,
+    deliveries, passed_over, plan,
+};
+
+use super::workshop::Workshop;
+use super::{copies, images};
+use crate::client::Client;
+use crate::commands::compose::hosts::{Host, Logins, foreign_note};
+use crate::commands::compose::lock::ProjectLock;
+use crate::commands::compose::policies;
+use crate::commands::compose::source::Source;
+use crate::commands::compose::steps::Reporter;
+use crate::error::Error;
+
+/// The ways into the cluster, and to the user's images.
+pub(in crate::commands::compose) struct Deployer<'a> {
+    /// It comes first, so that it is released while the logins last.
+    pub(crate) lock: Option<ProjectLock>,
+    /// A manager. Without a lock, any agent does if no manager answers.
+    pub(crate) manager: Arc<Host>,
+    pub(crate) workshop: Workshop,
+    pub(crate) logins: Logins<'a>,
+}
+
+impl<'a> Deployer<'a> {
+    pub(crate) fn open(
+        client: &'a Client,
+        project: &str,
+        takes_lock: bool,
+        progress: &mut dyn Write,
+    ) -> Result<Self, Error> {
+        let mut logins = Logins::new(client)?;
+        let manager = if takes_lock { logins.manager()? } else { logins.informant()? };
+        let lock = takes_lock.then(|| ProjectLock::take(&manager, project, progress)).transpose()?;
+        // The command that had the lock may have changed the footprints.
+        logins.refresh()?;
+        Ok(Self { lock, manager, workshop: Workshop::find(logins.host(0)?), logins })
+    }
+
+    /// Finds out all that a plan needs, also of the user's files.
+    pub(crate) fn survey(
+        &self,
+        source: &Source<'_>,
+        project: &Project,
+        options: &UpOptions,
+        progress: &mut dyn Write,
+    ) -> Result<ClusterSurvey, Error> {
+        let copies =
+            copies::fingerprints(project, &options.services).map_err(|error| source.blame(&error))?;
+        let mut cluster = ClusterSurvey { copies, ..ClusterSurvey::default() };
+        self.look(project, options, &mut cluster, progress).map(|()| cluster)
+    }
+
+    /// Asks for the user's images, and then as [`Deployer::ask`] does.
+    pub(crate) fn look(
+        &self,
+        project: &Project,
+        options: &UpOptions,
+        cluster: &mut ClusterSurvey,
+        progress: &mut dyn Write,
+    ) -> Result<(), Error> {
+        Reporter::show(progress, |_| {
+            cluster.images = self.workshop.images(project)?;
+            self.ask(project, options, cluster)
+        })
+    }
+
+    /// Asks the cluster, and its hosts.
+    pub(crate) fn ask(
+        &self,
+        project: &Project,
+        options: &UpOptions,
+        cluster: &mut ClusterSurvey,
+    ) -> Result<(), Error> {
+        let manager = &*self.manager;
+        cluster.networks = manager.call(routes::LIST_NETWORKS.request())?;
+        cluster.services =
+            manager.call(routes::LIST_SERVICES.request())?.into_iter().map(|row| row.service).collect();
+        cluster.policies = policies::all(manager)?.into_iter().map(|row| row.policy).collect();
+        cluster.hosts = self.logins.survey(&project.name, Some(project))?;
+        self.ask_further(project, options, cluster);
+        Ok(())
+    }
+
+    /// Asks further hosts until a plan needs no more.
+    fn ask_further(&self, project: &Project, options: &UpOptions, cluster: &mut ClusterSurvey) {
+        loop {
+            let unasked = (0..cluster.hosts.len())
+                .filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked));
+            let needed: Vec<usize> = plan(project, cluster, options)
+                .map_or(unasked.collect(), |it| it.unasked.into_iter().collect());
+            if needed.is_empty() {
+                return;
+            }
+            self.logins.ask(&project.name, Some(project), &mut cluster.hosts, &needed);
+        }
+    }
+
+    /// Pulls and builds what must be known before a plan. A dry run only names those images in `options`.
+    pub(crate) fn renew(
+        &self,
+        source: &Source<'_>,
+        project: &Project,
+        options: &mut UpOptions,
+        cluster: &mut ClusterSurvey,
+        request: ImageRequest,
+        progress: &mut dyn Write,
+    ) -> Result<(), Error> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis();
+        let renewal = Renewal::new(project, cluster, options);
+        let pulls = renewal.pulls_of_up(cluster, request, now.try_into().unwrap_or_default());
+        if request.is_dry_run {
+            let built = renewal.builds(cluster, request).into_iter().map(|service| service.image.as_str());
+            let pulled = pulls.iter().map(|pull| pull.image.name);
+            options.unknown_images.extend(built.chain(pulled).map(str::to_owned));
+            return Ok(());
+        }
+        let mut renewed = Vec::new();
+        Reporter::show(progress, |reporter| {
+            let outcomes = images::pull_all(&self.logins, &project.name, cluster, &pulls, reporter);
+            for (pull, (pulled, error)) in pulls.iter().zip(outcomes) {
+                let name = pull.image.name;
+                renewed.extend(pulled.into_iter().map(|(host, image)| (Holder::Host(host), name, image)));
+                match error {
+                    Some(error) if pull.image.is_built => reporter.warn(error.to_string()),
+                    Some(error) => return Err(error),
+                    None => {}
+                }
+            }
+            Ok(())
+        })?;
+        renewed.iter().for_each(|(holder, name, image)| cluster.choose(*holder, name, image));
+
+        let built = renewal.builds(cluster, request);
+        if !built.is_empty() {
+            images::keep_all(&self.logins, &project.name, cluster, &built)?;
+            self.workshop.build(source, &built, &[])?;
+        }
+        for name in built.iter().map(|service| service.image.as_str()) {
+            renewed.extend(self.workshop.image(name)?.map(|image| (Holder::User, name, image)));
+        }
+        if !renewed.is_empty() {
+            // That may have taken long, and this machine may be one of the hosts.
+            self.look(project, options, cluster, progress)?;
+            renewed.iter().for_each(|(holder, name, image)| cluster.choose(*holder, name, image));
+        }
+        Ok(())
+    }
+
+    /// Makes a plan, and checks it against what only the agents know.
+    pub(crate) fn plan<'p>(
+        &self,
+        source: &Source<'_>,
+        project: &'p Project,
+        cluster: &'p ClusterSurvey,
+        options: &'p UpOptions,
+    ) -> Result<ProjectPlan<'p>, Error> {
+        let mut plan = plan(project, cluster, options).map_err(|error| source.blame(&error))?;
+        plan.notes.extend(cluster.hosts.iter().filter_map(foreign_note));
+        if options.unknown_images.is_empty() {
+            plan.notes.extend(passed_over(project, cluster, &plan));
+        }
+        check_ports(&self.manager, source, &mut plan)?;
+        policies::check(&self.manager, &plan.policies).map(|()| plan)
+    }
+
+    /// Brings each host the images that it lacks. Returns what the cluster has then.
+    pub(crate) fn distribute(
+        &self,
+        project: &Project,
+        cluster: &ClusterSurvey,
+        options: &UpOptions,
+        plan: &ProjectPlan<'_>,
+        reporter: &Reporter,
+    ) -> Result<ClusterSurvey, Error> {
+        let needs = deliveries(project, cluster, plan);
+        let mut cluster =
+            images::deliver(&self.logins, &self.workshop, &project.name, cluster, &needs, reporter)?;
+        // An image may turn out to have a volume, whose data any host could have.
+        self.ask_further(project, options, &mut cluster);
+        Ok(cluster)
+    }
+}
+
+/// Checks that no program of any host has a port that the project is about to open.
+fn check_ports(manager: &Host, source: &Source<'_>, plan: &mut ProjectPlan<'_>) -> Result<(), Error> {
+    for service in plan.services.iter().filter(|service| !service.new_ports.is_empty()) {
+        match manager.call(routes::CHECK_PORTS.request(&service.new_ports)) {
+            Ok(warnings) => plan.notes.extend(warnings),
+            Err(Error::Api(error)) => {
+                let hint =
+                    "publish another port, or keep this one on its host with an address or `mode: host`";
+                return Err(source.blame(&ComposeError::of_service(
+                    &service.service.name,
+                    "ports",
+                    error,
+                    hint,
+                )));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,282 @@
+//! A release: all that it takes to deploy a project as it was, without its sources.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::compose::json::entries;
+use crate::compose::project::Scale;
+use crate::compose::{
+    ClusterSurvey, ComposeContainer, ComposeError, Fingerprint, POLICIES_KEY, Project, ProjectPlan,
+    ServicePlan, SurveyedHost,
+};
+
+/// What a project ran after an `up` that succeeded.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Release {
+    /// The runs of `up` that have deployed its services, from the oldest on. After one for the whole project, that is the only one.
+    pub parts: Vec<ReleasePart>,
+    /// The services that ran too, and of which nothing is recorded.
+    unrecorded: BTreeSet<String>,
+}
+
+/// What one run of `up` has deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReleasePart {
+    /// When that was, for people.
+    pub time: String,
+    /// What [`Project::read`] has got.
+    outputs: [String; 2],
+    folder: PathBuf,
+    /// The fingerprint of each of [`ComposeService::copies`](crate::compose::ComposeService::copies).
+    pub copies: BTreeMap<PathBuf, String>,
+    /// The value of each of [`Project::secret_variables`].
+    pub variables: BTreeMap<String, String>,
+    /// Sums up the policies.
+    policies: String,
+    /// Whether the run was for all services of its file.
+    pub(super) is_whole: bool,
+    services: BTreeMap<String, DeployedService>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct DeployedService {
+    revision: String,
+    /// Sums up where its containers run, which the revision leaves out.
+    placement: String,
+    /// `None` for a global service.
+    replicas: Option<usize>,
+    /// The image of its containers, for each architecture.
+    images: BTreeSet<KeptImage>,
+    /// The images of its hooks and mounts.
+    other_images: BTreeSet<KeptImage>,
+}
+
+/// The image that a name has stood for on the hosts of one architecture.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KeptImage {
+    /// The name.
+    pub name: String,
+    /// The hosts' architecture.
+    pub architecture: String,
+    /// The image's fingerprint.
+    pub fingerprint: String,
+    /// The name under which a registry may have it.
+    pub digest: Option<String>,
+    /// Its platform, if the file names one.
+    pub platform: Option<String>,
+}
+
+impl Release {
+    /// The release once `part` is deployed, and the `removed` services are gone.
+    pub(super) fn after(
+        before: Option<&Self>,
+        part: ReleasePart,
+        hosts: &[SurveyedHost],
+        removed: &BTreeSet<String>,
+    ) -> Self {
+        let mut parts = before.map(|release| release.parts.clone()).unwrap_or_default();
+        for earlier in &mut parts {
+            // A service that has neither containers nor a place in the file any more must not come back.
+            let is_gone = |name: &String| part.is_whole && !running(hosts).contains(name.as_str());
+            earlier.services.retain(|name, _| !part.has(name) && !removed.contains(name) && !is_gone(name));
+        }
+        parts.retain(|earlier| !earlier.services.is_empty());
+        parts.push(part);
+        let is_unrecorded =
+            |name: &&str| !removed.contains(*name) && !parts.iter().any(|part| part.has(name));
+        let unrecorded = running(hosts).into_iter().filter(is_unrecorded).map(str::to_owned).collect();
+        Self { parts, unrecorded }
+    }
+
+    /// The names of its services.
+    pub fn services(&self) -> BTreeSet<&String> {
+        self.parts.iter().flat_map(|part| part.services.keys()).collect()
+    }
+
+    /// The services that have containers now, and had none then. Those in the second set have an anonymous volume, which no later
+    /// container would get again.
+    pub fn later_services(&self, hosts: &[SurveyedHost]) -> [BTreeSet<String>; 2] {
+        let containers = || hosts.iter().flat_map(SurveyedHost::containers);
+        let later = containers().map(ComposeContainer::service);
+        let later = later.filter(|name| self.service(name).is_none() && !self.unrecorded.contains(*name));
+        let is_dispensable =
+            |name: &String| containers().all(|it| it.service() != name || it.anonymous_volume().is_none());
+        let (dispensable, others) = later.map(str::to_owned).partition(is_dispensable);
+        [dispensable, others]
+    }
+
+    /// Whether it is another release than the one `before`. The containers of the `changed` services were touched since.
+    pub(super) fn differs_from(&self, before: &Self, changed: &BTreeSet<String>) -> bool {
+        let differs = |name: &&String| match (self.service(name), before.service(name)) {
+            (Some(now), Some(then)) => now.differs_from(then),
+            _ => changed.contains(*name),
+        };
+        self.services().union(&before.services()).any(differs)
+            || self.parts.last().map(|part| &part.policies) != before.parts.last().map(|part| &part.policies)
+                && !changed.is_empty()
+    }
+
+    /// Whether one of its services has containers, and none of them is of this release.
+    pub(super) fn is_displaced(&self, hosts: &[SurveyedHost]) -> bool {
+        self.parts.iter().flat_map(|part| &part.services).any(|(name, service)| {
+            let mut containers = hosts.iter().flat_map(|host| host.containers_of(name)).peekable();
+            containers.peek().is_some() && !containers.any(|container| service.has_made(container))
+        })
+    }
+
+    fn service(&self, name: &str) -> Option<&DeployedService> {
+        self.parts.iter().find_map(|part| part.services.get(name))
+    }
+}
+
+/// The services that have containers, also on hosts that do not answer.
+fn running(hosts: &[SurveyedHost]) -> BTreeSet<&str> {
+    let recorded =
+        hosts.iter().filter(|host| host.survey().is_none()).flat_map(|host| &host.footprint.services);
+    let seen = hosts.iter().flat_map(SurveyedHost::containers).map(ComposeContainer::service);
+    seen.chain(recorded.map(String::as_str)).collect()
+}
+
+impl ReleasePart {
+    /// What a plan deploys. The hosts of `cluster` have got its images.
+    pub fn new(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Self {
+        let service =
+            |it: &ServicePlan<'_>| (it.service.name.clone(), DeployedService::new(project, cluster, it));
+        Self {
+            time: String::new(),
+            outputs: project.outputs.clone(),
+            folder: project.folder.clone(),
+            copies: cluster.copies.clone(),
+            variables: BTreeMap::new(),
+            policies: Fingerprint::of(project.document[POLICIES_KEY].clone()),
+            is_whole: plan.services.len() == project.services.len(),
+            services: plan.services.iter().map(service).collect(),
+        }
+    }
+
+    /// The project as its file was then.
+    ///
+    /// # Errors
+    /// The record is damaged, or has a setting that this version refuses.
+    pub fn project(&self) -> Result<Project, ComposeError> {
+        let mut project = Project::read(&self.outputs[0], &self.outputs[1], &self.folder)?;
+        for (name, service) in &self.services {
+            project.service(name)?;
+            service.replicas.map_or(Ok(()), |replicas| project.scale(name, replicas))?;
+        }
+        Ok(project)
+    }
+
+    /// The names of the services that it still stands for.
+    pub fn services(&self) -> BTreeSet<String> {
+        self.services.keys().cloned().collect()
+    }
+
+    /// The images of those services.
+    pub fn images(&self) -> BTreeSet<&KeptImage> {
+        self.services
+            .values()
+            .flat_map(|service| service.images.iter().chain(&service.other_images))
+            .collect()
+    }
+
+    pub(super) fn has(&self, service: &str) -> bool {
+        self.services.contains_key(service)
+    }
+}
+
+impl DeployedService {
+    fn new(project: &Project, cluster: &ClusterSurvey, plan: &ServicePlan<'_>) -> Self {
+        let service = plan.service;
+        let mut images = BTreeMap::new();
+        for (host, on_host) in plan.hosts.iter().filter(|(_, on_host)| on_host.count > 0) {
+            let Some(survey) = cluster.hosts[*host].survey() else { continue };
+            let architecture = survey.engine.image_architecture();
+            for wanted in project.images_of(service) {
+                // A host on which nothing starts may have another image under the name than its containers run.
+                let container = on_host.kept.first().filter(|_| wanted.name == service.image);
+                let named = survey.images.get(wanted.name);
+                let fingerprint = container.map(|it| it.image_fingerprint().to_owned());
+                let Some(fingerprint) = fingerprint.or_else(|| Some(named?.fingerprint())) else { continue };
+                let kept = images.entry((wanted.name, architecture)).or_insert_with(|| KeptImage {
+                    name: wanted.name.to_owned(),
+                    architecture: architecture.to_owned(),
+                    fingerprint,
+                    digest: None,
+                    platform: wanted.platform.map(str::to_owned),
+                });
+                let named = named.filter(|image| image.fingerprint() == kept.fingerprint);
+                kept.digest = kept.digest.take().or_else(|| named?.digest(wanted.name).map(str::to_owned));
+            }
+        }
+        let (images, other_images) = images.into_values().partition(|image| image.name == service.image);
+        let deploy = &project.document["services"][&service.name]["deploy"];
+        Self {
+            revision: plan.revision.clone(),
+            placement: Fingerprint::of(json!(BTreeMap::from_iter(entries(&deploy["placement"])))),
+            replicas: match service.deploy.scale {
+                Scale::Replicas(replicas) => Some(replicas),
+                Scale::Global => None,
+            },
+            images,
+            other_images,
+        }
+    }
+
+    fn differs_from(&self, other: &Self) -> bool {
+        let has_other_image = |now: &KeptImage| {
+            other
+                .images
+                .iter()
+                .any(|then| then.architecture == now.architecture && then.fingerprint != now.fingerprint)
+        };
+        (&self.revision, &self.placement, self.replicas)
+            != (&other.revision, &other.placement, other.replicas)
+            || self.images.iter().any(has_other_image)
+    }
+
+    fn has_made(&self, container: &ComposeContainer) -> bool {
+        let has_image = self.images.iter().any(|image| image.fingerprint == container.image_fingerprint());
+        container.revision() == self.revision && (has_image || self.images.is_empty())
+    }
+}
+
+impl Project {
+    /// The variables that configs and secrets take their content from. Compose's output has only their names.
+    pub fn secret_variables(&self) -> BTreeSet<&str> {
+        let definitions = ["configs", "secrets"].into_iter().flat_map(|kind| entries(&self.document[kind]));
+        definitions.filter_map(|(_, definition)| definition["environment"].as_str()).collect()
+    }
+}
+
+/// Checks that the plan of a rollback finds the data that its services had. Without the sources, nothing could fill a new folder.
+///
+/// # Errors
+/// A service would start on new data.
+pub fn check_data(
+    project: &Project,
+    cluster: &ClusterSurvey,
+    plan: &ProjectPlan<'_>,
+) -> Result<(), ComposeError> {
+    for service in &plan.services {
+        for (host, on_host) in &service.hosts {
+            let needs_content = on_host.folders.iter().any(|folder| folder.existing.is_none());
+            if let Some(store) =
+                on_host.new_data.first().filter(|_| needs_content || !service.has_data_per_host)
+            {
+                let cause =
+                    format!("{} does not have {}", cluster.hosts[*host].name(), project.describe(store));
+                let hint = "a rollback starts nothing on empty data; restore it, or run `up` with that release's file";
+                return Err(ComposeError::of_service(&service.service.name, "volumes", cause, hint));
+            }
+        }
+    }
+    Ok(())
+}

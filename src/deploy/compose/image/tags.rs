@@ -1,0 +1,76 @@
+//! The tags that `overlayctl compose` gives to images. A machine may drop an image that loses its last name, although a failed
+//! release or a rollback needs it.
+
+use std::collections::BTreeSet;
+
+use crate::compose::Fingerprint;
+
+/// The ends of the tags that also say where an image came from.
+const PULLED: &str = ".pulled";
+const BUILT: &str = ".built";
+const BUILT_WITH_ARGUMENTS: &str = ".built-with-arguments";
+
+/// The tags of one project. The project's name is part of the tag, because not every such name is valid for a repository.
+#[derive(Debug, Clone)]
+pub struct ImageTags {
+    prefix: String,
+}
+
+impl ImageTags {
+    /// The repository of all these tags.
+    pub const REPOSITORY: &'static str = "overlay-compose";
+
+    /// A tag has at most 128 characters, so a long name is summed up.
+    pub fn of(project: &str) -> Self {
+        let project = if project.len() > 64 { sum(project) } else { project.to_owned() };
+        Self { prefix: format!("{}:{project}.", Self::REPOSITORY) }
+    }
+
+    /// The tag that keeps the image with this fingerprint.
+    pub fn kept(&self, fingerprint: &str) -> String {
+        format!("{}{fingerprint}", self.prefix)
+    }
+
+    /// The tag that says that the image with this fingerprint was pulled.
+    pub fn pulled(&self, fingerprint: &str) -> String {
+        self.kept(fingerprint) + PULLED
+    }
+
+    /// The tag for the result of `compose build`. It tells the next `up` when that was, and whether the file alone would
+    /// build the same.
+    pub fn built(&self, name: &str, has_arguments: bool) -> String {
+        self.kept(&sum(name)) + if has_arguments { BUILT_WITH_ARGUMENTS } else { BUILT }
+    }
+
+    /// Those of a machine's tags that are the project's.
+    pub fn own<'a>(&self, tags: &'a str) -> Vec<&'a str> {
+        tags.lines().filter(|tag| tag.starts_with(&self.prefix)).collect()
+    }
+
+    /// Those of a machine's tags that keep an image of the project with none of these fingerprints.
+    pub fn unneeded<'a>(&self, tags: &'a str, needed: &BTreeSet<String>) -> Vec<&'a str> {
+        let mut own = self.own(tags);
+        own.retain(|tag| {
+            let fingerprint = tag[self.prefix.len()..].trim_end_matches(PULLED);
+            !fingerprint.contains(BUILT) && !needed.contains(fingerprint)
+        });
+        own
+    }
+}
+
+/// Whether a tag or a digest is of our repository.
+pub(super) fn is_ours(reference: &str) -> bool {
+    reference.strip_prefix(ImageTags::REPOSITORY).is_some_and(|rest| rest.starts_with([':', '@']))
+}
+
+pub(super) fn says_pulled(tag: &str) -> bool {
+    is_ours(tag) && tag.ends_with(PULLED)
+}
+
+pub(super) fn says_built_with_arguments(tag: &str) -> bool {
+    is_ours(tag) && tag.ends_with(BUILT_WITH_ARGUMENTS)
+}
+
+fn sum(text: &str) -> String {
+    Fingerprint::of(text.into())
+}

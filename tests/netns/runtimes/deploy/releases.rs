@@ -1,0 +1,168 @@
+//! Images are built and pulled as with Compose, and a rollback needs no sources.
+
+use anyhow::{Result, ensure};
+use overlay_harness::eventually;
+
+use super::Stage;
+use crate::steps::TIMEOUT;
+
+/// `db` writes data, so a release that fails must go back to its former image.
+const FILE: &str = r#"
+services:
+  web:
+    build: .
+    init: true
+    command: httpd -f
+    volumes: ["./conf:/conf:ro"]
+    secrets: [token]
+    deploy: {replicas: 2}
+  db:
+    image: shop-web
+    init: true
+    command: sh -c 'grep -v broken /version && exec httpd -f'
+    volumes: ["./state:/state"]
+  extra:
+    image: busybox
+    init: true
+    command: httpd -f
+    profiles: [extra]
+secrets: {token: {environment: TOKEN}}
+"#;
+
+/// Writes the sources of a release.
+fn write_release(stage: &Stage, name: &str) -> Result<()> {
+    let line =
+        format!("echo code-{name} >version; echo conf-{name} >conf; echo 'TOKEN=token-$$-{name}' >.env");
+    stage.sh(&line).map(drop)
+}
+
+/// Both hosts run the release, whose token has a dollar sign.
+fn expect_release(stage: &Stage, name: &str) -> Result<()> {
+    for host in &stage.hosts {
+        let seen =
+            host.run("docker exec $(docker ps -qf name=shop-web) cat /version /conf /run/secrets/token")?;
+        ensure!(seen.trim() == format!("code-{name}\nconf-{name}\ntoken-$-{name}"), "not {name}: {seen}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_rollback_brings_back_images_files_and_secrets_without_the_sources() {
+    Stage::run(|stage| {
+        stage.write("compose.yaml", FILE)?;
+        stage.write("Dockerfile", "FROM busybox\nCOPY version /version")?;
+        write_release(stage, "one")?;
+        stage.sh("mkdir state /root/empty; echo seed >state/file")?;
+        stage.expect("compose up && docker tag shop-web older", &["is deployed"])?;
+        stage.expect("! compose rollback", &["no release of shop before the current one", "hint:"])?;
+
+        write_release(stage, "two")?;
+        let before = stage.containers("")?;
+        stage.expect("compose build --build-arg UNUSED=1 web", &["Built 1 image"])?;
+        ensure!(stage.containers("")? == before);
+        stage.expect("compose --profile extra up && compose exec db sh -c 'echo row >>/state/file'", &[])?;
+        expect_release(stage, "two")?;
+        stage.expect("docker tag older shop-web && compose up", &["is up to date"])?;
+
+        // n2 must get the files and the image from n1.
+        stage.hosts[1].run(
+            "rm -r /var/lib/overlay-compose/shop/releases/files/*
+            docker images --format '{{.Repository}}:{{.Tag}}' overlay-compose | xargs docker rmi",
+        )?;
+        let before = stage.containers("")?;
+        stage.expect(
+            "compose rollback --dry-run",
+            &["Data does not go back", "containers of extra are removed"],
+        )?;
+        ensure!(stage.containers("")? == before);
+        let elsewhere =
+            "mv /root/shop /root/away; cd /root/empty; compose -p shop rollback && mv /root/away /root/shop";
+        stage.expect(elsewhere, &["n2: copying the release's files from n1", "shop is rolled back"])?;
+        expect_release(stage, "one")?;
+        ensure!(stage.containers("extra")?.is_empty());
+        stage.expect("compose exec db cat /version /state/file", &["code-one\nseed\nrow\n"])?;
+
+        stage.expect("compose rollback", &["shop is rolled back"])?;
+        expect_release(stage, "two")?;
+        write_release(stage, "broken")?;
+        stage.expect("! compose up --build", &["ended with the code 1"])?;
+        stage.expect("compose exec db cat /version", &["code-two"])?;
+        stage.expect("echo : >>compose.yaml; compose -p shop rollback", &["known to have succeeded"])?;
+        expect_release(stage, "two")?;
+
+        let mode = stage.hosts[0].run("stat -c %a /var/lib/overlay-compose/shop/releases/history.json")?;
+        ensure!(mode.trim() == "600");
+        stage.expect("cd /root/empty; compose -p shop down", &[])?;
+        for host in &stage.hosts {
+            let left = host.run(
+                "docker images -q overlay-compose; find /var/lib -path '*/overlay-compose/*/releases'",
+            )?;
+            ensure!(left.is_empty(), "{left}");
+        }
+        Ok(())
+    });
+}
+
+/// The registry is on n2's loopback, so n1 depends on copies. It never has the image of `local`.
+const PULLED: &str = r#"
+services:
+  app:
+    image: localhost:5000/app
+    build: .
+    pull_policy: ${POLICY:-missing}
+    init: true
+    command: httpd -f
+  local:
+    image: localhost:5000/local
+    build: .
+    init: true
+    command: httpd -f
+"#;
+
+const REGISTRY: &str = r#"
+    echo '{version: 0.1, storage: {filesystem: {rootdirectory: /root/registry}}, http: {addr: ":5000"}}' >/root/registry.yml
+    systemd-run --quiet docker-registry serve /root/registry.yml"#;
+
+/// Puts a version into the registry, under another name than the project's.
+fn publish(stage: &Stage, version: &str) -> Result<()> {
+    let name = "127.0.0.1:5000/app";
+    let line = format!(
+        "docker import --change 'ENV VERSION={version}' /tmp/image.tar {name}; docker push {name}; docker rmi {name}"
+    );
+    stage.hosts[1].run(&line).map(drop)
+}
+
+#[test]
+fn an_image_is_pulled_by_its_policy_and_built_if_that_fails() {
+    Stage::run(|stage| {
+        let expect_version = |service: &str, version: &str| {
+            stage.expect(&format!("compose exec {service} env"), &[&format!("VERSION={version}")])
+        };
+        stage.hosts[1].install_registry()?;
+        stage.hosts[1].run(REGISTRY)?;
+        eventually("the registry answers", TIMEOUT, || stage.hosts[1].run("curl -sf localhost:5000/v2/"))?;
+        stage.write("compose.yaml", PULLED)?;
+        stage.write("Dockerfile", "FROM busybox\nENV VERSION=built")?;
+
+        publish(stage, "first")?;
+        stage.expect("compose up", &["cannot pull localhost:5000/local"])?;
+        expect_version("app", "first")?;
+        expect_version("local", "built")?;
+
+        publish(stage, "second")?;
+        stage.expect("POLICY=daily compose up", &["is up to date"])?;
+        stage.expect("POLICY=every_1s compose up", &["its image has changed"])?;
+        expect_version("app", "second")?;
+
+        publish(stage, "third")?;
+        let before = stage.containers("")?;
+        stage.expect("! compose pull local", &["cannot pull localhost:5000/local", "compose build"])?;
+        stage.expect("compose pull --ignore-pull-failures", &["Pulled 1 image"])?;
+        ensure!(stage.containers("")? == before);
+        stage.expect("compose up", &["its image has changed"])?;
+        expect_version("app", "third")?;
+
+        stage.expect("compose rollback && compose up", &["shop is rolled back", "is up to date"])?;
+        expect_version("app", "second")
+    });
+}
