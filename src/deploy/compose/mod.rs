@@ -15,14 +15,20 @@
 
 mod error;
 mod footprint;
+mod history;
 mod image;
 mod json;
+mod moving;
+mod one_off;
+mod outdated;
 mod outline;
 mod plan;
 mod project;
 mod render;
+mod rollout;
 mod serving;
 mod survey;
+mod switch;
 mod teardown;
 #[cfg(test)]
 mod tests;
@@ -30,22 +36,26 @@ mod tests;
 use std::hash::Hasher as _;
 use std::time::Duration;
 
+use overlay_core::cluster::typed::release::{IMAGE_LABEL, REVISION_LABEL};
 use serde_json::Value;
 use siphasher::sip128::{Hasher128 as _, SipHasher};
 
-pub use self::error::ComposeError;
-pub use self::footprint::Footprint;
-pub use self::image::Image;
-pub use self::outline::Outline;
-pub use self::plan::{
-    Change, ClusterSurvey, DataFolder, Front, Holder, HostPlan, ImageSource, PolicyPlan, ProjectPlan,
-    ServicePlan, UpOptions, plan,
-};
-pub use self::project::{ComposeService, Condition, Project, PullPolicy, Store};
-pub use self::render::{Placing, render, with_image};
-pub use self::serving::{Observation, Patience, Progress};
-pub use self::survey::{Access, ComposeContainer, Engine, HostSurvey, SurveyedHost};
-pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
+pub use self::error::*;
+pub use self::footprint::*;
+pub use self::history::*;
+pub use self::image::*;
+pub use self::moving::*;
+pub use self::one_off::*;
+pub use self::outdated::*;
+pub use self::outline::*;
+pub use self::plan::*;
+pub use self::project::*;
+pub use self::render::*;
+pub use self::rollout::*;
+pub use self::serving::*;
+pub use self::survey::*;
+pub use self::switch::*;
+pub use self::teardown::*;
 
 /// The labels by which Compose knows its containers, networks and volumes.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
@@ -57,10 +67,6 @@ pub const POLICIES_KEY: &str = "x-overlay-policies";
 
 /// How long the connections of a drained container may take to end by themselves, before the container is stopped.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);
-
-/// The labels of a container that tell whether it is up to date: the digests of its settings, and of its image.
-const REVISION_LABEL: &str = "overlay.compose.revision";
-const IMAGE_LABEL: &str = "overlay.compose.image";
 
 /// Sums up bytes, to tell whether they have changed. The result is the same on all machines and in all releases.
 #[derive(Debug, Default)]

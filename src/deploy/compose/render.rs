@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use super::json::{items, section, text};
 use super::project::{NAMESPACE_KEYS, Source, data_path};
 use super::{
-    ComposeContainer, ComposeService, DRAIN_TIME, Fingerprint, IMAGE_LABEL, Project, REVISION_LABEL,
-    ServicePlan,
+    ComposeContainer, ComposeService, DRAIN_TIME, Fingerprint, HostSurvey, IMAGE_LABEL, Image, Project,
+    REVISION_LABEL, ServicePlan,
 };
 
 /// What the settings of a service depend on, on one host.
@@ -25,6 +25,8 @@ pub struct Placing<'a> {
     pub copies: &'a BTreeMap<PathBuf, String>,
     /// The id of a container there, for each of [`ComposeService::joins`].
     pub joined: &'a BTreeMap<String, String>,
+    /// The host, if clients wait there until the containers serve.
+    pub held_on: Option<&'a HostSurvey>,
 }
 
 impl Placing<'_> {
@@ -42,7 +44,13 @@ impl Placing<'_> {
 /// The file for Compose.
 pub fn render(project: &Project, plan: &ServicePlan<'_>, placing: &Placing<'_>) -> String {
     let mut document = document(project, plan.service, &plan.local_networks, placing);
-    let labels = section(section(section(&mut document, "services"), &plan.service.name), "labels");
+    let settings = section(section(&mut document, "services"), &plan.service.name);
+    plan.service.adorn(settings);
+    if let Some(survey) = placing.held_on.filter(|survey| survey.engine.has_start_interval()) {
+        let of_image = survey.images.get(&plan.service.image).map_or(&Value::Null, Image::health_check);
+        check_early(settings, of_image);
+    }
+    let labels = section(settings, "labels");
     let mut label = |key: &str, value: &str| {
         labels.entry(key).or_insert(value.into());
     };
@@ -80,7 +88,8 @@ pub(super) fn revision(
     local_networks: &[String],
     copies: &BTreeMap<PathBuf, String>,
 ) -> String {
-    let placing = Placing { folder: Path::new("/"), image: "", copies, joined: &BTreeMap::new() };
+    let placing =
+        Placing { folder: Path::new("/"), image: "", copies, joined: &BTreeMap::new(), held_on: None };
     Fingerprint::of(json!([document(project, service, local_networks, &placing), service.deploy.is_dnsrr]))
 }
 
@@ -134,6 +143,27 @@ fn document(
     join(&mut settings, placing.joined);
     document.insert("services".to_owned(), json!({&service.name: settings}));
     document
+}
+
+/// Lets Docker run a health check often until it first passes. Otherwise the first check comes after a whole `interval`, which is
+/// 30 s by default. A failure does not count during `start_period`, so the container has as much time as before.
+fn check_early(settings: &mut Map<String, Value>, of_image: &Value) {
+    let of_file = settings.get("healthcheck").unwrap_or(&Value::Null);
+    let test = if items(&of_file["test"]).is_empty() { &of_image["Test"] } else { &of_file["test"] };
+    if of_file["disable"] == true || items(test).first().is_none_or(|kind| kind == "NONE") {
+        return;
+    }
+    let time = |in_file: &str, in_image: &str| {
+        let of_image =
+            of_image[in_image].as_u64().filter(|nanos| *nanos > 0).map(|nanos| format!("{nanos}ns"));
+        of_file[in_file].as_str().filter(|time| *time != "0s").map(str::to_owned).or(of_image)
+    };
+    if time("start_interval", "StartInterval").is_none() {
+        let period = time("start_period", "StartPeriod").or_else(|| time("interval", "Interval"));
+        let check = section(settings, "healthcheck");
+        check.insert("start_period".to_owned(), period.as_deref().unwrap_or("30s").into());
+        check.insert("start_interval".to_owned(), "500ms".into());
+    }
 }
 
 /// Publishes ports by the label. They stay exposed, as proxies expect.

@@ -31,6 +31,7 @@ pub struct Observation<'a> {
 
 /// What a container is expected to do, and in what time.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "each holds or not, whatever the others say")]
 pub struct Patience {
     /// What it must listen on, unless it has a health check.
     pub awaited: Awaited,
@@ -42,6 +43,8 @@ pub struct Patience {
     pub replaces: bool,
     /// Whether it must be a backend.
     pub is_backend: bool,
+    /// Whether it may be writing data, so that a failing health check only says that it is slow.
+    pub may_write: bool,
     /// The user's limit. Without one, a health check and a job take their time.
     pub timeout: Option<Duration>,
 }
@@ -57,7 +60,7 @@ pub enum Progress {
     Completed,
     /// It will not serve, for this reason.
     Failed(String),
-    /// It has not served in time, for this reason, and may only be slow.
+    /// It runs, but has not served in time or fails its health check, for this reason. It may only be slow.
     TimedOut(String),
 }
 
@@ -71,12 +74,14 @@ impl Patience {
             Progress::Waiting(_) if self.replaces && restarts >= MAX_RESTARTS => {
                 return Progress::Failed(format!("it has ended and started again {restarts} times"));
             }
+            Progress::TimedOut(why) if self.may_write => Progress::Waiting(why),
             progress => progress,
         };
         let has_own_limit =
             restarts == 0 && (self.must_complete || seen.container.health() == Some("starting"));
-        // The age of a container with a health check does not tell since when its ports could have been open.
-        let elapsed = if seen.container.health().is_some() { waited } else { waited.max(seen.age) };
+        // A container that an earlier run has left starting gets the whole time again.
+        let has_whole_time = self.may_write || self.replaces || seen.container.health().is_some();
+        let elapsed = if has_whole_time { waited } else { waited.max(seen.age) };
         match (progress, self.timeout.or((!has_own_limit).then_some(Self::TIMEOUT))) {
             (Progress::Waiting(why), Some(limit))
                 if elapsed >= limit && waited >= limit.min(Awaited::TIMEOUT) =>
@@ -104,7 +109,7 @@ impl Patience {
             _ if self.must_complete => Some("it has not ended".to_owned()),
             Some("healthy") => None,
             Some("starting") => Some("its health check has not passed".to_owned()),
-            Some(_) => return Progress::Failed(failed_check(container)),
+            Some(_) => return Progress::TimedOut(failed_check(container)),
             None => self.awaited.lack(sockets, age).or_else(|| self.lack_of_udp(sockets)),
         };
         lack.or_else(|| self.lack_as_backend(endpoints)).map_or(Progress::Serves, Progress::Waiting)

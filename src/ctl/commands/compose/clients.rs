@@ -11,7 +11,7 @@ use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, Observation, Patienc
 
 use super::hosts::Host;
 use super::steps::Reporter;
-use super::{count, failure};
+use super::{count, failure, lifecycle};
 use crate::commands::wait::confirm;
 use crate::error::Error;
 use crate::list::unless_gone;
@@ -25,8 +25,14 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 /// containers at most every two. An agent that cannot be asked knows a change by then, too.
 const STRAGGLERS: Duration = Duration::from_millis(2500);
 
-/// How many of a container's last lines an error shows.
+/// How many of a container's last lines an error shows, or one look at its output.
 const LAST_LINES: &str = "20";
+
+/// A container that serves within this time does not show its output.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+
+/// The time between two looks at its output.
+const OUTPUT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Follows the clients of containers.
 #[derive(Clone, Copy)]
@@ -36,9 +42,10 @@ pub(super) struct Clients<'a> {
 }
 
 impl Clients<'_> {
-    /// Waits until a container serves, has ended with success, or has failed.
+    /// Waits until a container serves, has ended with success, or has failed. If that takes long, it shows the container's output.
     pub(super) fn await_start(self, host: &Host, id: &str, patience: &Patience) -> Result<Progress, Error> {
         let (start, mut first_count, mut told) = (Instant::now(), None, BTreeSet::new());
+        let mut output = Output { due: start + QUIET_TIME, latest: String::new() };
         loop {
             let (container, age) = host.inspect(id)?;
             let endpoints = host.endpoints(id)?;
@@ -55,12 +62,18 @@ impl Clients<'_> {
                 }
                 progress => return Ok(progress),
             }
-            thread::sleep((start.elapsed() / 20).clamp(POLL_INTERVAL, POLL_INTERVAL * 5));
+            output.show(host, &container, self.reporter);
+            thread::sleep((start.elapsed() / 40).clamp(POLL_INTERVAL / 4, POLL_INTERVAL * 5));
         }
     }
 
     /// The error for a container that does not serve, with its last lines.
     pub(super) fn failed(host: &Host, container: &ComposeContainer, why: &str, hint: &str) -> Error {
+        failure(Self::cause_of_failure(host, container, why), hint)
+    }
+
+    /// The same without a hint.
+    pub(super) fn cause_of_failure(host: &Host, container: &ComposeContainer, why: &str) -> String {
         let logs =
             host.script("read a log", r#"docker logs --tail "$1" "$2" 2>&1"#, &[LAST_LINES, &container.id]);
         let lines: String = logs.unwrap_or_default().lines().map(|line| format!("\n  {line}")).collect();
@@ -69,7 +82,7 @@ impl Clients<'_> {
         } else {
             format!("Its last lines:{lines}")
         };
-        failure(format!("{} on {} does not serve: {why}\n{output}", container.name(), host.name), hint)
+        format!("{} on {} does not serve: {why}\n{output}", container.name(), host.name)
     }
 
     /// Waits until all nodes know the names of a container, and with `serving` that it takes clients. A drain that an interrupted
@@ -194,8 +207,37 @@ impl Clients<'_> {
         let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
         let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
         self.reporter.say(&host.name, format!("removing {names}"));
+        lifecycle::pre_stop(self, host, containers);
         // Whether the containers are gone is for the second command to say.
         host.script("stop containers", r#"docker stop "$@" || true"#, &ids)?;
         host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
+    }
+}
+
+/// The output of a container that is awaited.
+struct Output {
+    due: Instant,
+    /// The time of the latest line that was shown. Docker prints all times with the same width.
+    latest: String,
+}
+
+impl Output {
+    /// Reports the new lines. Not every log driver can be read, and the wait goes on without them.
+    fn show(&mut self, host: &Host, container: &ComposeContainer, reporter: &Reporter) {
+        if Instant::now() < self.due {
+            return;
+        }
+        let script = r#"docker logs --timestamps --tail "$1" "$2" 2>&1"#;
+        let log = host.script("read a log", script, &[LAST_LINES, &container.id]).unwrap_or_default();
+        let mut lines = Vec::from_iter(log.lines().filter_map(|line| line.split_once("Z ")));
+        lines.retain(|(time, _)| {
+            *time > self.latest.as_str() && time.starts_with(|it: char| it.is_ascii_digit())
+        });
+        lines.sort_by_key(|(time, _)| *time);
+        for (time, line) in lines {
+            reporter.say(&host.name, format!("{} | {line}", container.name()));
+            time.clone_into(&mut self.latest);
+        }
+        self.due = Instant::now() + OUTPUT_INTERVAL;
     }
 }

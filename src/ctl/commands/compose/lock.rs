@@ -10,7 +10,7 @@ use overlay_api::model::Name;
 use overlay_api::{LockAction, LockRequest, routes};
 
 use super::failure;
-use super::hosts::Host;
+use super::hosts::{Host, with_recovery};
 use crate::error::Error;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
@@ -78,6 +78,11 @@ impl ProjectLock {
             Err(failure(cause, "run this again when it has ended"))
         })
     }
+
+    /// Whether another command is known to have had the lock meanwhile.
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.claim.change(LockAction::Renew), Ok(Some(_)))
+    }
 }
 
 impl Claim {
@@ -85,7 +90,7 @@ impl Claim {
     fn change(&self, action: LockAction) -> Result<Option<String>, Error> {
         let request =
             LockRequest::new(Name::fit(&format!("compose.{}", self.project)), self.holder.clone(), action);
-        Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request))?.held_by)
+        Ok(self.manager.agent().call(routes::CHANGE_LOCK.request(&request)).map_err(with_recovery)?.held_by)
     }
 }
 

@@ -2,9 +2,15 @@
 
 mod data;
 mod files;
+mod hosts;
+mod r#move;
+mod outdated;
 mod placement;
 mod policies;
+mod releases;
+mod rollout;
 mod serving;
+mod settings;
 mod teardown;
 
 use std::collections::BTreeMap;
@@ -105,6 +111,7 @@ impl Stage {
                 image: "",
                 copies: &self.cluster.copies,
                 joined: &joined,
+                held_on: None,
             };
             render(project, plan.services.iter().find(|it| it.service.name == service).unwrap(), &placing)
         });
@@ -196,7 +203,7 @@ fn start(host: &mut HostSurvey, plan: &ServicePlan<'_>, number: usize) {
         match store {
             Store::Volume(name) => host.volumes.insert(name.clone()),
             Store::Folder(path) => {
-                host.paths.insert(project::data_path(&host.folder, Path::new("/home/ann/shop"), path))
+                host.paths.insert(data_path(&host.folder, Path::new("/home/ann/shop"), path))
             }
             Store::HostPath(path) => host.paths.insert(path.clone()),
             Store::Network(_) => continue,

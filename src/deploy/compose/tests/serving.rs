@@ -12,6 +12,7 @@ fn replacing() -> Patience {
         must_complete: false,
         replaces: true,
         is_backend: false,
+        may_write: false,
         timeout: None,
     }
 }
@@ -39,7 +40,9 @@ fn a_health_check_counts_before_ports_and_those_before_time() {
     for (patience, state, ports, seconds, start) in [
         (&replacing(), &health("healthy"), &[][..], 0, "Serves"),
         (&replacing(), &health("starting"), &[80], 600, "Waiting"),
-        (&replacing(), &health("unhealthy"), &[80], 1, "Failed"),
+        (&replacing(), &health("unhealthy"), &[80], 1, "TimedOut"),
+        (&Patience { may_write: true, ..replacing() }, &health("unhealthy"), &[80], 59, "Waiting"),
+        (&Patience { may_write: true, ..replacing() }, &health("unhealthy"), &[80], 60, "TimedOut"),
         (&replacing(), &running, &[80], 0, "Serves"),
         (&replacing(), &running, &[81], 59, "Waiting"),
         (&replacing(), &running, &[81], 60, r#"TimedOut("after 60 s, it does not listen on TCP port 80"#),

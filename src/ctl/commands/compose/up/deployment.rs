@@ -1,20 +1,25 @@
-//! What the steps of `up` share: the project, the ways to its hosts, and how far each service is.
+//! What the operations of a rollout share: the project, the ways to its hosts, and the clients that wait.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use overlay_deploy::compose::{ClusterSurvey, HostSurvey, Project};
-use parking_lot::{Condvar, Mutex};
+use overlay_api::routes;
+use overlay_deploy::compose::{
+    ClusterSurvey, ComposeContainer, HostPlan, HostSurvey, Placing, Project, ProjectPlan, ServicePlan, render,
+};
+use parking_lot::Mutex;
 
+use super::copies::Folder;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::failure;
+use crate::commands::compose::hold::Hold;
 use crate::commands::compose::hosts::Logins;
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::error::Error;
 
-/// All that the steps of `up` share.
-pub(super) struct Deployment<'a> {
+/// All that the operations of a rollout share.
+pub(in crate::commands::compose) struct Deployment<'a> {
     pub(super) source: &'a Source<'a>,
     pub(super) project: &'a Project,
     pub(super) cluster: &'a ClusterSurvey,
@@ -22,24 +27,16 @@ pub(super) struct Deployment<'a> {
     pub(super) clients: Clients<'a>,
     pub(super) lock: &'a ProjectLock,
     pub(super) timeout: Option<Duration>,
-    /// How far each service is that has begun.
-    stages: Mutex<BTreeMap<String, Stage>>,
-    has_news: Condvar,
-}
-
-/// How far a service is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
-    /// Its containers run, and all nodes know their names.
-    Started,
-    Serves,
-    /// Its containers have ended with success.
-    Completed,
-    Failed,
+    /// The holds by their services, each with the host whose new containers end it. Without one, any host's do.
+    pub(super) holds: Mutex<BTreeMap<(String, Option<usize>), Hold>>,
+    /// The hosts that have their files and networks.
+    prepared: Mutex<BTreeSet<usize>>,
+    /// Held while a service of the cluster gets its ports, since containers on several hosts may begin to serve at once.
+    pub(super) retargeting: Mutex<()>,
 }
 
 impl<'a> Deployment<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         source: &'a Source<'a>,
         project: &'a Project,
         cluster: &'a ClusterSurvey,
@@ -48,17 +45,13 @@ impl<'a> Deployment<'a> {
         lock: &'a ProjectLock,
         timeout: Option<Duration>,
     ) -> Self {
-        Self {
-            source,
-            project,
-            cluster,
-            logins,
-            clients,
-            lock,
-            timeout,
-            stages: Mutex::default(),
-            has_news: Condvar::new(),
-        }
+        let (holds, prepared, retargeting) = Default::default();
+        Self { source, project, cluster, logins, clients, lock, timeout, holds, prepared, retargeting }
+    }
+
+    /// Ends a hold that the caller has begun, when the new containers of the service serve.
+    pub(crate) fn adopt_hold(&self, service: &str, hold: Hold) {
+        self.holds.lock().insert((service.to_owned(), None), hold);
     }
 
     pub(super) fn survey(&self, host: usize) -> Result<&HostSurvey, Error> {
@@ -67,24 +60,58 @@ impl<'a> Deployment<'a> {
             .ok_or_else(|| failure(format!("{} has not been asked", host.name()), "run the command again"))
     }
 
-    pub(super) fn reach(&self, service: &str, stage: Stage) {
-        self.stages.lock().insert(service.to_owned(), stage);
-        self.has_news.notify_all();
-    }
-
-    /// How far each service is that has begun.
-    pub(super) fn stages(&self) -> BTreeMap<String, Stage> {
-        self.stages.lock().clone()
-    }
-
-    /// Waits until a service has got far enough, and returns how far that is.
-    pub(super) fn await_stage(&self, service: &str, is_enough: impl Fn(Stage) -> bool) -> Stage {
-        let mut stages = self.stages.lock();
-        loop {
-            match stages.get(service) {
-                Some(stage) if is_enough(*stage) => return *stage,
-                _ => self.has_news.wait(&mut stages),
-            }
+    /// Gives a host the files and the networks of the containers that start there, unless that has been done.
+    pub(crate) fn prepare(&self, index: usize, plan: &ProjectPlan<'_>) -> Result<(), Error> {
+        let starting =
+            plan.services.iter().filter_map(|it| Some((it, it.hosts.get(&index).filter(|it| it.starts())?)));
+        let starting: Vec<(&ServicePlan<'_>, &HostPlan<'_>)> = starting.collect();
+        if starting.is_empty() || self.prepared.lock().contains(&index) {
+            return Ok(());
         }
+        let host = self.logins.host(index)?;
+        let folder = Folder { host: &host, path: &self.survey(index)?.folder };
+        for path in
+            BTreeSet::from_iter(starting.iter().flat_map(|(it, _)| it.service.copies()).map(|(path, _)| path))
+        {
+            folder.copy(path, self.cluster.copies.get(path).map_or("", String::as_str))?;
+        }
+        starting.iter().flat_map(|(_, on_host)| &on_host.folders).try_for_each(|data| folder.begin(data))?;
+        // Docker may still have a network of this name that was removed a moment ago.
+        let script = r#"for try in $(seq 150); do
+            if docker network inspect -f '{{.Options}}' "$1" 2>/dev/null | grep -q "$2"; then exit 0; fi; sleep 0.2; done
+            echo 'its Docker has not got the network; `overlayctl doctor` looks for the cause' >&2; exit 1"#;
+        for name in BTreeSet::from_iter(starting.iter().flat_map(|(service, _)| &service.networks)) {
+            let id = self.clients.manager.call(routes::INSPECT_NETWORK.request(name.as_str()))?.network.id;
+            host.script(&format!("use the network {name}"), script, &[name.as_str(), &id.to_string()])?;
+        }
+        self.prepared.lock().insert(index);
+        Ok(())
+    }
+
+    /// The file from which Compose makes the containers of a service on a host.
+    pub(crate) fn file(&self, plan: &ServicePlan<'_>, index: usize) -> Result<String, Error> {
+        let is_held = self.holds.lock().keys().any(|(service, _)| *service == plan.service.name);
+        let host = self.logins.host(index)?;
+        let survey = self.survey(index)?;
+        let service = plan.service;
+        let mut joined = BTreeMap::new();
+        for other in &service.joins {
+            let containers = host.containers(&self.project.name, Some(other))?;
+            let missing =
+                || host.error(&format!("start {}", service.name), &format!("{other} has no container here"));
+            joined.insert(
+                other.clone(),
+                containers.into_iter().max_by_key(ComposeContainer::runs).ok_or_else(missing)?.id,
+            );
+        }
+        let image = survey.images.get(&service.image).map(|image| image.fingerprint()).unwrap_or_default();
+        let placing = Placing {
+            folder: &survey.folder,
+            image: &image,
+            copies: &self.cluster.copies,
+            joined: &joined,
+            held_on: is_held.then_some(survey),
+        };
+        Ok(render(self.project, plan, &placing))
     }
 }

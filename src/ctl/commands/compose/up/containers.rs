@@ -1,0 +1,185 @@
+//! Carries out the operations for the containers of one service on one host.
+
+use std::sync::Arc;
+use std::{panic, thread};
+
+use overlay_core::services::stand_in::Awaited;
+use overlay_deploy::compose::{
+    Answer, ComposeContainer, ContainerAction, Creation, Patience, Progress, ServicePlan, with_image,
+};
+
+use super::copies::Folder;
+use super::deployment::Deployment;
+use super::{front, hooks};
+use crate::commands::compose::clients::Clients;
+use crate::commands::compose::hold::Hold;
+use crate::commands::compose::hosts::{Host, capture};
+use crate::commands::compose::{count, lifecycle};
+use crate::error::Error;
+
+/// Says whether the container `$1` has a TCP connection whose other end is not on loopback. It fails if it cannot tell.
+const HAS_CONNECTION: &str = r#"net=/proc/$(docker container inspect -f '{{.State.Pid}}' "$1")/net
+    sockets=$(cat "$net/tcp"; [ ! -e "$net/tcp6" ] || cat "$net/tcp6")
+    [ -n "$sockets" ]
+    echo "$sockets" | while read -r _ _ peer state _; do
+        case $peer in *7F:* | *01000000:*) ;; *) [ "$state" != 01 ] || echo yes ;; esac
+    done"#;
+
+/// A service on one host.
+pub(super) struct Site<'a> {
+    deployment: &'a Deployment<'a>,
+    clients: Clients<'a>,
+    plan: &'a ServicePlan<'a>,
+    name: &'a str,
+    index: usize,
+    host: Arc<Host>,
+}
+
+impl<'a> Site<'a> {
+    pub(super) fn new(
+        deployment: &'a Deployment<'a>,
+        plan: &'a ServicePlan<'a>,
+        index: usize,
+    ) -> Result<Self, Error> {
+        let host = deployment.logins.host(index)?;
+        Ok(Self { deployment, clients: deployment.clients, plan, name: &plan.service.name, index, host })
+    }
+
+    pub(super) fn perform(&self, action: &ContainerAction) -> Result<Answer, Error> {
+        let Self { deployment, clients, plan, host, .. } = self;
+        match action {
+            ContainerAction::List => return self.containers().map(Answer::Containers),
+            ContainerAction::Create { creation, starts } => {
+                self.create(*creation, *starts)?;
+                return self.containers().map(Answer::Containers);
+            }
+            ContainerAction::Restore { former, count, awaited } => {
+                self.restore(former, *count, awaited)?;
+                return self.containers().map(Answer::Containers);
+            }
+            ContainerAction::StartHook { number, created } => {
+                let (hook, _) = host.inspect(&hooks::start(deployment, host, plan, *number, created)?)?;
+                return Ok(Answer::Containers(vec![hook]));
+            }
+            ContainerAction::Await(container, patience) => return self.await_start(container, patience),
+            ContainerAction::AskConnections(container) => {
+                let answer = host.script("look for connections", HAS_CONNECTION, &[&container.id])?;
+                return Ok(Answer::Connected(!answer.trim().is_empty()));
+            }
+            ContainerAction::ClearHooks => hooks::clear(host, &deployment.project.name, self.name)?,
+            ContainerAction::Introduce(container) => clients.await_known(host, container, false)?,
+            ContainerAction::Admit(container) => self.admit(container)?,
+            ContainerAction::Drain(containers) => clients.drain(host, &Vec::from_iter(containers))?,
+            ContainerAction::Hold(containers) => {
+                let hold = Hold::begin(*clients, host, &Vec::from_iter(containers))?;
+                self.keep_hold(hold, self.index);
+            }
+            ContainerAction::PassHold(target) => {
+                let mut hold = self.take_hold();
+                if let Some(hold) = &mut hold {
+                    hold.pass_to(*clients, &deployment.logins.host(*target)?)?;
+                }
+                self.keep_hold(hold, *target);
+            }
+            ContainerAction::Release => self.take_hold().map_or(Ok(()), |hold| hold.release(*clients))?,
+            ContainerAction::Remove(containers) => clients.remove(host, &Vec::from_iter(containers))?,
+        }
+        Ok(Answer::Done)
+    }
+
+    fn containers(&self) -> Result<Vec<ComposeContainer>, Error> {
+        self.host.containers(&self.deployment.project.name, Some(self.name))
+    }
+
+    /// The host keeps the file: a later change that cannot leave the container running goes back to it, and stopping the container
+    /// needs the hooks in it. Clients may be waiting, so Compose does not wait for that.
+    fn create(&self, creation: Creation, starts: bool) -> Result<(), Error> {
+        let file = self.deployment.file(self.plan, self.index)?;
+        let is_kept = self.plan.stops_first.is_some() || self.plan.service.has_exec_hooks();
+        thread::scope(|scope| {
+            let keeper =
+                is_kept.then(|| scope.spawn(|| self.folder()?.keep_revision(&self.plan.revision, &file)));
+            self.create_from(&file, creation, if starts { "--detach" } else { "--no-start" })?;
+            keeper.map_or(Ok(()), |keeper| keeper.join().unwrap_or_else(|panic| panic::resume_unwind(panic)))
+        })
+    }
+
+    fn create_from(&self, file: &str, creation: Creation, start: &str) -> Result<(), Error> {
+        let name = self.name;
+        match creation {
+            Creation::Add(number) => {
+                let what = if number == 0 {
+                    name.to_owned()
+                } else {
+                    format!("{} of {name}", count(number, "container"))
+                };
+                self.say(format!("starting {what}"));
+                self.compose(file, [start, "--no-recreate"], self.containers()?.len() + number)
+            }
+            Creation::Recreate(number) => {
+                self.say(format!("stopping and replacing {name}"));
+                let old = Vec::from_iter(self.deployment.cluster.hosts[self.index].containers_of(name));
+                lifecycle::pre_stop(self.clients, &self.host, &old);
+                self.compose(file, [start, "--force-recreate"], number)
+            }
+        }
+    }
+
+    fn restore(&self, former: &ComposeContainer, count: usize, awaited: &Awaited) -> Result<(), Error> {
+        let file = self.folder()?.revision(former.revision()).and_then(|file| with_image(&file, former));
+        let file = file.ok_or_else(|| {
+            self.host
+                .error(&format!("go back to the former {}", self.name), "the host does not have its settings")
+        })?;
+        self.say(format!("going back to the former {}", self.name));
+        front::ensure(self.clients.manager, &self.deployment.project.name, self.plan, Some(awaited))?;
+        self.compose(&file, ["--detach", "--force-recreate"], count)
+    }
+
+    fn compose(&self, file: &str, options: [&str; 2], scale: usize) -> Result<(), Error> {
+        let name = self.name;
+        let mut command = self.deployment.source.for_rendered(&self.deployment.project.name)?;
+        self.host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
+        command.args(options).arg(format!("--scale={name}={scale}"));
+        let output = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
+        output.map(drop).map_err(|cause| self.host.error(&format!("start {name}"), &cause))
+    }
+
+    fn await_start(&self, container: &ComposeContainer, patience: &Patience) -> Result<Answer, Error> {
+        let progress = self.clients.await_start(&self.host, &container.id, patience)?;
+        let is_kept =
+            self.plan.hosts[&self.index].kept.iter().any(|kept| kept.id == container.id && !kept.runs());
+        if progress == Progress::Completed && !is_kept {
+            self.say(format!("{} has done its work", container.name()));
+        }
+        Ok(Answer::Progress(progress))
+    }
+
+    fn admit(&self, container: &ComposeContainer) -> Result<(), Error> {
+        self.clients.await_known(&self.host, container, true)?;
+        // A container that was restored keeps the ports that it had.
+        if container.revision() == self.plan.revision {
+            let _turn = self.deployment.retargeting.lock();
+            front::retarget(self.clients.manager, self.plan)?;
+        }
+        self.say(format!("{} serves", container.name()));
+        Ok(())
+    }
+
+    fn keep_hold(&self, hold: Option<Hold>, host: usize) {
+        self.deployment.holds.lock().extend(hold.map(|hold| ((self.name.to_owned(), Some(host)), hold)));
+    }
+
+    fn take_hold(&self) -> Option<Hold> {
+        let mut holds = self.deployment.holds.lock();
+        [Some(self.index), None].into_iter().find_map(|host| holds.remove(&(self.name.to_owned(), host)))
+    }
+
+    fn folder(&self) -> Result<Folder<'_>, Error> {
+        Ok(Folder { host: &self.host, path: &self.deployment.survey(self.index)?.folder })
+    }
+
+    fn say(&self, text: String) {
+        self.clients.reporter.say(&self.host.name, text);
+    }
+}

@@ -1,0 +1,391 @@
+//! Carries out a plan, as a pure function from a state and an event to operations. Any operation can fail, hang, or be the last one,
+//! and the next plan goes on from what the hosts have then. An operation without an answer never makes it stop a container.
+//!
+//! | module | content |
+//! |---|---|
+//! | `operation` | the operations and their answers |
+//! | `expectation` | what new containers must do, and whether they may be writing data meanwhile |
+//! | `service` | the phases of one service |
+//! | `site` | the steps of one service on one host, and what follows a failure |
+
+mod expectation;
+mod operation;
+mod service;
+mod site;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use self::expectation::Expectation;
+pub use self::operation::{
+    Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, ServiceAction,
+};
+use self::service::ServiceRollout;
+use super::{ClusterSurvey, ComposeContainer, Footprint, Project, ProjectPlan, ServicePlan};
+
+/// How many hosts the project, or one of its services, works on at once.
+const MAX_HOSTS: usize = 32;
+
+/// The state of a rollout.
+#[derive(Debug)]
+pub struct Rollout<'a> {
+    project: &'a Project,
+    cluster: &'a ClusterSurvey,
+    plan: &'a ProjectPlan<'a>,
+    orphans: &'a BTreeSet<String>,
+    timeout: Option<Duration>,
+    phases: VecDeque<Phase>,
+    /// The operations of the present phase that have not begun, and the number of those that have not ended.
+    queue: VecDeque<Operation>,
+    busy: usize,
+    /// What the containers of each service have listened on.
+    listened: Vec<BTreeSet<u16>>,
+    /// What is recorded for each host that has answered.
+    footprints: BTreeMap<usize, Footprint>,
+    /// The orphans whose containers are gone.
+    removed: BTreeSet<String>,
+    services: Vec<ServiceRollout<'a>>,
+    turns: Turns,
+    has_failed: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    AskPorts,
+    RecordStart,
+    Cluster(ClusterAction),
+    Prepare,
+    /// Removes the orphans whose ports other services need.
+    FreePorts,
+    /// Runs all services at once, each as soon as its dependencies allow.
+    Services,
+    RemoveOrphans,
+    Tidy,
+    RecordEnd,
+}
+
+/// How far a service is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// It waits for its dependencies.
+    Waiting,
+    Begun,
+    /// Its containers run, and all nodes know their names.
+    Started,
+    Serves,
+    /// Its containers have ended with success.
+    Completed,
+    Failed,
+}
+
+/// What is left on a host where the change of a service has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Aftermath {
+    /// The containers before go on serving.
+    OldServes,
+    /// The containers before were made again, and serve.
+    Restored,
+    /// A container goes on starting, because it may be writing data.
+    Slow,
+    /// The containers that have failed are still there.
+    Down,
+    /// An operation had no answer, and nothing was taken back.
+    Unknown,
+}
+
+/// The service that may use the Compose of each host. Two of them would both create a volume.
+#[derive(Debug, Default)]
+struct Turns(BTreeMap<usize, usize>);
+
+impl<'a> Rollout<'a> {
+    /// `orphans` are the services whose containers go, and `timeout` is the user's limit for a start.
+    pub fn new(
+        project: &'a Project,
+        cluster: &'a ClusterSurvey,
+        plan: &'a ProjectPlan<'a>,
+        orphans: &'a BTreeSet<String>,
+        timeout: Option<Duration>,
+    ) -> Self {
+        let answered = cluster.hosts.iter().enumerate().filter(|(_, host)| host.survey().is_some());
+        let phases = [
+            Phase::AskPorts,
+            Phase::RecordStart,
+            Phase::Cluster(ClusterAction::CreateNetworks),
+            Phase::Cluster(ClusterAction::BeginPolicies),
+            Phase::Prepare,
+            Phase::FreePorts,
+            Phase::Services,
+            Phase::RemoveOrphans,
+            Phase::Tidy,
+            Phase::RecordEnd,
+            Phase::Cluster(ClusterAction::FinishPolicies),
+        ];
+        Self {
+            project,
+            cluster,
+            plan,
+            orphans,
+            timeout,
+            phases: phases.into(),
+            queue: VecDeque::new(),
+            busy: 0,
+            listened: vec![BTreeSet::new(); plan.services.len()],
+            footprints: answered.map(|(index, host)| (index, host.footprint.clone())).collect(),
+            removed: BTreeSet::new(),
+            services: Vec::new(),
+            turns: Turns::default(),
+            has_failed: false,
+        }
+    }
+
+    /// The first operations. All can run at once, and each must end in an event. The rollout is over when none is open.
+    pub fn start(&mut self) -> Vec<Operation> {
+        self.advance()
+    }
+
+    /// The operations that follow from an event.
+    pub fn step(&mut self, Event { operation, answer }: Event) -> Vec<Operation> {
+        match (operation, answer) {
+            (Operation::Service(service, ServiceAction::AskPorts(_)), Answer::Ports(ports)) => {
+                self.busy -= 1;
+                self.listened[service] = ports;
+            }
+            (
+                Operation::Cluster(_)
+                | Operation::Host(..)
+                | Operation::Service(_, ServiceAction::AskPorts(_)),
+                answer,
+            ) => {
+                self.busy -= 1;
+                if matches!(answer, Answer::Unknown) {
+                    self.has_failed = true;
+                    self.phases.clear();
+                }
+            }
+            (Operation::Service(service, _), answer) => self.services[service].hear(&answer),
+            (Operation::Containers { service, host, action }, answer) => {
+                // The clients must not wait for the work of other services.
+                if !matches!((&action, &answer), (ContainerAction::Hold(_), Answer::Done)) {
+                    self.turns.give_back(host, service);
+                }
+                self.services[service].hear_from(host, action, answer);
+            }
+        }
+        self.advance()
+    }
+
+    /// Whether it is over, and all that the plan says has happened.
+    pub fn has_succeeded(&self) -> bool {
+        !self.has_failed && self.phases.is_empty() && self.busy == 0
+    }
+
+    /// What is left on a host, if the change of a service has failed there.
+    pub fn aftermath(&self, service: usize, host: usize) -> Option<Aftermath> {
+        self.services.get(service)?.aftermath(host)
+    }
+
+    fn advance(&mut self) -> Vec<Operation> {
+        let mut operations = Vec::new();
+        loop {
+            let room = (MAX_HOSTS - self.busy).min(self.queue.len());
+            operations.extend(self.queue.drain(..room));
+            self.busy += room;
+            if self.busy > 0 || !self.advance_services(&mut operations) {
+                return operations;
+            }
+            match self.phases.pop_front() {
+                Some(phase) => self.queue = self.enter(phase).into(),
+                None => return operations,
+            }
+        }
+    }
+
+    /// Returns whether all services have ended. Each stands after those that it depends on, so one pass is enough.
+    fn advance_services(&mut self, operations: &mut Vec<Operation>) -> bool {
+        for index in 0..self.services.len() {
+            if self.services[index].stage == Stage::Waiting {
+                match self.obstacle(&self.plan.services[index]) {
+                    Some((name, Stage::Failed)) => self.services[index].skip(name),
+                    Some(_) => continue,
+                    None => {}
+                }
+                self.services[index].stage = Stage::Begun;
+            }
+            operations.extend(self.services[index].advance(&mut self.turns));
+        }
+        self.has_failed |= self.services.iter().any(|service| service.stage == Stage::Failed);
+        self.services.iter().all(|service| service.stage.is_final())
+    }
+
+    /// The first service that is not far enough for this one to change, with its stage.
+    fn obstacle(&self, plan: &'a ServicePlan<'a>) -> Option<(&'a str, Stage)> {
+        let stage_of = |name: &str| {
+            let place = self.plan.services.iter().position(|it| it.service.name == name)?;
+            Some(self.services[place].stage)
+        };
+        let mut dependencies = plan.service.dependencies.iter().filter_map(|(name, condition)| {
+            let stage = stage_of(name)?;
+            let is_enough = match stage {
+                Stage::Waiting | Stage::Begun => false,
+                Stage::Started => !condition.is_healthy && !condition.is_completed,
+                Stage::Serves | Stage::Completed => true,
+                // A container that it has joined is a new one even if that service was taken back.
+                Stage::Failed => !condition.is_required || plan.service.joins.contains(name),
+            };
+            (!is_enough).then_some((name.as_str(), stage))
+        });
+        let mut holders = plan.takes_ports_of.iter().filter_map(|name| Some((*name, stage_of(name)?)));
+        let holder = holders.find(|(_, stage)| !stage.has_succeeded());
+        dependencies.next().or(holder).filter(|_| plan.has_changes())
+    }
+
+    fn enter(&mut self, phase: Phase) -> Vec<Operation> {
+        let services = self.plan.services.iter().enumerate();
+        match phase {
+            Phase::AskPorts => {
+                let models = services.map(|(index, plan)| (index, self.expectation(plan).models()));
+                let asked = models.filter(|(_, models)| !models.is_empty());
+                asked
+                    .map(|(index, models)| Operation::Service(index, ServiceAction::AskPorts(models)))
+                    .collect()
+            }
+            Phase::RecordStart => self.record(Self::footprint_at_start),
+            Phase::Cluster(ClusterAction::FinishPolicies) | Phase::RemoveOrphans if self.has_failed => {
+                Vec::new()
+            }
+            Phase::Cluster(action) => vec![Operation::Cluster(action)],
+            Phase::Prepare => self.on_hosts(&HostAction::Prepare, |host| {
+                self.plan.services.iter().any(|it| it.hosts.get(&host).is_some_and(|it| it.starts()))
+            }),
+            Phase::FreePorts => {
+                let plan = self.plan;
+                self.remove_orphans(|orphan| {
+                    plan.services.iter().any(|it| it.takes_ports_of.contains(orphan))
+                })
+            }
+            Phase::Services => {
+                self.services = services.map(|(index, plan)| self.service(index, plan)).collect();
+                Vec::new()
+            }
+            Phase::RemoveOrphans => self.remove_orphans(|_| true),
+            Phase::Tidy => self.on_hosts(&HostAction::Tidy, |host| {
+                let changes =
+                    |it: &ServicePlan<'_>| it.hosts.get(&host).is_some_and(|it| !it.changes.is_empty());
+                self.plan.services.iter().any(changes)
+                    || !self.removed.is_disjoint(&self.footprints[&host].services)
+            }),
+            Phase::RecordEnd => self.record(Self::footprint_at_end),
+        }
+    }
+
+    const fn expectation(&self, plan: &'a ServicePlan<'a>) -> Expectation<'a> {
+        Expectation { project: self.project, cluster: self.cluster, plan }
+    }
+
+    fn service(&self, index: usize, plan: &'a ServicePlan<'a>) -> ServiceRollout<'a> {
+        let expectation = self.expectation(plan);
+        let listened = &self.listened[index];
+        ServiceRollout::new(
+            index,
+            plan,
+            expectation.patience(listened, self.timeout),
+            listened,
+            expectation.is_resumed(),
+        )
+    }
+
+    fn on_hosts(&self, action: &HostAction, is_due: impl Fn(usize) -> bool) -> Vec<Operation> {
+        self.footprints
+            .keys()
+            .filter(|host| is_due(**host))
+            .map(|host| Operation::Host(*host, action.clone()))
+            .collect()
+    }
+
+    fn remove_orphans(&mut self, is_due: impl Fn(&str) -> bool) -> Vec<Operation> {
+        let due = Vec::from_iter(self.orphans.difference(&self.removed).filter(|name| is_due(name)).cloned());
+        let removals = self.footprints.keys().filter_map(|host| {
+            let containers = due.iter().flat_map(|name| self.cluster.hosts[*host].containers_of(name));
+            let doomed: Vec<ComposeContainer> = containers.cloned().collect();
+            (!doomed.is_empty()).then_some(Operation::Host(*host, HostAction::RemoveOrphans(doomed)))
+        });
+        let removals = removals.collect();
+        self.removed.extend(due);
+        removals
+    }
+
+    /// Stores the footprints that have changed.
+    fn record(&mut self, footprint_of: fn(&Self, usize) -> Footprint) -> Vec<Operation> {
+        let mut operations = Vec::new();
+        for host in Vec::from_iter(self.footprints.keys().copied()) {
+            let footprint = footprint_of(self, host);
+            if footprint.label() != self.footprints[&host].label() {
+                operations.push(Operation::Host(host, HostAction::Record(footprint.clone().into())));
+            }
+            self.footprints.insert(host, footprint);
+        }
+        operations
+    }
+
+    fn footprint_at_start(&self, host: usize) -> Footprint {
+        let mut footprint = self.footprints[&host].clone();
+        self.plan.record_start(host, &mut footprint);
+        for (plan, listened) in self.plan.services.iter().zip(&self.listened) {
+            if plan.hosts.get(&host).is_some_and(|it| it.starts()) {
+                footprint
+                    .starting
+                    .insert(plan.service.name.clone(), self.expectation(plan).starting(listened));
+            }
+        }
+        let folder = self.cluster.hosts[host].survey().and_then(|survey| survey.folder.to_str());
+        footprint.folder = folder.filter(|_| !footprint.is_empty()).map(str::to_owned);
+        footprint
+    }
+
+    fn footprint_at_end(&self, host: usize) -> Footprint {
+        let mut footprint = self.footprints[&host].clone();
+        self.removed.iter().for_each(|service| footprint.remove_containers(service));
+        for (plan, rollout) in self.plan.services.iter().zip(&self.services) {
+            let name = &plan.service.name;
+            match rollout.stage {
+                Stage::Completed => _ = footprint.completed.insert(name.clone()),
+                Stage::Serves => _ = footprint.completed.remove(name),
+                _ => {}
+            }
+            if rollout.stage.has_succeeded() {
+                plan.record_end(host, &mut footprint);
+            }
+            if rollout.stage.has_succeeded() || rollout.aftermath(host) == Some(Aftermath::Restored) {
+                footprint.starting.remove(name);
+            }
+        }
+        footprint
+    }
+}
+
+impl Stage {
+    const fn has_succeeded(self) -> bool {
+        matches!(self, Self::Serves | Self::Completed)
+    }
+
+    const fn is_final(self) -> bool {
+        matches!(self, Self::Serves | Self::Completed | Self::Failed)
+    }
+}
+
+impl Aftermath {
+    /// Whether it is known that no container is still starting.
+    const fn is_settled(self) -> bool {
+        !matches!(self, Self::Slow | Self::Unknown)
+    }
+}
+
+impl Turns {
+    fn take(&mut self, host: usize, service: usize) -> bool {
+        *self.0.entry(host).or_insert(service) == service
+    }
+
+    fn give_back(&mut self, host: usize, service: usize) {
+        self.0.retain(|other_host, holder| (*other_host, *holder) != (host, service));
+    }
+}

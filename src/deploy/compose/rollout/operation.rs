@@ -1,0 +1,172 @@
+//! What a rollout asks for, and what it is told in return. A host and a service are named by their places in the plan.
+
+use std::collections::BTreeSet;
+
+use overlay_core::services::stand_in::Awaited;
+
+use crate::compose::{ComposeContainer, Footprint, Patience, Progress};
+
+/// One piece of work. It can take long, and it can fail after it has had a part of its effect.
+#[derive(Debug, Clone)]
+pub enum Operation {
+    /// Work in the cluster.
+    Cluster(ClusterAction),
+    /// Work on a host.
+    Host(usize, HostAction),
+    /// Work for a service.
+    Service(usize, ServiceAction),
+    /// Work on the containers of a service on one host.
+    Containers {
+        /// The service.
+        service: usize,
+        /// The host.
+        host: usize,
+        /// The work.
+        action: ContainerAction,
+    },
+}
+
+/// See [`Operation::Cluster`].
+#[derive(Debug, Clone, Copy)]
+pub enum ClusterAction {
+    /// Creates the plan's networks.
+    CreateNetworks,
+    /// Gives the policies the rules of both the old and the new containers.
+    BeginPolicies,
+    /// Takes away the policies and rules that the file no longer has.
+    FinishPolicies,
+}
+
+/// See [`Operation::Host`].
+#[derive(Debug, Clone)]
+pub enum HostAction {
+    /// Stores what the project has there.
+    Record(Box<Footprint>),
+    /// Gives it the files and the networks of the containers that start there.
+    Prepare,
+    /// Stops and removes the containers of services that the file no longer has.
+    RemoveOrphans(Vec<ComposeContainer>),
+    /// Removes the files that no container needs.
+    Tidy,
+}
+
+/// See [`Operation::Service`].
+#[derive(Debug, Clone)]
+pub enum ServiceAction {
+    /// Asks these containers, each with its host, for their [ports](Answer::Ports).
+    AskPorts(Vec<(usize, ComposeContainer)>),
+    /// Tells the user that the service stays as it is, because the service of this name has failed.
+    Skip(String),
+    /// Waits until the ports are closed that it takes over from another service.
+    AwaitFreePorts,
+    /// Lets new containers get clients. It creates or corrects the cluster's service, with what they must listen on if that
+    /// changes, and keeps the marks of outdated containers from hitting them.
+    OpenFront(Option<Awaited>),
+    /// Waits for the delay between two batches.
+    Delay,
+    /// Lets the cluster's service await what the containers on this host listen on, for when Docker restarts them.
+    SettleFront(usize),
+    /// Marks the containers of other releases as outdated.
+    Outdate,
+}
+
+/// See [`Operation::Containers`].
+#[derive(Debug, Clone)]
+pub enum ContainerAction {
+    /// Asks for the service's [containers](Answer::Containers).
+    List,
+    /// Lets Compose make containers, and answers as [`List`](Self::List) does.
+    Create {
+        /// What becomes of those that are there.
+        creation: Creation,
+        /// Whether all of them start.
+        starts: bool,
+    },
+    /// Lets Compose make the containers again that were there before, and answers as [`List`](Self::List) does.
+    Restore {
+        /// One of them.
+        former: Box<ComposeContainer>,
+        /// How many there were.
+        count: usize,
+        /// What they have listened on.
+        awaited: Awaited,
+    },
+    /// Starts a `pre_start` hook, unless it runs, and answers with its [container](Answer::Containers).
+    StartHook {
+        /// The hook's place in the file.
+        number: usize,
+        /// The id of the container whose volumes it gets.
+        created: String,
+    },
+    /// Removes the containers of the hooks.
+    ClearHooks,
+    /// Waits for a container, and answers with its [progress](Answer::Progress).
+    Await(Box<ComposeContainer>, Patience),
+    /// Asks whether a container has [connections](Answer::Connected), through which it may be writing data.
+    AskConnections(Box<ComposeContainer>),
+    /// Waits until all nodes know the names of a container.
+    Introduce(Box<ComposeContainer>),
+    /// Waits until all nodes send clients to a container.
+    Admit(Box<ComposeContainer>),
+    /// Takes the clients off containers.
+    Drain(Vec<ComposeContainer>),
+    /// Lets new connections to these containers wait for their successors.
+    Hold(Vec<ComposeContainer>),
+    /// Lets the connections that wait here wait for successors on another host.
+    PassHold(usize),
+    /// Ends the hold, if there is one.
+    Release,
+    /// Stops and removes containers. Their volumes stay.
+    Remove(Vec<ComposeContainer>),
+}
+
+/// See [`ContainerAction::Create`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Creation {
+    /// They stay, and so many join them.
+    Add(usize),
+    /// They stop, and so many take their place and their anonymous volumes.
+    Recreate(usize),
+}
+
+/// The end of an operation.
+#[derive(Debug, Clone)]
+pub struct Event {
+    /// The operation.
+    pub operation: Operation,
+    /// What has come of it.
+    pub answer: Answer,
+}
+
+/// What has come of an operation.
+#[derive(Debug, Clone)]
+pub enum Answer {
+    /// It is done.
+    Done,
+    /// Nobody knows how much of it is done. That says nothing about any container.
+    Unknown,
+    /// These containers are there.
+    Containers(Vec<ComposeContainer>),
+    /// Containers listen on these TCP ports.
+    Ports(BTreeSet<u16>),
+    /// A container has got so far.
+    Progress(Progress),
+    /// Whether a container has a connection.
+    Connected(bool),
+}
+
+impl Operation {
+    /// Whether only the holder of the project's lock may do it.
+    pub const fn needs_lock(&self) -> bool {
+        use ContainerAction::{AskConnections, Await, Introduce, List, Release};
+        use ServiceAction::{AskPorts, AwaitFreePorts, Delay, Skip};
+        !matches!(
+            self,
+            Self::Service(_, AskPorts(_) | Skip(_) | AwaitFreePorts | Delay)
+                | Self::Containers {
+                    action: List | Await(..) | AskConnections(_) | Introduce(_) | Release,
+                    ..
+                }
+        )
+    }
+}
