@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::model::Labels;
 use serde::{Deserialize, Serialize};
 
+use super::MoveMark;
+
 /// The start of the label's key. The project's name follows.
 const PREFIX: &str = "overlay.compose.";
 
@@ -19,6 +21,9 @@ pub struct Footprint {
     /// The services with data, and the names of their volumes and folders. Anonymous volumes have none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<String, BTreeSet<String>>,
+    /// Those of the volumes and folders that a run was about to make. If one of the others is missing, it has been lost.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub pending: BTreeSet<String>,
     /// The volumes that the services use, and that the file of the last `up` has declared as its own. An `overlayctl` of 0.2.0
     /// writes none.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -29,6 +34,32 @@ pub struct Footprint {
     /// The folder with the project's files. It depends on the user who has first logged in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub folder: Option<String>,
+    /// The services whose containers `down` has removed from the host. They come back to it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub former: BTreeSet<String>,
+    /// The services whose new containers have not been seen to serve, so that the next run goes on waiting for them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub starting: BTreeMap<String, Starting>,
+    /// The copies of data on the host that are old or incomplete.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub moves: Vec<MoveMark>,
+    /// The serial number of the project's history of releases on the host.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub history: u64,
+}
+
+/// What a run has expected of the containers that it has started.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Starting {
+    /// Their revision.
+    pub revision: String,
+    /// The TCP ports on which they must listen. Without any, each port will do.
+    pub ports: BTreeSet<u16>,
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Footprint {
@@ -47,14 +78,14 @@ impl Footprint {
         labels.get(&Self::key(project)).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
 
-    /// The value of the label, unless the project has nothing on the host.
+    /// The value of the label, unless there is nothing to remember of the host.
     pub fn label(&self) -> Option<String> {
-        serde_json::to_string(self).ok().filter(|_| !self.is_empty())
+        serde_json::to_string(self).ok().filter(|_| !self.is_empty() || !self.former.is_empty())
     }
 
     /// Whether the project has neither containers nor data on the host.
     pub fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.data.is_empty() && self.volumes.is_empty()
+        self.services.is_empty() && self.data.is_empty() && self.volumes.is_empty() && self.moves.is_empty()
     }
 
     /// Whether a service of the project has used a volume on the host.
@@ -66,12 +97,15 @@ impl Footprint {
     pub fn remove_containers(&mut self, service: &str) {
         self.services.remove(service);
         self.completed.remove(service);
+        self.starting.remove(service);
         self.data.retain(|name, stores| name != service || !stores.is_empty());
     }
 
     /// A volume is gone.
     pub fn remove_volume(&mut self, volume: &str) {
         self.volumes.remove(volume);
+        self.pending.remove(volume);
+        self.unmark_store(volume);
         self.data.retain(|_, stores| !(stores.remove(volume) && stores.is_empty()));
     }
 }

@@ -1,7 +1,7 @@
 //! What the hosts have, read from the JSON that Docker prints.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use overlay_api::NodeDetail;
 use overlay_api::model::{Availability, Labels, Node, Protocol};
@@ -9,7 +9,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::json::{items, tcp_ports, unix_millis};
-use super::{Footprint, IMAGE_LABEL, Image, REVISION_LABEL, SERVICE_LABEL};
+use super::{Copied, Footprint, IMAGE_LABEL, Image, REVISION_LABEL, SERVICE_LABEL};
+
+/// The label in which Compose names the project's folder.
+pub const FOLDER_LABEL: &str = "com.docker.compose.project.working_dir";
 
 /// A node of the cluster, and what is known about its host.
 #[derive(Debug, Clone)]
@@ -51,17 +54,54 @@ pub struct HostSurvey {
     pub foreign: Vec<ComposeContainer>,
     /// The names of all volumes.
     pub volumes: BTreeSet<String>,
+    /// Those of them that are known to have no files.
+    pub empty_volumes: BTreeSet<String>,
     /// The names of the networks that only this host has.
     pub networks: BTreeSet<String>,
     /// The project's images by their names.
     pub images: BTreeMap<String, Image>,
     /// The folder for the project's files.
     pub folder: PathBuf,
-    /// Those of [`Project::paths_on_host`](super::Project::paths_on_host) that exist.
+    /// Those of [`Project::paths_to_check`](super::Project::paths_to_check) that exist.
     pub paths: BTreeSet<PathBuf>,
+    /// Those of them that are known to have no files.
+    pub empty_paths: BTreeSet<PathBuf>,
+    /// The paths that may exist, but lie in a folder that this user cannot enter.
+    pub hidden_paths: BTreeSet<PathBuf>,
+    /// The folders in which plain Compose has run the project, or may have.
+    pub former_folders: BTreeSet<PathBuf>,
+    /// Whether the host is the user's machine.
+    pub is_local: bool,
+    /// What it has of each of [`ClusterSurvey::seeds`](super::ClusterSurvey::seeds).
+    pub copied: BTreeMap<PathBuf, Copied>,
+    /// The ids of the containers that have started before one of their files was edited.
+    pub stale: BTreeSet<String>,
+}
+
+/// What a host has at a path, or in a volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presence {
+    /// It has files, or cannot be read.
+    Content,
+    Empty,
+    Missing,
+    /// This user cannot tell whether it exists.
+    Hidden,
 }
 
 impl HostSurvey {
+    pub(super) fn presence(&self, path: &Path) -> Presence {
+        if self.hidden_paths.contains(path) {
+            Presence::Hidden
+        } else if self.empty_paths.contains(path) {
+            Presence::Empty
+        } else if self.paths.contains(path) {
+            Presence::Content
+        } else {
+            Presence::Missing
+        }
+    }
+
     /// Tells the project's containers from the others with its label. Compose names a project after its folder, so two
     /// applications can have one name. A container is the project's if `overlayctl compose` has made it, or has recorded its
     /// service on the host.
@@ -154,12 +194,19 @@ pub struct Engine {
     /// As `uname -m` prints it.
     pub(super) architecture: String,
     pub(super) labels: Option<Vec<String>>,
+    server_version: String,
 }
 
 impl Engine {
     /// The architecture, as images name it.
     pub fn image_architecture(&self) -> &str {
         image_architecture(&self.architecture)
+    }
+
+    /// Whether a health check can have a `start_interval`.
+    pub(super) fn has_start_interval(&self) -> bool {
+        let major = self.server_version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        major.is_some_and(|major| major >= 25)
     }
 }
 
@@ -253,6 +300,11 @@ impl ComposeContainer {
 
     pub(super) fn image_fingerprint(&self) -> &str {
         self.label(IMAGE_LABEL)
+    }
+
+    /// The folder in which plain Compose has made it.
+    pub fn plain_folder(&self) -> Option<&Path> {
+        Some(Path::new(self.label(FOLDER_LABEL))).filter(|it| it.is_absolute() && self.revision().is_empty())
     }
 
     /// The name by which it has got its image.

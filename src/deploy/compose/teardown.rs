@@ -218,16 +218,37 @@ impl Teardown<'_> {
         }
     }
 
+    /// The footprints of all hosts, given the plans of those that answer by their places. The cluster forgets where the services of a
+    /// project have run when it has nothing else of that project.
+    pub fn footprints_after(
+        &self,
+        hosts: &[SurveyedHost],
+        plans: &BTreeMap<usize, &HostTeardown<'_>>,
+    ) -> Vec<Footprint> {
+        let after = |(index, host): (usize, &SurveyedHost)| match plans.get(&index) {
+            Some(plan) => self.footprint_after(&host.footprint, plan),
+            None => host.footprint.clone(),
+        };
+        let mut footprints = Vec::from_iter(hosts.iter().enumerate().map(after));
+        if footprints.iter().all(Footprint::is_empty) {
+            footprints.iter_mut().for_each(|footprint| footprint.former.clear());
+        }
+        footprints
+    }
+
     /// The footprint of a host on which its plan has been carried out.
-    pub fn footprint_after(&self, before: &Footprint, plan: &HostTeardown<'_>) -> Footprint {
+    pub(super) fn footprint_after(&self, before: &Footprint, plan: &HostTeardown<'_>) -> Footprint {
         let mut after = before.clone();
         for service in before.services.iter().filter(|name| self.includes(name)) {
             after.remove_containers(service);
+            after.former.insert(service.clone());
         }
         going(&plan.volumes).for_each(|volume| after.remove_volume(volume));
         if self.volumes {
             // The plan has each recorded volume that exists.
-            let missing = before.volumes.iter().filter(|name| !plan.volumes.contains_key(name.as_str()));
+            let with_data = before.data.values().flatten().filter(|name| !name.starts_with(['.', '/']));
+            let recorded = before.volumes.iter().chain(with_data);
+            let missing = recorded.filter(|name| !plan.volumes.contains_key(name.as_str()));
             missing.for_each(|volume| after.remove_volume(volume));
         }
         if let KnownFile::Read(outline) = self.file {

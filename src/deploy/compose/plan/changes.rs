@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use super::{ImageSource, Planner, ServicePlan};
+use super::{FolderEdit, ImageSource, Planner, ServicePlan};
 use crate::compose::json::text;
-use crate::compose::project::{Source, data_path};
-use crate::compose::{ComposeContainer, ComposeError, Store, SurveyedHost};
+use crate::compose::survey::Presence;
+use crate::compose::{ComposeContainer, ComposeError, ComposeService, Store, SurveyedHost};
 
 /// One service on one host.
 #[derive(Debug, Clone)]
@@ -24,7 +24,7 @@ pub struct HostPlan<'a> {
     pub image: ImageSource,
     /// The data that begins there.
     pub new_data: Vec<&'a Store>,
-    /// The folders that the host gets for data.
+    /// The folders that the host gets for data, and those that get edits.
     pub folders: Vec<DataFolder>,
 }
 
@@ -41,7 +41,7 @@ pub enum Change<'a> {
     Remove(&'a ComposeContainer),
 }
 
-/// A folder for data that a host does not have yet.
+/// A folder for data that a host does not have yet, or that gets the user's edits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataFolder {
     /// Its path on the host.
@@ -50,6 +50,10 @@ pub struct DataFolder {
     pub origin: PathBuf,
     /// Where the host has the data already. The folder then becomes a link to that.
     pub existing: Option<PathBuf>,
+    /// The file in which the host records what it has got from the user.
+    pub record: PathBuf,
+    /// What changes in it, if the host has it already.
+    pub edit: Option<FolderEdit>,
 }
 
 impl HostPlan<'_> {
@@ -74,12 +78,19 @@ impl<'a> Planner<'a> {
         let image = image.map(|image| image.fingerprint());
         let replaced =
             earlier.iter().find(|other| service.follows.contains(&other.service.name) && other.replaces());
+        let edits = if count > 0 { self.edits(service, host) } else { Vec::new() };
+        let is_stale = |id: &String| host.survey().is_some_and(|survey| survey.stale.contains(id));
         let difference = |container: &ComposeContainer| {
             let is_joined = |id| host.containers().iter().any(|other| other.id == id);
             Some(match container {
                 _ if self.options.force_recreate => "--force-recreate".to_owned(),
                 _ if container.status() == "created" => "it has never started".to_owned(),
                 _ if container.revision() != plan.revision => "its settings or files have changed".to_owned(),
+                _ if !edits.is_empty() => format!("you have edited {}", self.edited_files(&edits)),
+                _ if is_stale(&container.id) => "it has started before its files were edited".to_owned(),
+                _ if has_lost_restart_policy(service, container) => {
+                    "its restart policy has changed".to_owned()
+                }
                 _ if self.options.unknown_images.contains(&service.image) => {
                     "if its image changes".to_owned()
                 }
@@ -138,35 +149,36 @@ impl<'a> Planner<'a> {
                 return Err(self.unavailable(service, index));
             }
             on_host.image = source;
-            self.add_stores(plan, host, &mut on_host);
+            on_host.folders = edits;
+            self.add_stores(plan, index, &mut on_host);
         }
         Ok(on_host)
     }
 
     /// Finds the data that a host lacks, and the folders for it.
-    fn add_stores(self, plan: &mut ServicePlan<'a>, host: &SurveyedHost, on_host: &mut HostPlan<'a>) {
-        let (Some(survey), service) = (host.survey(), plan.service) else { return };
-        for store in service.data.iter().filter(|store| !self.has(host, store) && !self.is_remote(store)) {
+    fn add_stores(self, plan: &mut ServicePlan<'a>, index: usize, on_host: &mut HostPlan<'a>) {
+        let host = &self.cluster.hosts[index];
+        let Some(survey) = host.survey() else { return };
+        for store in self.local_data(plan.service).filter(|store| !self.has(host, store)) {
+            let name = self.project.describe(store);
+            plan.lacking.entry(index).or_default().insert(name.clone());
             let Store::Folder(origin) = store else {
                 on_host.new_data.push(store);
                 continue;
             };
-            // Plain Compose has used the path of the machine that it ran on.
-            let mounts = host.containers_of(&service.name).flat_map(|container| &container.mounts);
-            let mounted = mounts.filter(|it| it.kind == "bind" && it.is_writable).find(|mount| {
-                service.binds.get(&mount.destination) == Some(&Source::Data(origin.clone()))
-                    && !mount.source.starts_with(&survey.folder)
+            let existing = self.mounted(host, origin).or_else(|| match survey.presence(origin) {
+                Presence::Content => Some(origin.clone()),
+                // The operator may have made it, on the right disk and with the right owner.
+                Presence::Empty if !self.has_seed(origin) => Some(origin.clone()),
+                Presence::Empty | Presence::Missing | Presence::Hidden => None,
             });
-            let existing = mounted.map(|mount| &mount.source).or(survey.paths.get(origin)).cloned();
-            let path = data_path(&survey.folder, &self.project.folder, origin);
-            match &existing {
-                Some(existing) => {
-                    let name = self.project.describe(store);
-                    plan.notes.push(format!("{name} is {} on {}", existing.display(), host.name()));
-                }
-                None => on_host.new_data.push(store),
+            if let Some(existing) = &existing {
+                plan.notes.push(format!("{name} is {} on {}", existing.display(), host.name()));
             }
-            on_host.folders.push(DataFolder { path, origin: origin.clone(), existing });
+            if !self.has_content(host, store) {
+                on_host.new_data.push(store);
+            }
+            on_host.folders.push(DataFolder { existing, ..self.data_folder(&survey.folder, origin) });
         }
     }
 }
@@ -176,10 +188,20 @@ impl ServicePlan<'_> {
         self.hosts.values().any(|host| host.reason.is_some())
     }
 
-    /// The folders of the project that it writes to. Only a host that has none gets a copy.
+    /// The folders of the project that it writes to.
     pub fn data_folders(&self) -> impl Iterator<Item = &Store> {
         self.service.data.iter().filter(|store| matches!(store, Store::Folder(_)))
     }
+}
+
+/// Whether a stopped container would not come back after a reboot, although the file says so. `compose move` takes the policy
+/// from the containers that it leaves behind, and may be killed before it switches over.
+fn has_lost_restart_policy(service: &ComposeService, container: &ComposeContainer) -> bool {
+    let is_wanted = match text(&service.setting("deploy")["restart_policy"]["condition"]) {
+        "" => !["", "no"].contains(&text(service.setting("restart"))),
+        condition => !["none", "no"].contains(&condition),
+    };
+    is_wanted && !container.runs() && container.host_config.restart_policy["Name"] == "no"
 }
 
 /// Whether a container has done its work. One that a user has stopped may have the code 0, too.

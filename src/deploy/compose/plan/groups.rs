@@ -58,18 +58,11 @@ impl<'a> Planner<'a> {
         let keys = self.networks_of(service).1;
         let networks = keys.iter().filter_map(|key| self.project.networks.get(key));
         let networks = networks.map(|network| Store::Network(network.name().to_owned()));
-        service.data.iter().filter(|store| !self.is_remote(store)).cloned().chain(networks).collect()
+        service.data.iter().filter(|store| !self.project.is_remote(store)).cloned().chain(networks).collect()
     }
 
     pub(super) fn is_tied(self, service: &ComposeService) -> bool {
         !self.ties(service).is_empty()
-    }
-
-    /// Whether a store is a volume on a file server, which is the same on all hosts. Other drivers may well keep theirs on the host.
-    pub(super) fn is_remote(self, store: &Store) -> bool {
-        let Store::Volume(name) = store else { return false };
-        let kind = text(&self.project.volume(name)["driver_opts"]["type"]);
-        ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs"].contains(&kind)
     }
 
     /// A path at which the service has a volume without a name, by its file, its image or its containers.

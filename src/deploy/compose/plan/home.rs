@@ -3,63 +3,81 @@
 use std::collections::BTreeSet;
 
 use super::Planner;
-use crate::compose::project::data_path;
-use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
+use crate::compose::{Access, ComposeError, ComposeService, CopyState, MoveMark, Store, SurveyedHost};
 
 impl<'a> Planner<'a> {
-    /// The host with the group's data, unless there is no data yet. It is one of the `allowed` hosts.
+    /// The host with the group's data, unless none is known to have any. It is one of the `allowed` hosts.
     pub(super) fn home(
         self,
         group: &[&'a ComposeService],
         allowed: &[usize],
-        notes: &mut Vec<String>,
     ) -> Result<Option<usize>, ComposeError> {
         let has_data = |it: &&&'a ComposeService| {
-            !it.data.is_empty() || self.hosts().any(|(_, host)| self.holds(host, it))
+            !it.data.is_empty()
+                || self
+                    .hosts()
+                    .any(|(_, host)| self.holds(host, it) || self.project.mark_on(host, it).is_some())
         };
         let Some(first) = group.iter().find(has_data) else {
             return Ok(None);
         };
-        let refuse =
-            |key, cause: String, hint: String| Err(ComposeError::of_service(&first.name, key, cause, hint));
+        let name = &first.name;
+        let refuse = |key, cause: String, hint: String| Err(ComposeError::of_service(name, key, cause, hint));
+        let may_start_empty = group.iter().any(|it| self.options.start_empty.contains(&it.name));
+        let start_empty = start_empty_command(group.iter().filter(has_data).map(|it| it.name.as_str()));
         let hosts = &self.cluster.hosts;
-        let containers = |host: usize| group.iter().flat_map(move |it| hosts[host].containers_of(&it.name));
-        let holders: Vec<usize> = self
-            .hosts()
-            .filter(|(_, host)| group.iter().any(|it| self.holds(host, it)))
-            .map(|it| it.0)
-            .collect();
+        let has_containers =
+            |host: usize| group.iter().any(|it| hosts[host].containers_of(&it.name).next().is_some());
+        let is_sure = |host: usize| group.iter().any(|it| self.surely_holds(&hosts[host], it));
+        let is_usable = |host: usize| allowed.contains(&host) && hosts[host].takes_containers();
+        let mut holders = Vec::from_iter((0..hosts.len()).filter(|host| {
+            self.mark(&hosts[*host], group).is_none()
+                && group.iter().any(|it| self.holds(&hosts[*host], it))
+                && (is_sure(*host) || is_usable(*host))
+        }));
         for host in holders.iter().map(|host| &hosts[*host]) {
             if let Access::Absent { cause, .. } = &host.access
-                && !holders.iter().any(|host| containers(*host).next().is_some())
+                && !may_start_empty
+                && !holders.iter().any(|host| has_containers(*host))
             {
-                let name = host.name();
+                let host = host.name();
                 let hint = format!(
-                    "bring {name} back. If it is lost with its data, `overlayctl node rm {name}` lets {} start anew",
-                    first.name
+                    "bring {host} back. If it is lost with its data, `overlayctl node rm {host}` or \
+                     {start_empty} lets {name} start anew"
                 );
                 return refuse(
                     "volumes",
-                    format!("its data is on {name}, which does not answer: {cause}"),
+                    format!("its data is on {host}, which does not answer: {cause}"),
                     hint,
                 );
             }
         }
-        let holders: Vec<usize> = holders.into_iter().filter(|host| !hosts[*host].is_absent()).collect();
-        if holders.is_empty() {
-            return Ok(None);
+        holders.retain(|host| !hosts[*host].is_absent());
+        if !holders.iter().any(|host| is_sure(*host))
+            && !may_start_empty
+            && let Some(error) = self.only_marked_copy(group, first)
+        {
+            return Err(error);
         }
+        let stores: BTreeSet<&Store> = group.iter().flat_map(|service| self.local_data(service)).collect();
         let mut homes: Vec<usize> = holders.iter().copied().filter(|host| allowed.contains(host)).collect();
-        narrow(&mut homes, |host| containers(host).next().is_some());
+        narrow(&mut homes, has_containers);
         narrow(&mut homes, |host| group.iter().any(|it| hosts[host].footprint.data.contains_key(&it.name)));
+        narrow(&mut homes, |host| stores.iter().any(|store| self.has_content(&hosts[host], store)));
+        narrow(&mut homes, is_sure);
         let home = match homes[..] {
             [home] => home,
+            [] if holders.is_empty() || may_start_empty => return Ok(None),
             [] => {
                 let cause = format!("its data is on {}, where it may not run", self.names(holders));
-                let hint = "allow that host, or stop the service and copy its volumes to the new host first"
-                    .to_owned();
+                let hint = format!(
+                    "allow that host; or `overlayctl compose move {name} NODE` moves it with its data; or \
+                     {start_empty} leaves the data behind"
+                );
                 return refuse("deploy.placement.constraints", cause, hint);
             }
+            // The flag must not choose among data that the project has surely written.
+            [one, ..] if may_start_empty && !is_sure(one) => one,
             [one, ..] => {
                 let hint = format!(
                     "choose the right one in deploy.placement.constraints, as in node.hostname=={}",
@@ -68,64 +86,81 @@ impl<'a> Planner<'a> {
                 return refuse("volumes", format!("{} each have data of it", self.names(homes)), hint);
             }
         };
-        let stores: BTreeSet<&Store> = group.iter().flat_map(|service| &service.data).collect();
-        for store in
-            stores.into_iter().filter(|store| !self.has(&hosts[home], store) && !self.is_remote(store))
-        {
-            if let Some(other) = holders.iter().find(|host| self.has(&hosts[**host], store)) {
-                let (store, home, other) =
-                    (self.project.describe(store), hosts[home].name(), hosts[*other].name());
-                let cause = format!("{store} is on {other}, and the rest of its data on {home}");
-                return refuse(
-                    "volumes",
-                    cause,
-                    format!("stop the service, and copy {store} to {home} first"),
+        let is_lacking =
+            |store: &&Store| !self.has(&hosts[home], store) && !self.has_content(&hosts[home], store);
+        for store in stores.into_iter().filter(is_lacking).filter(|_| !may_start_empty) {
+            let mut others = holders.iter().map(|host| &hosts[*host]);
+            if let Some(other) = others.find(|it| self.has_content(it, store) && !self.is_seed(it, store)) {
+                let (store, home) = (self.project.describe(store), hosts[home].name());
+                let cause = format!("{store} is on {}, and the rest of its data on {home}", other.name());
+                let hint = format!(
+                    "before the services share it, `overlayctl compose move SERVICE {home}` moves the one that has \
+                     {store}; or {start_empty} leaves that data behind"
                 );
+                return refuse("volumes", cause, hint);
             }
-        }
-        if holders.len() > 1 {
-            let others = self.names(holders.into_iter().filter(|host| *host != home));
-            notes.push(format!(
-                "it uses its data on {}; what is on {others} stays there unused",
-                hosts[home].name()
-            ));
         }
         Ok(Some(home))
     }
 
-    /// Whether a host has data of the service. For one that does not answer, the cluster remembers.
+    /// The mark that keeps a group off a host, because the copy of its data there is old or incomplete.
+    pub(super) fn mark(self, host: &'a SurveyedHost, group: &[&ComposeService]) -> Option<&'a MoveMark> {
+        group.iter().find_map(|service| self.project.mark_on(host, service))
+    }
+
+    /// The error for a group that could only start on a marked copy, if there is such a copy.
+    pub(super) fn only_marked_copy(
+        self,
+        group: &[&ComposeService],
+        service: &ComposeService,
+    ) -> Option<ComposeError> {
+        let marks = self.hosts().filter_map(|(_, host)| Some((host.name(), self.mark(host, group)?)));
+        let (host, mark) = marks.min_by_key(|(_, mark)| mark.state != CopyState::Old)?;
+        Some(ComposeError::of_service(
+            &service.name,
+            "volumes",
+            mark.cause(host),
+            mark.hint(&service.name, host),
+        ))
+    }
+
+    /// Whether a host has data of the service, or files at a path that the service writes to.
     pub(super) fn holds(self, host: &SurveyedHost, service: &'a ComposeService) -> bool {
-        let recorded = |store: &Store| {
-            let name = self.project.describe(store);
-            host.footprint.data.values().any(|stores| stores.contains(&name))
-        };
+        self.surely_holds(host, service)
+            || self.project.mark_on(host, service).is_none()
+                && self.local_data(service).any(|store| self.has_content(host, store))
+    }
+
+    /// Whether a host has data of the service, and not only a path that it may have by chance. For a host that does not answer, the
+    /// cluster remembers.
+    pub(super) fn surely_holds(self, host: &SurveyedHost, service: &'a ComposeService) -> bool {
+        if self.project.mark_on(host, service).is_some() {
+            return false;
+        }
         let has_data = !service.data.is_empty() || self.anonymous_volume(service).is_some();
         if host.is_absent() {
             let has_containers = has_data && host.footprint.services.contains(&service.name);
             return has_containers
                 || host.footprint.data.contains_key(&service.name)
-                || service.data.iter().any(recorded);
+                || service.data.iter().any(|store| self.is_recorded(host, store));
         }
-        let mut local = service.data.iter().filter(|store| !self.is_remote(store));
-        // Many hosts have a path by chance.
-        local.any(|store| self.has(host, store) && (!matches!(store, Store::HostPath(_)) || recorded(store)))
+        let is_there = |store: &Store| match store {
+            Store::HostPath(_) => self.has(host, store) && self.is_recorded(host, store),
+            Store::Folder(origin) => self.has(host, store) || self.mounted(host, origin).is_some(),
+            Store::Volume(_) | Store::Network(_) => self.has(host, store),
+        };
+        self.local_data(service).any(is_there)
             || host.containers_of(&service.name).any(|container| {
                 container.anonymous_volume().is_some() && has_data
                     || self.is_tied(service) && container.writes_to_mount()
             })
     }
+}
 
-    /// Whether a store exists on a host.
-    pub(super) fn has(self, host: &SurveyedHost, store: &Store) -> bool {
-        host.survey().is_some_and(|survey| match store {
-            Store::Volume(name) => survey.volumes.contains(name),
-            Store::Network(name) => survey.networks.contains(name),
-            Store::Folder(path) => {
-                survey.paths.contains(&data_path(&survey.folder, &self.project.folder, path))
-            }
-            Store::HostPath(path) => survey.paths.contains(path),
-        })
-    }
+/// The command that starts these services wherever their data may be, for a hint.
+pub(super) fn start_empty_command<'n>(services: impl Iterator<Item = &'n str>) -> String {
+    let flags = Vec::from_iter(services.map(|name| format!("--start-empty {name}")));
+    format!("`overlayctl compose up {}`", flags.join(" "))
 }
 
 /// Keeps the hosts that are `better`, if there are any.

@@ -7,17 +7,23 @@
 //! | `policies` | which policies change before the containers, and which after them |
 //! | `groups` | which services must stay together |
 //! | `placement` | how many containers of a service each host has |
+//! | `presence` | what one host has of a volume or folder |
 //! | `home` | which host has the data of a group |
+//! | `doubts` | whether a service may start although its data may be elsewhere |
+//! | `edits` | whether the user's edits reach files that containers can write to |
 //! | `images` | which image a name stands for, and where a host gets it |
 //! | `changes` | what happens to the containers of a service on a host |
 
 mod changes;
 mod cluster;
+mod doubts;
+mod edits;
 mod groups;
 mod home;
 mod images;
 mod placement;
 mod policies;
+mod presence;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -27,6 +33,7 @@ use overlay_api::NetworkCreate;
 use overlay_api::model::{Name, Network, Policy, Publish, Service};
 
 pub use self::changes::{Change, DataFolder, HostPlan};
+pub use self::edits::{Copied, FileSums, FolderEdit, PLACEHOLDERS, Seed, path_in};
 pub use self::images::{Holder, ImageSource};
 pub use self::policies::PolicyPlan;
 use super::outline::Declarations;
@@ -48,6 +55,8 @@ pub struct ClusterSurvey {
     pub images: BTreeMap<String, Image>,
     /// The fingerprint of each of [`ComposeService::copies`].
     pub copies: BTreeMap<PathBuf, String>,
+    /// What the user has at each of [`Project::data_folders`]. A path that is not here gets no edits.
+    pub seeds: BTreeMap<PathBuf, Seed>,
 }
 
 /// What the user asks of `up`.
@@ -59,6 +68,8 @@ pub struct UpOptions {
     pub removed: BTreeSet<String>,
     /// Whether containers that are up to date are replaced too.
     pub force_recreate: bool,
+    /// The services that may start although their data may be elsewhere.
+    pub start_empty: BTreeSet<String>,
     /// The images that a dry run has not built or pulled, although it would have.
     pub unknown_images: BTreeSet<String>,
 }
@@ -106,6 +117,10 @@ pub struct ServicePlan<'a> {
     pub networks: Vec<Name>,
     /// What the user should know about it.
     pub notes: Vec<String>,
+    /// The note that names other data than that which it runs on.
+    pub unused_data: Option<String>,
+    /// The names of the stores that each host lacks so far.
+    lacking: BTreeMap<usize, BTreeSet<String>>,
     /// The names of its stores with data, unless it has no data.
     data: Option<BTreeSet<String>>,
     /// The keys of its networks that are not the cluster's.
@@ -135,14 +150,14 @@ struct Planner<'a> {
 /// Plans `up`.
 ///
 /// # Errors
-/// The project cannot run in this cluster as it is, or data would move or double.
+/// The project cannot run in this cluster as it is, or a service might start without its data.
 pub fn plan<'a>(
     project: &'a Project,
     cluster: &'a ClusterSurvey,
     options: &'a UpOptions,
 ) -> Result<ProjectPlan<'a>, ComposeError> {
     let planner = Planner { project, cluster, options };
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(project.notes(&options.services));
     let networks = planner.networks_to_create(&mut notes)?;
     let policies = planner.policies(&mut notes)?;
     let mut placements = BTreeMap::new();
@@ -154,17 +169,12 @@ pub fn plan<'a>(
     let (mut services, mut unasked) = (Vec::new(), BTreeSet::new());
     for service in planner.in_order()? {
         let Some(placement) = placements.remove(service.name.as_str()) else { continue };
-        // Any host may have the data from a time before this command.
-        let is_asked = |host: &usize| placement.may_be_anywhere || placement.counts.contains_key(host);
-        unasked.extend(
-            planner
-                .hosts()
-                .filter(|(_, it)| matches!(it.access, Access::Unasked))
-                .map(|it| it.0)
-                .filter(is_asked),
-        );
+        let hosts = placement.counts.keys().copied();
+        unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
         services.push(planner.service(service, placement, &services)?);
     }
+    unasked.extend(planner.check_data(&mut services)?);
+    notes.extend(planner.withheld_edits(&services));
     for (_, host) in planner.hosts() {
         if let Access::Absent { cause, .. } = &host.access {
             notes.push(format!("{} is left out: {cause}", host.name()));
@@ -172,6 +182,18 @@ pub fn plan<'a>(
     }
     let volumes = Declarations::read(&project.document["volumes"]);
     Ok(ProjectPlan { networks, policies, services, unasked, notes, volumes })
+}
+
+/// The services that stay together with this one, and itself.
+pub(super) fn group_of<'a>(
+    project: &'a Project,
+    cluster: &'a ClusterSurvey,
+    options: &'a UpOptions,
+    service: &str,
+) -> Result<Vec<&'a ComposeService>, ComposeError> {
+    project.service(service)?;
+    let mut groups = Planner { project, cluster, options }.groups()?.into_iter();
+    Ok(groups.find(|group| group.iter().any(|it| it.name == service)).unwrap_or_default())
 }
 
 impl<'a> Planner<'a> {
@@ -247,6 +269,8 @@ impl<'a> Planner<'a> {
                 delay: service.deploy.delay,
                 networks,
                 notes: [service.notes.clone(), placement.notes].concat(),
+                unused_data: None,
+                lacking: BTreeMap::new(),
                 data: has_data
                     .then(|| service.data.iter().map(|store| self.project.describe(store)).collect()),
                 local_networks,
@@ -300,6 +324,7 @@ impl ProjectPlan<'_> {
     pub fn record_start(&self, host: usize, footprint: &mut Footprint) {
         self.services.iter().for_each(|service| service.record_start(host, footprint));
         footprint.volumes.retain(|name| self.volumes.owns(name));
+        footprint.pending.retain(|name| footprint.data.values().any(|stores| stores.contains(name)));
     }
 }
 
@@ -314,28 +339,47 @@ impl ServicePlan<'_> {
         self.service.ports.own_host_texts()
     }
 
+    /// Whether it has containers on a host in the end.
+    pub fn runs_on(&self, host: usize) -> bool {
+        self.hosts.get(&host).is_some_and(|it| it.count > 0)
+    }
+
     /// Adds what the service is about to have on a host.
     fn record_start(&self, host: usize, footprint: &mut Footprint) {
-        if self.hosts.get(&host).is_some_and(|it| it.count > 0) {
-            footprint.services.insert(self.service.name.clone());
-            footprint.data.extend(self.data.clone().map(|stores| (self.service.name.clone(), stores)));
-            for store in self.service.stores.keys() {
-                if let Store::Volume(name) = store {
-                    footprint.volumes.insert(name.clone());
-                }
+        let name = &self.service.name;
+        if !self.runs_on(host) {
+            return;
+        }
+        footprint.services.insert(name.clone());
+        footprint.former.remove(name);
+        footprint.unmark_service(name);
+        footprint.data.extend(self.data.clone().map(|stores| (name.clone(), stores)));
+        for store in self.data.iter().flatten() {
+            footprint.unmark_store(store);
+            footprint.pending.remove(store);
+        }
+        footprint.pending.extend(self.lacking.get(&host).into_iter().flatten().cloned());
+        for store in self.service.stores.keys() {
+            if let Store::Volume(name) = store {
+                footprint.volumes.insert(name.clone());
             }
         }
     }
 
     /// Removes what the service has left behind on a host. Its data counts only until it runs elsewhere.
     pub fn record_end(&self, host: usize, footprint: &mut Footprint) {
-        let runs_here = self.hosts.get(&host).is_some_and(|it| it.count > 0);
-        if !runs_here {
-            footprint.remove_containers(&self.service.name);
+        let name = &self.service.name;
+        let runs_anywhere = self.hosts.values().any(|it| it.count > 0);
+        if self.runs_on(host) {
+            footprint.pending.retain(|store| !self.data.as_ref().is_some_and(|it| it.contains(store)));
+        } else {
+            footprint.remove_containers(name);
         }
-        let has_moved = !runs_here && !self.has_data_per_host && self.hosts.values().any(|it| it.count > 0);
-        if self.data.is_none() || has_moved {
-            footprint.data.remove(&self.service.name);
+        if runs_anywhere {
+            footprint.former.remove(name);
+        }
+        if self.data.is_none() || runs_anywhere && !self.runs_on(host) && !self.has_data_per_host {
+            footprint.data.remove(name);
         }
     }
 }

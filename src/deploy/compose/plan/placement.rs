@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::Planner;
 use super::home::narrow;
 use crate::compose::project::{HostConstraint, ProjectNetwork, Scale};
+use crate::compose::survey::Presence;
 use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
 
 /// Where the containers of a service run.
@@ -13,8 +14,6 @@ use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
 pub(super) struct Placement {
     /// How many each host has.
     pub(super) counts: BTreeMap<usize, usize>,
-    /// Whether it has data that no host is known to have.
-    pub(super) may_be_anywhere: bool,
     pub(super) notes: Vec<String>,
 }
 
@@ -44,7 +43,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The hosts on which the group may run, whether or not they take new containers.
-    fn allowed(self, group: &[&ComposeService]) -> Result<Vec<usize>, ComposeError> {
+    pub(super) fn allowed(self, group: &[&ComposeService]) -> Result<Vec<usize>, ComposeError> {
         let hosts = &self.cluster.hosts;
         let mut allowed: Vec<usize> = (0..hosts.len()).collect();
         for service in group {
@@ -86,6 +85,14 @@ impl<'a> Planner<'a> {
                 narrow(&mut allowed, |host| hosts[host].node.addr == address);
             }
         }
+        let is_barred = |host: &usize| self.mark(&hosts[*host], group).is_some();
+        if allowed.iter().all(is_barred)
+            && let Some(mark) = self.mark(&hosts[allowed[0]], group)
+        {
+            let (name, host) = (&group[0].name, hosts[allowed[0]].name());
+            return Err(ComposeError::of_service(name, "volumes", mark.cause(host), mark.hint(name, host)));
+        }
+        allowed.retain(|host| !is_barred(host));
         Ok(allowed)
     }
 
@@ -114,12 +121,16 @@ impl<'a> Planner<'a> {
         if hosts.is_empty() {
             return Err(self.unavailable(group[0], first));
         }
-        for store in group.iter().flat_map(|service| service.stores.keys()) {
-            if let Store::HostPath(path) | Store::Folder(path) = store {
-                narrow(&mut hosts, |host| {
-                    all[host].survey().is_none_or(|survey| survey.paths.contains(path))
-                });
-            }
+        let stores = group.iter().flat_map(|service| service.stores.keys());
+        for store in stores.filter(|it| matches!(it, Store::HostPath(_) | Store::Folder(_))) {
+            // An empty folder of the project says little: Docker makes one wherever the file has been tried.
+            let is_better = |host: usize| match store {
+                // All hosts are asked anyway before data begins.
+                _ if all[host].survey().is_none() => !group.iter().any(|it| it.data.contains(store)),
+                Store::Folder(_) => self.has_content(&all[host], store),
+                _ => self.has(&all[host], store),
+            };
+            narrow(&mut hosts, is_better);
         }
         Ok(hosts)
     }
@@ -130,8 +141,8 @@ impl<'a> Planner<'a> {
         group: &[&'a ComposeService],
         allowed: Vec<usize>,
     ) -> Result<Vec<(&'a str, Placement)>, ComposeError> {
-        let (hosts, mut notes) = (&self.cluster.hosts, Vec::new());
-        let home = self.home(group, &allowed, &mut notes)?;
+        let hosts = &self.cluster.hosts;
+        let home = self.home(group, &allowed)?;
         let containers = |host: usize| group.iter().flat_map(move |it| hosts[host].containers_of(&it.name));
         let present = allowed
             .iter()
@@ -139,20 +150,17 @@ impl<'a> Planner<'a> {
             .filter(|host| hosts[*host].takes_containers() && containers(*host).next().is_some());
         let host = match home.or(present.min_by_key(|host| !containers(*host).any(|it| it.runs()))) {
             Some(host) => host,
-            // What a file does on one host is most likely to work.
             None => {
                 let candidates = self.candidates(group, allowed)?.into_iter();
-                candidates.min_by_key(|host| Reverse(self.singles_on(*host))).unwrap_or_default()
+                candidates.min_by_key(|host| Reverse(self.affinity(group, *host))).unwrap_or_default()
             }
         };
-        let may_be_anywhere = home.is_none() && group.iter().any(|service| !service.data.is_empty());
         let place = |service: &&'a ComposeService| {
             let count = match service.deploy.scale {
                 Scale::Replicas(count) => count,
                 Scale::Global => 1,
             };
-            let mut notes =
-                if service.data.is_empty() && group.len() > 1 { Vec::new() } else { notes.clone() };
+            let mut notes = Vec::new();
             if count > 1 {
                 let tie = self
                     .ties(service)
@@ -172,15 +180,39 @@ impl<'a> Planner<'a> {
                 notes.push(format!("all its containers run on {}, because of {tie}", hosts[host].name()));
             }
             let counts = (count > 0).then_some((host, count)).into_iter().collect();
-            Ok((service.name.as_str(), Placement { counts, may_be_anywhere, notes }))
+            Ok((service.name.as_str(), Placement { counts, notes }))
         };
         group.iter().map(place).collect()
     }
 
-    /// How many of the project's services with one container a host has.
-    fn singles_on(self, host: usize) -> usize {
-        let singles = self.project.services.values().filter(|it| it.deploy.scale == Scale::Replicas(1));
-        singles.filter(|it| self.cluster.hosts[host].containers_of(&it.name).next().is_some()).count()
+    /// How well a host suits a group that has neither containers nor data. What ran on one host is most likely to work there: a
+    /// proxy of that host may need its ports on 127.0.0.1. Each value counts only if those before it are equal.
+    fn affinity(self, group: &[&'a ComposeService], index: usize) -> (bool, usize, usize, bool) {
+        let host = &self.cluster.hosts[index];
+        let has_run = |it: &&ComposeService| {
+            host.footprint.services.contains(&it.name) || host.footprint.former.contains(&it.name)
+        };
+        let services = || self.project.services.values();
+        let is_single = |it: &&'a ComposeService| it.deploy.scale == Scale::Replicas(1);
+        let with_data = services().filter(|it| is_single(it) || !it.deploy.is_spread() && self.is_tied(it));
+        let singles = services().filter(is_single).filter(|it| {
+            host.containers_of(&it.name).next().is_some() && self.project.mark_on(host, it).is_none()
+        });
+        let mut stores = group.iter().flat_map(|service| &service.data);
+        let has_traces = host.survey().is_some_and(|survey| !survey.former_folders.is_empty())
+            || stores.any(|store| self.presence(host, store) == Presence::Empty);
+        (
+            group.iter().any(has_run),
+            with_data.filter(|it| self.is_home_of(index, it)).count(),
+            singles.count(),
+            has_traces,
+        )
+    }
+
+    /// Whether a service runs on its data on this host, or will.
+    fn is_home_of(self, index: usize, service: &'a ComposeService) -> bool {
+        self.holds(&self.cluster.hosts[index], service)
+            && self.allowed(&[service]).and_then(|allowed| self.home(&[service], &allowed)) == Ok(Some(index))
     }
 
     /// The containers of a service on as many hosts as possible.
@@ -197,7 +229,10 @@ impl<'a> Planner<'a> {
             placement.counts = allowed.into_iter().filter(is_used).map(|host| (host, 1)).collect();
             return Ok(placement);
         };
-        for (_, host) in self.hosts().filter(|(_, host)| host.is_absent() && self.holds(host, service)) {
+        let is_awaited = |host: &SurveyedHost| {
+            host.is_absent() && self.holds(host, service) && !self.options.start_empty.contains(&service.name)
+        };
+        for (_, host) in self.hosts().filter(|(_, host)| is_awaited(host)) {
             placement.notes.push(format!("nothing starts in place of its container on {}", host.name()));
             wanted = wanted.saturating_sub(1);
         }
@@ -223,7 +258,15 @@ impl<'a> Planner<'a> {
             fullest.into_iter().for_each(|(_, count)| *count -= 1);
             total -= 1;
         }
-        let candidates = if total < wanted { self.candidates(&[service], allowed)? } else { Vec::new() };
+        let mut candidates = Vec::new();
+        if total < wanted {
+            candidates = self.candidates(&[service], allowed.clone())?;
+            // A host that has data of the service need not have the paths that others have by chance.
+            let has_own =
+                |host: &usize| hosts[*host].takes_containers() && self.surely_holds(&hosts[*host], service);
+            candidates =
+                allowed.into_iter().filter(|host| candidates.contains(host) || has_own(host)).collect();
+        }
         for _ in total..wanted {
             let count = |host: &usize| counts.get(host).copied().unwrap_or_default();
             let free = candidates.iter().filter(|host| count(host) < max);

@@ -8,6 +8,24 @@ use serde_json::Value;
 
 use super::{ComposeService, Project};
 use crate::compose::json::{items, text};
+use crate::compose::survey::Presence;
+use crate::compose::{ComposeError, HostSurvey, MoveMark, SurveyedHost};
+
+/// The folders in which every host has files of its own.
+const ON_EVERY_HOST: [&str; 12] = [
+    "/",
+    "/etc",
+    "/home",
+    "/root",
+    "/tmp",
+    "/usr",
+    "/var",
+    "/var/lib",
+    "/var/lib/docker",
+    "/var/lib/docker/containers",
+    "/var/log",
+    "/var/tmp",
+];
 
 /// Something that a host has for itself, so that its users must run there.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +48,102 @@ pub(crate) enum Source {
     /// This path of the user's machine is in a [`Store::Folder`].
     Data(PathBuf),
     Host(PathBuf),
+}
+
+impl Store {
+    /// Whether it is a folder of the system, whose files do not show that a service has run on a host.
+    pub(crate) fn is_on_every_host(&self) -> bool {
+        matches!(self, Self::HostPath(path) if ON_EVERY_HOST.iter().any(|it| path == Path::new(it)))
+    }
+}
+
+impl Project {
+    /// The services with these names. An empty name stands for all.
+    ///
+    /// # Errors
+    /// A service is unknown.
+    pub fn named_or_all(&self, names: &[String]) -> Result<BTreeSet<String>, ComposeError> {
+        let mut found = BTreeSet::new();
+        for name in names {
+            match name.as_str() {
+                "" => found.extend(self.services.keys().cloned()),
+                name => _ = found.insert(self.service(name)?.name.clone()),
+            }
+        }
+        Ok(found)
+    }
+
+    /// The names of the volumes that services write to.
+    pub fn data_volumes(&self) -> BTreeSet<&str> {
+        let stores = self.services.values().flat_map(|service| &service.data);
+        stores
+            .filter_map(|it| if let Store::Volume(name) = it { Some(name.as_str()) } else { None })
+            .collect()
+    }
+
+    /// The paths of the user's machine that services write to, each with its name in the file.
+    pub fn data_folders(&self) -> BTreeMap<&Path, String> {
+        let stores = self.services.values().flat_map(|service| &service.data);
+        let folders = stores.filter_map(|store| match store {
+            Store::Folder(path) => Some((path.as_path(), self.describe(store))),
+            _ => None,
+        });
+        folders.collect()
+    }
+
+    /// Where a host keeps one of [`Self::data_folders`].
+    pub fn data_folder_on(&self, survey: &HostSurvey, origin: &Path) -> PathBuf {
+        data_path(&survey.folder, &self.folder, origin)
+    }
+
+    /// The paths that a host is asked about, once its folders are known.
+    pub fn paths_to_check(&self, survey: &HostSurvey) -> BTreeSet<PathBuf> {
+        let mut paths = self.paths_on_host(&survey.folder);
+        for origin in self.data_folders().into_keys() {
+            paths.extend(survey.former_folders.iter().map(|folder| self.path_from(folder, origin)));
+        }
+        paths
+    }
+
+    /// What a path of the user's machine would be if the project were in another folder.
+    pub(crate) fn path_from(&self, folder: &Path, path: &Path) -> PathBuf {
+        let mut found = folder.to_owned();
+        for part in relative(&self.folder, path).components() {
+            match part {
+                Component::ParentDir => _ = found.pop(),
+                Component::CurDir => {}
+                name => found.push(name),
+            }
+        }
+        found
+    }
+
+    /// Whether a store is a volume on a file server, which is the same on all hosts. Other drivers may well keep theirs on the host.
+    pub(crate) fn is_remote(&self, store: &Store) -> bool {
+        let Store::Volume(name) = store else { return false };
+        let kind = text(&self.volume(name)["driver_opts"]["type"]);
+        ["nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs"].contains(&kind)
+    }
+
+    /// Whether a store exists on a host, at the place where our containers mount it.
+    pub(crate) fn is_on(&self, host: &SurveyedHost, store: &Store) -> bool {
+        host.survey().is_some_and(|survey| match store {
+            Store::Volume(name) => survey.volumes.contains(name),
+            Store::Network(name) => survey.networks.contains(name),
+            Store::Folder(path) => survey.presence(&self.data_folder_on(survey, path)) != Presence::Missing,
+            Store::HostPath(path) => survey.presence(path) != Presence::Missing,
+        })
+    }
+
+    /// The mark of a host's copy of the service's data, if that copy is old or incomplete. A copy that is gone bars nothing.
+    pub fn mark_on<'h>(&self, host: &'h SurveyedHost, service: &ComposeService) -> Option<&'h MoveMark> {
+        let is_unknown = host.survey().is_none();
+        let mut stores = service.data.iter().filter(|store| is_unknown || self.is_on(host, store));
+        stores.find_map(|store| host.footprint.mark_of_store(&self.describe(store))).or_else(|| {
+            let has_containers = is_unknown || host.containers_of(&service.name).next().is_some();
+            host.footprint.mark_of_service(&service.name).filter(|_| has_containers)
+        })
+    }
 }
 
 /// Reads the mounts, devices, configs and secrets of a service. [`find_data`] completes them.
@@ -98,6 +212,15 @@ pub(super) fn find_data(services: &mut BTreeMap<String, ComposeService>) {
                 && root_of(&Store::Folder(path.clone())).is_some()
             {
                 *source = Source::Data(std::mem::take(path));
+            }
+        }
+        for (target, source) in &service.binds {
+            let Source::Copy(path) = source else { continue };
+            if written.iter().any(|it| matches!(it, Store::Folder(root) if root.starts_with(path))) {
+                service.notes.push(format!(
+                    "{target} is a copy of your files, without what containers write below it; to read that, mount \
+                     the written path itself"
+                ));
             }
         }
         service.data = service.stores.keys().filter(|store| written.contains(store)).cloned().collect();

@@ -142,3 +142,70 @@ fn a_port_moves_to_another_service_once_its_old_containers_can_go() {
     stage.removed = &["web"];
     assert_eq!(order(&stage), r#"edge{"web"}"#);
 }
+
+const CONF: &str = "/home/ann/shop/conf";
+
+/// The sums of files such as `a=1`, in which a digit stands for the content. The name `.` is that of a single file.
+fn sums(files: &str) -> FileSums {
+    let line = |(name, content): (&str, &str)| {
+        format!("{}  {}{name}\n", content.repeat(64), if name == "." { "" } else { "./" })
+    };
+    FileSums::read(&files.split(' ').filter_map(|file| file.split_once('=')).map(line).collect::<String>())
+}
+
+/// `web` runs, and writes to `./conf`. `other` reads one file in it. The user's files with the name `db` are not text.
+fn with_copy(record: Option<&str>, on_host: &str, own: &str) -> Stage {
+    let mut stage = Stage::new(json!({
+        "other": {"volumes": [bind("/home/ann/shop/conf/other", true)]},
+        "web": {"volumes": [bind(CONF, false)]},
+    }));
+    stage.up();
+    let (found, binary) = (sums(on_host), ["db".into()].into());
+    let copied = Copied { record: record.map(sums), count: found.paths().count(), found, is_locked: false };
+    stage.host(1).copied.insert(CONF.into(), copied);
+    stage.cluster.seeds.insert(CONF.into(), Seed { sums: Some(sums(own)), binary });
+    stage
+}
+
+#[test]
+fn a_copy_that_is_as_recorded_gets_the_edit() {
+    for (copied, own, after) in [(".=1", ".=2", ".=2"), ("a=1 b=1 c=1", "a=1 b=2 new=3", "a=1 b=2 c=1 new=3")]
+    {
+        let mut stage = with_copy(Some(copied), copied, own);
+        let edit = stage.with_plan(|_, plan| plan.services[1].hosts[&0].folders[0].edit.clone());
+        let edit = edit.unwrap().unwrap();
+        assert_eq!((edit.record.to_string(), edit.containers.len()), (sums(after).to_string(), 1));
+        assert_eq!(FileSums::read(&edit.record.to_string()), edit.record);
+        assert_eq!(stage.up(), "web!@1");
+
+        let mut killed = with_copy(Some(after), after, own);
+        killed.host(1).stale.extend(edit.containers);
+        assert_eq!((killed.up(), killed.up()), ("web!@1".to_owned(), String::new()));
+    }
+    assert_eq!(with_copy(Some("other=1"), "other=1", "other=2").up(), "other~@1 web!@1");
+}
+
+#[test]
+fn what_may_be_data_is_only_named() {
+    for (record, on_host, own, why) in [
+        (None, "a=1", "a=2", "nothing records what was copied"),
+        (Some(".=1"), ".=3", ".=2", "it has been written to"),
+        (Some("a=1"), "a=1 rows=3", "a=2", "it has been written to"),
+        (Some("a=1 b=1"), "a=1", "a=2 b=1", "it has been written to"),
+        (Some(""), "", "rows=2", "may be data"),
+        (Some(".gitignore=1"), ".gitignore=1", ".gitignore=1 rows=2", "may be data"),
+        (Some("a=1"), "a=1", "a=2 db=2", "may be data"),
+        (Some("a=1"), "a=1", ".=2", "only regular files"),
+        (Some("a=1 b=1"), "a=1 b=1", "a=1", "you no longer have ./conf/b"),
+    ] {
+        let mut stage = with_copy(record, on_host, own);
+        let notes = stage.with_plan(|_, plan| plan.notes.join("\n")).unwrap();
+        assert!(notes.contains(why), "{record:?} {on_host} {own}: {notes}");
+        assert_eq!(stage.up(), "");
+    }
+    for (record, on_host, own) in
+        [(None, "a=1", "a=1"), (Some("a=1"), "a=2", "a=1"), (Some("a=1"), "a=1", "")]
+    {
+        assert!(with_copy(record, on_host, own).with_plan(|_, plan| plan.notes.is_empty()).unwrap());
+    }
+}

@@ -133,6 +133,38 @@ fn a_large_cluster_is_asked_only_where_it_matters() {
     assert_eq!(stage.with_plan(|_, plan| plan.unasked.clone()).unwrap(), [1, 2].into());
 }
 
+#[test]
+fn single_services_go_to_the_data_that_plain_compose_has_left() {
+    let local = json!([{"host_ip": "127.0.0.1", "published": "4000", "target": 80}]);
+    let mut stage = Stage::new(json!({
+        "cache": {"volumes": [bind("/home/ann/shop/cache", false)]},
+        "streaming": {"ports": local},
+        "web": {"volumes": [volume("data")]},
+    }));
+    stage.host(2).volumes.insert("shop_data".into());
+    stage.host(2).former_folders.insert("/home/ann/shop".into());
+    stage.host(1).paths.insert("/home/ann/shop/cache".into());
+    stage.host(1).empty_paths.insert("/home/ann/shop/cache".into());
+    assert_eq!(stage.up(), "cache+1@2 streaming+1@2 web+1@2");
+}
+
+#[test]
+fn a_service_comes_back_after_down_and_a_new_one_joins_the_data() {
+    let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")], "deploy": on(2)}, "web": {}}));
+    assert_eq!(stage.up_until(1), "db+1@2 web+1@1");
+    assert_eq!(stage.up(), "web+1@1");
+    let down = Teardown { project: "shop", file: &KnownFile::Missing, services: &[], volumes: false };
+    let plan = HostTeardown::default();
+    let footprints = down.footprints_after(&stage.cluster.hosts, &(0..3).map(|host| (host, &plan)).collect());
+    stage.down();
+    for (host, footprint) in stage.cluster.hosts.iter_mut().zip(footprints) {
+        let labels = footprint.label().map(|label| (Footprint::key("shop"), label));
+        host.footprint = Footprint::of("shop", &labels.into_iter().collect());
+    }
+    stage.set("worker", "command", json!(["work"]));
+    assert_eq!(stage.up(), "db+1@2 web+1@1 worker+1@2");
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 

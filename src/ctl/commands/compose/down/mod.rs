@@ -8,22 +8,23 @@
 mod cluster;
 mod text;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use clap::Args;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    Access, Fate, HostTeardown, Inventory, KnownFile, Placing, SurveyedHost, Teardown,
+    Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, Placing, SurveyedHost, Teardown,
 };
 
 use self::cluster::ClusterTeardown;
 use super::clients::Clients;
-use super::failure;
 use super::hosts::{Host, Logins, containers, inventory, record};
 use super::lock::ProjectLock;
 use super::source::SourceArgs;
 use super::steps::{self, Reporter};
+use super::up::hooks;
+use super::{failure, history};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -38,7 +39,7 @@ pub(super) struct DownArgs {
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Remove the project also if the file has none of its services
+    /// Also remove the containers of "run"; remove the project also if the file has none of its services
     #[arg(long)]
     remove_orphans: bool,
 }
@@ -49,6 +50,8 @@ struct Site<'a> {
     index: usize,
     surveyed: &'a SurveyedHost,
     plan: HostTeardown<'a>,
+    /// Whether a container of `run` stays, which may mount the copies of the project's files.
+    keeps_copies: bool,
 }
 
 pub(super) fn run(
@@ -60,10 +63,16 @@ pub(super) fn run(
 ) -> Result<(), Error> {
     let (project, mut file) = source.project_and_file(progress)?;
     let mut logins = Logins::new(client)?;
-    let manager = logins.manager()?;
+    let manager = if args.dry_run { logins.informant()? } else { logins.manager()? };
     let lock = (!args.dry_run).then(|| ProjectLock::take(&manager, &project, progress)).transpose()?;
     logins.refresh()?;
-    let hosts = logins.survey(&project, None)?;
+    let mut hosts = logins.survey(&project, None)?;
+    let mut runs = runs(&logins, &hosts, &project)?;
+    for (host, runs) in hosts.iter_mut().zip(&mut runs).filter(|_| args.remove_orphans) {
+        if let Access::Answered(survey) = &mut host.access {
+            survey.containers.append(runs);
+        }
+    }
     logins.warn_if_unknown(&project, &hosts, progress)?;
     // This refuses a service that no host has.
     containers(&logins, &hosts, &args.services, &mut io::sink())?;
@@ -81,7 +90,7 @@ pub(super) fn run(
     let mut sites = Vec::new();
     for (index, (surveyed, inventory)) in hosts.iter().zip(&inventories).enumerate() {
         let plan = surveyed.survey().map(|survey| teardown.on_host(&surveyed.footprint, survey, inventory));
-        sites.extend(plan.map(|plan| Site { index, surveyed, plan }));
+        sites.extend(plan.map(|plan| Site { index, surveyed, plan, keeps_copies: !runs[index].is_empty() }));
     }
     let in_cluster = ClusterTeardown::find(&manager, &teardown)?;
     let absences = Vec::from_iter(hosts.iter().filter_map(|host| absence(host, &teardown)));
@@ -90,6 +99,8 @@ pub(super) fn run(
     out.flush()?;
     let Some(lock) = &lock else { return Ok(()) };
 
+    let footprints =
+        teardown.footprints_after(&hosts, &BTreeMap::from_iter(sites.iter().map(|it| (it.index, &it.plan))));
     Reporter::show(progress, |reporter| {
         let clients = Clients { manager: &manager, reporter };
         // Databases stop after their clients.
@@ -102,14 +113,19 @@ pub(super) fn run(
         }
         lock.check()?;
         steps::try_map(&sites, |site| {
-            if teardown.is_whole() {
-                clean(&*logins.host(site.index)?, site, reporter)?;
+            let host = logins.host(site.index)?;
+            for hook in hooks::remove_finished(&host, &project, &args.services)? {
+                reporter.warn(format!("the hook {hook} still runs on {}, and stays", host.name));
             }
-            let footprint = teardown.footprint_after(&site.surveyed.footprint, &site.plan);
-            if footprint == site.surveyed.footprint {
+            if teardown.is_whole() {
+                history::forget(&host, &project, &site.surveyed.footprint)?;
+                clean(&host, site, reporter)?;
+            }
+            let footprint = &footprints[site.index];
+            if *footprint == site.surveyed.footprint {
                 return Ok(());
             }
-            record(&manager, &project, site.surveyed, &footprint)
+            record(&manager, &project, site.surveyed, footprint)
         })?;
         // The containers of a host that does not answer still need their policies and networks.
         if let Some(absence) = absences.into_iter().next() {
@@ -132,6 +148,20 @@ fn check_nothing_runs(project: &str, hosts: &[SurveyedHost]) -> Result<(), Error
         format!("the file has none of the services of {project}, which runs {services}"),
         "it may be another application's file; to remove that project all the same, add --remove-orphans",
     ))
+}
+
+/// Asks each host that has answered for the containers of `overlayctl compose run`.
+fn runs(
+    logins: &Logins<'_>,
+    hosts: &[SurveyedHost],
+    project: &str,
+) -> Result<Vec<Vec<ComposeContainer>>, Error> {
+    steps::try_map(&Vec::from_iter(0..hosts.len()), |index| match hosts[*index].survey() {
+        Some(_) => {
+            Ok(logins.host(*index)?.one_offs(project)?.into_iter().filter(|it| it.is_of_run()).collect())
+        }
+        None => Ok(Vec::new()),
+    })
 }
 
 /// Asks each host that has answered for its volumes and networks, unless only containers go.
@@ -164,7 +194,7 @@ fn clean(host: &Host, site: &Site<'_>, reporter: &Reporter) -> Result<(), Error>
             Err(error) => reporter.warn(error.to_string()),
         }
     }
-    if let Some(folder) = &site.surveyed.footprint.folder {
+    if let Some(folder) = site.surveyed.footprint.folder.as_ref().filter(|_| !site.keeps_copies) {
         let script = r#"[ -d "$1" ] || exit 0; cd "$1"; chmod -Rf u+w "$2" || true; rm -rf "$2" "$3" || true; cd /; rmdir "$1" 2>/dev/null || echo kept"#;
         let arguments = [folder, Placing::COPIES, Placing::REVISIONS];
         if !host.script("remove the project's files", script, &arguments)?.is_empty() {

@@ -2,17 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use overlay_api::text::list;
 use overlay_api::{NodeStatus, NodeUpdate, routes};
 use overlay_deploy::compose::{
-    Access, ComposeContainer, Footprint, HostSurvey, Inventory, PROJECT_LABEL, Project, SERVICE_LABEL,
-    SurveyedHost,
+    Access, ComposeContainer, Footprint, HOOK_LABEL, HostSurvey, Inventory, PROJECT_LABEL, Project,
+    SERVICE_LABEL, SurveyedHost, obsolete_marks,
 };
 
-use super::{Host, Logins};
+use super::{Host, Logins, places};
 use crate::commands::compose::{failure, steps};
 use crate::error::Error;
 use crate::output::warn;
@@ -22,6 +21,9 @@ const ALWAYS_ASKED: usize = 32;
 
 /// The name of Overlay's driver in Docker.
 const DRIVER: &str = "overlayd";
+
+/// The folder below which root keeps the files of projects.
+const ROOT_BASE: &str = "/var/lib";
 
 /// A container and its host.
 pub(in crate::commands::compose) type Placed = (Arc<Host>, ComposeContainer);
@@ -116,39 +118,25 @@ fn survey(
     let mut survey = HostSurvey::new(host.containers(name, None)?, footprint, &deployed);
     let Some(project) = project else { return Ok(survey) };
     let script = r#"
-        docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}}'
-        if [ "$(id -u)" = 0 ]; then echo /var/lib; else echo "$HOME/.local/state"; fi
+        docker info -f '{"Architecture": {{json .Architecture}}, "Labels": {{json .Labels}}, "ServerVersion": {{json .ServerVersion}}}'
+        if [ "$(id -u)" = 0 ]; then echo "$1"; else echo "$HOME/.local/state"; fi
         docker volume ls --format 'volume {{.Name}}'
         docker network ls --format '{{.Driver}} {{.Name}}'"#;
-    let output = host.script("ask its Docker", script, &[])?;
+    let output = host.ask("ask its Docker", script, &[ROOT_BASE])?;
     let mut lines = output.lines();
     survey.engine = host.parse(lines.next().unwrap_or_default())?;
-    let default_folder = format!("{}/overlay-compose/{name}", lines.next().unwrap_or_default());
+    let base = lines.next().unwrap_or_default();
+    let default_folder = format!("{base}/overlay-compose/{name}");
     survey.folder = footprint.folder.clone().unwrap_or(default_folder).into();
     for (kind, name) in lines.filter_map(|line| line.split_once(' ')).filter(|(kind, _)| *kind != DRIVER) {
         let names = if kind == "volume" { &mut survey.volumes } else { &mut survey.networks };
         names.insert(name.to_owned());
     }
-    for name in BTreeSet::from_iter(project.services.values().map(|service| &service.image)) {
-        survey.images.extend(host.image(name)?.map(|image| (name.clone(), image)));
+    for name in project.images() {
+        survey.images.extend(host.image(name)?.map(|image| (name.to_owned(), image)));
     }
-    // Data that this user cannot see must not pass for none.
-    let script = r#"if [ -e "$1" ] && [ ! -x "$1" ]; then stat -c %U "$1"; exit; fi
-        echo; shift; for path; do if [ -e "$path" ]; then echo yes; else echo no; fi; done"#;
-    let paths =
-        Vec::from_iter([survey.folder.clone()].into_iter().chain(project.paths_on_host(&survey.folder)));
-    let words = Vec::from_iter(paths.iter().filter_map(|path| path.to_str()));
-    let found = host.script("look for the project's files", script, &words)?;
-    let mut answers = found.lines();
-    if let Some(owner) = answers.next().filter(|owner| !owner.is_empty()) {
-        let cause = format!("{} belongs to {owner}", survey.folder.display());
-        return Err(failure(
-            cause,
-            format!("log in on {} as {owner}, who has deployed the project", host.name),
-        ));
-    }
-    let existing = words[1..].iter().zip(answers).filter(|(_, answer)| *answer == "yes");
-    survey.paths = existing.map(|(path, _)| PathBuf::from(path)).collect();
+    survey.is_local = host.is_local();
+    places::look(host, project, base == ROOT_BASE, &mut survey)?;
     Ok(survey)
 }
 
@@ -208,13 +196,17 @@ pub(in crate::commands::compose) fn inventory(host: &Host, project: &str) -> Res
     let script = r#"
         docker volume ls --format "volume [{{json .Name}}, {{json (.Label \"$1\")}}]"
         docker network ls -f "label=$1=$2" --format 'network [{{json .Name}}, {{json .Driver}}]'
+        docker ps -a --no-trunc -f "label=$3" -f "label=$1=$2" -f status=exited -f status=created --format 'hook {{.ID}}'
         docker ps -a --no-trunc --format \
             'container {"id": {{json .ID}}, "name": {{json .Names}}, "mounts": {{json .Mounts}}}'"#;
-    let output = host.script("list the volumes and networks", script, &[PROJECT_LABEL, project])?;
-    let mut inventory = Inventory::default();
+    let output = host.ask("list the volumes and networks", script, &[PROJECT_LABEL, project, HOOK_LABEL])?;
+    let (mut inventory, mut hooks) = (Inventory::default(), Vec::new());
     for (kind, json) in output.lines().filter_map(|line| line.split_once(' ')) {
         match kind {
             "volume" => inventory.volumes.extend([host.parse::<(String, String)>(json)?]),
+            // The hooks that have ended go with the project.
+            "hook" => hooks.push(json),
+            "container" if hooks.iter().any(|id| json.contains(id)) => {}
             "container" => inventory.containers.push(host.parse(json)?),
             "network" => {
                 // Docker would take a network of the cluster from all hosts.
@@ -239,5 +231,6 @@ pub(in crate::commands::compose) fn record(
         Some(label) => drop(change.labels_add.insert(key, label)),
         None => change.labels_rm.push(key),
     }
+    change.labels_rm.extend(obsolete_marks(project, &host.node.labels, footprint));
     manager.call(routes::UPDATE_NODE.request(&host.node.id.to_string(), &change)).map(drop)
 }

@@ -1,7 +1,7 @@
-//! Brings the project's files to the hosts, with their modes and owners. Nothing that a host has is overwritten.
+//! Brings the project's files to the hosts, with their modes and owners. Nothing that a host has is overwritten, but by `edits`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, Metadata};
+use std::fs::File;
 use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -9,20 +9,23 @@ use std::path::{Path, PathBuf};
 
 use overlay_deploy::compose::{ComposeError, DataFolder, Fingerprint, Placing, Project};
 
+use super::edits;
+use super::listing::{SUMS, walk};
 use crate::commands::compose::hosts::Host;
 use crate::error::Error;
-
-/// The limits of one mount, config or secret.
-const MAX_BYTES: u64 = 1 << 30;
-const MAX_FILES: usize = 100_000;
 
 /// Makes the project's folder `$1`, which other users of the host cannot enter, and the folder of `$2` in it.
 const MAKE_FOLDERS: &str = r#"umask 022; mkdir -p "$1"; chmod 700 "$1"; mkdir -p "${2%/*}"
     if [ -e "$2" ] || [ -L "$2" ]; then exit 0; fi"#;
 
-/// Unpacks an archive to `$2`. An archive that was cut short lacks its last entry.
+/// Unpacks an archive to `$2`, and records its files in `$3`, if that is given. An archive that was cut short lacks its last entry.
 const UNPACK: &str = r#"rm -rf "$2.part"; mkdir "$2.part"; tar -x -p --numeric-owner -C "$2.part" -f -
-    rm "$2.part/end"; mv "$2.part/content" "$2"; rmdir "$2.part""#;
+    rm "$2.part/end"
+    if [ -n "$3" ]; then mkdir -p "${3%/*}"; sums "$2.part/content" >"$3" || rm "$3"; fi
+    mv "$2.part/content" "$2"; rmdir "$2.part""#;
+
+/// Makes the empty folder `$2`, and records that in `$3`, if that is given.
+const MAKE_EMPTY: &str = r#"if [ -n "$3" ]; then mkdir -p "${3%/*}"; : >"$3"; fi; mkdir "$2""#;
 
 /// Sums up each path that the hosts get a copy of. Owners and times differ between users, and do not count.
 pub(super) fn fingerprints(
@@ -76,32 +79,6 @@ fn fingerprint(root: &Path) -> io::Result<String> {
     Ok(sum.finish())
 }
 
-/// The files, folders and links at a path, in a fixed order. Only the path itself is followed if it is a link, as by a mount.
-fn walk(root: &Path) -> io::Result<Vec<(PathBuf, Metadata)>> {
-    let mut open = match root.metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        metadata => vec![(root.to_owned(), metadata?)],
-    };
-    let (mut found, mut bytes) = (Vec::new(), 0);
-    while let Some((path, metadata)) = open.pop() {
-        if metadata.is_dir() {
-            for entry in fs::read_dir(&path)? {
-                open.push(entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?);
-            }
-        } else if !metadata.is_file() && !metadata.is_symlink() {
-            continue;
-        }
-        bytes += metadata.len();
-        found.push((path, metadata));
-        if bytes > MAX_BYTES || found.len() + open.len() > MAX_FILES {
-            let cause = format!("it has more than {} GiB or {MAX_FILES} files", MAX_BYTES >> 30);
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, cause));
-        }
-    }
-    found.sort_by(|(one, _), (other, _)| one.cmp(other));
-    Ok(found)
-}
-
 /// The project's folder on a host.
 pub(super) struct Folder<'a> {
     pub(super) host: &'a Host,
@@ -109,18 +86,24 @@ pub(super) struct Folder<'a> {
 }
 
 impl Folder<'_> {
-    /// Gives the host a copy, unless it has this one.
+    /// Gives the host a copy, unless it has this one. In that case, the origin need not exist.
     pub(super) fn copy(&self, origin: &Path, fingerprint: &str) -> Result<(), Error> {
-        self.fill(origin, &self.path.join(Placing::COPIES).join(fingerprint))
+        let target = self.path.join(Placing::COPIES).join(fingerprint);
+        let script = r#"if [ -e "$1" ]; then echo present; fi"#;
+        let is_present =
+            !self.host.script("look for a file", script, &[&target.to_string_lossy()])?.is_empty();
+        if is_present { Ok(()) } else { self.fill(origin, &target, "") }
     }
 
-    /// Makes a folder for data.
-    pub(super) fn begin(&self, DataFolder { path, origin, existing }: &DataFolder) -> Result<(), Error> {
-        match existing {
-            Some(existing) => {
+    /// Makes a folder for data, or writes the user's edits into it.
+    pub(super) fn begin(&self, folder: &DataFolder) -> Result<(), Error> {
+        let DataFolder { path, origin, existing, record, edit } = folder;
+        match (edit, existing) {
+            (Some(edit), _) => edits::write(self.host, folder, edit),
+            (None, Some(existing)) => {
                 self.at(path, r#"ln -s "$3" "$2""#, &existing.to_string_lossy(), &mut |_| Ok(()))
             }
-            None => self.fill(origin, path),
+            (None, None) => self.fill(origin, path, &record.to_string_lossy()),
         }
     }
 
@@ -151,13 +134,14 @@ impl Folder<'_> {
             .map(drop)
     }
 
-    fn fill(&self, origin: &Path, target: &Path) -> Result<(), Error> {
+    /// `record` is the file in which the host records what it has got, or empty.
+    fn fill(&self, origin: &Path, target: &Path, record: &str) -> Result<(), Error> {
         let entries = walk(origin)
             .map_err(|error| self.host.error(&format!("get {}", origin.display()), &error.to_string()))?;
         if entries.is_empty() {
-            return self.at(target, r#"mkdir "$2""#, "", &mut |_| Ok(()));
+            return self.at(target, MAKE_EMPTY, record, &mut |_| Ok(()));
         }
-        self.at(target, UNPACK, "", &mut |input| {
+        self.at(target, &format!("{SUMS}\n{UNPACK}"), record, &mut |input| {
             let mut archive = tar::Builder::new(io::BufWriter::new(input));
             archive.sparse(false);
             for (path, metadata) in &entries {

@@ -1,13 +1,13 @@
 //! The texts of `compose up`: its plan, and its result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
+use overlay_api::HOLD_TIME;
 use overlay_api::model::Publish;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    Change, ClusterSurvey, ComposeContainer, Holder, HostPlan, ImageSource, Project, ProjectPlan,
-    ServicePlan, Store,
+    Change, ClusterSurvey, ComposeContainer, Holder, HostPlan, ImageSource, Project, ProjectPlan, Seed,
+    ServicePlan, Store, SurveyedHost, deliveries,
 };
 
 use crate::commands::compose::count;
@@ -16,7 +16,7 @@ use crate::output::{printable, table};
 /// How many names a line lists.
 const MAX_NAMES: usize = 10;
 
-pub(super) fn plan(
+pub(crate) fn plan(
     project: &Project,
     cluster: &ClusterSurvey,
     plan: &ProjectPlan<'_>,
@@ -25,17 +25,21 @@ pub(super) fn plan(
 ) -> String {
     let rows = plan.services.iter().flat_map(|service| {
         let row = |(host, on_host): (&usize, &HostPlan<'_>)| {
-            [service.service.name.clone(), cluster.hosts[*host].name().to_owned(), changes(on_host)]
+            let host = &cluster.hosts[*host];
+            [service.service.name.clone(), host.name().to_owned(), changes(host, on_host)]
         };
         service.hosts.iter().map(row)
     });
     let mut lines =
         Vec::from_iter(plan.networks.iter().map(|it| format!("The network {} is created.", it.name)));
     lines.extend(plan.policies.lines.iter().cloned());
-    lines.extend(images(cluster, plan));
+    lines.extend(images(project, cluster, plan));
     lines.extend(data(project, cluster, plan));
-    for service in plan.services.iter().filter(|service| service.hosts.values().any(HostPlan::starts)) {
-        let notes = notes(cluster, service).into_iter();
+    for service in &plan.services {
+        let starts = service.hosts.values().any(HostPlan::starts);
+        let notes =
+            if starts { notes(cluster, service) } else { Vec::from_iter(service.unused_data.clone()) };
+        let notes = notes.into_iter().chain(interruptions(cluster, service));
         lines.extend(notes.map(|note| format!("{}: {note}.", service.service.name)));
     }
     match (list(orphans, MAX_NAMES), removes) {
@@ -55,7 +59,7 @@ pub(super) fn plan(
     format!("Plan for {}:\n\n{}\n{lines}{gap}", project.name, table(["SERVICE", "NODE", "CHANGE"], rows))
 }
 
-fn changes(host: &HostPlan<'_>) -> String {
+fn changes(surveyed: &SurveyedHost, host: &HostPlan<'_>) -> String {
     let names =
         |containers: Vec<&ComposeContainer>| list(&Vec::from_iter(containers.iter().map(|it| it.name())), 3);
     let (mut parts, mut replaced, mut removed) = (Vec::new(), Vec::new(), Vec::new());
@@ -78,24 +82,46 @@ fn changes(host: &HostPlan<'_>) -> String {
     let reason = host.reason.as_deref().unwrap_or_default();
     parts.extend((!replaced.is_empty()).then(|| format!("replace {} ({reason})", names(replaced))));
     parts.extend((!removed.is_empty()).then(|| format!("remove {}", names(removed))));
+    let awaited = Vec::from_iter(host.kept.iter().copied().filter(|it| is_starting(surveyed, it)));
+    parts.extend((!awaited.is_empty()).then(|| format!("wait for {}", names(awaited))));
     if parts.is_empty() { format!("keep {}", names(host.kept.clone())) } else { parts.join(", ") }
 }
 
-fn images(cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Vec<String> {
+/// Whether a container runs that no run has seen to serve.
+fn is_starting(host: &SurveyedHost, container: &ComposeContainer) -> bool {
+    let starting = host.footprint.starting.get(container.service());
+    container.runs() && starting.is_some_and(|it| it.revision == container.revision())
+}
+
+/// Names the containers that are stopped before they have served.
+fn interruptions(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
+    let mut notes = Vec::new();
+    for (index, on_host) in &service.hosts {
+        let host = &cluster.hosts[*index];
+        let going = host
+            .containers_of(&service.service.name)
+            .filter(|it| on_host.kept.iter().all(|kept| kept.id != it.id));
+        let early = going.filter(|container| is_starting(host, container));
+        notes.extend(
+            early.map(|it| format!("{} has not served yet, and may still be writing data", it.name())),
+        );
+    }
+    notes
+}
+
+fn images(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Vec<String> {
     let mut ways: BTreeMap<(&str, String), BTreeSet<usize>> = BTreeMap::new();
-    for service in &plan.services {
-        for (host, on_host) in &service.hosts {
-            let way = match &on_host.image {
-                ImageSource::Present => continue,
-                ImageSource::Registry => "pulled on".to_owned(),
-                ImageSource::Copy { digest: Some(_), .. } => "pulled or copied to".to_owned(),
-                ImageSource::Copy { from: Holder::User, .. } => "copied to".to_owned(),
-                ImageSource::Copy { from: Holder::Host(from), .. } => {
-                    format!("copied from {} to", cluster.hosts[*from].name())
-                }
-            };
-            ways.entry((&service.service.image, way)).or_default().insert(*host);
-        }
+    for delivery in deliveries(project, cluster, plan) {
+        let way = match delivery.source {
+            ImageSource::Present => continue,
+            ImageSource::Registry => "pulled on".to_owned(),
+            ImageSource::Copy { digest: Some(_), .. } => "pulled or copied to".to_owned(),
+            ImageSource::Copy { from: Holder::User, .. } => "copied to".to_owned(),
+            ImageSource::Copy { from: Holder::Host(from), .. } => {
+                format!("copied from {} to", cluster.hosts[from].name())
+            }
+        };
+        ways.entry((delivery.name, way)).or_default().insert(delivery.host);
     }
     let line = |((image, way), hosts): ((&str, String), BTreeSet<usize>)| {
         format!("The image {image} is {way} {}.", host_names(cluster, hosts.into_iter()))
@@ -125,7 +151,7 @@ fn notes(cluster: &ClusterSurvey, service: &ServicePlan<'_>) -> Vec<String> {
         let verb = if own.len() == 1 { "stays" } else { "stay" };
         notes.push(format!("{} {verb} on {}", list(&own, MAX_NAMES), host_names(cluster, hosts)));
     }
-    notes.extend(outage(service));
+    notes.extend(outage(service).into_iter().flatten());
     notes.extend(service.notes.iter().cloned());
     notes
 }
@@ -151,43 +177,87 @@ fn data(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> V
             place.unwrap_or_default()
         ));
     }
-    let has_content = |path: &Path| path.is_file() || path.read_dir().is_ok_and(|mut it| it.next().is_some());
+    let begun = plan.services.iter().flat_map(|it| it.hosts.values()).flat_map(|it| &it.new_data).copied();
+    let copied = BTreeSet::from_iter(begun.filter(|it| seed(cluster, it).is_some_and(Seed::has_content)));
+    if !copied.is_empty() {
+        lines.push(format!("The data in {} begins as a copy of your files.", names(copied)));
+    }
     let folders = plan.services.iter().flat_map(ServicePlan::data_folders);
-    let seeds =
-        BTreeSet::from_iter(folders.filter(|it| matches!(it, Store::Folder(path) if has_content(path))));
-    if !seeds.is_empty() {
+    let unlisted =
+        BTreeSet::from_iter(folders.filter(|it| seed(cluster, it).is_some_and(|seed| seed.sums.is_none())));
+    if !unlisted.is_empty() {
         lines.push(format!(
-            "Containers can write to {}, so your files there are copied only once. With `:ro`, each change is.",
-            names(seeds)
+            "Your files in {} are too large to compare, or unreadable. They are copied only once.",
+            names(unlisted)
         ));
     }
     lines
 }
 
-/// Says why a service is replaced with an interruption.
-fn outage(service: &ServicePlan<'_>) -> Option<String> {
+fn seed<'a>(cluster: &'a ClusterSurvey, store: &Store) -> Option<&'a Seed> {
+    if let Store::Folder(path) = store { cluster.seeds.get(path) } else { None }
+}
+
+/// Says why a service is replaced with an interruption, and what its clients notice.
+fn outage(service: &ServicePlan<'_>) -> Option<[String; 2]> {
+    let changes = || service.hosts.values().flat_map(|it| &it.changes);
     let is_recreated =
         |change: &Change<'_>| matches!(change, Change::Recreate(old) if old.iter().any(|it| it.runs()));
-    let why = service
-        .stops_first
-        .as_ref()
-        .filter(|_| service.hosts.values().flat_map(|it| &it.changes).any(is_recreated));
-    why.map(|why| format!("the old container stops before the new one starts, because {why}"))
+    let is_moved = service.hosts.values().any(HostPlan::starts)
+        && service.hosts.values().all(|it| it.kept.is_empty())
+        && changes().any(|change| matches!(change, Change::Remove(old) if old.runs()));
+    let why = service.stops_first.as_ref().filter(|_| is_moved || changes().any(is_recreated))?;
+    Some([
+        format!("the old container stops before the new one starts, because {why}"),
+        pause(service, is_moved),
+    ])
+}
+
+/// Only connections through a network of the cluster can be held.
+fn pause(service: &ServicePlan<'_>, is_moved: bool) -> String {
+    if service.networks.is_empty() {
+        return "it has no network of the cluster, so its clients are refused meanwhile".to_owned();
+    }
+    let own = service.own_host_ports();
+    let refused = match own.is_empty() {
+        true => String::new(),
+        false => format!("; those to {} are refused", list(&own, MAX_NAMES)),
+    };
+    let seconds = HOLD_TIME.0;
+    match service.hosts.values().filter(|it| it.count > 0).count() {
+        2.. if !is_moved => format!("new connections go to its other hosts meanwhile{refused}"),
+        _ => format!(
+            "it pauses: new connections wait until the new container serves, for at most {seconds} s{refused}"
+        ),
+    }
 }
 
 /// What the images have added to a plan.
-pub(super) fn news(printed: &ProjectPlan<'_>, plan: &ProjectPlan<'_>) -> Vec<String> {
-    let pairs = printed.services.iter().zip(&plan.services).filter(|(before, _)| outage(before).is_none());
-    pairs.filter_map(|(_, now)| Some(format!("{}: {}", now.service.name, outage(now)?))).collect()
+pub(crate) fn news(printed: &ProjectPlan<'_>, plan: &ProjectPlan<'_>) -> Vec<String> {
+    let mut news = Vec::new();
+    for (before, now) in printed.services.iter().zip(&plan.services) {
+        let outage = outage(now).filter(|_| outage(before).is_none()).into_iter().flatten();
+        let notes = now.notes.iter().filter(|note| !before.notes.contains(note)).cloned();
+        news.extend(outage.chain(notes).map(|note| format!("{}: {note}", now.service.name)));
+    }
+    news
 }
 
-pub(super) fn summary(project: &Project, plan: &ProjectPlan<'_>) -> String {
+pub(super) fn summary(project: &Project, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> String {
     let used = || plan.services.iter().flat_map(|service| &service.hosts).filter(|(_, host)| host.count > 0);
     let containers = count(used().map(|(_, host)| host.count).sum(), "container");
     let hosts = count(BTreeSet::from_iter(used().map(|(host, _)| host)).len(), "host");
-    let state = if plan.has_changes() { "is deployed" } else { "is up to date" };
+    let has_waited = used().any(|(host, it)| it.kept.iter().any(|it| is_starting(&cluster.hosts[*host], it)));
+    let state = if plan.has_changes() || has_waited { "is deployed" } else { "is up to date" };
     let part = if plan.services.len() < project.services.len() { "This part of " } else { "" };
-    format!("{part}{} {state}: {containers} on {hosts}.\n", project.name)
+    let mut text = format!("{part}{} {state}: {containers} on {hosts}.\n", project.name);
+    for service in &plan.services {
+        if let Some(note) = &service.unused_data {
+            text +=
+                &(printable(&format!("But {} has other data, too: {note}.", service.service.name)) + "\n");
+        }
+    }
+    text
 }
 
 fn host_names(cluster: &ClusterSurvey, hosts: impl Iterator<Item = usize>) -> String {

@@ -1,0 +1,292 @@
+//! Keeps a service from starting on empty data while its data may be elsewhere. A host that has not answered may have any data
+//! that the cluster has no record of.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use overlay_api::text::list;
+
+use super::home::start_empty_command;
+use super::{Planner, ServicePlan};
+use crate::compose::project::{Scale, Source};
+use crate::compose::survey::Presence;
+use crate::compose::{Access, ComposeError, ComposeService, Store, SurveyedHost};
+
+/// A reason to think that the data of a service is not where the service is to start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// The host at this place must be asked first.
+    Unasked(usize),
+    /// `cause` names a place, and `cure` says how the service gets the data that may be there.
+    Elsewhere { cause: String, cure: String },
+}
+
+impl<'a> Planner<'a> {
+    /// Returns the hosts that must still be asked.
+    ///
+    /// # Errors
+    /// A service would start while its data may be elsewhere, and the user has not allowed that.
+    pub(super) fn check_data(self, plans: &mut [ServicePlan<'a>]) -> Result<BTreeSet<usize>, ComposeError> {
+        let (mut unasked, mut refused, mut first) = (BTreeSet::new(), Vec::new(), None);
+        for plan in plans {
+            let service = plan.service;
+            let (mut causes, mut cures, mut starts) = (Vec::new(), Vec::new(), BTreeSet::new());
+            for index in plan.hosts.iter().filter(|(_, it)| it.starts()).map(|(index, _)| *index) {
+                for doubt in self.doubts(plan, index) {
+                    match doubt {
+                        Doubt::Unasked(host) => _ = unasked.insert(host),
+                        Doubt::Elsewhere { cause, cure } => {
+                            causes.extend((!causes.contains(&cause)).then_some(cause));
+                            cures.push(cure);
+                            starts.insert(index);
+                        }
+                    }
+                }
+            }
+            plan.unused_data = self.unused_data(plan);
+            plan.notes.extend(plan.unused_data.clone());
+            let Some(cure) = cures.into_iter().next() else { continue };
+            let cause =
+                format!("on {}, but its data may be elsewhere: {}", self.names(starts), join(&causes));
+            if self.options.start_empty.contains(&service.name) {
+                plan.notes.push(format!("as --start-empty allows, it starts {cause}"));
+            } else {
+                refused.push(service.name.as_str());
+                first.get_or_insert((service, cause, cure));
+            }
+        }
+        let Some((service, cause, cure)) = first else { return Ok(unasked) };
+        let (command, names) = (start_empty_command(refused.iter().copied()), list(&refused, 10));
+        let hint =
+            format!("{cure}. If there is no such data, or it is lost, {command} starts {names} without it");
+        Err(ComposeError::of_service(&service.name, "volumes", format!("it would start {cause}"), hint))
+    }
+
+    fn doubts(self, plan: &ServicePlan<'a>, index: usize) -> Vec<Doubt> {
+        let (service, host) = (plan.service, &self.cluster.hosts[index]);
+        let mut doubts = Vec::new();
+        if host.survey().is_none() {
+            return doubts;
+        }
+        let stores = Vec::from_iter(self.local_data(service).filter(|store| !store.is_on_every_host()));
+        for store in &stores {
+            self.doubt_store(plan, index, store, &mut doubts);
+        }
+        if self.anonymous_volume(service).is_some() && host.containers_of(&service.name).next().is_none() {
+            // The other stores of a service are on the host of its anonymous volumes.
+            let is_known = !stores.is_empty() || self.is_known(service);
+            for (other, it) in self.others(plan, index) {
+                if self.leaves_behind(plan, other) && it.containers_of(&service.name).next().is_some() {
+                    doubts.push(self.found_on(service, it, "its anonymous volume"));
+                } else if !is_known || !plan.has_data_per_host && self.surely_holds(it, service) {
+                    doubts.extend(silence(other, it));
+                }
+            }
+        }
+        doubts
+    }
+
+    fn doubt_store(self, plan: &ServicePlan<'a>, index: usize, store: &Store, doubts: &mut Vec<Doubt>) {
+        let (service, host) = (plan.service, &self.cluster.hosts[index]);
+        let (here, is_recorded) = (self.presence(host, store), self.is_recorded(host, store));
+        let is_settled = is_recorded && self.has(host, store) && here != Presence::Empty;
+        if is_settled || here != Presence::Missing && self.is_in_use(host, store) {
+            return;
+        }
+        if self.has_lost(host, store) {
+            doubts.push(self.lost_on(host, store));
+        }
+        let is_found = here == Presence::Content;
+        if !is_found {
+            doubts.extend(self.former_mount(service, host, store));
+            // A container mounts a path of its host whether or not this user can look into it.
+            let is_mounted_anyway = here == Presence::Hidden && matches!(store, Store::HostPath(_));
+            doubts.extend(self.places_on(host, store).into_iter().filter(|_| !is_mounted_anyway));
+        }
+        let name = self.project.describe(store);
+        for (other, it) in self.others(plan, index) {
+            let has_other_data = !is_found && self.has_content(it, store) && !self.is_seed(it, store);
+            if plan.has_data_per_host {
+                if !is_recorded && !self.is_known(service) {
+                    doubts.extend(silence(other, it));
+                }
+                if has_other_data && !is_recorded && self.leaves_behind(plan, other) {
+                    doubts.push(self.found_on(service, it, &name));
+                }
+                continue;
+            }
+            // A constraint chooses among several copies.
+            if is_found && !service.deploy.constraints.iter().all(|constraint| constraint.is_met_by(it)) {
+                continue;
+            }
+            if !is_recorded || self.is_recorded(it, store) {
+                doubts.extend(silence(other, it));
+            }
+            if has_other_data {
+                doubts.push(self.found_on(service, it, &name));
+            } else if !is_found && !is_recorded && self.has_lost(it, store) {
+                doubts.push(self.lost_on(it, store));
+            }
+            doubts.extend(self.places_on(it, store));
+        }
+    }
+
+    /// The hosts other than this one, but for those whose copy of the service's data counts for nothing.
+    fn others(
+        self,
+        plan: &ServicePlan<'a>,
+        index: usize,
+    ) -> impl Iterator<Item = (usize, &'a SurveyedHost)> + use<'a> {
+        let service = plan.service;
+        self.hosts().filter(move |(other, it)| *other != index && self.project.mark_on(it, service).is_none())
+    }
+
+    /// Whether the cluster knows on which hosts a service has run.
+    fn is_known(self, service: &ComposeService) -> bool {
+        self.hosts().any(|(_, host)| {
+            host.footprint.data.contains_key(&service.name)
+                || host.footprint.former.contains(&service.name)
+                || host.containers_of(&service.name).next().is_some()
+        })
+    }
+
+    /// Whether the service gives up a host while it begins on another one. A global service also begins on each new host.
+    fn leaves_behind(self, plan: &ServicePlan<'a>, other: usize) -> bool {
+        let (service, hosts) = (plan.service, &self.cluster.hosts);
+        !plan.runs_on(other)
+            && (service.deploy.scale != Scale::Global
+                || hosts[other].containers_of(&service.name).next().is_some()
+                || !self.hosts().any(|(index, host)| plan.runs_on(index) && self.holds(host, service)))
+    }
+
+    fn found_on(self, service: &ComposeService, host: &SurveyedHost, what: &str) -> Doubt {
+        let (name, host) = (&service.name, host.name());
+        let cure = match service.deploy.is_spread() {
+            true => format!("let {name} run on {host}"),
+            false => format!("give {name} the constraint node.hostname=={host}"),
+        };
+        Doubt::Elsewhere { cause: format!("{host} has {what}"), cure }
+    }
+
+    fn lost_on(self, host: &SurveyedHost, store: &Store) -> Doubt {
+        let (host, store) = (host.name(), self.project.describe(store));
+        Doubt::Elsewhere {
+            cause: format!("{host} has had {store}, and no longer has it"),
+            cure: format!("restore {store} on {host}, or mount the disk that has it"),
+        }
+    }
+
+    /// A container of plain Compose that has another path of its host where the file has this one, as with `~/data`.
+    fn former_mount(self, service: &ComposeService, host: &SurveyedHost, store: &Store) -> Option<Doubt> {
+        let Store::HostPath(path) = store else { return None };
+        let plain = host.containers_of(&service.name).filter(|container| container.revision().is_empty());
+        let mount = plain.flat_map(|container| &container.mounts).find(|mount| {
+            mount.kind == "bind"
+                && mount.is_writable
+                && mount.source != *path
+                && service.binds.get(&mount.destination) == Some(&Source::Host(path.clone()))
+        })?;
+        let (former, path) = (mount.source.display(), path.display());
+        Some(Doubt::Elsewhere {
+            cause: format!("its container on {} has {former} in place of {path}", host.name()),
+            cure: format!("write {former} in the file"),
+        })
+    }
+
+    /// The places of a host that answers at which data may be, although no container would get it from there.
+    fn places_on(self, host: &SurveyedHost, store: &Store) -> Vec<Doubt> {
+        let name = host.name();
+        let cure = format!(
+            "run the first `overlayctl compose up` on {name}, in the folder in which Compose has run"
+        );
+        let hidden = |path: &Path| Doubt::Elsewhere {
+            cause: format!("this user cannot look into {} on {name}", path.display()),
+            cure: format!("log in on {name} as root, or let this user enter that path"),
+        };
+        let mut doubts = Vec::new();
+        if let Store::Folder(path) | Store::HostPath(path) = store
+            && self.presence(host, store) == Presence::Hidden
+        {
+            doubts.push(hidden(path));
+        }
+        doubts.extend(self.other_places(host, store).into_iter().map(|(path, presence)| match presence {
+            Presence::Hidden => hidden(&path),
+            _ => Doubt::Elsewhere { cause: format!("{name} has {}", path.display()), cure: cure.clone() },
+        }));
+        if let Some(volume) = self.volume_without_folder(host, store) {
+            let store = self.project.describe(store);
+            let cause = format!(
+                "Compose has made {volume} on {name}, and has had {store} in an unknown folder there"
+            );
+            doubts.push(Doubt::Elsewhere { cause, cure });
+        }
+        doubts
+    }
+
+    /// A volume that shows that plain Compose has run the project on a host, if nothing shows in which folder. A folder in which the
+    /// user has files is more likely to hold settings than data.
+    fn volume_without_folder(self, host: &SurveyedHost, store: &Store) -> Option<&'a str> {
+        let (Some(survey), Store::Folder(origin)) = (host.survey(), store) else { return None };
+        let is_unknown = host.footprint.is_empty()
+            && survey.containers.is_empty()
+            && survey.foreign.is_empty()
+            && survey.former_folders.is_empty()
+            && !survey.is_local
+            && !self.has_seed(origin)
+            && self.hosts().all(|(_, it)| !self.is_recorded(it, store) && !self.has_content(it, store))
+            && self.presence(host, store) == Presence::Missing;
+        let is_compose_s = |name: &&str| {
+            self.project.volume(name)["external"] != true
+                && self.has_content(host, &Store::Volume((*name).to_owned()))
+        };
+        self.project.data_volumes().into_iter().find(is_compose_s).filter(|_| is_unknown)
+    }
+
+    /// Names the data that a service does not run on. A host that comes back may have the real data.
+    fn unused_data(self, plan: &ServicePlan<'a>) -> Option<String> {
+        let homes = Vec::from_iter(plan.hosts.keys().copied().filter(|host| plan.runs_on(*host)));
+        let stores = || self.local_data(plan.service);
+        let mut places = Vec::new();
+        for (index, host) in self.hosts().filter(|(_, it)| self.project.mark_on(it, plan.service).is_none()) {
+            if !plan.runs_on(index)
+                && stores().any(|it| self.has_content(host, it) && !self.is_seed(host, it))
+            {
+                places.push(host.name().to_owned());
+            }
+            let is_empty = |store: &&Store| {
+                homes.iter().all(|home| !self.has_content(&self.cluster.hosts[*home], store))
+            };
+            let paths = stores().filter(is_empty).flat_map(|store| self.other_places(host, store));
+            places.extend(paths.map(|(path, _)| format!("{} in {}", host.name(), path.display())));
+        }
+        (!homes.is_empty() && !places.is_empty()).then(|| {
+            format!(
+                "it uses its data on {}; what is on {} stays there unused",
+                self.names(homes),
+                list(&places, 5)
+            )
+        })
+    }
+}
+
+/// The doubt about a host that has not told what it has.
+fn silence(index: usize, host: &SurveyedHost) -> Option<Doubt> {
+    let name = host.name();
+    match &host.access {
+        Access::Answered(_) => None,
+        Access::Unasked => Some(Doubt::Unasked(index)),
+        Access::Absent { cause, hint, .. } => Some(Doubt::Elsewhere {
+            cause: format!("{name} does not answer ({cause})"),
+            cure: if hint.is_empty() { format!("bring {name} back") } else { hint.clone() },
+        }),
+    }
+}
+
+/// Joins the first few causes.
+fn join(causes: &[String]) -> String {
+    const MAX_CAUSES: usize = 10;
+    match causes.len().saturating_sub(MAX_CAUSES) {
+        0 => causes.join("; "),
+        more => format!("{}; and {more} more places", causes[..MAX_CAUSES].join("; ")),
+    }
+}

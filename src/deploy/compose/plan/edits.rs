@@ -1,0 +1,256 @@
+//! Decides whether the user's edits reach a file or folder that containers can write to. They do only while the host has exactly
+//! what it has recorded of our copy, so nothing that a container has written is ever overwritten. No file is ever deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use overlay_api::text::list;
+
+use super::{DataFolder, Planner, ServicePlan};
+use crate::compose::project::{Source, data_path};
+use crate::compose::{ComposeService, Fingerprint, Store, SurveyedHost};
+
+/// The files that only keep an empty folder in a repository.
+pub const PLACEHOLDERS: [&str; 5] = [".gitignore", ".gitkeep", ".keep", "README", "README.md"];
+
+/// The SHA-256 of no bytes.
+const EMPTY_SUM: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
+/// The sums of the files in a folder, by their paths in it. A single file has the empty path. What is no regular file has a word in
+/// place of its sum. `Display` prints them as `sha256sum` does.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FileSums(BTreeMap<PathBuf, String>);
+
+/// What the user has at a path that containers can write to.
+#[derive(Debug, Clone, Default)]
+pub struct Seed {
+    /// Its files, unless they are too many, too large or unreadable.
+    pub sums: Option<FileSums>,
+    /// Those of them that are not text.
+    pub binary: BTreeSet<PathBuf>,
+}
+
+/// What a host has in its copy of a [`Seed`].
+#[derive(Debug, Clone, Default)]
+pub struct Copied {
+    /// What we have copied. Version 0.2.0 did not record that, and the folders of plain Compose are no copies.
+    pub record: Option<FileSums>,
+    /// What it has now of the recorded files and of the user's.
+    pub found: FileSums,
+    /// How many files it has in all.
+    pub count: usize,
+    /// Whether some of them are another user's, and this one is not root.
+    pub is_locked: bool,
+}
+
+/// The user's files that replace those in a host's copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FolderEdit {
+    /// Their paths in the folder.
+    pub files: Vec<PathBuf>,
+    /// The record afterwards.
+    pub record: FileSums,
+    /// The ids of the containers that mount one of them. The host keeps these, so that a later run still replaces them.
+    pub containers: Vec<String>,
+}
+
+impl Seed {
+    /// Whether it has more than empty files and placeholders.
+    pub fn has_content(&self) -> bool {
+        self.sums.as_ref().is_none_or(FileSums::has_content)
+    }
+}
+
+impl FileSums {
+    /// Reads what `sha256sum` prints for paths that start with `.`. It leaves out all other lines.
+    pub fn read(text: &str) -> Self {
+        let entry = |line: &str| {
+            let (sum, name) = line.split_once("  ")?;
+            let path = if name == "." { "" } else { name.strip_prefix("./")? };
+            Some((PathBuf::from(path), sum.to_owned()))
+        };
+        Self(text.split('\n').filter_map(entry).collect())
+    }
+
+    /// The paths of the files.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.keys().map(PathBuf::as_path)
+    }
+
+    /// Whether any file is more than empty or a placeholder.
+    fn has_content(&self) -> bool {
+        self.0.iter().any(|(path, sum)| sum != EMPTY_SUM && !PLACEHOLDERS.iter().any(|it| path.ends_with(it)))
+    }
+}
+
+impl fmt::Display for FileSums {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0
+            .iter()
+            .try_for_each(|(path, sum)| writeln!(f, "{sum}  {}", path_in(Path::new("."), path).display()))
+    }
+}
+
+impl Copied {
+    /// The folder in which a host keeps the records, in the project's folder.
+    pub const RECORDS: &'static str = "copied";
+
+    /// The file among the records that has the ids of the containers which have started before an edit.
+    pub const STALE: &'static str = "stale";
+
+    /// The record of the store with this name, on a host whose folder for the project is `folder`.
+    pub fn record_path(folder: &Path, store: &str) -> PathBuf {
+        let mut sum = Fingerprint::default();
+        sum.add(store.as_bytes());
+        folder.join(Self::RECORDS).join(sum.finish())
+    }
+
+    /// The user's files that are neither as the host has them nor as they were copied.
+    fn changed<'s>(&self, own: &'s FileSums) -> Vec<&'s PathBuf> {
+        let has = |sums: &FileSums, path, sum| sums.0.get(path) == Some(sum);
+        let differs = |(path, sum): &(&'s PathBuf, &'s String)| {
+            !has(&self.found, *path, *sum) && !self.record.as_ref().is_some_and(|it| has(it, *path, *sum))
+        };
+        own.0.iter().filter(differs).map(|(path, _)| path).collect()
+    }
+
+    /// Why the user's changes stay away from this copy.
+    fn obstacle(&self, seed: &Seed, own: &FileSums) -> Option<&'static str> {
+        let Some(record) = &self.record else { return Some("nothing records what was copied there") };
+        if self.count != record.0.len()
+            || record.0.iter().any(|(path, sum)| self.found.0.get(path) != Some(sum))
+        {
+            return Some("it has been written to there");
+        }
+        let changed = self.changed(own);
+        // A folder that began empty is for data, and a database that the user has tried out is not text.
+        let may_be_data = |path: &&PathBuf| match record.0.get(*path) {
+            Some(sum) => sum == EMPTY_SUM && seed.binary.contains(*path),
+            None => !record.has_content() || seed.binary.contains(*path),
+        };
+        let is_regular = |sum: &String| sum.len() == EMPTY_SUM.len();
+        let changes_kind = |path: &&PathBuf| {
+            ![own, record].iter().filter_map(|sums| sums.0.get(*path)).all(is_regular)
+                || record.paths().any(|it| it != *path && (it.starts_with(path) || path.starts_with(it)))
+        };
+        if changed.iter().any(may_be_data) {
+            Some("your new files may be data")
+        } else if changed.iter().any(changes_kind) {
+            Some("only regular files take edits")
+        } else {
+            self.is_locked.then_some("it belongs to another user there")
+        }
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Whether the user has files at a path that containers write to.
+    pub(super) fn has_seed(self, origin: &Path) -> bool {
+        self.cluster.seeds.get(origin).is_some_and(Seed::has_content)
+    }
+
+    /// The folder of a host for a store, as it is.
+    pub(super) fn data_folder(self, folder: &Path, origin: &Path) -> DataFolder {
+        DataFolder {
+            path: data_path(folder, &self.project.folder, origin),
+            origin: origin.to_owned(),
+            existing: None,
+            record: Copied::record_path(folder, &self.describe_file(origin, Path::new(""))),
+            edit: None,
+        }
+    }
+
+    /// The edits that change what a service sees on a host.
+    pub(super) fn edits(self, service: &'a ComposeService, host: &'a SurveyedHost) -> Vec<DataFolder> {
+        let Some(survey) = host.survey() else { return Vec::new() };
+        let mut folders = Vec::new();
+        for (origin, seed, own, copied) in self.comparisons(service, host) {
+            let changed = copied.changed(own);
+            let sees = |service: &ComposeService| {
+                let is_changed =
+                    |path: &Path| changed.iter().any(|file| path_in(origin, file).starts_with(path));
+                service.binds.values().any(|source| matches!(source, Source::Data(path) if is_changed(path)))
+            };
+            if !sees(service) || copied.obstacle(seed, own).is_some() {
+                continue;
+            }
+            let mut record = copied.record.clone().unwrap_or_default();
+            record.0.extend(changed.iter().map(|path| ((*path).clone(), own.0[*path].clone())));
+            let users = survey
+                .containers
+                .iter()
+                .filter(|it| self.project.services.get(it.service()).is_some_and(sees));
+            let containers = users.map(|container| container.id.clone()).collect();
+            let edit = FolderEdit { files: changed.into_iter().cloned().collect(), record, containers };
+            folders.push(DataFolder { edit: Some(edit), ..self.data_folder(&survey.folder, origin) });
+        }
+        folders
+    }
+
+    /// Names the files of these edits.
+    pub(super) fn edited_files(self, folders: &[DataFolder]) -> String {
+        let files = folders.iter().flat_map(|folder| {
+            folder.edit.iter().flat_map(|it| &it.files).map(move |it| self.describe_file(&folder.origin, it))
+        });
+        list(&Vec::from_iter(files), 3)
+    }
+
+    /// Names the user's changes that do not reach the hosts.
+    pub(super) fn withheld_edits(self, plans: &[ServicePlan<'a>]) -> BTreeSet<String> {
+        let mut notes = BTreeSet::new();
+        for plan in plans {
+            for (_, host) in self.hosts().filter(|(index, _)| plan.runs_on(*index)) {
+                let (name, Some(survey)) = (host.name(), host.survey()) else { continue };
+                for (origin, seed, own, copied) in self.comparisons(plan.service, host) {
+                    let names = |files: Vec<&PathBuf>| {
+                        list(&Vec::from_iter(files.into_iter().map(|it| self.describe_file(origin, it))), 5)
+                    };
+                    let path = data_path(&survey.folder, &self.project.folder, origin);
+                    let (changed, path) = (copied.changed(own), path.display());
+                    let recorded = copied.record.iter().flat_map(|record| record.0.keys());
+                    let dropped = Vec::from_iter(
+                        recorded.filter(|it| !own.0.contains_key(*it) && copied.found.0.contains_key(*it)),
+                    );
+                    let obstacle = copied.obstacle(seed, own);
+                    if let Some(why) = obstacle.filter(|_| !changed.is_empty()) {
+                        let verb = if changed.len() == 1 { "differs" } else { "differ" };
+                        notes.insert(format!(
+                            "your {} {verb} from what {name} has in {path}. That is not changed, because {why}. \
+                             Change it there, or mount it with `:ro`",
+                            names(changed)
+                        ));
+                    } else if obstacle.is_none() && !dropped.is_empty() && own.has_content() {
+                        notes.insert(format!(
+                            "you no longer have {}, which {name} keeps in {path}",
+                            names(dropped)
+                        ));
+                    }
+                }
+            }
+        }
+        notes
+    }
+
+    /// Each writable path of a service that both the user and a host have.
+    fn comparisons(
+        self,
+        service: &'a ComposeService,
+        host: &'a SurveyedHost,
+    ) -> impl Iterator<Item = (&'a Path, &'a Seed, &'a FileSums, &'a Copied)> {
+        service.data.iter().filter_map(move |store| {
+            let Store::Folder(origin) = store else { return None };
+            let seed = self.cluster.seeds.get(origin)?;
+            Some((origin.as_path(), seed, seed.sums.as_ref()?, host.survey()?.copied.get(origin)?))
+        })
+    }
+
+    fn describe_file(self, origin: &Path, file: &Path) -> String {
+        self.project.describe(&Store::Folder(path_in(origin, file)))
+    }
+}
+
+/// A path of [`FileSums`] in its folder. `Path::join` would add a slash for the empty path, which no file bears.
+pub fn path_in(folder: &Path, path: &Path) -> PathBuf {
+    folder.iter().chain(path).collect()
+}
