@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use self::older::Agent;
+pub(crate) use self::release::V0_2_0;
 pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;
 use crate::ssh::Session;
@@ -50,8 +51,9 @@ pub(crate) struct Client {
     /// The agent's socket on its host, unless it is the usual one there.
     socket: Option<PathBuf>,
     timeout: Duration,
-    is_watchful: bool,
-    warnings: Mutex<Warnings>,
+    /// After each such time without a response, the client checks whether the agent is frozen.
+    watch_interval: Option<Duration>,
+    warnings: Arc<Mutex<Warnings>>,
     /// The agent's name and version, once a request has needed them.
     agent: OnceLock<Agent>,
 }
@@ -62,8 +64,8 @@ impl Default for Client {
             session: None,
             socket: None,
             timeout: TIMEOUT,
-            is_watchful: false,
-            warnings: Mutex::default(),
+            watch_interval: None,
+            warnings: Arc::default(),
             agent: OnceLock::new(),
         }
     }
@@ -126,7 +128,12 @@ impl Client {
 
     /// Creates a client of the same agent that waits only as long as the agent shows signs of life.
     pub(crate) fn watchful(&self) -> Self {
-        Self { is_watchful: true, ..self.same_agent() }
+        Self { watch_interval: Some(WATCH_INTERVAL), ..self.same_agent() }
+    }
+
+    /// As [`Client::watchful`], for an agent that may be silent for about so long. Its warnings are this client's.
+    pub(crate) fn with_silence_limit(&self, limit: Duration) -> Self {
+        Self { watch_interval: Some(limit / 3), warnings: Arc::clone(&self.warnings), ..self.same_agent() }
     }
 
     /// What the requests and their responses have warned of, since the last call of this.
@@ -191,7 +198,7 @@ impl Client {
     }
 
     fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
-        let interval = if self.is_watchful { WATCH_INTERVAL } else { self.timeout };
+        let interval = self.watch_interval.unwrap_or(self.timeout);
         let stream = self.send(request)?;
         stream.set_read_timeout(Some(interval)).map_err(|source| self.connection_error(source))?;
         let (mut stream, mut response, mut waited) = (stream.take(MAX_RESPONSE + 1), Vec::new(), interval);
@@ -203,7 +210,7 @@ impl Client {
                 Ok(_) => return Ok(response),
                 Err(error) if is_closed(&error) && !response.is_empty() => return Ok(response),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock && waited < self.timeout => {
-                    self.check_not_frozen()?;
+                    self.check_not_frozen(interval * 2)?;
                 }
                 Err(error) => return Err(self.connection_error(error)),
             }
@@ -224,9 +231,8 @@ impl Client {
     }
 
     /// Asks for a path that does not exist. An agent that is only busy refuses that at once.
-    fn check_not_frozen(&self) -> Result<(), Error> {
-        match self.with_timeout(WATCH_INTERVAL * 2).exchange(&encode("GET", &format!("/{API_VERSION}"), &[]))
-        {
+    fn check_not_frozen(&self, timeout: Duration) -> Result<(), Error> {
+        match self.with_timeout(timeout).exchange(&encode("GET", &format!("/{API_VERSION}"), &[])) {
             Err(error) if matches!(error.on_any_host(), Error::TimedOut { .. }) => {
                 Err(self.locate(Error::Frozen { socket: self.socket().to_owned() }))
             }

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead as _, BufReader, Read};
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
@@ -93,6 +93,11 @@ impl Messages {
     /// Waits a moment for the end of the program, and tells whether it has come.
     pub(crate) fn have_ended(&self) -> bool {
         self.is_open.lock().recv_timeout(LAST_WORDS_TIMEOUT) == Err(RecvTimeoutError::Disconnected)
+    }
+
+    /// Whether the program has ended by now.
+    pub(crate) fn are_complete(&self) -> bool {
+        self.is_open.lock().try_recv() == Err(TryRecvError::Disconnected)
     }
 
     /// The last words of a program that ends, on one line.

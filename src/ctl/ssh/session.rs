@@ -7,6 +7,9 @@ use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -26,12 +29,17 @@ const DEFAULTS: [(&str, &str); 2] =
 const HOLD: &str = "echo overlayctl: logged in && exec cat";
 const LOGGED_IN: &str = "overlayctl: logged in";
 
+/// How long a host may take to run that command, once `ssh` has no more questions for the user.
+const SHELL_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// How many bytes a host's shell may print before it runs a command.
 const MAX_NOISE: u64 = 64 << 10;
 
 /// A login on a host. It ends when it is dropped.
 pub(crate) struct Session {
     destination: Destination,
+    /// The options of [`Session::open`], and all options.
+    extra_options: Vec<String>,
     options: Vec<String>,
     holder: Child,
     messages: Messages,
@@ -48,15 +56,21 @@ impl Session {
     /// # Errors
     /// `ssh` is missing, or the login fails.
     pub(crate) fn open(destination: &Destination, extra_options: &[String]) -> Result<Self, Error> {
-        Self::log_in(destination, extra_options.to_vec()).map_err(|failure| failure.at(destination))
+        Self::log_in(destination, extra_options, true).map_err(|failure| failure.at(destination))
     }
 
-    fn log_in(destination: &Destination, mut options: Vec<String>) -> Result<Self, Failure> {
+    /// Logs in on the same host once more, because sshd limits the commands of one login (`MaxSessions`).
+    pub(crate) fn another(&self) -> Result<Self, Failure> {
+        Self::log_in(&self.destination, &self.extra_options, false)
+    }
+
+    fn log_in(destination: &Destination, extra_options: &[String], may_share: bool) -> Result<Self, Failure> {
+        let mut options = extra_options.to_vec();
         // If the settings are wrong, the login says so.
         let (settings, _) = subprocess::run(&mut ssh(&["-G"], &options, destination));
         let defaults = DEFAULTS.iter().filter(|(unset, _)| settings.lines().any(|line| line == *unset));
         options.extend(defaults.map(|(_, option)| option).chain(&OVERRIDES).map(|it| format!("-o{it}")));
-        let user_shares = settings.lines().any(|line| line.starts_with("controlpath "));
+        let user_shares = may_share && settings.lines().any(|line| line.starts_with("controlpath "));
         let own_control = (!user_shares).then(private_socket).transpose()?;
         if let Some(control) = &own_control {
             options.extend(["-oControlPersist=no".to_owned(), format!("-S{}", control.display())]);
@@ -70,13 +84,38 @@ impl Session {
                 .stdout(stdout)
                 .stderr(stderr)
                 .spawn()?;
-            Ok((holder, messages, read_marked_line(&mut output, LOGGED_IN)?.is_some()))
+            let (sender, greeting) = mpsc::channel();
+            thread::Builder::new()
+                .spawn(move || read_marked_line(&mut output, LOGGED_IN).ok()?.map(|_| sender.send(())))?;
+            Ok((holder, messages, greeting))
         };
-        let (holder, messages, is_logged_in) = start().map_err(Failure::Program)?;
-        let destination = destination.clone();
-        let session =
-            Self { destination, options, holder, messages, own_control, forwards: Mutex::default() };
-        if is_logged_in { Ok(session) } else { Err(Failure::Login(session.messages.last_words())) }
+        let (holder, messages, greeting) = start().map_err(Failure::Program)?;
+        let (destination, extra_options) = (destination.clone(), extra_options.to_vec());
+        let forwards = Mutex::default();
+        let mut session =
+            Self { destination, extra_options, options, holder, messages, own_control, forwards };
+        session.await_greeting(&greeting).map(|()| session)
+    }
+
+    /// The user may take any time to answer a question of `ssh`. It makes the control socket after the last one.
+    fn await_greeting(&mut self, greeting: &Receiver<()>) -> Result<(), Failure> {
+        const STEP: Duration = Duration::from_secs(1);
+        let never_asks = self.extra_options.iter().any(|option| option == "-oBatchMode=yes");
+        let mut waited = Duration::ZERO;
+        while waited < SHELL_TIMEOUT {
+            match greeting.recv_timeout(STEP) {
+                Ok(()) => return Ok(()),
+                Err(RecvTimeoutError::Disconnected) => {
+                    return Err(Failure::Login(self.messages.last_words()));
+                }
+                Err(_) if never_asks || self.own_control.as_deref().is_some_and(Path::exists) => {
+                    waited += STEP;
+                }
+                Err(_) => {}
+            }
+        }
+        self.holder.kill().and_then(|()| self.holder.wait()).ok();
+        Err(Failure::Login(format!("the host has run no command within {} s", SHELL_TIMEOUT.as_secs())))
     }
 
     pub(crate) fn destination(&self) -> &Destination {
@@ -90,6 +129,11 @@ impl Session {
         let mut command = ssh(&flags, &self.options, &self.destination);
         command.arg(Vec::from_iter(words.iter().map(|word| quote(word))).join(" "));
         command
+    }
+
+    /// Whether the login has ended. Each command then logs in by itself.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.messages.are_complete()
     }
 
     /// The error to report if the login has ended. It takes half a second to find that it has not.
@@ -121,7 +165,9 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         for (local, remote) in self.forwards.lock().iter() {
-            self.control("cancel", local, remote);
+            if self.own_control.is_none() {
+                self.control("cancel", local, remote);
+            }
             fs::remove_file(local).ok();
         }
         // A login that the user's settings share may serve other programs, too. It ends by itself, after the last one.

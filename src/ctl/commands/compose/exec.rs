@@ -2,11 +2,11 @@
 
 use std::io::{self, IsTerminal as _, Write};
 use std::num::NonZeroUsize;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 
 use clap::Args;
 
-use super::hosts::{DOCKER, Logins, containers};
+use super::hosts::{DOCKER, Host, Logins, containers};
 use super::{count, failure};
 use crate::client::Client;
 use crate::error::Error;
@@ -67,8 +67,15 @@ pub(super) fn run(
     command.args(args.workdir.iter().map(|folder| format!("--workdir={folder}")));
     let status =
         command.arg(&container.id).args(words.strip_prefix(&["--".to_owned()]).unwrap_or(words)).status();
-    match status.map_err(|error| host.error("run docker on this machine", &error.to_string()))?.code() {
+    exit_as(host, status.map_err(|error| host.error("run docker on this machine", &error.to_string()))?)
+}
+
+/// Passes on the exit code of the user's command, unless its host has cut it short.
+pub(super) fn exit_as(host: &Host, status: ExitStatus) -> Result<(), Error> {
+    match status.code() {
         Some(0) => Ok(()),
-        code => Err(Error::Exit(code.and_then(|code| code.try_into().ok()).unwrap_or(1))),
+        code => Err(host
+            .silence()
+            .unwrap_or(Error::Exit(code.and_then(|code| code.try_into().ok()).unwrap_or(1)))),
     }
 }

@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write};
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use parking_lot::Mutex;
 
 use super::hosts::{DOCKER, Logins, Placed, containers};
 use crate::client::Client;
@@ -15,6 +17,9 @@ use crate::error::Error;
 
 /// How often `--follow` looks for containers that have started since.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How often in a row a log is asked for that brings nothing but an error, as with a driver that cannot be read.
+const MAX_FAILURES: u8 = 3;
 
 /// A longer line is printed in parts.
 const MAX_LINE: u64 = 64 << 10;
@@ -42,12 +47,34 @@ pub(super) struct LogsArgs {
 }
 
 /// A `docker logs` that runs. It ends when this is dropped.
-struct Reader(Child);
+struct Reader {
+    child: Child,
+    options: Vec<String>,
+    /// When its last two lines have come. If it fails, the last one is its own error.
+    latest_lines: Arc<Mutex<[Option<Instant>; 2]>>,
+}
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.0.kill().and_then(|()| self.0.wait()).ok();
+        self.child.kill().and_then(|()| self.child.wait()).ok();
     }
+}
+
+/// The log of a container that `--follow` has seen.
+struct Followed {
+    /// The start of the container's run.
+    started: Option<i64>,
+    reader: Reader,
+    /// How many readers before this one have failed without a line.
+    failures: u8,
+}
+
+/// Reads logs, and sends their lines.
+struct Readers<'a> {
+    args: &'a LogsArgs,
+    /// The width of the prefixes.
+    width: usize,
+    lines: SyncSender<Vec<u8>>,
 }
 
 pub(super) fn run(
@@ -57,94 +84,151 @@ pub(super) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let mut logins = Logins::new(client)?;
+    let logins = Logins::new(client)?;
     let hosts = logins.find(project)?;
     logins.warn_if_unknown(project, &hosts, progress)?;
-    let mut placed = containers(&logins, &hosts, &args.services, progress)?;
+    let placed = containers(&logins, &hosts, &args.services, progress)?;
     let width = placed.iter().map(|it| title(it).len()).max().unwrap_or_default();
-    let from_start =
-        [format!("--tail={}", args.tail), format!("--since={}", args.since.as_deref().unwrap_or_default())];
     if !args.follow {
-        return placed.iter().try_for_each(|one| {
+        let mut errors = Vec::new();
+        for one in &placed {
             let (sender, lines) = mpsc::sync_channel(1024);
-            let mut reader = read(one, args, &from_start, width, sender)?;
-            lines.iter().try_for_each(|line| out.write_all(&line))?;
-            match reader.0.wait()?.success() {
-                true => Ok(()),
-                false => {
-                    Err(one.0.error(&format!("read the log of {}", one.1.name()), "Docker has said why"))
+            let reader = Readers { args, width, lines: sender }.read(one, args.for_first_look());
+            match reader.and_then(|reader| print(one, reader, &lines, out)) {
+                Err(error @ Error::Output(_)) => return Err(error),
+                result => errors.extend(result.err()),
+            }
+        }
+        return if errors.is_empty() { Ok(()) } else { Err(Error::Several(errors)) };
+    }
+    // A host that hangs delays a look, which must not delay the lines of the others.
+    thread::scope(|scope| {
+        let ((sender, lines), (_going_on, end)) = (mpsc::sync_channel(1024), mpsc::channel());
+        scope.spawn(move || Readers { args, width, lines: sender }.follow(logins, project, placed, &end));
+        Ok(lines.iter().try_for_each(|line: Vec<u8>| out.write_all(&line))?)
+    })
+}
+
+fn print(
+    (host, container): &Placed,
+    mut reader: Reader,
+    lines: &Receiver<Vec<u8>>,
+    out: &mut dyn Write,
+) -> Result<(), Error> {
+    lines.iter().try_for_each(|line| out.write_all(&line))?;
+    match reader.child.wait()?.success() {
+        true => Ok(()),
+        false => Err(host.error(&format!("read the log of {}", container.name()), "Docker has said why")),
+    }
+}
+
+impl LogsArgs {
+    /// The options for the containers that are there when the command begins.
+    fn for_first_look(&self) -> Vec<String> {
+        vec![
+            format!("--tail={}", self.tail),
+            format!("--since={}", self.since.as_deref().unwrap_or_default()),
+        ]
+    }
+}
+
+impl Readers<'_> {
+    /// Keeps a reader for each container, until the sender of `end` is dropped.
+    fn follow(&self, mut logins: Logins<'_>, project: &str, mut placed: Vec<Placed>, end: &Receiver<()>) {
+        let (mut all, mut options) = (BTreeMap::<String, Followed>::new(), self.args.for_first_look());
+        let mut warnings = None;
+        loop {
+            for one @ (_, container) in &placed {
+                let next = match all.get_mut(&container.id) {
+                    Some(followed) => followed.successor(one),
+                    None => Some((options.clone(), 0)),
+                };
+                // The next look tries again.
+                if let Some((options, failures)) = next
+                    && let Ok(reader) = self.read(one, options)
+                {
+                    all.insert(
+                        container.id.clone(),
+                        Followed { started: container.started(), reader, failures },
+                    );
+                }
+            }
+            if end.recv_timeout(LOOK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+            // The agent may be restarting, and the logs go on without it.
+            let mut news = Vec::new();
+            let found =
+                logins.refresh().and_then(|()| containers(&logins, &logins.find(project)?, &[], &mut news));
+            if warnings.replace(news.clone()).is_some_and(|former| former != news) {
+                io::stderr().write_all(&news).ok();
+            }
+            let services = &self.args.services;
+            (placed, options) = (found.unwrap_or_default(), Vec::new());
+            placed.retain(|(_, it)| services.is_empty() || services.iter().any(|name| name == it.service()));
+        }
+    }
+
+    /// Sends the lines of a container's log, each with its prefix.
+    fn read(&self, placed: &Placed, options: Vec<String>) -> Result<Reader, Error> {
+        let ((host, container), (output, input)) = (placed, io::pipe()?);
+        let (Self { args, width, .. }, lines) = (self, self.lines.clone());
+        let mut command = Command::new(DOCKER);
+        host.lend_docker(&mut command)?.arg("logs").args(&options);
+        command
+            .args(args.follow.then_some("--follow"))
+            .args(args.timestamps.then_some("--timestamps"))
+            .arg(&container.id);
+        let child = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
+        let child = child.map_err(|error| host.error("run docker on this machine", &error.to_string()))?;
+        let reader = Reader { child, options, latest_lines: Arc::default() };
+        let prefix = if args.no_log_prefix { String::new() } else { format!("{:width$} | ", title(placed)) };
+        let latest = Arc::clone(&reader.latest_lines);
+        thread::spawn(move || {
+            let mut output = BufReader::new(output);
+            loop {
+                let mut line = prefix.clone().into_bytes();
+                (&mut output)
+                    .take(MAX_LINE)
+                    .read_until(b'\n', &mut line)
+                    .ok()
+                    .filter(|length| *length > 0)?;
+                line.extend((line.last() != Some(&b'\n')).then_some(b'\n'));
+                let [_, last] = *latest.lock();
+                *latest.lock() = [last, Some(Instant::now())];
+                if lines.send(line).is_err() {
+                    return Some(());
                 }
             }
         });
+        Ok(reader)
     }
-    let (sender, lines) = mpsc::sync_channel(1024);
-    let mut readers: BTreeMap<String, (Option<i64>, Reader)> = BTreeMap::new();
-    for round in 0_u64.. {
-        for one @ (_, container) in &placed {
-            let options = match (readers.get(&container.id), container.started()) {
-                (Some((seen, _)), started) if *seen == started => continue,
-                // `docker logs` has ended with the container's former run.
-                (Some(_), Some(started)) => {
-                    &[format!("--since={}.{:03}", started / 1000, started % 1000)][..]
-                }
-                _ if round == 0 => &from_start,
-                _ => &[],
-            };
-            readers.insert(
-                container.id.clone(),
-                (container.started(), read(one, args, options, width, sender.clone())?),
-            );
-        }
-        let next_look = Instant::now() + LOOK_INTERVAL;
-        while let Some(left) = next_look.checked_duration_since(Instant::now()) {
-            match lines.recv_timeout(left) {
-                Ok(line) => out.write_all(&line)?,
-                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => break,
+}
+
+impl Followed {
+    /// The options and the `failures` of the next reader, if the container needs one.
+    fn successor(&mut self, (host, container): &Placed) -> Option<(Vec<String>, u8)> {
+        let since = |millis: i64| vec![format!("--since={}.{:03}", millis / 1000, millis % 1000)];
+        let has_failed = self.reader.child.try_wait().is_ok_and(|end| end.is_some_and(|it| !it.success()));
+        let [last_line, _] = *self.reader.latest_lines.lock();
+        match last_line {
+            // The connection was lost. The host's clock tells whole seconds, so the lines of up to two may come twice.
+            Some(last_line) if has_failed => {
+                let (container, age) = host.inspect(&container.id).ok()?;
+                let into_run = age.as_secs_f64() - last_line.elapsed().as_secs_f64() - 1.0;
+                Some((since(container.started()? + (into_run * 1000.0) as i64), 0))
+            }
+            None if has_failed && self.failures < MAX_FAILURES => {
+                Some((self.reader.options.clone(), self.failures + 1))
+            }
+            // `docker logs` has ended with the container's former run.
+            _ => {
+                container.started().filter(|it| Some(*it) != self.started).map(|started| (since(started), 0))
             }
         }
-        // The agent may be restarting, and the logs go on without it.
-        let found =
-            logins.refresh().and_then(|()| containers(&logins, &logins.find(project)?, &[], &mut io::sink()));
-        placed = found.unwrap_or_default();
-        placed.retain(|(_, it)| {
-            args.services.is_empty() || args.services.iter().any(|name| name == it.service())
-        });
     }
-    Ok(())
 }
 
 fn title((host, container): &Placed) -> String {
     format!("{} on {}", container.name(), crate::output::printable(&host.name))
-}
-
-/// Sends the lines of a container's log, each with its prefix.
-fn read(
-    placed: &Placed,
-    args: &LogsArgs,
-    options: &[String],
-    width: usize,
-    lines: SyncSender<Vec<u8>>,
-) -> Result<Reader, Error> {
-    let ((host, container), (output, input)) = (placed, io::pipe()?);
-    let mut command = Command::new(DOCKER);
-    host.lend_docker(&mut command)?.arg("logs").args(options);
-    command
-        .args(args.follow.then_some("--follow"))
-        .args(args.timestamps.then_some("--timestamps"))
-        .arg(&container.id);
-    let child = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
-    let reader = Reader(child.map_err(|error| host.error("run docker on this machine", &error.to_string()))?);
-    let prefix = if args.no_log_prefix { String::new() } else { format!("{:width$} | ", title(placed)) };
-    thread::spawn(move || {
-        let mut output = BufReader::new(output);
-        loop {
-            let mut line = prefix.clone().into_bytes();
-            (&mut output).take(MAX_LINE).read_until(b'\n', &mut line).ok().filter(|length| *length > 0)?;
-            line.extend((line.last() != Some(&b'\n')).then_some(b'\n'));
-            if lines.send(line).is_err() {
-                return Some(());
-            }
-        }
-    });
-    Ok(reader)
 }

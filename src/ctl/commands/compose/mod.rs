@@ -7,35 +7,59 @@
 //! | `hosts` | reaches the hosts, and finds out what they have |
 //! | `lock` | keeps a second run away |
 //! | `clients` | waits until a container gets clients, or has none left |
+//! | `hold` | lets new connections wait while a service has no container |
+//! | `outdated` | tells the cluster which containers are of the current release |
+//! | `history` | keeps the releases, for `rollback` |
 //! | `policies` | puts the project's policies into the cluster, and takes them out |
 //! | `steps` | runs work on many hosts at once, and shows its progress |
-//! | `up`, `down`, `restart`, `ps`, `logs`, `exec` | one command each |
+//! | `lifecycle` | runs the hooks `post_start` and `pre_stop` |
+//! | `switch` | stops and starts containers, for `stop`, `start` and `restart` |
+//! | `moving` | the command `move` |
+//! | the others | one command each |
 
+mod build;
 mod clients;
+mod cp;
 mod down;
 mod exec;
+mod history;
+mod hold;
 mod hosts;
+mod lifecycle;
 mod lock;
 mod logs;
+mod moving;
+mod outdated;
 mod policies;
 mod ps;
+mod pull;
 mod restart;
+mod rollback;
+mod run;
 mod source;
+mod start;
 mod steps;
+mod stop;
+mod switch;
 mod up;
 
 use std::io::Write;
 
-use clap::{Args, Subcommand};
+use clap::builder::Resettable;
+use clap::{ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use overlay_api::text::Hinted;
 
 use self::source::{Source, SourceArgs};
 use crate::client::Client;
 use crate::error::Error;
 
+/// The command line of `compose`. The options that name the project may stand before the subcommand, and after it.
+#[derive(Debug)]
+pub(crate) struct ComposeArgs(Words);
+
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub(crate) struct ComposeArgs {
+struct Words {
     #[command(flatten)]
     source: SourceArgs,
     #[command(subcommand)]
@@ -45,18 +69,17 @@ pub(crate) struct ComposeArgs {
 const EXAMPLES: &str = "\
 Examples:
   overlayctl -H ssh://root@n1 compose up
-  overlayctl compose -f compose.yaml -f production.yaml up --dry-run
+  overlayctl compose up -f compose.yaml -f production.yaml --dry-run
   overlayctl compose -p shop logs --follow web
-
-In place of Compose's \"build\", \"pull\" and \"stop\", use \"up --build\", \"up --pull always\" and \"down NAME\".";
+  overlayctl compose run --rm web ./manage.py migrate";
 
 #[derive(Debug, Subcommand)]
 enum ComposeCommand {
     /// Deploy the project, or bring it up to date
     ///
     /// Prints its plan, and carries it out. A container that has changed is replaced: the new one starts first, and the
-    /// old one stops when all nodes send their clients to the new one. A service with data stops first instead, and refuses
-    /// clients meanwhile. The command ends when all containers serve. If it is interrupted, run it again.
+    /// old one stops when all nodes send their clients to the new one. A service with data stops first instead, and new
+    /// connections to it wait meanwhile. The command ends when all containers serve. If it is interrupted, run it again.
     Up(up::UpArgs),
     /// Remove the project's containers and networks, and keep its data
     ///
@@ -64,32 +87,113 @@ enum ComposeCommand {
     /// other profiles and of services that the file no longer has. Of the volumes and networks, only those go that Docker
     /// Compose would remove too. The plan names what stays, with the reason.
     Down(down::DownArgs),
+    /// Deploy the release before, with its settings, files and images
+    ///
+    /// The hosts keep that release, so with --project-name the command needs no file. Data does not go back. After an "up"
+    /// that has failed or was interrupted, it deploys the last release that has succeeded. A second rollback undoes the first.
+    Rollback(rollback::RollbackArgs),
+    /// Move a service to another host, with its data
+    ///
+    /// Prints its plan, stops the service, copies its volumes and folders, compares both sides, and starts it on the new
+    /// host. New connections wait meanwhile. Services that share data with it move too. The old copy stays, and is never
+    /// used again by itself. If the command is interrupted, run it again.
+    Move(moving::MoveArgs),
     /// List the project's containers on all hosts
     Ps(ps::PsArgs),
     /// Show the output of the project's containers on all hosts
     Logs(logs::LogsArgs),
     /// Run a command in a container of a service, on whichever host it is
     Exec(exec::ExecArgs),
+    /// Run a command in a new container of a service
+    ///
+    /// The container runs on the service's host, with its data, files and networks. It gets none of the service's
+    /// clients, names and ports. Services that it depends on are started if they do not run. No container that runs is
+    /// changed.
+    Run(run::RunArgs),
+    /// Copy files between this machine and the containers of a service
+    ///
+    /// A copy to a service reaches all its containers, on all hosts. A copy from a service comes from its first container.
+    Cp(cp::CpArgs),
     /// Restart containers, one at a time
     ///
-    /// While other containers of the service run, each one is drained first.
+    /// Services that depend on a named one with "restart: true" follow it. While other containers of the service run, each
+    /// one is drained first. Otherwise new connections wait.
     Restart(restart::RestartArgs),
+    /// Stop containers, and keep them
+    ///
+    /// A service stops before those that it depends on. While other containers of the service run, each one is drained first.
+    Stop(stop::StopArgs),
+    /// Start stopped containers again
+    ///
+    /// A service starts after those that it depends on, and with them. The command ends when all containers serve. It creates
+    /// no container; "up" does.
+    Start(start::StartArgs),
+    /// Pull the services' images on their hosts
+    ///
+    /// No container changes. The next "up" deploys the images.
+    Pull(pull::PullArgs),
+    /// Build the services' images
+    ///
+    /// No container changes. The next "up" copies the images to the hosts, and deploys them.
+    Build(build::BuildArgs),
+}
+
+impl Args for ComposeArgs {
+    fn augment_args(command: Command) -> Command {
+        Words::augment_args(command).mut_subcommands(with_source_args)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for ComposeArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut words = Words::from_arg_matches(matches)?;
+        if let Some((_, later)) = matches.subcommand() {
+            words.source.merge(SourceArgs::from_arg_matches(later)?);
+        }
+        Ok(Self(words))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|args| *self = args)
+    }
+}
+
+/// A subcommand's own short flag comes first, as in `logs -f`. Clap's global options would allow no such flag, and would forget
+/// the values before the subcommand.
+fn with_source_args(subcommand: Command) -> Command {
+    let taken = Vec::from_iter(subcommand.get_arguments().filter_map(clap::Arg::get_short));
+    let source = SourceArgs::augment_args(Command::new("source"));
+    subcommand.args(source.get_arguments().map(|option| {
+        let short = option.get_short().filter(|short| !taken.contains(short));
+        option.clone().short(Resettable::from(short)).help_heading("Project options")
+    }))
 }
 
 pub(crate) fn run(
     client: &Client,
-    args: &ComposeArgs,
+    ComposeArgs(Words { source, command }): &ComposeArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let source = &args.source;
-    match &args.command {
+    match command {
         ComposeCommand::Up(args) => up::run(client, &Source::find(source)?, args, out, progress),
         ComposeCommand::Down(args) => down::run(client, source, args, out, progress),
+        ComposeCommand::Rollback(args) => rollback::run(client, source, args, out, progress),
+        ComposeCommand::Move(args) => moving::run(client, source, args, out, progress),
         ComposeCommand::Ps(args) => ps::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Logs(args) => logs::run(client, &source.project_name()?, args, out, progress),
         ComposeCommand::Exec(args) => exec::run(client, &source.project_name()?, args, progress),
-        ComposeCommand::Restart(args) => restart::run(client, &source.project_name()?, args, out, progress),
+        ComposeCommand::Run(args) => run::run(client, &Source::find(source)?, args, progress),
+        ComposeCommand::Cp(args) => cp::run(client, &source.project_name()?, args, progress),
+        ComposeCommand::Restart(args) => restart::run(client, source, args, out, progress),
+        ComposeCommand::Stop(args) => stop::run(client, source, args, out, progress),
+        ComposeCommand::Start(args) => start::run(client, source, args, out, progress),
+        ComposeCommand::Pull(args) => pull::run(client, source, args, out, progress),
+        ComposeCommand::Build(args) => build::run(client, source, args, out, progress),
     }
 }
 
@@ -100,4 +204,41 @@ fn failure(cause: impl Into<String>, hint: impl Into<String>) -> Error {
 /// A number with its noun, such as "1 host" or "2 hosts".
 fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use crate::cli::Cli;
+
+    fn parse(line: &str) -> String {
+        format!(
+            "{:?}",
+            Cli::try_parse_from(["overlayctl", "compose"].into_iter().chain(line.split(' '))).unwrap()
+        )
+    }
+
+    #[test]
+    fn the_options_of_the_project_may_follow_the_subcommand() {
+        for (after, before) in [
+            (
+                "-f a --profile x up -f b web --profile y -p shop",
+                "-f a -f b --profile x --profile y -p shop up web",
+            ),
+            (
+                "-p old down -p new --env-file e --project-directory d",
+                "-p new --env-file e --project-directory d down",
+            ),
+            ("logs -f --file a web", "-f a logs --follow web"),
+            ("ps -f node=n1 --file a", "-f a ps --filter node=n1"),
+            ("run -f a --rm web", "-f a run --rm web"),
+        ] {
+            assert_eq!(parse(after), parse(before));
+        }
+        for command in ["exec", "run"] {
+            let parsed = parse(&format!("{command} web psql -f a -p 1"));
+            assert!(parsed.contains(r#"["web", "psql", "-f", "a", "-p", "1"]"#), "{parsed}");
+        }
+    }
 }

@@ -1,11 +1,14 @@
 //! Runs work on many hosts at once, and shows its progress.
 
-use std::io::Write;
+use std::collections::BTreeSet;
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use overlay_api::text::list;
 use parking_lot::Mutex;
 
 use crate::error::Error;
@@ -16,6 +19,27 @@ const MAX_THREADS: usize = 32;
 
 /// After this time without news, the latest line is repeated.
 const SILENCE: Duration = Duration::from_secs(15);
+
+/// The name of a host for each piece of work that is under way there.
+static AWAITED: Mutex<Vec<Weak<str>>> = Mutex::new(Vec::new());
+
+/// Makes the progress name a host, for as long as the result is kept.
+pub(super) fn awaiting(host: &str) -> Arc<str> {
+    let (name, mut awaited) = (Arc::from(host), AWAITED.lock());
+    awaited.retain(|other| other.strong_count() > 0);
+    awaited.push(Arc::downgrade(&name));
+    name
+}
+
+fn awaited_hosts() -> Option<String> {
+    let names = BTreeSet::from_iter(AWAITED.lock().iter().filter_map(Weak::upgrade));
+    (!names.is_empty()).then(|| format!("waiting for {}", printable(&list(&Vec::from_iter(names), 5))))
+}
+
+/// Says that a host is late with its first answer. That concerns all commands, also those that show no progress.
+pub(super) fn tell_of_wait(host: &str, for_what: &str) {
+    writeln!(io::stderr(), "{}: waiting for {for_what}", printable(host)).ok();
+}
 
 /// Lets any thread tell the user what happens.
 pub(super) struct Reporter(Sender<String>);
@@ -31,8 +55,11 @@ impl Reporter {
                 let line = match (lines.recv_timeout(SILENCE), &latest) {
                     (Ok(line), _) => latest.insert((printable(&line), Instant::now())).0.clone(),
                     (Err(RecvTimeoutError::Disconnected), _) => break,
-                    (Err(_), Some((line, since))) => format!("{line} ({} s ago)", since.elapsed().as_secs()),
-                    (Err(_), None) => "waiting for the hosts".to_owned(),
+                    (Err(_), Some((line, since))) => {
+                        let hosts = awaited_hosts().map(|hosts| format!("; {hosts}")).unwrap_or_default();
+                        format!("{line} ({} s ago{hosts})", since.elapsed().as_secs())
+                    }
+                    (Err(_), None) => awaited_hosts().unwrap_or_else(|| "waiting for the hosts".to_owned()),
                 };
                 writeln!(progress, "{line}").ok();
             }

@@ -1,66 +1,90 @@
 //! One host: its shell, its Docker and its agent.
 
-use std::fs;
-use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixListener;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::io::{self, Read};
+use std::net::Shutdown;
+use std::process::Command;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use overlay_api::http::{Call, Json};
 use overlay_api::model::{CONTAINER_LABEL, Endpoint};
+use overlay_api::text::Hinted;
 use overlay_api::{EndpointSockets, routes};
 use overlay_deploy::compose::{ComposeContainer, Image, PROJECT_LABEL};
 use parking_lot::{Condvar, Mutex};
 use serde::de::DeserializeOwned;
 
-use super::process::{Feed, capture};
+use super::docker::DockerSocket;
+use super::process::{DOCKER, Feed};
+use super::shell::Shell;
+use super::watch::{LIMITS, Watch};
 use crate::client::Client;
-use crate::commands::compose::failure;
+use crate::commands::compose::{failure, steps};
 use crate::error::Error;
-use crate::ssh::{self, Session};
 
-/// How many commands run on a host at once. sshd allows ten sessions for a login, and Compose needs some of them.
+/// How many commands run on a host at once. sshd allows ten sessions for a login. The login itself, the probe of Docker, the
+/// project's lock and Compose need the others.
 const MAX_COMMANDS: usize = 5;
+
+/// A command that needs both Docker's daemon and containerd.
+const PROBE: &[&str] = &[DOCKER, "version", "--format={{.Server.Version}}"];
 
 pub(in crate::commands::compose) struct Host {
     pub(in crate::commands::compose) name: String,
     agent: Client,
+    /// When and how the agent has last kept a request waiting in vain.
+    agent_silence: Mutex<Option<(Instant, Hinted)>>,
+    shell: Shell,
+    watch: Arc<Watch>,
     /// The number of commands that run.
     running: Mutex<usize>,
     has_room: Condvar,
     /// A socket of this machine that leads to the host's Docker, once one was needed.
-    docker_socket: Mutex<Option<PathBuf>>,
-    /// Held while Compose works on the host. Two of them would both create a volume.
-    pub(in crate::commands::compose) compose: Mutex<()>,
+    docker_socket: Mutex<Option<DockerSocket>>,
 }
 
 impl Host {
-    pub(super) fn new(name: &str, agent: Client) -> Self {
-        let (running, has_room, docker_socket, compose) = Default::default();
-        Self { name: name.to_owned(), agent, running, has_room, docker_socket, compose }
+    pub(super) fn new(name: &str, agent: &Client) -> Self {
+        let (agent_silence, running, has_room, docker_socket) = Default::default();
+        let (agent, shell) =
+            (agent.with_silence_limit(LIMITS.later_answer), Shell::of(agent.session().as_ref()));
+        let watch = Watch::start(name, shell.clone(), PROBE, LIMITS);
+        Self { name: name.to_owned(), agent, agent_silence, shell, watch, running, has_room, docker_socket }
     }
 
     pub(crate) fn agent(&self) -> &Client {
         &self.agent
     }
 
-    /// Sends a request to the host's agent.
+    /// Whether this is the machine on which the command runs.
+    pub(crate) fn is_local(&self) -> bool {
+        self.agent.session().is_none()
+    }
+
+    /// Sends a request to the host's agent. If that hangs, the requests that queue behind this one fail with it.
     pub(crate) fn call<T: DeserializeOwned, InAgent>(
         &self,
         call: Call<Json<T, InAgent>>,
     ) -> Result<T, Error> {
-        self.in_turn(|| self.agent.call(call))
+        self.in_turn(|| {
+            if let Some((when, error)) = &*self.agent_silence.lock()
+                && when.elapsed() < LIMITS.retry_after
+            {
+                return Err(Error::Stalled(error.clone()));
+            }
+            let (_awaited, start) = (steps::awaiting(&self.name), Instant::now());
+            self.agent.call(call).inspect_err(|error| {
+                let is_silence = matches!(error.on_any_host(), Error::Frozen { .. } | Error::Ssh { .. });
+                if is_silence && start.elapsed() > LIMITS.first_answer {
+                    let error = Hinted::new(error.to_string(), error.hint().unwrap_or_default());
+                    *self.agent_silence.lock() = Some((Instant::now(), error));
+                }
+            })
+        })
     }
 
-    pub(crate) fn command(&self, words: &[&str]) -> Command {
-        command(self.agent.session().as_deref(), words)
-    }
-
-    /// Runs a command, and returns what it prints. `doing` completes the words "cannot …".
+    /// Runs a command, and returns what it prints. `doing` completes the words "cannot …". The command may take any time
+    /// while the host's Docker shows life.
     pub(crate) fn run(&self, doing: &str, words: &[&str]) -> Result<String, Error> {
         self.feed(doing, words, &mut |_| Ok(()))
     }
@@ -70,13 +94,65 @@ impl Host {
         self.run(doing, &[&["sh", "-ec", script, "sh"], arguments].concat())
     }
 
-    /// As [`Host::run`], with a standard input.
-    pub(crate) fn feed(&self, doing: &str, words: &[&str], feed: Feed<'_>) -> Result<String, Error> {
-        self.in_turn(|| capture(&mut self.command(words), feed)).map_err(|cause| self.error(doing, &cause))
+    /// As [`Host::script`], for a question that Docker answers at once. It has a time limit, because a Docker may hang on only
+    /// one container.
+    pub(crate) fn ask(&self, doing: &str, script: &str, arguments: &[&str]) -> Result<String, Error> {
+        let words = [&["sh", "-ec", script, "sh"], arguments].concat();
+        let answer = self.capture(doing, &words, Some(LIMITS.question), &mut |_| Ok(()))?;
+        self.watch.note_answer();
+        Ok(answer)
     }
 
-    /// The error of a command, or that of SSH if the login has ended.
+    /// As [`Host::run`], with a standard input.
+    pub(crate) fn feed(&self, doing: &str, words: &[&str], feed: Feed<'_>) -> Result<String, Error> {
+        self.capture(doing, words, None, feed)
+    }
+
+    /// As [`Host::run`], for an output of any length. `drain` must read all of it.
+    pub(crate) fn stream(
+        &self,
+        doing: &str,
+        words: &[&str],
+        drain: &mut dyn FnMut(&mut dyn Read) -> io::Result<()>,
+    ) -> Result<(), Error> {
+        let result = self.in_turn(|| {
+            self.shell.converse(&*self.watch.begin(None)?, words, |mut socket| {
+                socket.shutdown(Shutdown::Write)?;
+                drain(&mut socket)
+            })
+        });
+        result.map_err(|cause| self.error(doing, &cause))
+    }
+
+    fn capture(
+        &self,
+        doing: &str,
+        words: &[&str],
+        limit: Option<Duration>,
+        feed: Feed<'_>,
+    ) -> Result<String, Error> {
+        let result = self.in_turn(|| self.shell.capture(&*self.watch.begin(limit)?, words, feed));
+        result.map_err(|cause| self.error(doing, &cause))
+    }
+
+    /// The error of all work on the host, if it has just been given up.
+    pub(crate) fn silence(&self) -> Option<Error> {
+        self.watch.silence().map(|cause| failure(format!("{}: {cause}", self.name), self.silence_hint()))
+    }
+
+    fn silence_hint(&self) -> String {
+        let login = self.agent.session().map(|it| format!("{} ", it.destination().login_command()));
+        format!(
+            "check that `{}docker ps` answers; if the host or its Docker hangs, restart it, and run the command again",
+            login.unwrap_or_default()
+        )
+    }
+
+    /// The error of a command, or that of the host if it is silent, or that of SSH if the login has ended.
     pub(crate) fn error(&self, doing: &str, cause: &str) -> Error {
+        if let Some(silence) = self.watch.silence() {
+            return failure(format!("{}: cannot {doing}: {silence}", self.name), self.silence_hint());
+        }
         let session = self.agent.session();
         session.as_ref().and_then(|session| session.loss()).unwrap_or_else(|| {
             let hint = match &session {
@@ -100,14 +176,25 @@ impl Host {
         project: &str,
         service: Option<&str>,
     ) -> Result<Vec<ComposeContainer>, Error> {
+        let mut containers = self.list(project, "False")?;
+        containers.retain(|container| service.is_none_or(|service| container.service() == service));
+        Ok(containers)
+    }
+
+    /// The containers that `run` has made for a project, also that of plain Compose.
+    pub(crate) fn one_offs(&self, project: &str) -> Result<Vec<ComposeContainer>, Error> {
+        self.list(project, "True")
+    }
+
+    fn list(&self, project: &str, one_off: &str) -> Result<Vec<ComposeContainer>, Error> {
         // A container may go between the two commands.
         const SCRIPT: &str = r#"
-            list() { ids=$(docker ps -aq --no-trunc -f "label=$1" -f label=com.docker.compose.oneoff=False) || exit
+            list() { ids=$(docker ps -aq --no-trunc -f "label=$1" -f "label=com.docker.compose.oneoff=$2") || exit
                 if [ -z "$ids" ]; then json=[]; else json=$(docker container inspect $ids); fi; }
-            list "$1" 2>/dev/null || list "$1"; printf %s "$json""#;
-        let json = self.script("list the containers", SCRIPT, &[&format!("{PROJECT_LABEL}={project}")])?;
+            list "$@" 2>/dev/null || list "$@"; printf %s "$json""#;
+        let json =
+            self.ask("list the containers", SCRIPT, &[&format!("{PROJECT_LABEL}={project}"), one_off])?;
         let mut containers: Vec<ComposeContainer> = self.parse(&json)?;
-        containers.retain(|container| service.is_none_or(|service| container.service() == service));
         containers.sort_by_key(|it| (it.service().to_owned(), it.name().len(), it.name().to_owned()));
         Ok(containers)
     }
@@ -115,7 +202,7 @@ impl Host {
     /// A container, and how long ago it has started by the host's own clock.
     pub(crate) fn inspect(&self, id: &str) -> Result<(ComposeContainer, Duration), Error> {
         let script = r#"docker container inspect -f '{{json .}}' "$1"; date +%s"#;
-        let output = self.script("inspect a container", script, &[id])?;
+        let output = self.ask("inspect a container", script, &[id])?;
         let (json, now) = output.trim().rsplit_once('\n').unwrap_or_default();
         let container: ComposeContainer = self.parse(json)?;
         let age = now.parse::<i64>().ok().zip(container.started()).map(|(now, started)| now * 1000 - started);
@@ -124,7 +211,7 @@ impl Host {
 
     pub(crate) fn image(&self, name: &str) -> Result<Option<Image>, Error> {
         let script = r#"docker image inspect -f '{{json .}}' -- "$1" 2>/dev/null || { docker version >/dev/null; echo null; }"#;
-        self.parse(&self.script("inspect an image", script, &[name])?)
+        self.parse(&self.ask("inspect an image", script, &[name])?)
     }
 
     /// The endpoints of a container that runs.
@@ -143,40 +230,21 @@ impl Host {
         }
     }
 
-    /// Makes a command of this machine's Docker or Compose work on the host. As with `docker -H ssh://…`, each of its
-    /// connections runs `docker system dial-stdio` there, but all of them share one login.
+    /// Makes a command of this machine's Docker or Compose work on the host. If the host falls silent, the command loses its
+    /// connections and fails, and [`Host::error`] tells why.
     pub(crate) fn lend_docker<'a>(&self, command: &'a mut Command) -> Result<&'a mut Command, Error> {
-        let mut socket = self.docker_socket.lock();
-        let path = match &*socket {
-            Some(path) => path,
-            None => socket
-                .insert(self.listen().map_err(|cause| self.error("make a socket for its Docker", &cause))?),
+        let mut kept = self.docker_socket.lock();
+        let socket = match &*kept {
+            Some(socket) => socket,
+            None => {
+                let opened = self.in_turn(|| DockerSocket::open(&self.shell, &self.watch));
+                kept.insert(opened.map_err(|cause| self.error("reach its Docker", &cause))?)
+            }
         };
         for variable in ["DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH"] {
             command.env_remove(variable);
         }
-        Ok(command.env("DOCKER_HOST", format!("unix://{}", path.display())))
-    }
-
-    fn listen(&self) -> Result<PathBuf, String> {
-        let path = ssh::private_socket().map_err(|error| error.to_string())?;
-        let listener = UnixListener::bind(&path).map_err(|error| error.to_string())?;
-        // The thread never ends, and must not keep the login.
-        let session = self.agent.session().as_ref().map(Arc::downgrade);
-        thread::spawn(move || -> Option<()> {
-            loop {
-                let (stream, _) = listener.accept().ok()?;
-                let session = if let Some(session) = &session { Some(session.upgrade()?) } else { None };
-                let mut relay = command(session.as_deref(), &["docker", "system", "dial-stdio"]);
-                thread::spawn(move || -> io::Result<_> {
-                    relay.stdin(OwnedFd::from(stream.try_clone()?)).stdout(OwnedFd::from(stream));
-                    let mut child = relay.stderr(Stdio::null()).spawn()?;
-                    drop(relay);
-                    child.wait()
-                });
-            }
-        });
-        Ok(path)
+        Ok(command.env("DOCKER_HOST", format!("unix://{}", socket.path.display())))
     }
 
     fn in_turn<T>(&self, work: impl FnOnce() -> T) -> T {
@@ -193,18 +261,6 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        self.docker_socket.get_mut().take().map(fs::remove_file);
+        self.watch.close();
     }
-}
-
-/// A command on the session's host, or on this one. There, the user's choice of another Docker does not count.
-fn command(session: Option<&Session>, words: &[&str]) -> Command {
-    session.map_or_else(
-        || {
-            let mut command = Command::new(words[0]);
-            command.args(&words[1..]).env_remove("DOCKER_HOST").env("DOCKER_CONTEXT", "default");
-            command
-        },
-        |session| session.command(words),
-    )
 }

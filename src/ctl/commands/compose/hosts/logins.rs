@@ -4,14 +4,19 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use overlay_api::model::NodeId;
-use overlay_api::{NodeDetail, NodeStatus, routes};
+use overlay_api::text::Hinted;
+use overlay_api::{ErrorCode, NodeDetail, NodeStatus, routes};
 use parking_lot::Mutex;
 
 use super::Host;
-use crate::client::Client;
-use crate::commands::compose::failure;
+use super::watch::LIMITS;
+use crate::client::{Client, V0_2_0};
+use crate::commands::compose::{failure, steps};
 use crate::error::Error;
 use crate::ssh::{Destination, Session};
 
@@ -24,6 +29,13 @@ const GUESS: [&str; 2] = ["-oBatchMode=yes", "-oConnectTimeout=7"];
 /// What `ssh` says if it has reached a host, and would have asked the user.
 const QUESTIONS: [&str; 2] = ["Host key verification failed", "Permission denied"];
 
+/// After this time, the user is told of a login that goes on.
+const LATE: Duration = Duration::from_secs(5);
+
+const FORCE_NEW_CLUSTER: &str = "run `overlayctl cluster init --force-new-cluster` on a manager that is left";
+const RESTORE: &str =
+    "recover the cluster from a backup, with `overlayctl cluster restore FILE` on another node";
+
 /// The logins of one command.
 pub(in crate::commands::compose) struct Logins<'a> {
     /// The agent that the user has named.
@@ -31,34 +43,53 @@ pub(in crate::commands::compose) struct Logins<'a> {
     /// All nodes, with that agent's first.
     pub(super) nodes: Vec<NodeDetail>,
     hosts: Mutex<BTreeMap<NodeId, Arc<Host>>>,
+    /// When and why logins have failed, so that each step of a command does not wait for the same host again.
+    failures: Mutex<BTreeMap<NodeId, (Instant, Hinted)>>,
     /// Held while `ssh` may ask the user.
     terminal: Mutex<()>,
 }
 
 impl<'a> Logins<'a> {
     pub(crate) fn new(entry: &'a Client) -> Result<Self, Error> {
-        let mut logins =
-            Self { entry, nodes: Vec::new(), hosts: Mutex::default(), terminal: Mutex::default() };
+        let (nodes, hosts, failures, terminal) = Default::default();
+        let mut logins = Self { entry, nodes, hosts, failures, terminal };
         logins.refresh().map(|()| logins)
     }
 
-    /// Reads the nodes again.
+    /// Reads the nodes again, and forgets the logins that have ended.
     pub(crate) fn refresh(&mut self) -> Result<(), Error> {
-        self.nodes = self.entry.call(routes::LIST_NODE_DETAILS.request())?;
+        let limit = if self.nodes.is_empty() { LIMITS.first_answer } else { LIMITS.later_answer };
+        self.nodes = self.entry.with_silence_limit(limit).call(routes::LIST_NODE_DETAILS.request())?;
+        self.hosts.get_mut().retain(|_, host| !host.agent().session().is_some_and(|it| it.has_ended()));
         self.nodes.sort_by_key(|node| (!node.row.this, node.row.hostname.len(), node.row.hostname.clone()));
         Ok(())
     }
 
     /// A manager, because a worker can change neither networks nor other nodes.
     pub(crate) fn manager(&self) -> Result<Arc<Host>, Error> {
-        let mut first_error = None;
-        for index in (0..self.nodes.len()).filter(|index| self.nodes[*index].row.manager.is_some()) {
+        let mut errors = Vec::new();
+        for (index, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.row.manager.is_some()) {
             match self.host(index) {
                 Ok(host) => return Ok(host),
-                Err(error) => first_error = first_error.or(Some(error)),
+                Err(error) => errors.push((&node.row.hostname, error)),
             }
         }
-        Err(first_error.unwrap_or_else(|| failure("no manager is known", "`overlayctl status` shows why")))
+        let Some((name, error)) = errors.first() else {
+            return Err(failure("no manager is known", "`overlayctl status` shows why"));
+        };
+        let recovery = match errors.len() {
+            1 => format!("If {name} is lost for good, {RESTORE}"),
+            _ => format!(
+                "If half of the managers are lost for good, {FORCE_NEW_CLUSTER}; if all are, {RESTORE}"
+            ),
+        };
+        let cure = error.hint().filter(|hint| !hint.is_empty()).map(|hint| format!("{hint}. "));
+        Err(failure(format!("no manager answers: {name}: {error}"), cure.unwrap_or_default() + &recovery))
+    }
+
+    /// An agent for questions about the cluster. A manager has the latest answers, but any node has some.
+    pub(crate) fn informant(&self) -> Result<Arc<Host>, Error> {
+        self.manager().or_else(|_| self.host(0))
     }
 
     /// Logs in on the node at this place of the list, unless that has been done.
@@ -76,10 +107,10 @@ impl<'a> Logins<'a> {
             NodeStatus::Down => {
                 return Err(failure("its agent is down", format!("bring {name} back, or start its agent")));
             }
-            _ if row.version.starts_with("0.1.") => return Err(too_old(name)),
-            _ => self.log_in(node)?,
+            _ if !V0_2_0.is_in(&row.version) => return Err(too_old(name)),
+            _ => self.log_in_once(node)?,
         };
-        Ok(Arc::clone(self.hosts.lock().entry(row.id).or_insert(Arc::new(Host::new(name, agent)))))
+        Ok(Arc::clone(self.hosts.lock().entry(row.id).or_insert_with(|| Arc::new(Host::new(name, &agent)))))
     }
 
     /// Ends a login, so that a large cluster does not take a process for each host.
@@ -87,10 +118,35 @@ impl<'a> Logins<'a> {
         self.hosts.lock().remove(&self.nodes[index].row.id);
     }
 
+    /// Tells the user of a login that takes long, and does not soon repeat one that has failed.
+    fn log_in_once(&self, node: &NodeDetail) -> Result<Client, Error> {
+        let row = &node.row;
+        if let Some((when, error)) = self.failures.lock().get(&row.id)
+            && when.elapsed() < LIMITS.retry_after
+        {
+            return Err(Error::Compose(error.clone()));
+        }
+        let (_awaited, (going_on, end)) = (steps::awaiting(&row.hostname), mpsc::channel::<()>());
+        let result = thread::scope(|scope| {
+            scope.spawn(move || {
+                if end.recv_timeout(LATE) == Err(RecvTimeoutError::Timeout) && !self.terminal.is_locked() {
+                    steps::tell_of_wait(&row.hostname, "the login");
+                }
+            });
+            let result = self.log_in(node);
+            drop(going_on);
+            result
+        });
+        result.inspect_err(|error| {
+            let error = Hinted::new(error.to_string(), error.hint().unwrap_or_default());
+            self.failures.lock().insert(row.id, (Instant::now(), error));
+        })
+    }
+
     fn log_in(&self, node: &NodeDetail) -> Result<Client, Error> {
         let attempt = |destination: &Destination, options: &[String]| {
             let agent = Client::over(Arc::new(Session::open(destination, options)?));
-            let status = agent.call(routes::STATUS.request())?;
+            let status = agent.with_silence_limit(LIMITS.first_answer).call(routes::STATUS.request())?;
             match status.node == Some(node.row.id) {
                 true => Ok(agent),
                 false => Err(failure(format!("{destination} is another machine, {}", status.hostname), "")),
@@ -155,6 +211,16 @@ impl<'a> Logins<'a> {
         }
         let through_entry = entry.map(|entry| (address, vec![format!("-J{entry}")]));
         Ok(direct.into_iter().map(|destination| (destination, Vec::new())).chain(through_entry).collect())
+    }
+}
+
+/// Gives the error of managers without a majority the hint that says how to recover.
+pub(in crate::commands::compose) fn with_recovery(error: Error) -> Error {
+    match error {
+        Error::Api(error) if error.code == ErrorCode::Unavailable => Error::Api(error.hint(format!(
+            "start the managers that `overlayctl node ls` shows as down. If they are lost for good, {FORCE_NEW_CLUSTER}"
+        ))),
+        other => other,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Runs a program of this machine for as long as it takes.
 
 use std::io::{self, Read, Write};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 
 /// The most output of a program that is read.
@@ -50,15 +50,18 @@ fn run(command: &mut Command, feed: Feed<'_>) -> Result<[String; 2], String> {
         // A program need not read its input.
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.to_string()),
         (status, _) if status.success() => Ok([output, errors]),
-        (status, _) => {
-            let lines = Vec::from_iter(errors.lines().map(str::trim).filter(|line| !line.is_empty()));
-            let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
-            Err(if last.is_empty() { format!("{program} has ended with {status}") } else { last })
-        }
+        (status, _) => Err(last_words(&program, status, &errors)),
     }
 }
 
-fn read(pipe: Option<impl Read>) -> String {
+/// Why a program has failed, by what it has printed as errors.
+pub(super) fn last_words(program: &str, status: ExitStatus, errors: &str) -> String {
+    let lines = Vec::from_iter(errors.lines().map(str::trim).filter(|line| !line.is_empty()));
+    let last = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
+    if last.is_empty() { format!("{program} has ended with {status}") } else { last }
+}
+
+pub(super) fn read(pipe: Option<impl Read>) -> String {
     let mut bytes = Vec::new();
     pipe.and_then(|pipe| pipe.take(MAX_OUTPUT).read_to_end(&mut bytes).ok());
     String::from_utf8_lossy(&bytes).into_owned()

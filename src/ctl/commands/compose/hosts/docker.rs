@@ -1,0 +1,139 @@
+//! A socket of this machine that leads to the Docker of a host. Each connection is a job of the host's watch.
+//!
+//! sshd passes any number of connections on to Docker's socket, within one login. If it forbids that, each connection runs
+//! `docker system dial-stdio` there, as with `docker -H ssh://…`. Those count as sessions, so many of them need further logins.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, thread};
+
+use parking_lot::Mutex;
+
+use super::process::DOCKER;
+use super::shell::{Job, Shell, pass_on};
+use super::watch::{LIMITS, Watch};
+use crate::ssh::{self, Session};
+
+/// How many connections run `dial-stdio` in the login that the host's other commands use, and in each further one. sshd's
+/// default for `MaxSessions` is ten.
+const IN_FIRST_LOGIN: usize = 2;
+const IN_FURTHER_LOGIN: usize = 8;
+
+/// The socket and its further logins end when this is dropped.
+pub(super) struct DockerSocket {
+    pub(super) path: PathBuf,
+    route: Arc<Route>,
+}
+
+/// The way to a host's Docker.
+struct Route {
+    shell: Shell,
+    watch: Arc<Watch>,
+    /// Docker's own socket, or the one that `ssh` connects to it.
+    direct: Option<PathBuf>,
+    logins: Mutex<Vec<Login>>,
+}
+
+/// A login for `dial-stdio`.
+struct Login {
+    /// Each connection has a reference.
+    shell: Arc<Shell>,
+    capacity: usize,
+    own: Option<Arc<Session>>,
+}
+
+impl DockerSocket {
+    pub(super) fn open(shell: &Shell, watch: &Arc<Watch>) -> Result<Self, String> {
+        let direct = find_direct(shell, &*watch.begin(Some(LIMITS.question))?)?;
+        let first = Login { shell: Arc::new(shell.clone()), capacity: IN_FIRST_LOGIN, own: None };
+        let logins = Mutex::new(vec![first]);
+        let route = Arc::new(Route { shell: shell.clone(), watch: Arc::clone(watch), direct, logins });
+        let path = ssh::private_socket().map_err(|error| error.to_string())?;
+        let listener = UnixListener::bind(&path).map_err(|error| error.to_string())?;
+        let weak = Arc::downgrade(&route);
+        thread::spawn(move || -> Option<()> {
+            loop {
+                let ((client, _), route) = (listener.accept().ok()?, weak.upgrade()?);
+                thread::spawn(move || route.serve(&client));
+            }
+        });
+        Ok(Self { path, route })
+    }
+}
+
+impl Drop for DockerSocket {
+    fn drop(&mut self) {
+        fs::remove_file(&self.path).ok();
+        self.route.logins.lock().clear();
+    }
+}
+
+/// A socket of this machine on which the host's Docker answers, if there can be one. Fails only if the job is given up.
+fn find_direct(shell: &Shell, job: &Job) -> Result<Option<PathBuf>, String> {
+    let find = || {
+        let words = [DOCKER, "context", "inspect", "--format={{.Endpoints.docker.Host}}"];
+        let address = shell.capture(job, &words, &mut |_| Ok(())).ok()?;
+        let there = Path::new(address.trim().strip_prefix("unix://")?);
+        let here = shell.session().ok()?.map_or(Some(there.to_owned()), |session| session.forward(there))?;
+        // sshd refuses only when a connection comes.
+        let (mut socket, mut start) = (UnixStream::connect(&here).ok()?, [0; 5]);
+        job.own(&socket).ok()?;
+        socket.write_all(b"GET /_ping HTTP/1.0\r\n\r\n").and_then(|()| socket.read_exact(&mut start)).ok()?;
+        (start == *b"HTTP/").then_some(here)
+    };
+    let direct = find();
+    job.check().map(|()| direct)
+}
+
+impl Route {
+    fn serve(&self, client: &UnixStream) -> io::Result<()> {
+        let job = self.watch.begin(None).map_err(io::Error::other)?;
+        job.own(client)?;
+        // The direct socket ends with the login.
+        let result = match self.direct.as_ref().and_then(|path| UnixStream::connect(path).ok()) {
+            Some(docker) => job.own(&docker).and_then(|()| splice(client, &docker, &job)),
+            None => self.dial(client, &job),
+        };
+        client.shutdown(Shutdown::Both).and(result)
+    }
+
+    fn dial(&self, client: &UnixStream, job: &Job) -> io::Result<()> {
+        let shell = self.shell_with_room()?;
+        let mut relay = shell.start(job, &[DOCKER, "system", "dial-stdio"], client.try_clone()?)?;
+        relay.wait(job).map(drop).map_err(io::Error::other)
+    }
+
+    /// Logs in one at a time, because sshd drops connections if many log in at once (`MaxStartups`).
+    fn shell_with_room(&self) -> io::Result<Arc<Shell>> {
+        let Some(first) = self.shell.session()? else { return Ok(Arc::new(self.shell.clone())) };
+        let mut logins = self.logins.lock();
+        logins.retain(|login| !login.own.as_ref().unwrap_or(&first).has_ended());
+        if let Some(login) = logins.iter().find(|it| Arc::strong_count(&it.shell) <= it.capacity) {
+            return Ok(Arc::clone(&login.shell));
+        }
+        if let Some(cause) = self.watch.silence() {
+            return Err(io::Error::other(cause));
+        }
+        let own = Arc::new(first.another().map_err(io::Error::other)?);
+        let shell = Arc::new(Shell::of(Some(&own)));
+        logins.push(Login { shell: Arc::clone(&shell), capacity: IN_FURTHER_LOGIN, own: Some(own) });
+        Ok(shell)
+    }
+}
+
+/// Passes bytes both ways until Docker closes the connection. A client may close its own direction earlier, as `docker exec`
+/// does at the end of its input.
+fn splice(mut client: &UnixStream, mut docker: &UnixStream, job: &Job) -> io::Result<()> {
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            pass_on(&mut client, &mut docker, &job.signs).ok();
+            docker.shutdown(Shutdown::Write).and(client.shutdown(Shutdown::Read)).ok();
+        });
+        let result = pass_on(&mut docker, &mut client, &job.signs);
+        client.shutdown(Shutdown::Both).and(docker.shutdown(Shutdown::Both)).ok();
+        result
+    })
+}
