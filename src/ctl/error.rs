@@ -84,7 +84,7 @@ pub(crate) enum Error {
     /// A step of `compose` has failed.
     #[error("{}", .0.cause)]
     Compose(Hinted),
-    /// The command of `compose exec` has ended with this code.
+    /// The command of `compose exec` or `compose run` has ended with this code.
     #[error("the command has ended with the code {0}")]
     Exit(u8),
     /// The agent has closed the connection of a capture, or has sent nothing for too long.

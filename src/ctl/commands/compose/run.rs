@@ -1,0 +1,348 @@
+//! `compose run`. The project's lock is held until the container exists. From then on, `up` sees which files it mounts.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, IsTerminal as _, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{self, PathBuf};
+use std::process::{Child, ExitStatus};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use clap::Args;
+use overlay_api::routes;
+use overlay_deploy::compose::{
+    ClusterSurvey, ComposeError, ImageRequest, OneOff, OneOffInput, Project, RUN_LABEL, UpOptions,
+};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use super::clients::Clients;
+use super::exec::exit_as;
+use super::hosts::{DOCKER, Host, kill_tree, record};
+use super::lock::ProjectLock;
+use super::source::Source;
+use super::steps::Reporter;
+use super::up::{Deployer, Deployment};
+use super::{failure, policies};
+use crate::client::Client;
+use crate::error::Error;
+use crate::ssh;
+
+/// How often the host is asked for a container, and how often Compose is checked for its end.
+const ASK_INTERVAL: Duration = Duration::from_millis(300);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The container gets so many signals. The next one ends the command, and leaves the container running.
+const MAX_SIGNALS: usize = 2;
+
+#[derive(Debug, Args)]
+pub(super) struct RunArgs {
+    /// Remove the container when it ends
+    #[arg(long)]
+    rm: bool,
+    /// Run the container in the background
+    #[arg(short, long)]
+    detach: bool,
+    /// Name of the container
+    #[arg(long, value_name = "CONTAINER")]
+    name: Option<String>,
+    /// Run it on this node; a service with data runs only where that is
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
+    /// Do not start the services that it depends on
+    #[arg(long)]
+    no_deps: bool,
+    /// Build images also if this machine has them
+    #[arg(long)]
+    build: bool,
+    /// Give the command no terminal
+    #[arg(short = 'T', long, visible_alias = "no-TTY")]
+    no_tty: bool,
+    /// Has no effect, since the command always gets the standard input
+    #[arg(short, long, hide = true)]
+    interactive: bool,
+    /// Has no effect, since the command gets a terminal if this one has one
+    #[arg(short, long, hide = true)]
+    tty: bool,
+    /// Set a variable; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    env: Vec<String>,
+    /// Set a label; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    label: Vec<String>,
+    /// Run the command as this user
+    #[arg(short, long)]
+    user: Option<String>,
+    /// Run the command in this folder
+    #[arg(short, long, value_name = "FOLDER")]
+    workdir: Option<String>,
+    /// Run this program in place of the image's entrypoint
+    #[arg(long, value_name = "COMMAND")]
+    entrypoint: Option<String>,
+    /// Also mount a volume or a path that the container's host has; may be repeated
+    #[arg(short, long, value_name = "SOURCE:TARGET")]
+    volume: Vec<String>,
+    /// Give the container a capability; may be repeated
+    #[arg(long, value_name = "CAPABILITY")]
+    cap_add: Vec<String>,
+    /// Take a capability from the container; may be repeated
+    #[arg(long, value_name = "CAPABILITY")]
+    cap_drop: Vec<String>,
+    /// Service of the Compose file, and a command with its arguments in place of the service's own
+    #[arg(value_names = ["NAME", "COMMAND"], num_args = 1.., required = true, trailing_var_arg = true)]
+    words: Vec<String>,
+}
+
+/// A host that is ready for the container.
+struct Site {
+    host: Arc<Host>,
+    /// The file for Compose, and the values for its `--volume`.
+    file: String,
+    mounts: Vec<String>,
+}
+
+/// The file for Compose, whose standard input is the user's. It may have secrets, and goes when this is dropped.
+struct PrivateFile(PathBuf);
+
+impl Drop for PrivateFile {
+    fn drop(&mut self) {
+        fs::remove_file(&self.0).ok();
+    }
+}
+
+pub(super) fn run(
+    client: &Client,
+    source: &Source<'_>,
+    args: &RunArgs,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let blame = |error: ComposeError| source.blame(&error);
+    let (names, words) = args.words.split_at(1);
+    let one_off = OneOff { service: &names[0], node: args.node.as_deref() };
+    let project = &source.read_for(names, progress)?;
+    let services = project.select(names, !args.no_deps).map_err(blame)?;
+    args.name.iter().try_for_each(|name| OneOff::check_name(project, name)).map_err(Error::Compose)?;
+
+    let mut deployer = Deployer::open(client, &project.name, true, progress)?;
+    let mut options = UpOptions { services, ..UpOptions::default() };
+    let mut cluster = deployer.survey(source, project, &options, progress)?;
+    let missing = if args.no_deps { BTreeSet::new() } else { one_off.missing(project, &cluster) };
+    options.services = missing.iter().chain(names).cloned().collect();
+    let request = ImageRequest { build: args.build, ..ImageRequest::default() };
+    deployer.renew(source, project, &mut options, &mut cluster, request, progress)?;
+    // A refusal comes before any change.
+    one_off.input(project, &cluster).and_then(|input| input.plan().map(drop)).map_err(blame)?;
+    if !missing.is_empty() {
+        let options = UpOptions { services: missing.clone(), ..UpOptions::default() };
+        Reporter::show(progress, |reporter| {
+            start_missing(&deployer, source, project, &cluster, &options, reporter)
+        })?;
+        deployer.logins.refresh()?;
+        Reporter::show(progress, |_| deployer.ask(project, &options, &mut cluster))?;
+    }
+
+    let file =
+        PrivateFile(ssh::private_socket().map_err(|error| failure(error.to_string(), "check that folder"))?);
+    let id = file.0.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let input = one_off.input(project, &cluster).map_err(blame)?;
+    let Site { host, file: text, mounts } = Reporter::show(progress, |reporter| {
+        if !args.no_deps {
+            await_dependencies(&deployer, &input, one_off.service, &missing, reporter)?;
+        }
+        prepare(&deployer, source, &input, args, &id, reporter)
+    })?;
+    let written = File::options().write(true).create_new(true).mode(0o600).open(&file.0);
+    (written.and_then(|mut it| it.write_all(text.as_bytes())))
+        .map_err(|source| Error::File { file: file.0.display().to_string(), source })?;
+
+    let mut command = source.for_rendered_at(&project.name, &file.0)?;
+    host.lend_docker(&mut command)?
+        .args(["--progress=quiet", "run", "--no-deps"])
+        .args(args.for_compose(&mounts));
+    command.args(names).args(words.strip_prefix(&["--".to_owned()]).unwrap_or(words));
+    lock_of(&deployer).check()?;
+    let mut signals = Signals::new([SIGINT, SIGTERM])?;
+    let mut compose =
+        command.spawn().map_err(|error| host.error("run Compose on this machine", &error.to_string()))?;
+    let status = attend(&host, &id, &mut compose, &mut signals, (deployer, file));
+    if status.is_err() {
+        kill_tree(&mut compose);
+    }
+    exit_as(&host, status?)
+}
+
+impl RunArgs {
+    fn for_compose(&self, mounts: &[String]) -> Vec<String> {
+        let has_terminal = !self.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal();
+        let flags = [("--rm", self.rm), ("--detach", self.detach), ("-T", !has_terminal)];
+        let options = [
+            ("name", self.name.as_slice()),
+            ("user", self.user.as_slice()),
+            ("workdir", self.workdir.as_slice()),
+            ("entrypoint", self.entrypoint.as_slice()),
+            ("env", &self.env),
+            ("label", &self.label),
+            ("cap-add", &self.cap_add),
+            ("cap-drop", &self.cap_drop),
+            ("volume", mounts),
+        ];
+        let options = options
+            .into_iter()
+            .flat_map(|(key, values)| values.iter().map(move |it| format!("--{key}={it}")));
+        flags
+            .into_iter()
+            .filter(|(_, is_set)| *is_set)
+            .map(|(flag, _)| flag.to_owned())
+            .chain(options)
+            .collect()
+    }
+}
+
+fn lock_of<'a>(deployer: &'a Deployer<'_>) -> &'a ProjectLock {
+    deployer.lock.as_ref().expect("the command has taken the lock")
+}
+
+/// Deploys the services that have no running container, as `up` does.
+fn start_missing(
+    deployer: &Deployer<'_>,
+    source: &Source<'_>,
+    project: &Project,
+    cluster: &ClusterSurvey,
+    options: &UpOptions,
+    reporter: &Reporter,
+) -> Result<(), Error> {
+    let first_plan = deployer.plan(source, project, cluster, options)?;
+    if !first_plan.services.iter().any(|service| service.has_changes()) {
+        return Ok(());
+    }
+    let cluster = &deployer.distribute(project, cluster, options, &first_plan, reporter)?;
+    let mut plan = deployer.plan(source, project, cluster, options)?;
+    plan.spare_what_runs(cluster);
+    let clients = Clients { manager: &deployer.manager, reporter };
+    Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None)
+        .run(&plan, &BTreeSet::new())
+}
+
+/// Waits until the dependencies that were already running meet their conditions.
+fn await_dependencies(
+    deployer: &Deployer<'_>,
+    input: &OneOffInput<'_>,
+    service: &str,
+    deployed: &BTreeSet<String>,
+    reporter: &Reporter,
+) -> Result<(), Error> {
+    let dependencies = &input.project.services[service].dependencies;
+    for (index, surveyed) in input.cluster.hosts.iter().enumerate() {
+        for container in
+            surveyed.containers().iter().filter(|it| it.runs() && !deployed.contains(it.service()))
+        {
+            let Some(condition) = dependencies.get(container.service()) else { continue };
+            let (mut is_met, name) = (condition.is_met_by(container), container.name());
+            if is_met == Ok(false) {
+                reporter.say(surveyed.name(), format!("waiting for {name}"));
+            }
+            while is_met == Ok(false) {
+                thread::sleep(ASK_INTERVAL);
+                is_met = condition.is_met_by(&deployer.logins.host(index)?.inspect(&container.id)?.0);
+            }
+            if let (Err(fault), true) = (is_met, condition.is_required) {
+                let cause = format!("{service} depends on {name}, which {fault}");
+                return Err(failure(cause, "to run the command all the same, add --no-deps"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Gives the container's host its image, files and networks, and records its data.
+fn prepare(
+    deployer: &Deployer<'_>,
+    source: &Source<'_>,
+    input: &OneOffInput<'_>,
+    args: &RunArgs,
+    id: &str,
+    reporter: &Reporter,
+) -> Result<Site, Error> {
+    let (OneOffInput { project, cluster, options, .. }, manager) = (input, &*deployer.manager);
+    let (index, plan) = input.plan().map_err(|error| source.blame(&error))?;
+    let (host, surveyed) = (deployer.logins.host(index)?, &cluster.hosts[index]);
+    let survey =
+        surveyed.survey().ok_or_else(|| host.error("run the container", "the host has not been asked"))?;
+    let mounts = args.volume.iter().map(|it| mount(&host, input, index, it)).collect::<Result<_, _>>()?;
+    let cluster = &deployer.distribute(project, cluster, options, &plan, reporter)?;
+    lock_of(deployer).check()?;
+    for store in plan.services.iter().flat_map(|it| it.hosts.values()).flat_map(|it| &it.new_data) {
+        reporter.say(&host.name, format!("the data of {} begins here", project.describe(store)));
+    }
+    let footprint = input.footprint(&plan, index);
+    if footprint != surveyed.footprint {
+        record(manager, &project.name, surveyed, &footprint)?;
+    }
+    for network in &plan.networks {
+        reporter.say("cluster", format!("creating the network {}", network.name));
+        manager.call(routes::CREATE_NETWORK.request(network))?;
+    }
+    policies::apply(manager, &plan.policies.before, reporter)?;
+    let clients = Clients { manager: &deployer.manager, reporter };
+    let deployment =
+        Deployment::new(source, project, cluster, &deployer.logins, clients, lock_of(deployer), None);
+    deployment.prepare(index, &plan)?;
+    let file = input.file(&deployment.file(&plan.services[0], index)?, survey, id);
+    Ok(Site { host, file, mounts })
+}
+
+/// Checks a value of `--volume`, and returns the one for Compose.
+fn mount(host: &Host, input: &OneOffInput<'_>, index: usize, mount: &str) -> Result<String, Error> {
+    if host.is_local() && mount.starts_with('.') {
+        return Ok(path::absolute(mount)?.to_string_lossy().into_owned());
+    }
+    let (mount, path) = input.mount(mount, index).map_err(Error::Compose)?;
+    match path {
+        Some(path) if host.script("look for a path", r#"[ ! -e "$1" ] || echo yes"#, &[path])?.is_empty() => {
+            Err(failure(
+                format!("the container runs on {}, which has no {path}", host.name),
+                "create it there, or pass files through the standard input and output",
+            ))
+        }
+        _ => Ok(mount),
+    }
+}
+
+/// Waits for the end of Compose. `until_created` is dropped when the container exists.
+///
+/// Signals are passed on here, because Ctrl-C also ends the login through which Compose would do that.
+fn attend(
+    host: &Host,
+    id: &str,
+    compose: &mut Child,
+    signals: &mut Signals,
+    until_created: impl Sized,
+) -> Result<ExitStatus, Error> {
+    let (label, mut until_created) = (format!("label={RUN_LABEL}={id}"), Some(until_created));
+    let find =
+        || host.ask("look for the container", r#"docker ps -aq -f "$1""#, &[&label]).unwrap_or_default();
+    let mut passed = 0;
+    loop {
+        let end = compose.try_wait()?;
+        if let Some(signal) = signals.pending().next() {
+            let interrupted = Error::Exit(u8::try_from(128 + signal).unwrap_or(1));
+            // The first question may end with the login.
+            let container = (0..2).map(|_| find()).find(|id| !id.is_empty()).unwrap_or_default();
+            let flag = format!("--signal={signal}");
+            passed += 1;
+            let has_got_it = passed <= MAX_SIGNALS
+                && !container.is_empty()
+                && host.run("signal the container", &[DOCKER, "kill", &flag, container.trim()]).is_ok();
+            if !has_got_it || host.agent().session().is_some_and(|session| session.has_ended()) {
+                return Err(interrupted);
+            }
+        }
+        if let Some(status) = end {
+            return Ok(status);
+        }
+        until_created.take_if(|_| !find().is_empty());
+        thread::sleep(if until_created.is_some() { ASK_INTERVAL } else { CHECK_INTERVAL });
+    }
+}
