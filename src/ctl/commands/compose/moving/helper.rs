@@ -1,0 +1,134 @@
+//! A container through which a host's own `tar` and `find` reach the data. It works the same for each login that may use Docker,
+//! for each kind of volume, and for images without a shell. It ends with its standard input, so also if this command is killed.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, SystemTime};
+
+use overlay_deploy::compose::MovePlan;
+
+use crate::commands::compose::hosts::Host;
+use crate::error::Error;
+
+/// Runs the container `$1` with the label `$2` and further options. Its image is empty, and it borrows the host's programs.
+/// Only `SYS_ADMIN` lets `tar` see and set the extended attributes `trusted.*`.
+const RUN: &str = r#"name=$1 label=$2; shift 2
+    for path in /bin /lib /lib64 /usr /etc/ld.so.cache; do
+        if [ -e "$path" ]; then set -- "--volume=$path:$path:ro" "$@"; fi
+    done
+    image=$(head -c 1024 /dev/zero | docker import --message "$name" -)
+    trap 'docker rmi "$image" >/dev/null 2>&1 || true' EXIT
+    docker run --rm --interactive --name "$name" --label "$label" --network none --log-driver none --init=false \
+        --userns host --security-opt label=disable --cap-add SYS_ADMIN --env LC_ALL=C --workdir /data \
+        "$@" "$image" sh -c 'cat >/dev/null'"#;
+
+/// The time between two looks at whether the container runs.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A running container. Its scripts start in a folder in which each mount has its number as its name.
+pub(super) struct Helper {
+    pub(super) host: Arc<Host>,
+    name: String,
+    /// What keeps its standard input open, and the thread that waits for its end.
+    life: Option<(Sender<()>, JoinHandle<Option<Error>>)>,
+}
+
+impl Helper {
+    /// Starts one with these options of `docker run`.
+    pub(super) fn start(host: &Arc<Host>, project: &str, options: Vec<String>) -> Result<Self, Error> {
+        const DOING: &str = "start a container that reaches the data";
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let name = format!("overlay-move-{project}-{:x}", now.as_nanos());
+        let mut words = Vec::from(["sh", "-ec", RUN, "sh", &name].map(str::to_owned));
+        words.push(format!("{}={project}", MovePlan::HELPER_LABEL));
+        words.extend(options);
+        let ((running, stop), its_host) = (mpsc::channel(), Arc::clone(host));
+        let waiter = thread::spawn(move || {
+            its_host
+                .feed(DOING, &Vec::from_iter(words.iter().map(String::as_str)), &mut |input| {
+                    // A write fails once the container has ended by itself.
+                    while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                        input.write_all(b"\n")?;
+                    }
+                    Ok(())
+                })
+                .err()
+        });
+        while host.run(DOING, &["docker", "exec", &name, "true"]).is_err() {
+            if waiter.is_finished() {
+                let error = waiter.join().ok().flatten();
+                return Err(error.unwrap_or_else(|| host.error(DOING, "it has ended at once")));
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        Ok(Self { host: Arc::clone(host), name, life: Some((running, waiter)) })
+    }
+
+    /// Ends the containers of earlier runs, whose logins the host may not know to be dead.
+    pub(super) fn end_others(host: &Host, project: &str) -> Result<(), Error> {
+        let script = r#"ids=$(docker ps -aq -f "label=$1=$2"); [ -z "$ids" ] || docker rm --force $ids ||
+            [ -z "$(docker ps -q -f "label=$1=$2")" ]"#;
+        host.script("end an earlier copy", script, &[MovePlan::HELPER_LABEL, project]).map(drop)
+    }
+
+    /// The option that mounts a volume, or a path that exists.
+    pub(super) fn mount(number: usize, place: &str, is_writable: bool) -> String {
+        let kind = if place.starts_with('/') { "bind" } else { "volume,volume-nocopy" };
+        // Docker reads the option as a line of CSV.
+        let source = place.replace('"', "\"\"");
+        format!("--mount=type={kind},\"source={source}\",target=/data/{number},readonly={}", !is_writable)
+    }
+
+    pub(super) fn script(&self, doing: &str, script: &str, arguments: &[String]) -> Result<String, Error> {
+        self.host.run(doing, &self.words(script, arguments))
+    }
+
+    /// Runs a script, whose output becomes the input of a script of another helper. Returns what that one prints. `progress`
+    /// gets the number of bytes so far.
+    pub(super) fn pipe(
+        &self,
+        other: &Self,
+        [send, receive]: [&str; 2],
+        arguments: &[String],
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<String, Error> {
+        let mut received = Ok(String::new());
+        let sent = self.host.stream("read the data", &self.words(send, arguments), &mut |output| {
+            received = other.host.feed("write the data", &other.words(receive, arguments), &mut |input| {
+                relay(output, input, progress)
+            });
+            Ok(())
+        });
+        match (sent, received) {
+            // Each side fails if the other has, so either error may have the cause.
+            (Err(one), Err(other)) => Err(Error::Several(vec![other, one])),
+            (sent, received) => sent.and(received),
+        }
+    }
+
+    fn words<'a>(&'a self, script: &'a str, arguments: &'a [String]) -> Vec<&'a str> {
+        let command = ["docker", "exec", "--interactive", &self.name, "sh", "-ec", script, "sh"];
+        command.into_iter().chain(arguments.iter().map(String::as_str)).collect()
+    }
+}
+
+impl Drop for Helper {
+    fn drop(&mut self) {
+        if let Some((running, waiter)) = self.life.take() {
+            drop(running);
+            waiter.join().ok();
+        }
+    }
+}
+
+fn relay(from: &mut dyn Read, to: &mut dyn Write, progress: &mut dyn FnMut(u64)) -> io::Result<()> {
+    let (mut buffer, mut bytes) = (vec![0; 256 << 10], 0);
+    while let length @ 1.. = from.read(&mut buffer)? {
+        to.write_all(&buffer[..length])?;
+        bytes += length as u64;
+        progress(bytes);
+    }
+    Ok(())
+}

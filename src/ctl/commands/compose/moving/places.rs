@@ -1,0 +1,237 @@
+//! Looks at the places of the data on both hosts, and creates those of the target.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use overlay_api::text::list;
+use overlay_deploy::compose::{
+    ComposeContainer, Copied, CopyContent, CopyKind, DataCopy, FreeSpace, MovePlan,
+};
+use serde::Deserialize;
+
+use super::data;
+use super::helper::Helper;
+use crate::commands::compose::hosts::Host;
+use crate::commands::compose::lock::ProjectLock;
+use crate::commands::compose::source::Source;
+use crate::commands::compose::steps::Reporter;
+use crate::commands::compose::{failure, steps};
+use crate::error::Error;
+
+/// Defines `running`, which prints the containers that run, and those in its arguments. One may go between the two commands.
+pub(super) const RUNNING: &str = r#"
+    list() { ids=$(docker ps -q) || return; set -- "$@" $ids
+        if [ $# = 0 ]; then json=[]; else json=$(docker container inspect "$@"); fi; }
+    running() { list "$@" 2>/dev/null || list "$@"; printf %s "$json"; }"#;
+
+/// The output of `docker volume inspect`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Volume {
+    name: String,
+    driver: String,
+    labels: Option<BTreeMap<String, String>>,
+    options: Option<BTreeMap<String, String>>,
+}
+
+impl Volume {
+    /// The folder of the host that it stands for, if it is a bind mount.
+    fn folder(&self) -> Option<&str> {
+        let options = self.options.as_ref()?;
+        let is_bind = options.get("o")?.split(',').any(|it| it == "bind" || it == "rbind");
+        options.get("device").map(String::as_str).filter(|it| is_bind && it.starts_with('/'))
+    }
+}
+
+/// What the source has.
+pub(super) struct Origin {
+    pub(super) helper: Helper,
+    /// What each copy has.
+    pub(super) contents: Vec<CopyContent>,
+    /// The path of each copy without links.
+    pub(super) real_paths: Vec<String>,
+    volumes: Vec<Volume>,
+}
+
+impl Origin {
+    /// Looks at both hosts, and checks that the data can go from the one to the other. It leaves nothing behind.
+    pub(super) fn inspect(
+        source: &Source<'_>,
+        plan: &MovePlan,
+        [from, to]: [&Arc<Host>; 2],
+    ) -> Result<Self, Error> {
+        let (project, copies) = (&plan.project.name, &plan.copies);
+        let names = Vec::from_iter(copies.iter().filter(|it| it.is_volume()).map(|it| it.from.as_str()));
+        let script = r#"if [ $# = 0 ]; then echo []; else docker volume inspect -- "$@"; fi"#;
+        let volumes: Vec<Volume> = from.parse(&from.script("inspect the volumes", script, &names)?)?;
+        let mut sides = steps::try_map(&[(plan.source, from), (plan.target, to)], |(index, host)| {
+            let is_source = *index == plan.source;
+            let places =
+                Vec::from_iter(copies.iter().map(|it| if is_source { it.from.as_str() } else { &it.to }));
+            let script = r#"for place; do case $place in /*) readlink -f "$place" || echo "$place" ;; *) echo ;; esac; done"#;
+            let real_paths =
+                Vec::from_iter(host.script("follow links", script, &places)?.lines().map(str::to_owned));
+            let running: Vec<ComposeContainer> =
+                host.parse(&host.script("list the containers", &format!("{RUNNING}; running"), &[])?)?;
+            plan.check_users(*index, &running, &real_paths).map_err(|error| source.blame(&error))?;
+            let present = Vec::from_iter((0..copies.len()).filter(|n| is_source || copies[*n].is_on_target));
+            let helper = Helper::start(
+                host,
+                project,
+                present.iter().map(|n| Helper::mount(*n, places[*n], false)).collect(),
+            )?;
+            let contents =
+                BTreeMap::from_iter(present.iter().copied().zip(data::measure(&helper, &present)?));
+            Ok((helper, contents, real_paths))
+        })?;
+        let ((_, theirs, _), (helper, ours, real_paths)) = (sides.remove(1), sides.remove(0));
+        let origin = Self { helper, contents: ours.into_values().collect(), real_paths, volumes };
+        let theirs = Vec::from_iter((0..copies.len()).map(|n| theirs.get(&n).copied()));
+        plan.check_contents(&origin.contents, &theirs, &origin.free_space(to, copies)?)
+            .map_err(|error| source.blame(&error))?;
+        Ok(origin)
+    }
+
+    /// How many bytes are copied.
+    pub(super) fn bytes(&self) -> u64 {
+        self.contents.iter().map(|content| content.bytes).sum()
+    }
+
+    /// Gives each copy an empty place on the target, and returns a helper that can write there.
+    pub(super) fn make_room(
+        &self,
+        source: &Source<'_>,
+        plan: &MovePlan,
+        to: &Arc<Host>,
+        reporter: &Reporter,
+        lock: &ProjectLock,
+    ) -> Result<Helper, Error> {
+        let (helper, copies) = (self.create(plan, to)?, &plan.copies);
+        // Only now can a volume show that its driver has content for it, and a path that the login could not see.
+        let contents = data::measure(&helper, &Vec::from_iter(0..copies.len()))?;
+        let filled = Vec::from_iter((0..copies.len()).filter(|n| !contents[*n].is_empty));
+        if let Some(foreign) = filled.iter().map(|n| &copies[*n]).find(|copy| copy.leftover.is_none()) {
+            return Err(source.blame(&plan.occupied(foreign)));
+        }
+        data::check_apart(&self.helper, &helper, copies)?;
+        if !filled.is_empty() {
+            let titles = list(&Vec::from_iter(filled.iter().map(|n| &copies[*n].title)), 5);
+            reporter.say(&to.name, format!("deleting the earlier copy of {titles}"));
+            lock.check()?;
+            data::empty(&helper, &filled)?;
+        }
+        self.copy_records(plan, to).map(|()| helper)
+    }
+
+    fn create(&self, plan: &MovePlan, to: &Arc<Host>) -> Result<Helper, Error> {
+        let project = &plan.project.name;
+        let folder = folder(plan, plan.target);
+        for (copy, content) in plan.copies.iter().zip(&self.contents).filter(|(copy, _)| !copy.is_on_target) {
+            if let Some(path) = self.path_of(copy) {
+                make_path(to, project, folder, Path::new(path), content.kind)?;
+            }
+            if let Some(volume) = self.volume(copy) {
+                let mut words = vec![format!("--driver={}", volume.driver)];
+                for (option, pairs) in [("label", &volume.labels), ("opt", &volume.options)] {
+                    words.extend(
+                        pairs.iter().flatten().map(|(key, value)| format!("--{option}={key}={value}")),
+                    );
+                }
+                let words = Vec::from_iter(words.iter().map(String::as_str).chain(["--", &volume.name]));
+                to.script(&format!("create {}", copy.title), r#"docker volume create "$@""#, &words)?;
+            }
+        }
+        Helper::start(
+            to,
+            project,
+            plan.copies.iter().enumerate().map(|(n, it)| Helper::mount(n, &it.to, true)).collect(),
+        )
+    }
+
+    /// Passes on which of the user's files the project's folders have got, so that `up` can go on bringing edits.
+    fn copy_records(&self, plan: &MovePlan, to: &Host) -> Result<(), Error> {
+        for copy in plan.copies.iter().filter(|copy| copy.name.starts_with('.')) {
+            let [old, new] =
+                [plan.source, plan.target].map(|host| Copied::record_path(folder(plan, host), &copy.name));
+            let doing = format!("copy the record of {}", copy.name);
+            let record =
+                self.helper.host.script(&doing, r#"[ ! -e "$1" ] || cat "$1""#, &[&old.to_string_lossy()])?;
+            let script = r#"mkdir -p "${1%/*}"; cat >"$1.part"; if [ -s "$1.part" ]; then mv "$1.part" "$1"; else rm -f "$1.part" "$1"; fi"#;
+            to.feed(&doing, &["sh", "-ec", script, "sh", &new.to_string_lossy()], &mut |input| {
+                input.write_all(record.as_bytes())
+            })?;
+        }
+        Ok(())
+    }
+
+    fn volume(&self, copy: &DataCopy) -> Option<&Volume> {
+        self.volumes.iter().find(|volume| volume.name == copy.from)
+    }
+
+    /// The path of a copy on the target, unless Docker chooses it.
+    fn path_of<'a>(&'a self, copy: &'a DataCopy) -> Option<&'a str> {
+        self.volume(copy).map_or(Some(&copy.to), Volume::folder)
+    }
+
+    fn free_space(&self, to: &Host, copies: &[DataCopy]) -> Result<Vec<FreeSpace>, Error> {
+        let script = r#"root=$(docker info -f '{{.DockerRootDir}}')
+            for path; do
+                path=${path:-$root}; until [ -e "$path" ]; do path=$(dirname "$path"); done
+                printf '{"device": %s, "bytes": %s}\n' "$(stat -L -c %d "$path")" "$(($(stat -f -c '%a * %S' "$path")))"
+            done"#;
+        let paths = Vec::from_iter(copies.iter().map(|copy| self.path_of(copy).unwrap_or_default()));
+        to.script("find out how much room it has", script, &paths)?
+            .lines()
+            .map(|line| to.parse(line))
+            .collect()
+    }
+}
+
+/// The project's folder on a host.
+fn folder(plan: &MovePlan, host: usize) -> &Path {
+    plan.after.hosts[host].survey().map_or(Path::new(""), |survey| &survey.folder)
+}
+
+/// Makes an empty folder or file, unless the path exists. Where the login may not write, Docker does.
+fn make_path(
+    host: &Arc<Host>,
+    project: &str,
+    folder: &Path,
+    path: &Path,
+    kind: CopyKind,
+) -> Result<(), Error> {
+    const MAKE: &str = r#"if [ ! -e "$1" ]; then
+        mkdir -p "$(dirname "$1")"; if [ "$2" = file ]; then : >>"$1"; else mkdir "$1"; fi; fi"#;
+    // Other users of the host must not enter the project's folder. A link in it may lead to a former path that is gone.
+    const IN_FOLDER: &str = r#"umask 022; case $1 in "$3"/*)
+        mkdir -p "$3"; chmod 700 "$3"; if [ -L "$1" ] && [ ! -e "$1" ]; then rm "$1"; fi ;; esac"#;
+    let (doing, kind) =
+        (format!("create {}", path.display()), if kind == CopyKind::File { "file" } else { "folder" });
+    let script = format!("{IN_FOLDER}\n{MAKE}");
+    let made = host.script(&doing, &script, &[&path.to_string_lossy(), kind, &folder.to_string_lossy()]);
+    match (made, path.parent().zip(path.file_name())) {
+        (Err(_), Some((parent, name))) => {
+            let helper =
+                Helper::start(host, project, vec![format!("--volume={}:/data/0", parent.display())])?;
+            helper.script(&doing, MAKE, &[format!("0/{}", name.to_string_lossy()), kind.to_owned()]).map(drop)
+        }
+        (made, _) => made.map(drop),
+    }
+}
+
+/// Checks that the target has the ports free that the containers take of their own host. After the switch, that would be too late.
+pub(super) fn check_host_ports(plan: &MovePlan, to: &Host) -> Result<(), Error> {
+    for (protocol, port) in plan.host_ports() {
+        let script = r#"if command -v ss >/dev/null; then ss -Hln "--$1" "sport = :$2"; fi"#;
+        if !to
+            .script("list its ports", script, &[&protocol.to_string(), &port.to_string()])?
+            .trim()
+            .is_empty()
+        {
+            let cause = format!("{port}/{protocol} is in use on {}", to.name);
+            return Err(failure(cause, "stop the program that has the port, or choose another node"));
+        }
+    }
+    Ok(())
+}

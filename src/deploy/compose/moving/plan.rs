@@ -1,0 +1,454 @@
+//! Decides whether a service can move to a host, and what moves with it. A move changes the host and nothing else: the new
+//! containers have the settings and the image of the old ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::path::Path;
+
+use overlay_api::model::{Availability, Protocol};
+use overlay_api::text::list;
+
+use super::placeholder::anonymous_volumes;
+use super::{CopyState, DataCopy, MoveMark, MoveStep, copies};
+use crate::compose::json::text;
+use crate::compose::plan::group_of;
+use crate::compose::project::HostConstraint;
+use crate::compose::{
+    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Project, Store, SurveyedHost,
+    UpOptions, plan,
+};
+
+/// What the user asks of `move`.
+#[derive(Debug, Clone, Copy)]
+pub struct MoveRequest<'a> {
+    /// The service to move.
+    pub service: &'a str,
+    /// The host that it moves to.
+    pub target: usize,
+    /// Whether the old copy that an earlier move has left there may be deleted.
+    pub replaces_old_copy: bool,
+}
+
+/// A move of services from one host to another.
+#[derive(Debug, Clone)]
+pub struct MovePlan {
+    /// The host that they leave.
+    pub source: usize,
+    /// The host that they move to.
+    pub target: usize,
+    /// The services, each after those that it depends on.
+    pub services: Vec<String>,
+    /// Those that start on the target.
+    pub started: BTreeSet<String>,
+    /// Those that get containers there, but stay stopped.
+    pub stopped: BTreeSet<String>,
+    /// Their containers on the source.
+    pub old: Vec<ComposeContainer>,
+    /// What is copied.
+    pub copies: Vec<DataCopy>,
+    /// The step to begin with. Services that can run on both hosts at once have none: a rolling update moves them.
+    pub first: Option<MoveStep>,
+    /// The project, with the target as the only host of these services.
+    pub project: Project,
+    /// The cluster as it is when the new containers start.
+    pub after: ClusterSurvey,
+    /// What the user should know.
+    pub notes: Vec<String>,
+    /// The service that the user has named.
+    service: String,
+    /// The target's entries of [`Footprint::data`](crate::compose::Footprint::data).
+    pub(super) data: BTreeMap<String, BTreeSet<String>>,
+    /// The copied volumes that the source has recorded as the project's own.
+    pub(super) own_volumes: BTreeSet<String>,
+}
+
+/// Plans `move`. There is no plan if the service is on the target already.
+///
+/// # Errors
+/// The service cannot run on the target as it runs now, or its data cannot go there.
+pub fn plan_move(
+    project: &Project,
+    cluster: &ClusterSurvey,
+    request: MoveRequest<'_>,
+) -> Result<Option<MovePlan>, ComposeError> {
+    let (MoveRequest { service, target, .. }, hosts) = (request, &cluster.hosts);
+    let all = UpOptions { services: project.services.keys().cloned().collect(), ..UpOptions::default() };
+    let group = group_of(project, cluster, &all, service)?;
+    let options =
+        UpOptions { services: group.iter().map(|it| it.name.clone()).collect(), ..UpOptions::default() };
+    let containers = |host: usize| {
+        Vec::from_iter(group.iter().flat_map(|it| hosts[host].containers_of(&it.name)).cloned())
+    };
+    let (source, first, running) = match interrupted(cluster, request) {
+        Some((source, step, mark)) => (source, step, Some(&mark.running)),
+        None => {
+            let home = home(project, cluster, &options, service)?;
+            let is_left = |host: &usize| {
+                *host != target
+                    && hosts[*host].footprint.mark_of_service(service).is_none()
+                    && !containers(*host).is_empty()
+            };
+            let has_data = group.iter().any(|it| hosts[home].footprint.data.contains_key(&it.name));
+            match (0..hosts.len()).find(is_left).filter(|_| !has_data) {
+                _ if home != target => {
+                    let mark = hosts[target].footprint.mark_of_service(service);
+                    (
+                        home,
+                        MoveStep::Reserve,
+                        mark.filter(|it| it.state != CopyState::Old).map(|it| &it.running),
+                    )
+                }
+                Some(source) => (source, MoveStep::Reserve, None),
+                None if has_data || !containers(home).is_empty() => return Ok(None),
+                None => return Err(not_deployed(service)),
+            }
+        }
+    };
+    check_target(&group, service, [&hosts[source], &hosts[target]])?;
+    let (old, is_new) = (containers(source), first == MoveStep::Reserve);
+    let copies = if is_new {
+        copies::find(project, &group, &old, [&hosts[source], &hosts[target]])
+    } else {
+        Vec::new()
+    };
+    let has_record = group.iter().any(|it| hosts[source].footprint.data.contains_key(&it.name));
+    // Many hosts have a path by chance.
+    if is_new && old.is_empty() && !has_record && copies.iter().all(|it| it.name.starts_with('/')) {
+        return Err(not_deployed(service));
+    }
+
+    let runs = |it: &&ComposeContainer| it.runs() || it.status() == "restarting";
+    let mut started = BTreeSet::from_iter(old.iter().filter(runs).map(|it| it.service().to_owned()));
+    started.extend(running.into_iter().flatten().filter(|it| options.services.contains(*it)).cloned());
+    while let Some(joined) = group
+        .iter()
+        .filter(|it| started.contains(&it.name))
+        .flat_map(|it| &it.joins)
+        .find(|it| !started.contains(*it))
+    {
+        started.insert(joined.clone());
+    }
+    let has_anonymous =
+        |name: &str| old.iter().any(|it| it.service() == name && anonymous_volumes(it).next().is_some());
+    let with_data = group.iter().filter(|it| !it.data.is_empty() || has_anonymous(&it.name));
+    // A store that the source has never had must not pass for one that the target has lost.
+    let arriving = |service: &ComposeService| {
+        let names = service.data.iter().map(|store| (project.describe(store), project.is_remote(store)));
+        names
+            .filter(|(name, is_remote)| !is_new || *is_remote || copies.iter().any(|it| it.name == *name))
+            .map(|it| it.0)
+            .collect()
+    };
+    let mut moving = MovePlan {
+        source,
+        target,
+        services: options.services.iter().cloned().collect(),
+        stopped: &old.iter().map(|it| it.service().to_owned()).collect::<BTreeSet<_>>() - &started,
+        started,
+        data: with_data.map(|it| (it.name.clone(), arriving(it))).collect(),
+        own_volumes: copies
+            .iter()
+            .map(|it| it.name.clone())
+            .filter(|it| hosts[source].footprint.volumes.contains(it))
+            .collect(),
+        old,
+        copies,
+        first: Some(first),
+        project: pinned(project, &options, &hosts[target]),
+        after: cluster.clone(),
+        notes: notes(project, &group, [&hosts[source], &hosts[target]]),
+        service: service.to_owned(),
+    };
+    moving.foresee();
+    let arrival = plan(&moving.project, &moving.after, &options)?;
+    let differs = |it: &&ComposeContainer| {
+        arrival
+            .services
+            .iter()
+            .any(|plan| plan.service.name == it.service() && plan.revision != it.revision())
+    };
+    if let Some(container) = moving.old.iter().find(differs).filter(|_| is_new) {
+        let cause =
+            format!("{} was made from other settings or files than the file has now", container.name());
+        let hint = "a move changes only the host: run `overlayctl compose up` first, or leave the change out until the move is done";
+        return Err(ComposeError::of_service(container.service(), "", cause, hint));
+    }
+    let can_roll = moving.stopped.is_empty() && arrival.services.iter().all(|it| it.stops_first.is_none());
+    moving.services = arrival.services.iter().map(|it| it.service.name.clone()).collect();
+    if is_new && can_roll && moving.copies.is_empty() {
+        (moving.first, moving.after) = (None, cluster.clone());
+    } else if is_new {
+        moving.check_leftovers(&hosts[target], &containers(target), request)?;
+    }
+    Ok(Some(moving))
+}
+
+/// A move to the target that was interrupted after its switch: its source, the step that is due, and the source's mark.
+fn interrupted<'a>(
+    cluster: &'a ClusterSurvey,
+    request: MoveRequest<'_>,
+) -> Option<(usize, MoveStep, &'a MoveMark)> {
+    let (service, target) = (request.service, &cluster.hosts[request.target]);
+    if cluster.hosts.iter().any(|it| it.node.id != target.node.id && it.footprint.data.contains_key(service))
+    {
+        return None;
+    }
+    cluster.hosts.iter().enumerate().find_map(|(index, source)| {
+        let left = source.footprint.mark_of_service(service);
+        let left = left.filter(|it| it.state == CopyState::Old && it.peer == target.name())?;
+        let has_containers = left.services.iter().any(|it| source.containers_of(it).next().is_some());
+        let is_on_target =
+            target.footprint.data.contains_key(service) || target.footprint.services.contains(service);
+        let step = match target.footprint.mark_of_service(service) {
+            Some(it) if it.state == CopyState::Incomplete && it.peer == source.name() => {
+                MoveStep::MarkCurrent
+            }
+            None if is_on_target && (has_containers || !left.running.is_empty()) => MoveStep::Start,
+            _ => return None,
+        };
+        Some((index, step, left))
+    })
+}
+
+/// The host on which `up` would keep the services, if neither a constraint nor a drain were to send them away.
+fn home(
+    project: &Project,
+    cluster: &ClusterSurvey,
+    options: &UpOptions,
+    service: &str,
+) -> Result<usize, ComposeError> {
+    let (mut free, mut active) = (project.clone(), cluster.clone());
+    free.services.values_mut().for_each(|it| it.deploy.constraints.clear());
+    active.hosts.iter_mut().for_each(|host| host.node.availability = Availability::Active);
+    // A constraint may be all that tells which of several copies counts.
+    let present =
+        plan(&free, &active, options).or_else(|error| plan(project, &active, options).map_err(|_| error))?;
+    let used = present.services.iter().flat_map(|it| &it.hosts).filter(|(_, on_host)| on_host.count > 0);
+    let used = Vec::from_iter(BTreeSet::from_iter(used.map(|(host, _)| *host)));
+    let is_spread = present.services.iter().any(|it| it.service.deploy.is_spread());
+    match used[..] {
+        [home] if !is_spread => Ok(home),
+        [] => Err(not_deployed(service)),
+        _ => {
+            let hint = "choose its hosts in deploy.placement.constraints, and run `overlayctl compose up`";
+            Err(ComposeError::of_service(service, "deploy", "its containers spread over several hosts", hint))
+        }
+    }
+}
+
+fn not_deployed(service: &str) -> ComposeError {
+    let hint = "`overlayctl compose up` deploys it, on a host that deploy.placement.constraints allows";
+    ComposeError::of_service(service, "", "no host that answers has containers or data of it", hint)
+}
+
+fn check_target(
+    group: &[&ComposeService],
+    named: &str,
+    [source, target]: [&SurveyedHost; 2],
+) -> Result<(), ComposeError> {
+    let name = target.name();
+    if let Access::Absent { cause, hint, .. } = &target.access {
+        return Err(ComposeError::of_service(named, "", format!("{name} does not answer: {cause}"), hint));
+    }
+    if !target.takes_containers() {
+        let cause = format!("{name} has the availability {}", target.node.availability);
+        let hint = format!("run `overlayctl node update {name} --availability active`");
+        return Err(ComposeError::of_service(named, "", cause, hint));
+    }
+    let has = |host: &SurveyedHost, path| host.survey().is_some_and(|it| it.paths.contains(path));
+    for service in group {
+        let refuse =
+            |key, cause: String, hint: String| Err(ComposeError::of_service(&service.name, key, cause, hint));
+        if let Some(constraint) = service.deploy.constraints.iter().find(|it| !it.is_met_by(target)) {
+            let hint = format!(
+                "change the file so that it allows {name}, as with node.hostname=={name}, and run this again"
+            );
+            return refuse(
+                "deploy.placement.constraints",
+                format!("{name} does not meet {constraint}"),
+                hint,
+            );
+        }
+        if let Some(address) = service.ports.addresses().find(|it| *it == source.node.addr) {
+            let hint =
+                "publish the port without that address, and run `overlayctl compose up` first".to_owned();
+            return refuse("ports", format!("only {} has the address {address}", source.name()), hint);
+        }
+        for store in service.stores.keys().filter(|store| !service.data.contains(store)) {
+            if let Store::HostPath(path) = store
+                && has(source, path)
+                && !has(target, path)
+            {
+                let cause =
+                    format!("{name} lacks {}, which is the host's own and is not copied", path.display());
+                return refuse("volumes", cause, format!("provide it on {name}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn pinned(project: &Project, options: &UpOptions, target: &SurveyedHost) -> Project {
+    let mut project = project.clone();
+    let constraint = format!("node.id=={}", target.node.id).parse().ok().map(HostConstraint::Node);
+    for service in project.services.values_mut().filter(|it| options.services.contains(&it.name)) {
+        service.deploy.constraints.extend(constraint.clone());
+    }
+    project
+}
+
+fn notes(project: &Project, group: &[&ComposeService], [source, target]: [&SurveyedHost; 2]) -> Vec<String> {
+    let stores = BTreeSet::from_iter(group.iter().flat_map(|it| it.stores.keys()));
+    let remote = stores.into_iter().filter(|store| project.is_remote(store));
+    let mut notes = Vec::from_iter(
+        remote.map(|it| format!("{} is on a file server, and needs no copy", project.describe(it))),
+    );
+    for service in group {
+        let ports = service.ports.own_host_texts();
+        notes.extend((!ports.is_empty()).then(|| {
+            format!(
+                "{} has {} on {} afterwards, and no longer on {}",
+                service.name,
+                list(&ports, 10),
+                target.name(),
+                source.name()
+            )
+        }));
+    }
+    if let [Some(from), Some(to)] =
+        [source, target].map(|it| it.survey().map(|it| it.engine.image_architecture()))
+        && from != to
+    {
+        notes.push(format!(
+            "{} is {from} and {} is {to}, and the data is not converted",
+            source.name(),
+            target.name()
+        ));
+    }
+    notes
+}
+
+impl MovePlan {
+    /// The label of the containers that copy the data. Its value is the project's name.
+    pub const HELPER_LABEL: &'static str = "overlay.compose.move";
+
+    /// The names of the source and of the target.
+    pub fn names(&self) -> [&str; 2] {
+        [self.source, self.target].map(|host| self.after.hosts[host].name())
+    }
+
+    /// The options for the plan that starts these services.
+    pub fn options(services: &BTreeSet<String>) -> UpOptions {
+        UpOptions { services: services.clone(), ..UpOptions::default() }
+    }
+
+    /// The ports that the old containers have of their own host.
+    pub fn host_ports(&self) -> BTreeSet<(Protocol, u16)> {
+        self.old.iter().filter(|it| it.runs()).flat_map(ComposeContainer::fixed_host_ports).collect()
+    }
+
+    /// The restart policy that an old container gets back after a failure. A run that was killed may have taken its own.
+    pub fn restart_policy(&self, container: &ComposeContainer) -> String {
+        let policy = &container.host_config.restart_policy;
+        let in_file =
+            self.project.services.get(container.service()).and_then(|it| it.setting("restart").as_str());
+        match (text(&policy["Name"]), policy["MaximumRetryCount"].as_u64()) {
+            ("" | "no", _) => in_file.unwrap_or("no").to_owned(),
+            (name, Some(count @ 1..)) => format!("{name}:{count}"),
+            (name, _) => name.to_owned(),
+        }
+    }
+
+    /// Checks that the target has got the images that the old containers run.
+    ///
+    /// # Errors
+    /// The name of an image stands for another one by now.
+    pub fn check_images(&self) -> Result<(), ComposeError> {
+        let [Some(here), Some(there)] = [self.source, self.target].map(|it| self.after.hosts[it].survey())
+        else {
+            return Ok(());
+        };
+        let is_comparable = here.engine.image_architecture() == there.engine.image_architecture();
+        for container in
+            self.old.iter().filter(|_| is_comparable && self.first.is_none_or(MoveStep::is_preparation))
+        {
+            let name = &self.project.service(container.service())?.image;
+            if there.images.get(name).is_some_and(|it| it.fingerprint() != container.image_fingerprint()) {
+                let cause = format!("{name} is no longer the image that {} runs", container.name());
+                let hint = "a move changes only the host: run `overlayctl compose up` first";
+                return Err(ComposeError::of_service(container.service(), "image", cause, hint));
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes which containers of the moving services the target has.
+    pub fn set_placeholders(&mut self, containers: Vec<ComposeContainer>) {
+        if let Access::Answered(survey) = &mut self.after.hosts[self.target].access {
+            let is_moving = |it: &ComposeContainer| self.services.iter().any(|name| name == it.service());
+            survey.containers.retain(|it| !is_moving(it));
+            survey.containers.extend(containers.into_iter().filter(is_moving));
+        }
+    }
+
+    pub(super) fn refusal(&self, key: &str, cause: impl Display, hint: impl Display) -> ComposeError {
+        ComposeError::of_service(&self.service, key, cause, hint)
+    }
+
+    /// Makes `after` into the cluster as it is after the switch. The old containers are left out, because the move removes them.
+    fn foresee(&mut self) {
+        for step in [MoveStep::Reserve, MoveStep::Claim, MoveStep::MarkOld, MoveStep::MarkCurrent] {
+            if let Some(host) = self.recorded_by(step).filter(|_| self.first <= Some(step)) {
+                let mut footprint = self.after.hosts[host].footprint.clone();
+                self.record(step, &mut footprint);
+                self.after.hosts[host].footprint = footprint;
+            }
+        }
+        if let Access::Answered(survey) = &mut self.after.hosts[self.source].access {
+            survey.containers.retain(|it| self.old.iter().all(|old| old.id != it.id));
+        }
+        if let Access::Answered(survey) = &mut self.after.hosts[self.target].access {
+            for copy in &self.copies {
+                let path = Path::new(&copy.to);
+                _ = if copy.is_volume() {
+                    survey.volumes.insert(copy.to.clone())
+                } else {
+                    survey.paths.insert(path.into())
+                };
+                survey.empty_volumes.remove(&copy.to);
+                survey.empty_paths.remove(path);
+                survey.hidden_paths.remove(path);
+            }
+        }
+        if self.first == Some(MoveStep::Reserve) {
+            let mut placeholders = self.old.clone();
+            placeholders.retain(|it| anonymous_volumes(it).next().is_some());
+            placeholders.iter_mut().for_each(|it| "created".clone_into(&mut it.state.status));
+            self.set_placeholders(placeholders);
+        }
+    }
+
+    /// `containers` are those of the moving services on the target.
+    fn check_leftovers(
+        &self,
+        target: &SurveyedHost,
+        containers: &[ComposeContainer],
+        request: MoveRequest<'_>,
+    ) -> Result<(), ComposeError> {
+        let name = target.name();
+        if let Some(container) =
+            containers.iter().find(|it| target.footprint.mark_of_service(it.service()).is_none())
+        {
+            let cause = format!("{name} has the container {} already", container.name());
+            return Err(self.refusal("", cause, "run `overlayctl compose up` first, which removes it"));
+        }
+        let old = Vec::from_iter(
+            self.copies.iter().filter(|it| it.leftover == Some(CopyState::Old)).map(|it| &it.title),
+        );
+        if old.is_empty() || request.replaces_old_copy {
+            return Ok(());
+        }
+        let cause = format!("{name} still has the old copy of {} from an earlier move", list(&old, 5));
+        Err(self.refusal("volumes", cause, "add --replace-old-copy, which deletes that copy first"))
+    }
+}

@@ -1,0 +1,115 @@
+//! What the steps of a move write into the footprints of its two hosts. A step may be repeated.
+
+use std::collections::BTreeSet;
+
+use super::{CopyState, DataCopy, MoveMark, MovePlan, MoveStep};
+use crate::compose::survey::is_anonymous;
+use crate::compose::{ClusterSurvey, ComposeError, Footprint};
+
+impl MovePlan {
+    /// The host whose footprint a step changes, if it changes one.
+    pub const fn recorded_by(&self, step: MoveStep) -> Option<usize> {
+        match step {
+            MoveStep::Reserve | MoveStep::Claim | MoveStep::MarkCurrent | MoveStep::Discard => {
+                Some(self.target)
+            }
+            MoveStep::MarkOld | MoveStep::Close => Some(self.source),
+            _ => None,
+        }
+    }
+
+    /// Changes the footprint of that host.
+    pub fn record(&self, step: MoveStep, footprint: &mut Footprint) {
+        let [source, target] = self.names();
+        let stores = |is_among: fn(&DataCopy) -> bool| {
+            BTreeSet::from_iter(self.copies.iter().filter(|it| is_among(it)).map(|it| it.name.clone()))
+        };
+        let mark = |state, peer: &str, stores| MoveMark {
+            state,
+            peer: peer.to_owned(),
+            services: self.services.iter().cloned().collect(),
+            stores,
+            running: self.started.clone(),
+        };
+        let is_ours = |mark: &MoveMark| self.services.iter().any(|it| mark.services.contains(it));
+        match step {
+            MoveStep::Reserve => {
+                self.unmark(footprint);
+                footprint.moves.push(mark(CopyState::Reserved, source, stores(|it| it.leftover.is_none())));
+                // An old copy that is being deleted is no longer one to go back to.
+                let doomed = mark(CopyState::Incomplete, source, stores(|it| it.leftover.is_some()));
+                footprint.moves.extend(Some(doomed).filter(|it| !it.stores.is_empty()));
+                let survey = self.after.hosts[self.target].survey();
+                footprint.folder = survey.and_then(|it| it.folder.to_str()).map(str::to_owned);
+            }
+            MoveStep::Claim | MoveStep::Discard => {
+                self.unmark(footprint);
+                let state = if step == MoveStep::Claim { CopyState::Incomplete } else { CopyState::Reserved };
+                footprint.moves.push(mark(state, source, stores(|_| true)));
+                footprint.volumes.extend(self.own_volumes.iter().cloned());
+            }
+            MoveStep::MarkOld => {
+                self.unmark(footprint);
+                footprint.moves.push(mark(CopyState::Old, target, stores(|it| it.is_data)));
+                for service in &self.services {
+                    footprint.remove_containers(service);
+                    footprint.data.remove(service);
+                    footprint.former.remove(service);
+                }
+            }
+            MoveStep::MarkCurrent => {
+                footprint.moves.retain(|mark| mark.state != CopyState::Incomplete || !is_ours(mark));
+                footprint.data.extend(self.data.clone());
+                footprint.services.extend(self.started.iter().chain(&self.stopped).cloned());
+            }
+            MoveStep::Close => footprint.moves.retain_mut(|mark| {
+                let is_closed = mark.state == CopyState::Old && is_ours(mark);
+                mark.running.retain(|_| !is_closed);
+                !is_closed || !mark.stores.is_empty()
+            }),
+            _ => {}
+        }
+    }
+
+    fn unmark(&self, footprint: &mut Footprint) {
+        self.services.iter().for_each(|service| footprint.unmark_service(service));
+        self.copies.iter().for_each(|copy| footprint.unmark_store(&copy.name));
+    }
+}
+
+/// The footprint by which the old copy of a service's data on `host` counts again.
+///
+/// # Errors
+/// The host has no old copy, or another host still has the data that came after it.
+pub fn revive_old_copy(
+    cluster: &ClusterSurvey,
+    service: &str,
+    host: usize,
+) -> Result<Footprint, ComposeError> {
+    let (mut footprint, name) = (cluster.hosts[host].footprint.clone(), cluster.hosts[host].name());
+    let refuse = |cause: String, hint: String| Err(ComposeError::of_service(service, "volumes", cause, hint));
+    let is_old = |mark: &MoveMark| mark.state == CopyState::Old && mark.services.contains(service);
+    let Some(place) = footprint.moves.iter().position(is_old) else {
+        return refuse(format!("{name} has no old copy of its data"), "leave out --use-old-copy".to_owned());
+    };
+    let mark = footprint.moves.remove(place);
+    let mut holders =
+        cluster.hosts.iter().filter(|it| mark.services.iter().any(|one| it.footprint.data.contains_key(one)));
+    // Volumes that were deleted by hand are still recorded.
+    let is_a_volume = |store: &String| !store.starts_with(['.', '/']);
+    if let Some(holder) = holders.find(|holder| {
+        holder.survey().is_none_or(|it| {
+            mark.stores.iter().any(|store| !is_a_volume(store) || it.volumes.contains(store))
+        })
+    }) {
+        let holder = holder.name();
+        let hint = format!(
+            "--replace-old-copy brings that data to {name}. If {holder} is lost with it, run `overlayctl node rm {holder}` first"
+        );
+        return refuse(format!("{holder} has newer data than the old copy on {name}"), hint);
+    }
+    footprint
+        .data
+        .insert(service.to_owned(), mark.stores.into_iter().filter(|it| !is_anonymous(it)).collect());
+    Ok(footprint)
+}
