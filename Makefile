@@ -137,8 +137,9 @@ reference: ## Writes what is generated from the code: docs/reference
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 
-sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, and floating addresses
+sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, floating addresses, and deployments
 	ADDRESS_HISTORIES=5000 cargo test --release -p overlay-core --lib addresses::simulation
+	ROLLOUT_HISTORIES=10000 cargo test --release -p overlay-deploy --lib rollout::histories -- --nocapture
 	cargo test --release -p overlayd-cluster --lib a_thousand_nodes -- --test-threads 1 --nocapture
 	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) \
 	  cargo test --release -p overlayd-cluster --lib managers_lose_nothing -- --nocapture
