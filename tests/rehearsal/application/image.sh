@@ -10,9 +10,10 @@ echo "rehearsal: installing nginx and PostgreSQL into $folder/image.tar (once; a
 # shellcheck disable=SC2016  # apt-get expands it
 source=$(apt-get indextargets 'Created-By: Packages' 'Origin: Debian' 'Label: Debian' --format '$(REPO_URI)' | sed -n 1p)
 apt-config dump | grep -E '^Acquire::(https?::|Check-)' >"$folder/apt.conf" || true
-# PostgreSQL's compiler for queries and the translations would be half of the image.
+# Steps copy the image many times. PostgreSQL's compiler for queries, translations and manuals would be most of it.
 # shellcheck disable=SC2016  # so does mmdebstrap
 mmdebstrap --quiet --variant=essential --mode=root --aptopt="$folder/apt.conf" --include=libdbd-pg-perl,nginx,postgresql \
-    --customize-hook='rm -rf "$1"/usr/lib/*/libLLVM* "$1"/usr/lib/*/libz3* "$1"/usr/share/doc "$1"/usr/share/locale "$1"/var/lib/postgresql/*' \
+    --customize-hook='rm -rf "$1"/usr/lib/*/libLLVM* "$1"/usr/lib/*/libz3* "$1"/usr/lib/postgresql/*/lib/bitcode "$1"/var/lib/postgresql/*' \
+    --customize-hook='rm -rf "$1"/usr/lib/*/gconv "$1"/usr/share/doc "$1"/usr/share/i18n "$1"/usr/share/locale "$1"/usr/share/man' \
     bookworm "$folder/new.tar" "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $source bookworm main"
 mv "$folder/new.tar" "$folder/image.tar"
