@@ -7,7 +7,7 @@ use overlay_api::model::{Constraint, parse_duration};
 use overlay_api::text::split_hint;
 use serde_json::Value;
 
-use crate::compose::json::{entries, items, text};
+use crate::compose::json::{items, text};
 use crate::compose::survey::image_architecture;
 use crate::compose::{ComposeError, SurveyedHost};
 
@@ -40,11 +40,7 @@ pub(crate) struct Deploy {
 }
 
 impl Deploy {
-    pub(super) fn read(
-        service: &str,
-        settings: &Value,
-        notes: &mut Vec<String>,
-    ) -> Result<Self, ComposeError> {
+    pub(super) fn read(service: &str, settings: &Value) -> Result<Self, ComposeError> {
         let deploy = &settings["deploy"];
         let (placement, update) = (&deploy["placement"], &deploy["update_config"]);
         let number = |value: &Value| value.as_u64().map(|count| usize::try_from(count).unwrap_or(usize::MAX));
@@ -66,14 +62,6 @@ impl Deploy {
         };
         let constraints =
             items(&placement["constraints"]).iter().map(|it| HostConstraint::parse(service, text(it)));
-        if !items(&placement["preferences"]).is_empty() {
-            notes.push(
-                "deploy.placement.preferences is ignored: containers spread evenly over the hosts".to_owned(),
-            );
-        }
-        if entries(&deploy["labels"]).next().is_some() {
-            notes.push("deploy.labels is ignored; proxies read the setting labels".to_owned());
-        }
         Ok(Self {
             scale,
             max_per_host: number(&placement["max_replicas_per_node"]).filter(|max| *max > 0),

@@ -3,14 +3,20 @@
 //!
 //! | module | reads |
 //! |---|---|
+//! | `keys` | what becomes of each key of Compose's schema |
 //! | `service` | a service, with its dependencies |
+//! | `dependencies` | those of all services, from the file or from the containers |
+//! | `hooks` | what runs before and after a container's start, and before its stop |
 //! | `deploy` | how many containers it has, where, and how they are replaced |
 //! | `ports` | which ports are open on all hosts |
 //! | `mounts` | which files are copied, and which are data |
 //! | `networks` | which networks become the cluster's |
 //! | `policies` | the policies, with the names that they have in the cluster |
 
+mod dependencies;
 mod deploy;
+mod hooks;
+mod keys;
 mod mounts;
 mod networks;
 mod policies;
@@ -23,13 +29,17 @@ use std::path::{Path, PathBuf};
 use overlay_api::model::Policy;
 use serde_json::Value;
 
+pub use self::dependencies::Dependencies;
 pub(super) use self::deploy::{HostConstraint, Scale};
+pub use self::hooks::{HOOK_LABEL, Hook, PreStart};
+use self::keys::Remarks;
+pub use self::keys::is_classified;
 pub use self::mounts::Store;
 pub(super) use self::mounts::{Source, data_path};
 pub(super) use self::networks::ProjectNetwork;
 pub(super) use self::policies::is_confined;
 pub(super) use self::service::NAMESPACE_KEYS;
-pub use self::service::{ComposeService, Condition, PullPolicy};
+pub use self::service::{ComposeService, Condition};
 use super::ComposeError;
 use super::json::{entries, text};
 
@@ -48,6 +58,9 @@ pub struct Project {
     pub(super) policies: BTreeMap<Vec<String>, Policy>,
     /// Compose's output, for the definitions of volumes, configs and secrets.
     pub(super) document: Value,
+    /// The two texts that it was read from.
+    pub(super) outputs: [String; 2],
+    remarks: Remarks,
 }
 
 impl Project {
@@ -56,6 +69,7 @@ impl Project {
     /// # Errors
     /// The text is not Compose's, or a setting cannot work on several hosts.
     pub fn read(config: &str, unresolved: &str, folder: &Path) -> Result<Self, ComposeError> {
+        let outputs = [config, unresolved].map(str::to_owned);
         // Compose prints a file that it could read again.
         let parse = |text: &str| serde_json::from_str::<Value>(&text.replace("$$", "$")).unwrap_or_default();
         let (mut document, unresolved) = (parse(config), parse(unresolved));
@@ -69,13 +83,24 @@ impl Project {
                 "add one, or choose a --profile",
             ));
         }
+        service::mend_output(&mut document["services"]);
+        let remarks = Remarks::read(&document)?;
         service::links_to_aliases(&mut document["services"]);
         let mut networks = BTreeMap::new();
         for (key, definition) in entries(&document["networks"]) {
             networks.insert(key.clone(), ProjectNetwork::read(&name, key, definition)?);
         }
         let (services, policies) = Default::default();
-        let mut project = Self { name, folder: folder.to_owned(), services, networks, policies, document };
+        let mut project = Self {
+            name,
+            folder: folder.to_owned(),
+            services,
+            networks,
+            policies,
+            document,
+            outputs,
+            remarks,
+        };
         let mut services = BTreeMap::new();
         for (name, settings) in entries(&project.document["services"]) {
             let unresolved = &unresolved["services"][name];
@@ -86,6 +111,11 @@ impl Project {
         project.services = services;
         project.policies = policies::read(&project)?;
         Ok(project)
+    }
+
+    /// What the plan must say about the settings of these services, and about those of the whole project.
+    pub fn notes(&self, services: &BTreeSet<String>) -> Vec<String> {
+        self.remarks.about(services)
     }
 
     /// Gives a service another number of containers.

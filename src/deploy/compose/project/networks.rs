@@ -66,6 +66,9 @@ impl ProjectNetwork {
                 .subnets
                 .extend(format!("fd{}:{}:{}::/64", &id[..2], &id[2..6], &id[6..10]).parse::<ipnet::IpNet>());
         }
+        let ipam = &definition["ipam"];
+        ignored.extend((!["", "default"].contains(&text(&ipam["driver"]))).then(|| "ipam.driver".to_owned()));
+        ignored.extend(entries(&ipam["options"]).next().map(|_| "ipam.options".to_owned()));
         ignored.extend((definition["enable_ipv4"] == false).then(|| "enable_ipv4".to_owned()));
         Ok(Self::Own(network, ignored))
     }

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use overlay_api::model::{Name, Protocol, Publish};
 use serde_json::{Map, Value, json};
 
+use super::dependencies::{self, DEPENDENCIES_LABEL};
 use super::deploy::{self, Deploy, MAX_REPLICAS, Scale};
+use super::hooks::{HAS_HOOKS_LABEL, Hook};
 use super::mounts::{self, Source, Store};
 use super::ports::Ports;
 use super::{Project, ProjectNetwork};
-use crate::compose::ComposeError;
 use crate::compose::json::{entries, items, section, text};
+use crate::compose::{ComposeError, PullPolicy};
 
 /// The settings that can name the container whose namespace a service shares.
 pub(crate) const NAMESPACE_KEYS: [&str; 3] = ["network_mode", "pid", "ipc"];
@@ -38,6 +40,14 @@ pub struct ComposeService {
     pub cluster_service: Name,
     /// The services whose namespaces or volumes it takes over.
     pub joins: BTreeSet<String>,
+    /// What runs once for each release, before its first container starts.
+    pub pre_start: Vec<Hook>,
+    /// The images that the hooks of `pre_start` name, without the service's own.
+    pub hook_images: BTreeSet<String>,
+    /// Its `depends_on`, as the value of a label.
+    depends_on: String,
+    /// The section `bind` of its mounts as Compose has printed it, by their targets. Versions of Compose differ in its defaults.
+    bind_options: BTreeMap<String, Value>,
     /// The services that take its containers with them when theirs are replaced.
     pub(crate) follows: BTreeSet<String>,
     pub(crate) deploy: Deploy,
@@ -60,19 +70,6 @@ pub struct ComposeService {
     pub(crate) settings: Map<String, Value>,
 }
 
-/// When a service's image is pulled or built.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PullPolicy {
-    /// If no machine has it.
-    Missing,
-    /// It is pulled each time.
-    Always,
-    /// It is never pulled.
-    Never,
-    /// It is built each time.
-    Build,
-}
-
 /// What a service waits for before it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Condition {
@@ -84,6 +81,13 @@ pub struct Condition {
     pub is_required: bool,
 }
 
+impl Condition {
+    pub(super) fn new(condition: &str, is_required: bool) -> Self {
+        let is_completed = condition == "service_completed_successfully";
+        Self { is_healthy: condition == "service_healthy", is_completed, is_required }
+    }
+}
+
 impl ComposeService {
     pub(super) fn read(
         project: &Project,
@@ -91,15 +95,6 @@ impl ComposeService {
         settings: &Value,
         unresolved: &Value,
     ) -> Result<Self, ComposeError> {
-        let refuse = |key, cause: &str, hint: &str| Err(ComposeError::of_service(name, key, cause, hint));
-        if let Some(key) = ["provider", "models"].into_iter().find(|key| !settings[key].is_null()) {
-            return refuse(
-                key,
-                "only Compose on one machine can run it",
-                "run it there with `docker compose up`",
-            );
-        }
-        let mut notes = Vec::new();
         let networks: Vec<String> = entries(&settings["networks"]).map(|(key, _)| key.clone()).collect();
         let can_publish =
             networks.iter().filter_map(|key| project.networks.get(key)).any(|network| match network {
@@ -121,27 +116,23 @@ impl ComposeService {
         let dependencies = || {
             entries(&settings["depends_on"]).filter(|(it, _)| project.document["services"].get(it).is_some())
         };
-        let condition = |on: &Value| Condition {
-            is_healthy: on["condition"] == "service_healthy",
-            is_completed: on["condition"] == "service_completed_successfully",
-            is_required: on["required"] != false,
-        };
+        let condition = |on: &Value| Condition::new(text(&on["condition"]), on["required"] != false);
         let mut service = Self {
             name: name.to_owned(),
-            image: settings["image"]
-                .as_str()
-                .map_or_else(|| format!("{}-{name}", project.name), str::to_owned),
+            image: image_name(project, name, settings),
             is_built: !settings["build"].is_null(),
-            pull_policy: match text(&settings["pull_policy"]) {
-                "always" => PullPolicy::Always,
-                "never" => PullPolicy::Never,
-                "build" => PullPolicy::Build,
-                _ => PullPolicy::Missing,
-            },
+            pull_policy: PullPolicy::read(text(&settings["pull_policy"])),
             platform: settings["platform"].as_str().map(str::to_owned),
             dependencies: dependencies().map(|(other, on)| (other.clone(), condition(on))).collect(),
             cluster_service,
             joins: BTreeSet::new(),
+            pre_start: Hook::read_all(&settings["pre_start"]),
+            hook_images: BTreeSet::new(),
+            depends_on: dependencies::label(&settings["depends_on"]),
+            bind_options: items(&settings["volumes"])
+                .iter()
+                .filter_map(|mount| Some((text(&mount["target"]).to_owned(), mount.get("bind")?.clone())))
+                .collect(),
             // Compose says `restart` for each link.
             follows: dependencies()
                 .filter(|(other, on)| {
@@ -149,7 +140,7 @@ impl ComposeService {
                 })
                 .map(|(other, _)| other.clone())
                 .collect(),
-            deploy: Deploy::read(name, settings, &mut notes)?,
+            deploy: Deploy::read(name, settings)?,
             ports: Ports::read(name, settings, can_publish)?,
             networks,
             stores: BTreeMap::new(),
@@ -157,16 +148,14 @@ impl ComposeService {
             anonymous_volume: None,
             binds: BTreeMap::new(),
             files: BTreeMap::new(),
-            notes,
+            notes: Vec::new(),
             settings: for_compose(settings),
         };
         mounts::read(project, &mut service, settings, unresolved);
         service.read_joins(project)?;
         service.check_files(project)?;
         service.set_scale(service.deploy.scale)?;
-        if !items(&settings["pre_stop"]).is_empty() {
-            service.notes.push("pre_stop does not run when a container is removed".to_owned());
-        }
+        service.read_images(project);
         if service
             .stores
             .keys()
@@ -175,6 +164,18 @@ impl ComposeService {
             service.notes.push("Docker's socket shows only the containers of one host".to_owned());
         }
         Ok(service)
+    }
+
+    /// Finds the further images that it needs. A mount may name a service for its image, and Compose gets no other service.
+    fn read_images(&mut self, project: &Project) {
+        let of_hooks = self.pre_start.iter().filter_map(|hook| hook.image.clone());
+        self.hook_images = of_hooks.filter(|image| *image != self.image).collect();
+        let mounts = self.settings.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten();
+        for source in mounts.filter(|mount| mount["type"] == "image").filter_map(|it| it.get_mut("source")) {
+            if let Some(other) = project.document["services"].get(text(source)) {
+                *source = image_name(project, text(source), other).into();
+            }
+        }
     }
 
     /// Finds the services whose namespaces and volumes it uses. Afterwards, the settings name each as `service:NAME`.
@@ -213,8 +214,7 @@ impl ComposeService {
             *setting = join("volumes_from", &format!("{kind}{}", text(setting)))?;
         }
         for other in &self.joins {
-            let started = Condition { is_healthy: false, is_completed: false, is_required: true };
-            self.dependencies.entry(other.clone()).or_insert(started);
+            self.dependencies.entry(other.clone()).or_insert(Condition::new("service_started", true));
             self.follows.insert(other.clone());
         }
         Ok(())
@@ -263,6 +263,30 @@ impl ComposeService {
         self.settings.get(key).unwrap_or(&Value::Null)
     }
 
+    /// Whether it has hooks that run in its containers. They are read from the file of the revision, so the host must keep that.
+    pub fn has_exec_hooks(&self) -> bool {
+        ["post_start", "pre_stop"].iter().any(|key| !items(self.setting(key)).is_empty())
+    }
+
+    /// Makes the changes to its settings for Compose that are no part of the revision, and so replace no container.
+    pub(crate) fn adorn(&self, settings: &mut Map<String, Value>) {
+        // Compose would run the hooks again. It has read the files of labels, which a rollback does not have.
+        settings.retain(|key, _| !["pre_start", "label_file"].contains(&key.as_str()));
+        let labels = section(settings, "labels");
+        labels.insert(DEPENDENCIES_LABEL.to_owned(), self.depends_on.as_str().into());
+        labels.insert(HAS_HOOKS_LABEL.to_owned(), self.has_exec_hooks().to_string().into());
+        // A path of the host may be on a disk that is not mounted, and the file decides whether it is then created.
+        for mount in settings.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten() {
+            let target = text(&mount["target"]);
+            let is_of_host = matches!(self.binds.get(target), Some(Source::Host(_)));
+            if let Some((options, bind)) =
+                self.bind_options.get(target).filter(|_| is_of_host).zip(mount.get_mut("bind"))
+            {
+                bind.clone_from(options);
+            }
+        }
+    }
+
     pub(crate) fn fixed_address(&self) -> Option<&str> {
         let of_networks = entries(self.setting("networks"))
             .flat_map(|(_, it)| ["ipv4_address", "ipv6_address", "mac_address"].map(|key| &it[key]));
@@ -291,6 +315,10 @@ impl ComposeService {
     }
 }
 
+fn image_name(project: &Project, service: &str, settings: &Value) -> String {
+    settings["image"].as_str().map_or_else(|| format!("{}-{service}", project.name), str::to_owned)
+}
+
 /// The settings without those that only say where and when containers run, and without what versions of Compose differ in.
 fn for_compose(settings: &Value) -> Map<String, Value> {
     let mut settings = settings.as_object().cloned().unwrap_or_default();
@@ -304,6 +332,24 @@ fn for_compose(settings: &Value) -> Map<String, Value> {
         section(mount, "bind").insert("create_host_path".to_owned(), true.into());
     }
     settings
+}
+
+/// Corrects what Compose prints and cannot read again: capital letters in the limits of devices, and no word of a limit of 0.
+pub(super) fn mend_output(services: &mut Value) {
+    fn values<'a>(parent: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+        parent.get_mut(key).and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut)
+    }
+    for settings in services.as_object_mut().into_iter().flat_map(Map::values_mut) {
+        let devices = values(settings, "blkio_config").filter_map(Value::as_array_mut).flatten();
+        for device in devices.filter_map(Value::as_object_mut) {
+            *device = std::mem::take(device).into_iter().map(|(key, it)| (key.to_lowercase(), it)).collect();
+        }
+        for limit in values(settings, "ulimits").filter_map(Value::as_object_mut) {
+            for key in ["soft", "hard"] {
+                limit.entry(key).or_insert(0.into());
+            }
+        }
+    }
 }
 
 /// The services that one is linked to, each with the name that it uses for it.
