@@ -1,6 +1,6 @@
 //! Finds the user's Compose files, and has Compose read them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Write};
@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use clap::Args;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
-use overlay_deploy::compose::{ComposeError, KnownFile, Outline, Project};
+use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Project};
 
 use super::failure;
 use super::hosts::{DOCKER, capture, capture_both};
@@ -27,7 +27,7 @@ pub(super) struct SourceArgs {
     /// Compose file, or "-" for standard input; may be repeated [default: as Compose finds it]
     #[arg(short = 'f', long = "file", value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Name of the project; with it, only "up" needs a file
+    /// Name of the project; with it, only "up", "run", "pull", "build" and "move" need a file
     #[arg(short, long, value_name = "NAME", value_parser = project_name)]
     project_name: Option<String>,
     /// Folder from which relative paths start [default: that of the first file]
@@ -53,6 +53,15 @@ fn project_name(text: &str) -> Result<String, String> {
 }
 
 impl SourceArgs {
+    /// Adds the options that follow the subcommand.
+    pub(super) fn merge(&mut self, later: Self) {
+        self.files.extend(later.files);
+        self.env_file.extend(later.env_file);
+        self.profile.extend(later.profile);
+        self.project_name = later.project_name.or(self.project_name.take());
+        self.project_directory = later.project_directory.or(self.project_directory.take());
+    }
+
     pub(super) fn project_name(&self) -> Result<String, Error> {
         if let Some(name) = &self.project_name {
             return Ok(name.clone());
@@ -66,7 +75,7 @@ impl SourceArgs {
             let outline = Source::find(self)?.outline()?;
             return Ok((outline.name.clone(), KnownFile::Read(outline)));
         };
-        let file = match self.outline_if_any() {
+        let file = match self.source_if_any().and_then(|source| source.map(|it| it.outline()).transpose()) {
             Ok(outline) => outline.map_or(KnownFile::Missing, KnownFile::Read),
             Err(error) => {
                 warn(&[error.to_string()], progress)?;
@@ -76,17 +85,32 @@ impl SourceArgs {
         Ok((name.clone(), file))
     }
 
+    /// The project's name, and the dependencies of the file's active services and of the `named` ones, if there is a file.
+    pub(super) fn project_and_dependencies(
+        &self,
+        named: &[String],
+        progress: &mut dyn Write,
+    ) -> Result<(String, Option<Dependencies>), Error> {
+        let Some(name) = &self.project_name else {
+            let ([config, _], _) = Source::find(self)?.config_for(named)?;
+            return Ok((outline(&config)?.name, Some(Dependencies::read(&config))));
+        };
+        let config =
+            self.source_if_any().and_then(|source| source.map(|it| it.config_for(named)).transpose());
+        let config = config.or_else(|error| warn(&[error.to_string()], progress).map(|()| None))?;
+        Ok((name.clone(), config.map(|([config, _], _)| Dependencies::read(&config))))
+    }
+
     /// Whether a file that is found may be another project's, because the user has named only the project.
     pub(super) fn is_file_a_guess(&self) -> bool {
         self.project_name.is_some() && self.files.is_empty()
     }
 
-    fn outline_if_any(&self) -> Result<Option<Outline>, Error> {
+    fn source_if_any(&self) -> Result<Option<Source<'_>>, Error> {
         if self.files.iter().any(|file| files::is_stdin(file)) && io::stdin().is_terminal() {
             return Err(failure("the file is not read from a terminal", "pipe it into the command"));
         }
-        let source = Source::find(self)?;
-        (!source.files.is_empty()).then(|| source.outline()).transpose()
+        Ok(Some(Source::find(self)?).filter(|source| !source.files.is_empty()))
     }
 }
 
@@ -98,6 +122,8 @@ pub(super) struct Source<'a> {
     /// The content of the file `-`.
     input: Vec<u8>,
     folder: PathBuf,
+    /// For an earlier release, the variables of its secrets and configs. The user's files of variables then do not count.
+    variables: Option<BTreeMap<String, String>>,
 }
 
 impl<'a> Source<'a> {
@@ -110,7 +136,8 @@ impl<'a> Source<'a> {
         };
         let parent = paths.first().filter(|path| !files::is_stdin(path)).and_then(|path| path.parent());
         let folder = args.project_directory.as_deref().or(parent).unwrap_or(Path::new("."));
-        let mut source = Self { args, files: Vec::new(), input: Vec::new(), folder: absolute(folder) };
+        let mut source =
+            Self { args, files: Vec::new(), input: Vec::new(), folder: absolute(folder), variables: None };
         for path in &paths {
             let (name, content) = (files::name(path), files::read(path, MAX_FILE_BYTES)?);
             if content.len() > MAX_FILE_BYTES {
@@ -125,19 +152,29 @@ impl<'a> Source<'a> {
         Ok(source)
     }
 
-    /// Passes on what Compose warns of, such as a variable that is not set.
-    pub(super) fn read(&self, progress: &mut dyn Write) -> Result<Project, Error> {
-        let [config, log] = self.config(&["--format=json"])?;
+    /// Stands for the files of an earlier release, and reads none.
+    pub(super) fn of_release(args: &'a SourceArgs, variables: BTreeMap<String, String>) -> Self {
+        Self {
+            args,
+            files: Vec::new(),
+            input: Vec::new(),
+            folder: PathBuf::from("/"),
+            variables: Some(variables),
+        }
+    }
+
+    /// Reads the services of the active profiles, and the `named` ones with their dependencies. Passes on what Compose warns of,
+    /// such as a variable that is not set.
+    pub(super) fn read_for(&self, named: &[String], progress: &mut dyn Write) -> Result<Project, Error> {
+        let ([config, log], services) = self.config_for(named)?;
         warn(&Vec::from_iter(BTreeSet::from_iter(log.lines().map(message))), progress)?;
         // Without it, only the paths in the project's folder count as the project's.
-        let [unresolved, _] = self.config(&["--format=json", "--no-path-resolution"]).unwrap_or_default();
+        let [unresolved, _] = self.config(&["--no-path-resolution"], &services).unwrap_or_default();
         Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))
     }
 
     fn outline(&self) -> Result<Outline, Error> {
-        let [config, _] = self.config(&["--format=json"])?;
-        Outline::read(&config)
-            .ok_or_else(|| failure("Compose has not told the project's name", "give it with --project-name"))
+        outline(&self.config(&[], &[])?[0])
     }
 
     /// The names of the services of all profiles.
@@ -149,10 +186,11 @@ impl<'a> Source<'a> {
     pub(super) fn build(
         &self,
         services: &[&str],
+        options: &[String],
         at: impl FnOnce(&mut Command) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut command = self.compose()?;
-        at(command.args(["build", "--"]).args(services))?;
+        at(command.arg("build").args(options).arg("--").args(services))?;
         let mut feed = |input: &mut dyn Write| input.write_all(&self.input);
         super::hosts::pass_through(&mut command, &mut feed).map_err(|cause| {
             failure(
@@ -172,18 +210,44 @@ impl<'a> Source<'a> {
 
     /// Compose for a file of ours on its standard input. It still finds the variables of the user's secrets.
     pub(super) fn for_rendered(&self, project: &str) -> Result<Command, Error> {
+        self.for_rendered_at(project, Path::new("-"))
+    }
+
+    /// The same for a file of ours at a path.
+    pub(super) fn for_rendered_at(&self, project: &str, file: &Path) -> Result<Command, Error> {
         let mut command = program()?;
-        command.args(["--ansi=never", "--file=-"]).arg(option("project-name", project));
+        command.arg("--ansi=never").arg(option("file", file)).arg(option("project-name", project));
         command.arg(option("project-directory", &self.folder));
-        command.args(self.args.env_file.iter().map(|file| option("env-file", file)));
+        match &self.variables {
+            Some(variables) => command.arg("--env-file=/dev/null").envs(variables),
+            None => command.args(self.args.env_file.iter().map(|file| option("env-file", file))),
+        };
         // The file has one service, so Compose takes all others for orphans.
         command.env("COMPOSE_IGNORE_ORPHANS", "true").env("COMPOSE_REMOVE_ORPHANS", "false");
         command.env("DOCKER_DEFAULT_PLATFORM", "");
         Ok(command)
     }
 
-    fn config(&self, options: &[&str]) -> Result<[String; 2], Error> {
-        self.run(self.compose()?.arg("config").args(options))
+    /// Compose's output for the active services and the `named` ones, and the services that Compose must be asked for to that
+    /// end. An option `--profile` would override the user's `COMPOSE_PROFILES`, and add the profile's other services.
+    fn config_for(&self, named: &[String]) -> Result<([String; 2], Vec<String>), Error> {
+        let output = self.config(&[], &[])?;
+        let mut services = Vec::from_iter(Dependencies::read(&output[0]).services().cloned());
+        let mut inactive = Vec::from_iter(named.iter().filter(|name| !services.contains(name)).cloned());
+        if !inactive.is_empty() {
+            // The caller has the better error for a name that no profile has.
+            let all = self.all_services()?;
+            inactive.retain(|name| all.lines().any(|line| line == name));
+        }
+        if inactive.is_empty() {
+            return Ok((output, Vec::new()));
+        }
+        services.append(&mut inactive);
+        Ok((self.config(&[], &services)?, services))
+    }
+
+    fn config(&self, options: &[&str], services: &[String]) -> Result<[String; 2], Error> {
+        self.run(self.compose()?.args(["config", "--format=json"]).args(options).arg("--").args(services))
     }
 
     fn run(&self, command: &mut Command) -> Result<[String; 2], Error> {
@@ -208,6 +272,11 @@ impl<'a> Source<'a> {
         command.args(args.profile.iter().map(|profile| option("profile", profile)));
         Ok(command)
     }
+}
+
+fn outline(config: &str) -> Result<Outline, Error> {
+    Outline::read(config)
+        .ok_or_else(|| failure("Compose has not told the project's name", "give it with --project-name"))
 }
 
 /// The text in a line of Compose's log, as in `time="…" level=warning msg="…"`.

@@ -1,0 +1,86 @@
+//! Runs the hooks `post_start` and `pre_stop` where this command, and not Compose, starts or stops a container. They are those
+//! that the container was deployed with, so no file of the user is needed.
+
+use std::path::Path;
+use std::process::Command;
+
+use overlay_api::routes;
+use overlay_deploy::compose::{ComposeContainer, Footprint, Hook, PROJECT_LABEL, Placing};
+
+use super::clients::Clients;
+use super::hosts::{DOCKER, Host, capture};
+use super::{failure, steps};
+use crate::error::Error;
+
+/// Runs `pre_stop` in those of the containers that run. A failure is only reported: the hook is part of the container, so no
+/// change of the file could ever get rid of it.
+pub(super) fn pre_stop(clients: Clients<'_>, host: &Host, containers: &[&ComposeContainer]) {
+    let running = Vec::from_iter(containers.iter().filter(|container| container.status() == "running"));
+    for result in steps::map(&running, |container| run(clients, host, container, "pre_stop")) {
+        if let Err(error) = result {
+            clients.reporter.warn(format!("{error}; the container stops all the same"));
+        }
+    }
+}
+
+/// Runs `post_start` in a container that has just started.
+pub(super) fn post_start(
+    clients: Clients<'_>,
+    host: &Host,
+    container: &ComposeContainer,
+) -> Result<(), Error> {
+    run(clients, host, container, "post_start")
+}
+
+fn run(clients: Clients<'_>, host: &Host, container: &ComposeContainer, key: &str) -> Result<(), Error> {
+    let hooks = match Hook::is_in(container) {
+        Some(false) => return Ok(()),
+        Some(true) => read(clients, host, container, key)?,
+        // Version 0.2.0 has kept the file only for a service that stops before its successor starts.
+        None => read(clients, host, container, key).unwrap_or_default(),
+    };
+    for hook in &hooks {
+        clients.reporter.say(&host.name, format!("running {key} in {}", container.name()));
+        exec(host, container, hook, key)?;
+    }
+    Ok(())
+}
+
+fn read(
+    clients: Clients<'_>,
+    host: &Host,
+    container: &ComposeContainer,
+    key: &str,
+) -> Result<Vec<Hook>, Error> {
+    let doing = format!("read the {key} of {}", container.name());
+    let node = clients.manager.call(routes::INSPECT_NODE.request(host.name.as_str()))?;
+    let folder = Footprint::of(container.label(PROJECT_LABEL), &node.labels).folder;
+    let folder = folder.ok_or_else(|| host.error(&doing, "the project's folder is not recorded"))?;
+    let path = Path::new(&folder).join(Placing::REVISIONS).join(container.revision());
+    let file = host.run(&doing, &["cat", "--", &path.to_string_lossy()])?;
+    Hook::of_rendered(&file, container.service(), key)
+        .ok_or_else(|| host.error(&doing, &format!("{} is damaged", path.display())))
+}
+
+/// The values of variables stay off the command line, which all users of a machine can see.
+fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Result<(), Error> {
+    let (mut command, mut lines) = (Command::new(DOCKER), String::new());
+    host.lend_docker(&mut command)?.args(["exec", "--env-file=/dev/stdin"]);
+    for (name, value) in &hook.environment {
+        // Docker's file of variables has no way to write a line break.
+        if value.contains(['\n', '\r']) {
+            command.env(name, value).arg(format!("--env={name}"));
+        } else {
+            lines.push_str(&format!("{name}={value}\n"));
+        }
+    }
+    command.args(hook.user.iter().map(|user| format!("--user={user}")));
+    command.args(hook.working_dir.iter().map(|folder| format!("--workdir={folder}")));
+    command.args(hook.is_privileged.then_some("--privileged")).arg(&container.id).args(&hook.command);
+    capture(&mut command, &mut |input| input.write_all(lines.as_bytes())).map(drop).map_err(|cause| {
+        host.silence().unwrap_or_else(|| {
+            let cause = format!("{key} of {} on {} has failed: {cause}", container.name(), host.name);
+            failure(cause, "correct the hook, and run `overlayctl compose up`")
+        })
+    })
+}

@@ -1,0 +1,121 @@
+//! Runs the hooks of `pre_start`. A hook may be a migration, so it runs detached and is never stopped. Its container stays until
+//! the service's has started, and so tells a later run what is done.
+
+use overlay_core::services::stand_in::Awaited;
+use overlay_deploy::compose::{ComposeContainer, HOOK_LABEL, Patience, PreStart, Progress, ServicePlan};
+
+use super::deployment::Deployment;
+use crate::commands::compose::hosts::{Host, capture};
+use crate::commands::compose::{failure, steps};
+use crate::error::Error;
+
+/// Starts the hook at the place `number` of the service's list, with the volumes of the container `created`. Returns the id of
+/// the hook's container. That may be one of an earlier run that still runs or has succeeded, or one that Docker cannot start.
+pub(super) fn start(
+    deployment: &Deployment<'_>,
+    host: &Host,
+    plan: &ServicePlan<'_>,
+    number: usize,
+    created: &str,
+) -> Result<String, Error> {
+    let (project, service) = (&deployment.project.name, &plan.service.name);
+    let doing = format!("run pre_start of {service}");
+    let (created, _) = host.inspect(created)?;
+    let hook = PreStart { hook: &plan.service.pre_start[number], number, created: &created };
+    if let Some(earlier) = list(host, project, service)?.into_iter().find(|it| hook.is_done_by(it)) {
+        return Ok(earlier.id);
+    }
+    await_others(deployment, plan)?;
+    remove(host, list(host, project, service)?.iter().filter(|it| hook.supersedes(it)))?;
+
+    let index = plan.hosts.keys().find(|index| deployment.cluster.hosts[**index].name() == host.name);
+    let rendered = index.map(|index| deployment.file(plan, *index)).transpose()?;
+    let file = rendered.and_then(|rendered| hook.file(&rendered));
+    let file = file.ok_or_else(|| host.error(&doing, "the service is not planned for this host"))?;
+    let name = format!("{project}-{service}-pre_start-{}", number + 1);
+    deployment.clients.reporter.say(&host.name, format!("starting {name}"));
+    let mut command = deployment.source.for_rendered(project)?;
+    host.lend_docker(&mut command)?.args([
+        "--progress=quiet",
+        "run",
+        "--detach",
+        "--interactive=false",
+        "-T",
+    ]);
+    command.args(["--no-deps", &format!("--name={name}"), "--", service]);
+    deployment.lock.check()?;
+    let result = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
+    let made = list(host, project, service)?.into_iter().find(|it| it.name() == name);
+    made.map(|it| it.id).ok_or_else(|| {
+        host.error(&doing, &result.err().unwrap_or_else(|| "its container is gone".to_owned()))
+    })
+}
+
+/// Waits until no hook of the service runs on any host that answers.
+pub(super) fn await_others(deployment: &Deployment<'_>, plan: &ServicePlan<'_>) -> Result<(), Error> {
+    let (hosts, service) = (&deployment.cluster.hosts, &plan.service.name);
+    let is_used = |index: &usize| {
+        hosts[*index].survey().is_some() && hosts[*index].footprint.services.contains(service)
+    };
+    let patience = Patience {
+        awaited: Awaited::AnyPort,
+        udp_ports: [].into(),
+        must_complete: true,
+        replaces: false,
+        is_backend: false,
+        may_write: true,
+        timeout: deployment.timeout,
+    };
+    let waits = steps::try_map(&Vec::from_iter((0..hosts.len()).filter(is_used)), |index| {
+        let host = deployment.logins.host(*index)?;
+        for hook in list(&host, &deployment.project.name, service)?.iter().filter(|hook| hook.runs()) {
+            if let Progress::TimedOut(_) = deployment.clients.await_start(&host, &hook.id, &patience)? {
+                let (name, host) = (hook.name(), &host.name);
+                return Err(failure(
+                    format!("{name}, a hook of an earlier run, still runs on {host}"),
+                    format!(
+                        "run this again to go on waiting; if the hook hangs, run `docker stop {name}` on {host}"
+                    ),
+                ));
+            }
+        }
+        Ok(())
+    });
+    waits.map(drop)
+}
+
+/// Removes the containers of a service's hooks that have ended.
+pub(super) fn clear(host: &Host, project: &str, service: &str) -> Result<(), Error> {
+    remove_finished(host, project, &[service.to_owned()]).map(drop)
+}
+
+/// The same for these services, or for all. Returns the names of the hooks that still run.
+pub(in crate::commands::compose) fn remove_finished(
+    host: &Host,
+    project: &str,
+    services: &[String],
+) -> Result<Vec<String>, Error> {
+    let mut hooks = all(host, project)?;
+    hooks.retain(|hook| services.is_empty() || services.iter().any(|service| service == hook.service()));
+    remove(host, hooks.iter().filter(|hook| !hook.runs()))?;
+    Ok(hooks.iter().filter(|hook| hook.runs()).map(|hook| hook.name().to_owned()).collect())
+}
+
+fn all(host: &Host, project: &str) -> Result<Vec<ComposeContainer>, Error> {
+    let mut containers = host.one_offs(project)?;
+    containers.retain(|container| !container.label(HOOK_LABEL).is_empty());
+    Ok(containers)
+}
+
+fn list(host: &Host, project: &str, service: &str) -> Result<Vec<ComposeContainer>, Error> {
+    Ok(all(host, project)?.into_iter().filter(|hook| hook.service() == service).collect())
+}
+
+/// With `--volumes`, Docker would also delete the service's anonymous volumes if no other container has them.
+fn remove<'a>(host: &Host, hooks: impl Iterator<Item = &'a ComposeContainer>) -> Result<(), Error> {
+    let ids = Vec::from_iter(hooks.map(|hook| hook.id.as_str()));
+    if ids.is_empty() {
+        return Ok(());
+    }
+    host.run("remove the containers of hooks", &[&["docker", "rm"][..], &ids].concat()).map(drop)
+}
