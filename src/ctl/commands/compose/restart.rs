@@ -1,82 +1,152 @@
 //! `compose restart`.
 
 use std::io::Write;
-use std::time::Duration;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use clap::Args;
+use overlay_api::HOLD_TIME;
 use overlay_core::services::stand_in::Awaited;
-use overlay_deploy::compose::{Patience, Progress};
+use overlay_deploy::compose::{ComposeContainer, Patience, Progress, Turn, Verb};
 
 use super::clients::Clients;
-use super::count;
-use super::hosts::{Logins, containers};
-use super::lock::ProjectLock;
-use super::steps::Reporter;
+use super::hold::Hold;
+use super::hosts::Host;
+use super::lifecycle;
+use super::source::SourceArgs;
+use super::switch::{self, Request, Switching};
 use crate::client::Client;
 use crate::error::Error;
 use crate::parse;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(super) struct RestartArgs {
     /// Services of the Compose file [default: all but those that have done their work]
     #[arg(value_name = "NAME")]
     services: Vec<String>,
+    /// Leave out the services that depend on the named ones with "restart: true"
+    #[arg(long)]
+    no_deps: bool,
+    /// How long a container may take to end, before it is killed [default: its stop_grace_period]
+    #[arg(short, long, value_name = "TIME", value_parser = parse::seconds)]
+    timeout: Option<Duration>,
     /// How long a container may take until it serves [default: 60, or until its health check fails]
     #[arg(long, value_name = "TIME", value_parser = parse::seconds)]
     wait_timeout: Option<Duration>,
 }
 
+/// A container that has started again, and is not known to serve.
+struct Restarted<'a> {
+    host: Arc<Host>,
+    container: &'a ComposeContainer,
+    patience: Patience,
+    hold: Option<Hold>,
+}
+
 pub(super) fn run(
     client: &Client,
-    project: &str,
+    source: &SourceArgs,
     args: &RestartArgs,
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let logins = Logins::new(client)?;
-    let manager = logins.manager()?;
-    let lock = ProjectLock::take(&manager, project, progress)?;
-    let hosts = logins.find(project)?;
-    logins.warn_if_unknown(project, &hosts, progress)?;
-    let mut placed = containers(&logins, &hosts, &args.services, progress)?;
-    let is_done = |service: &str| hosts.iter().any(|host| host.footprint.completed.contains(service));
-    placed.retain(|(_, container)| !args.services.is_empty() || !is_done(container.service()));
-    // A container that has joined another one would lose its network with that one's restart.
-    placed.sort_by_key(|(_, container)| (container.joined().next().is_some(), container.runs()));
-    Reporter::show(progress, |reporter| {
-        let clients = Clients { manager: &manager, reporter };
-        for (host, container) in &placed {
-            lock.check()?;
-            let listened = Clients::listened([(&**host, container)].into_iter())?;
-            let patience = Patience {
-                awaited: Awaited::after(&listened, &[].into(), &container.exposed()),
-                udp_ports: [].into(),
-                must_complete: is_done(container.service()),
-                replaces: false,
-                is_backend: container.is_backend(),
-                timeout: args.wait_timeout,
-            };
-            if placed
-                .iter()
-                .any(|(_, other)| other.service() == container.service() && other.id != container.id)
-            {
-                clients.drain(host, &[container])?;
-            }
-            reporter.say(&host.name, format!("restarting {}", container.name()));
-            host.run(&format!("restart {}", container.name()), &["docker", "restart", &container.id])?;
-            match clients.await_start(host, &container.id, &patience)? {
-                Progress::Failed(why) | Progress::TimedOut(why) => {
-                    return Err(Clients::failed(
-                        host,
-                        container,
-                        &why,
-                        "the containers after it were not restarted",
-                    ));
+    let request = Request { verb: Verb::Restart, names: &args.services, with_related: !args.no_deps };
+    switch::run(client, source, &request, out, progress, |switching| {
+        Vec::from_iter(restart_all(switching, args).err())
+    })
+}
+
+/// Ends at the first failure, so that the other containers go on serving.
+fn restart_all(switching: &Switching<'_>, args: &RestartArgs) -> Result<(), Error> {
+    let turns = switching.levels.iter().flatten();
+    let queue =
+        Vec::from_iter(turns.flat_map(|turn| turn.containers.iter().map(move |it| (turn, it.0, it.1))));
+    let mut unproven = Vec::new();
+    for (place, (turn, index, container)) in queue.iter().enumerate() {
+        let rest = &queue[place + 1..];
+        // The ports in a container's namespace may be those of a container that has joined it.
+        let has_joiner = |it: &Restarted<'_>| {
+            rest.iter().any(|(.., other)| other.joined().any(|id| id == it.container.id))
+        };
+        let result =
+            restart(switching, turn, switching.logins.host(*index)?, container, args).and_then(|restarted| {
+                let mut needs = rest.iter().flat_map(|(other, ..)| &other.needs);
+                if has_joiner(&restarted)
+                    && needs.any(|(service, on)| *service == turn.service && on.is_healthy)
+                {
+                    let patience = Patience {
+                        is_backend: false,
+                        awaited: Awaited::AnyPort,
+                        ..restarted.patience.clone()
+                    };
+                    switching.await_start(&restarted.host, container, &patience)?;
                 }
-                _ => clients.await_known(host, container, true)?,
-            }
+                unproven.push(restarted);
+                Vec::from_iter(unproven.extract_if(.., |it| !has_joiner(it)))
+                    .into_iter()
+                    .try_for_each(|it| prove(switching, it))
+            });
+        if result.is_err() && !rest.is_empty() {
+            switching
+                .clients
+                .reporter
+                .warn(format!("the containers after {} are not restarted", container.name()));
         }
-        Ok(())
-    })?;
-    Ok(writeln!(out, "Restarted {} of {project}.", count(placed.len(), "container"))?)
+        result?;
+    }
+    Ok(())
+}
+
+fn restart<'a>(
+    switching: &Switching<'_>,
+    turn: &Turn<'_>,
+    host: Arc<Host>,
+    container: &'a ComposeContainer,
+    args: &RestartArgs,
+) -> Result<Restarted<'a>, Error> {
+    let clients = switching.clients;
+    switching.lock.check()?;
+    let listened = Clients::listened([(&*host, container)].into_iter())?;
+    let patience = Switching::patience(turn, container, &listened, args.wait_timeout);
+    let mut hold = None;
+    if container.is_backend() && (turn.has_substitute || turn.containers.len() > 1) {
+        clients.drain(&host, &[container])?;
+    } else if !listened.is_empty() && !turn.is_job {
+        hold = Hold::begin(clients, &host, &[container])?;
+    }
+    clients.reporter.say(&host.name, format!("restarting {}", container.name()));
+    lifecycle::pre_stop(clients, &host, &[container]);
+    switch::docker(&host, "restart", args.timeout, container)?;
+    lifecycle::post_start(clients, &host, container)?;
+    Ok(Restarted { host, container, patience, hold })
+}
+
+/// Waits until the container serves, and gives it its clients.
+fn prove(switching: &Switching<'_>, restarted: Restarted<'_>) -> Result<(), Error> {
+    let Restarted { host, container, patience, mut hold } = restarted;
+    // Docker's first health check may come much later than the ports open. Only a backend gets no clients before that.
+    if let Some(hold) = hold.take_if(|_| !container.is_backend() && container.health().is_some()) {
+        await_ports(&host, container, &patience)?;
+        hold.release(switching.clients)?;
+    }
+    let end = switching.await_start(&host, container, &patience)?;
+    hold.map_or(Ok(()), |hold| hold.release(switching.clients))?;
+    if end == Progress::Serves { switching.clients.await_known(&host, container, true) } else { Ok(()) }
+}
+
+/// Waits until the container listens or has ended, but no longer than a hold lasts.
+fn await_ports(host: &Host, container: &ComposeContainer, patience: &Patience) -> Result<(), Error> {
+    let (start, limit) = (Instant::now(), HOLD_TIME.duration());
+    while start.elapsed() < patience.timeout.map_or(limit, |timeout| timeout.min(limit)) {
+        let (now, age) = host.inspect(&container.id)?;
+        let sockets = host.sockets(&host.endpoints(&container.id)?)?;
+        if !now.runs() || now.health() != Some("starting") || patience.awaited.lack(&sockets, age).is_none() {
+            break;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
 }

@@ -1,0 +1,146 @@
+//! What `stop`, `start` and `restart` share: they take the project's lock, plan with what the hosts have, and create and remove
+//! no container.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::time::Duration;
+
+use overlay_core::services::stand_in::Awaited;
+use overlay_deploy::compose::{ComposeContainer, Patience, Progress, Switch, Turn, Verb};
+
+use super::clients::Clients;
+use super::hosts::{Host, Logins, containers, foreign_note};
+use super::lock::ProjectLock;
+use super::outdated::is_outdated;
+use super::source::SourceArgs;
+use super::steps::Reporter;
+use super::{count, failure};
+use crate::client::Client;
+use crate::error::Error;
+use crate::output::warn;
+
+/// What the user asks for.
+pub(super) struct Request<'a> {
+    pub(super) verb: Verb,
+    pub(super) names: &'a [String],
+    pub(super) with_related: bool,
+}
+
+/// What the steps of a command need.
+pub(super) struct Switching<'a> {
+    pub(super) logins: &'a Logins<'a>,
+    pub(super) clients: Clients<'a>,
+    pub(super) lock: &'a ProjectLock,
+    /// See [`overlay_deploy::compose::SwitchPlan::levels`].
+    pub(super) levels: &'a [Vec<Turn<'a>>],
+}
+
+/// Plans a command, and lets `work` carry it out. That returns its errors.
+pub(super) fn run(
+    client: &Client,
+    source: &SourceArgs,
+    &Request { verb, names, with_related }: &Request<'_>,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+    work: impl FnOnce(&Switching<'_>) -> Vec<Error> + Send,
+) -> Result<(), Error> {
+    let (project, file) = source.project_and_dependencies(names, progress)?;
+    let mut logins = Logins::new(client)?;
+    let manager = logins.manager()?;
+    let lock = ProjectLock::take(&manager, &project, progress)?;
+    logins.refresh()?;
+    let hosts = logins.find(&project)?;
+    logins.warn_if_unknown(&project, &hosts, progress)?;
+    warn(&Vec::from_iter(hosts.iter().filter_map(foreign_note)), progress)?;
+    // This refuses a service that no host has.
+    let is_empty = containers(&logins, &hosts, names, &mut io::sink())?.is_empty();
+    let mut outdated = BTreeSet::new();
+    for (index, host) in hosts.iter().enumerate().filter(|_| verb != Verb::Stop) {
+        for container in host.containers() {
+            if is_outdated(&*logins.host(index)?, &hosts, &project, container)? {
+                outdated.insert(container.id.clone());
+            }
+        }
+    }
+    let (file, is_file_a_guess) = (file.as_ref(), source.is_file_a_guess());
+    let plan =
+        Switch { verb, names, with_related, file, is_file_a_guess, hosts: &hosts, outdated: &outdated }
+            .plan();
+    if verb == Verb::Start && is_empty && plan.failures.is_empty() {
+        return Err(failure(
+            format!("{project} has no container to start"),
+            "`overlayctl compose up` deploys it",
+        ));
+    }
+    warn(&plan.warnings, progress)?;
+
+    let mut errors = Reporter::show(progress, |reporter| {
+        let clients = Clients { manager: &manager, reporter };
+        work(&Switching { logins: &logins, clients, lock: &lock, levels: &plan.levels })
+    });
+    errors.extend(plan.failures.iter().cloned().map(Error::Compose));
+    if !errors.is_empty() {
+        return Err(Error::Several(errors));
+    }
+    let concerned = plan.levels.iter().flatten().flat_map(|turn| &turn.containers);
+    let number = concerned.filter(|(_, container)| verb != Verb::Start || !container.is_up()).count();
+    let done = match verb {
+        Verb::Stop => "Stopped",
+        Verb::Start => "Started",
+        Verb::Restart => "Restarted",
+    };
+    Ok(writeln!(out, "{done} {} of {project}.", count(number, "container"))?)
+}
+
+/// Runs `docker stop`, `start` or `restart`. `grace` replaces the container's own `stop_grace_period`.
+pub(super) fn docker(
+    host: &Host,
+    verb: &str,
+    grace: Option<Duration>,
+    container: &ComposeContainer,
+) -> Result<(), Error> {
+    // The long form of the option has changed its name in Docker 28.
+    let grace = grace.map(|grace| format!("-t={}", grace.as_millis().div_ceil(1000)));
+    let words = ["docker", verb].into_iter().chain(grace.as_deref()).chain([container.id.as_str()]);
+    host.run(&format!("{verb} {}", container.name()), &Vec::from_iter(words)).map(drop)
+}
+
+impl Switching<'_> {
+    /// What a container must do after its start. `listened` has the TCP ports that it, or another one of its service, has had open.
+    pub(super) fn patience(
+        turn: &Turn<'_>,
+        container: &ComposeContainer,
+        listened: &BTreeSet<u16>,
+        timeout: Option<Duration>,
+    ) -> Patience {
+        Patience {
+            awaited: Awaited::after(listened, &[].into(), &container.exposed()),
+            udp_ports: [].into(),
+            must_complete: turn.is_job,
+            replaces: false,
+            is_backend: container.is_backend(),
+            may_write: container.writes_to_mount(),
+            timeout,
+        }
+    }
+
+    /// Waits until a container serves or has done its work, and returns which. One that does neither is left as it is.
+    pub(super) fn await_start(
+        &self,
+        host: &Host,
+        container: &ComposeContainer,
+        patience: &Patience,
+    ) -> Result<Progress, Error> {
+        match self.clients.await_start(host, &container.id, patience)? {
+            Progress::Failed(why) => {
+                Err(Clients::failed(host, container, &why, "mend that, and run the command again"))
+            }
+            Progress::TimedOut(why) => {
+                let hint =
+                    "it goes on running; `overlayctl compose start` waits for it again, and starts the rest";
+                Err(Clients::failed(host, container, &why, hint))
+            }
+            end => Ok(end),
+        }
+    }
+}
