@@ -15,6 +15,7 @@ use overlay_api::{ClusterInit, ClusterJoin, EndpointAttach, NetworkCreate, Servi
 use overlay_core::cluster::codec;
 use overlay_core::cluster::facts::{Delta, FactStore, Pull};
 use overlay_core::cluster::intent::{Command, State, apply};
+use overlay_core::cluster::typed::release::{Mark, RELEASE_LABEL};
 use overlay_core::config::{AgentUrl, Config};
 use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::names::ResolvConf;
@@ -140,6 +141,8 @@ pub fn stack(bytes: &[u8]) {
 /// Reads Compose's output, plans its deployment on one host, and writes the files for Compose.
 pub fn compose(bytes: &[u8]) {
     drop(compose::Outline::read(&String::from_utf8_lossy(bytes)));
+    drop(compose::Dependencies::read(&String::from_utf8_lossy(bytes)));
+    drop(compose::FileSums::read(&String::from_utf8_lossy(bytes)).to_string());
     let Ok(project) = compose::Project::read(&String::from_utf8_lossy(bytes), "", Path::new("/p")) else {
         return;
     };
@@ -155,7 +158,13 @@ pub fn compose(bytes: &[u8]) {
         joined: &BTreeMap::new(),
     };
     for service in compose::plan(&project, &cluster, &options).map(|plan| plan.services).unwrap_or_default() {
-        compose::render(&project, &service, &placing);
+        let (file, name) = (compose::render(&project, &service, &placing), &service.service.name);
+        drop(compose::Hook::of_rendered(&file, name, "pre_stop"));
+        let labels = serde_json::json!({"Config": {"Labels": {compose::SERVICE_LABEL: name}}});
+        let created = serde_json::from_value(labels).expect("Docker's other fields are optional");
+        for (number, hook) in service.service.pre_start.iter().enumerate() {
+            drop(compose::PreStart { hook, number, created: &created }.file(&file));
+        }
     }
 }
 
@@ -195,8 +204,12 @@ pub fn labels(bytes: &[u8]) {
     if let Ok(Declared { declaration: Some(_), mut labels }) = read(&all) {
         // This one tells of a label that was not read.
         labels.remove(MISSPELLED_LABEL);
+        labels.remove(RELEASE_LABEL);
         let again = labels.clone().into_iter().chain([(SERVICE_LABEL.to_owned(), "web".to_owned())]);
         assert_eq!(read(&again.collect()).map(|declared| declared.labels), Ok(labels));
+    }
+    for mark in all.values().filter_map(|text| Mark::parse(text)) {
+        assert_eq!(Mark::parse(&mark.to_string()).as_ref(), Some(&mark));
     }
 }
 

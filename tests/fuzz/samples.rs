@@ -45,7 +45,8 @@ const COMPOSE: &[u8] =
     br#"{"name":"a","networks":{"n":{"name":"n","enable_ipv6":true}},"volumes":{"v":{"name":"v"}},
 "services":{"b":{"networks":{"n":null},"links":["c:d"],"volumes_from":["c:ro"],"stop_grace_period":"1m",
 "ports":[{"published":"80","target":80}],"volumes":[{"type":"bind","source":"/p/d","target":"/d"}]},
-"c":{"pid":"service:e","volumes":[{"type":"volume","source":"v"}]},
+"c":{"pid":"service:e","depends_on":{"e":{"restart":true}},"pre_start":[{"command":["f"]}],
+"volumes":[{"type":"volume","source":"v"}]},
 "e":{"deploy":{"replicas":2,"placement":{"constraints":["engine.labels.a!=$$"]}}}}}"#;
 
 /// A manifest that uses each small grammar of the format.
