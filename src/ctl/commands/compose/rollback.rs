@@ -9,7 +9,7 @@ use overlay_api::routes;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeError, Project, ProjectPlan, ReleasePart, RollbackTarget, SurveyedHost, UpOptions,
-    check_data, plan,
+    check_data, follow_data, plan,
 };
 
 use super::clients::Clients;
@@ -44,6 +44,8 @@ struct Replay<'a> {
     options: UpOptions,
     cluster: ClusterSurvey,
     renames: Renames,
+    /// What differs from the file of then.
+    notes: Vec<String>,
 }
 
 pub(super) fn run(
@@ -67,11 +69,13 @@ pub(super) fn run(
     let mut replays = Vec::new();
     for part in &target.release.parts {
         let source = Source::of_release(source, part.variables.clone());
-        let project = part.project().map_err(|error| refusal(&error))?;
+        let mut project = part.project().map_err(|error| refusal(&error))?;
+        let notes = follow_data(&mut project, &hosts);
         let options =
             UpOptions { services: part.services(), removed: removed.clone(), ..UpOptions::default() };
         let (cluster, renames) = Default::default();
-        let mut replay = Replay { deployer, archive, part, source, project, options, cluster, renames };
+        let mut replay =
+            Replay { deployer, archive, part, source, project, options, cluster, renames, notes };
         Reporter::show(progress, |reporter| replay.survey(reporter))?;
         replays.push(replay);
     }
@@ -135,7 +139,8 @@ impl Replay<'_> {
         plan(project, cluster, options)
             .and_then(|it| check_data(project, cluster, &it))
             .map_err(|it| refusal(&it))?;
-        let plan = self.deployer.plan(&self.source, project, cluster, options)?;
+        let mut plan = self.deployer.plan(&self.source, project, cluster, options)?;
+        plan.notes.extend(self.notes.iter().cloned());
         self.archive.check_files(cluster, &plan).map(|()| plan)
     }
 

@@ -3,13 +3,15 @@
 //! A command writes the history twice, each time with the next serial number: before it changes anything, and when it has
 //! succeeded. The footprints get the first number. So a host that does not answer is known to have a newer history than the others.
 
+mod data;
 mod release;
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::release::{KeptImage, Release, ReleasePart, check_data};
+pub use self::data::{check_data, follow_data};
+pub use self::release::{KeptImage, Release, ReleasePart};
 use super::{ProjectPlan, SurveyedHost};
 
 /// The last two releases of a project.
@@ -88,7 +90,7 @@ impl History {
                 done.previous = done.current.replace(release);
             }
             // A colleague's `up` that changes nothing need not be written to all hosts.
-            Some(current) if begun.unfinished.is_empty() && release.services() == current.services() => {}
+            Some(current) if begun.unfinished.is_empty() && release.layout() == current.layout() => {}
             _ => done.current = Some(release),
         }
         [begun, done]

@@ -115,12 +115,23 @@ impl Release {
     /// Whether it is another release than the one `before`. The containers of the `changed` services were touched since.
     pub(super) fn differs_from(&self, before: &Self, changed: &BTreeSet<String>) -> bool {
         let differs = |name: &&String| match (self.service(name), before.service(name)) {
-            (Some(now), Some(then)) => now.differs_from(then),
+            (Some(now), Some(then)) => {
+                now.differs_from(then) || changed.contains(*name) && now.layout() != then.layout()
+            }
             _ => changed.contains(*name),
         };
         self.services().union(&before.services()).any(differs)
             || self.parts.last().map(|part| &part.policies) != before.parts.last().map(|part| &part.policies)
                 && !changed.is_empty()
+    }
+
+    /// Its services, each with where and how often it runs.
+    pub(super) fn layout(&self) -> BTreeMap<&String, (&str, Option<usize>)> {
+        self.parts
+            .iter()
+            .flat_map(|part| &part.services)
+            .map(|(name, service)| (name, service.layout()))
+            .collect()
     }
 
     /// Whether one of its services has containers, and none of them is of this release.
@@ -237,9 +248,11 @@ impl DeployedService {
                 .iter()
                 .any(|then| then.architecture == now.architecture && then.fingerprint != now.fingerprint)
         };
-        (&self.revision, &self.placement, self.replicas)
-            != (&other.revision, &other.placement, other.replicas)
-            || self.images.iter().any(has_other_image)
+        self.revision != other.revision || self.images.iter().any(has_other_image)
+    }
+
+    fn layout(&self) -> (&str, Option<usize>) {
+        (&self.placement, self.replicas)
     }
 
     fn has_made(&self, container: &ComposeContainer) -> bool {
@@ -254,29 +267,4 @@ impl Project {
         let definitions = ["configs", "secrets"].into_iter().flat_map(|kind| entries(&self.document[kind]));
         definitions.filter_map(|(_, definition)| definition["environment"].as_str()).collect()
     }
-}
-
-/// Checks that the plan of a rollback finds the data that its services had. Without the sources, nothing could fill a new folder.
-///
-/// # Errors
-/// A service would start on new data.
-pub fn check_data(
-    project: &Project,
-    cluster: &ClusterSurvey,
-    plan: &ProjectPlan<'_>,
-) -> Result<(), ComposeError> {
-    for service in &plan.services {
-        for (host, on_host) in &service.hosts {
-            let needs_content = on_host.folders.iter().any(|folder| folder.existing.is_none());
-            if let Some(store) =
-                on_host.new_data.first().filter(|_| needs_content || !service.has_data_per_host)
-            {
-                let cause =
-                    format!("{} does not have {}", cluster.hosts[*host].name(), project.describe(store));
-                let hint = "a rollback starts nothing on empty data; restore it, or run `up` with that release's file";
-                return Err(ComposeError::of_service(&service.service.name, "volumes", cause, hint));
-            }
-        }
-    }
-    Ok(())
 }

@@ -16,6 +16,8 @@ pub struct Delivery<'a> {
     pub platform: Option<&'a str>,
     /// How the host gets it.
     pub source: ImageSource,
+    /// Whether it has come from a registry. A copy does not tell that.
+    pub is_pulled: bool,
 }
 
 /// How the user's image compares with the newest one that a host has under the same name.
@@ -84,7 +86,7 @@ impl ClusterSurvey {
     }
 
     /// The images that the hosts of one architecture have under a name.
-    pub(super) fn peers<'a>(&'a self, name: &str, host: usize) -> Vec<(usize, &'a Image)> {
+    fn peers<'a>(&'a self, name: &str, host: usize) -> Vec<(usize, &'a Image)> {
         let peers =
             (0..self.hosts.len()).filter(|other| self.architecture(*other) == self.architecture(host));
         peers.filter_map(|other| Some((other, self.hosts[other].survey()?.images.get(name)?))).collect()
@@ -202,8 +204,15 @@ pub fn deliveries<'a>(
                     false => image.on_host(cluster, *host, false).ok().map(|(_, source)| source),
                 };
                 if let Some(source) = source.filter(|source| *source != ImageSource::Present) {
-                    let delivery =
-                        Delivery { host: *host, name: image.name, platform: image.platform, source };
+                    let is_pulled =
+                        image.counting(cluster, *host).is_some_and(|(_, it)| it.origin() == Origin::Pulled);
+                    let delivery = Delivery {
+                        host: *host,
+                        name: image.name,
+                        platform: image.platform,
+                        source,
+                        is_pulled,
+                    };
                     deliveries.entry((*host, image.name)).or_insert(delivery);
                 }
             }

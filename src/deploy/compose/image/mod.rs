@@ -96,10 +96,9 @@ impl Image {
     fn origin(&self) -> Origin {
         let has = |key: &str| !items(&self.identity[key]).is_empty();
         match self.repo_digests.as_deref().unwrap_or_default() {
+            _ if self.tags().any(tags::says_pulled) => Origin::Pulled,
             [] => Origin::Own,
-            _ if self.descriptor.is_null() || has("Pull") || self.tags().any(tags::says_pulled) => {
-                Origin::Pulled
-            }
+            _ if self.descriptor.is_null() || has("Pull") => Origin::Pulled,
             _ if has("Build") => Origin::Own,
             _ => Origin::Unknown,
         }

@@ -103,10 +103,8 @@ impl<'a> Renewal<'a> {
             let image = self.project.image_of(service);
             // What a colleague has built may not be what these sources make.
             let is_of_registry = |host: &usize| {
-                let counting = image.counting(cluster, *host).map(|(_, image)| image.fingerprint());
-                let is_pulled =
-                    |it: &Image| it.origin() == Origin::Pulled && Some(it.fingerprint()) == counting;
-                image.is_pullable && cluster.peers(image.name, *host).iter().any(|(_, it)| is_pulled(it))
+                image.is_pullable
+                    && image.counting(cluster, *host).is_some_and(|(_, it)| it.origin() == Origin::Pulled)
             };
             request.build
                 || service.pull_policy == PullPolicy::Build

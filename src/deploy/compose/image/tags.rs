@@ -31,6 +31,12 @@ impl ImageTags {
         format!("{}{fingerprint}", self.prefix)
     }
 
+    /// The tag for a further image with this fingerprint. Each build from the cache may have another id, and a failed release
+    /// goes back to the id that its container had.
+    pub fn twin(&self, fingerprint: &str, id: &str) -> String {
+        format!("{}.{}", self.kept(fingerprint), &sum(id)[..12])
+    }
+
     /// The tag that says that the image with this fingerprint was pulled.
     pub fn pulled(&self, fingerprint: &str) -> String {
         self.kept(fingerprint) + PULLED
@@ -51,8 +57,8 @@ impl ImageTags {
     pub fn unneeded<'a>(&self, tags: &'a str, needed: &BTreeSet<String>) -> Vec<&'a str> {
         let mut own = self.own(tags);
         own.retain(|tag| {
-            let fingerprint = tag[self.prefix.len()..].trim_end_matches(PULLED);
-            !fingerprint.contains(BUILT) && !needed.contains(fingerprint)
+            let rest = &tag[self.prefix.len()..];
+            !rest.contains(BUILT) && !needed.contains(rest.split('.').next().unwrap_or(rest))
         });
         own
     }

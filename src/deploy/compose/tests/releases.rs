@@ -180,7 +180,7 @@ fn only_the_projects_unneeded_tags_go() {
     let (shop, other) = (ImageTags::of("shop"), ImageTags::of("shop2"));
     let all = [
         shop.kept("1"),
-        shop.pulled("1"),
+        shop.twin("1", "id"),
         shop.kept("2"),
         shop.pulled("2"),
         shop.built("app", true),
@@ -322,4 +322,33 @@ fn a_rollback_starts_nothing_on_empty_data() {
     stage.up();
     stage.set("db", "command", json!(["older"]));
     assert_eq!(check(&stage), Ok(()));
+}
+
+#[test]
+fn a_move_is_no_release_and_a_rollback_leaves_the_service_with_its_data() {
+    let mut releases = Releases::new();
+    releases.stage.set("db", "volumes", json!([volume("data")]));
+    releases.stage.set("db", "deploy", on(2));
+    releases.up("one", &[]);
+    releases.up("two", &[]);
+    releases.stage.set("db", "deploy", json!({}));
+    releases.up("two", &[]);
+    assert_eq!(releases.goal(), "one");
+
+    releases.stage.set("db", "deploy", on(1));
+    let (mut project, cluster) = (releases.stage.project().unwrap(), &releases.stage.cluster);
+    let options = all_of(&project);
+    assert!(plan(&project, cluster, &options).is_err());
+    assert!(follow_data(&mut project, &cluster.hosts)[0].starts_with("db stays with the data on host-2"));
+    assert!(!plan(&project, cluster, &options).unwrap().services.iter().any(ServicePlan::has_changes));
+}
+
+#[test]
+fn a_copy_of_a_pulled_image_is_not_built_over() {
+    let mut stage = built(&json!({}));
+    stage.host(2).images.insert("app".into(), dated("a", 2, 2, pulled()));
+    assert!(stage.with_plan(|project, plan| deliveries(project, &stage.cluster, plan)[0].is_pulled).unwrap());
+    let copy = dated("a", 2, 3, json!({"RepoTags": [ImageTags::of("shop").pulled("1")]}));
+    stage.host(1).images.insert("app".into(), copy);
+    assert!(!builds(&stage));
 }

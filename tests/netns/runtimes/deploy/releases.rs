@@ -62,7 +62,7 @@ fn a_rollback_brings_back_images_files_and_secrets_without_the_sources() {
         ensure!(stage.containers("")? == before);
         stage.expect("compose --profile extra up && compose exec db sh -c 'echo row >>/state/file'", &[])?;
         expect_release(stage, "two")?;
-        stage.expect("docker tag older shop-web && compose up", &["is up to date"])?;
+        stage.expect("docker tag older shop-web && compose up", &["may be older", "is up to date"])?;
 
         // n2 must get the files and the image from n1.
         stage.hosts[1].run(
@@ -151,7 +151,7 @@ fn an_image_is_pulled_by_its_policy_and_built_if_that_fails() {
 
         publish(stage, "second")?;
         stage.expect("POLICY=daily compose up", &["is up to date"])?;
-        stage.expect("POLICY=every_1s compose up", &["its image has changed"])?;
+        stage.expect("POLICY=every_1s compose up app", &["its image has changed"])?;
         expect_version("app", "second")?;
 
         publish(stage, "third")?;
@@ -162,7 +162,26 @@ fn an_image_is_pulled_by_its_policy_and_built_if_that_fails() {
         stage.expect("compose up", &["its image has changed"])?;
         expect_version("app", "third")?;
 
+        // That release has its two services from two runs.
         stage.expect("compose rollback && compose up", &["shop is rolled back", "is up to date"])?;
         expect_version("app", "second")
+    });
+}
+
+/// The containerd store drops an image whose name a build takes, and gives each build from the cache another id.
+#[test]
+fn a_failed_release_finds_its_former_image_on_the_host_that_builds() {
+    const SOURCES: &str = r#"
+        mkdir /root/blog; cd /root/blog; printf 'FROM busybox\nCOPY version /version\n' >Dockerfile; echo good >version
+        echo 'services: {web: {build: ., container_name: blog, init: true, command: sh -c "grep good /version && httpd -f"}}' >compose.yaml"#;
+    Stage::run(|stage| {
+        let host = &stage.hosts[0];
+        let compose = |words: &str| host.run(&format!("exec 2>&1; cd /root/blog; {words}"));
+        host.run(SOURCES)?;
+        compose("overlayctl compose up")?;
+        compose("overlayctl compose up --build --force-recreate")?;
+        let failed = compose("echo bad >version; ! overlayctl compose up --build")?;
+        ensure!(host.run("docker exec blog cat /version")?.trim() == "good", "{failed}");
+        Ok(())
     });
 }

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use overlay_api::routes;
 use overlay_deploy::compose::{
-    Access, ClusterSurvey, ComposeError, Holder, ImageRequest, Project, ProjectPlan, Renewal, UpOptions,
-    deliveries, passed_over, plan,
+    Access, ClusterSurvey, ComposeError, Holder, ImageRequest, Project, ProjectPlan, PullPolicy, Renewal,
+    UpOptions, deliveries, passed_over, plan,
 };
 
 use super::workshop::Workshop;
@@ -19,6 +19,7 @@ use crate::commands::compose::policies;
 use crate::commands::compose::source::Source;
 use crate::commands::compose::steps::Reporter;
 use crate::error::Error;
+use crate::output::printable;
 
 /// The ways into the cluster, and to the user's images.
 pub(in crate::commands::compose) struct Deployer<'a> {
@@ -140,6 +141,15 @@ impl<'a> Deployer<'a> {
         renewed.iter().for_each(|(holder, name, image)| cluster.choose(*holder, name, image));
 
         let built = renewal.builds(cluster, request);
+        for service in built.iter().filter(|it| !request.build && it.pull_policy != PullPolicy::Build) {
+            if cluster.images.contains_key(&service.image) {
+                let name = printable(&service.image);
+                writeln!(
+                    progress,
+                    "building {name}, because this machine's may be older than the deployed one"
+                )?;
+            }
+        }
         if !built.is_empty() {
             images::keep_all(&self.logins, &project.name, cluster, &built)?;
             self.workshop.build(source, &built, &[])?;

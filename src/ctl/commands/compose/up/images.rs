@@ -30,8 +30,13 @@ pub(in crate::commands::compose) struct ImageStore<'a> {
 impl ImageStore<'_> {
     /// Keeps an image for a failed release and for a rollback. Each new tag makes an image look newer, so it gets only one.
     pub(crate) fn keep(&self, image: &Image) -> Result<(), Error> {
-        let tag = ImageTags::of(self.project).kept(&image.fingerprint());
-        if image.has_tag(&tag) { Ok(()) } else { self.tag(&image.id, &tag) }
+        let (tags, fingerprint) = (ImageTags::of(self.project), image.fingerprint());
+        let (first, twin) = (tags.kept(&fingerprint), tags.twin(&fingerprint, &image.id));
+        if image.has_tag(&first) || image.has_tag(&twin) {
+            return Ok(());
+        }
+        let script = r#"if docker image inspect "$2" >/dev/null 2>&1; then tag=$3; else tag=$2; fi; docker tag "$1" "$tag""#;
+        self.host.script("keep an image", script, &[&image.id, &first, &twin]).map(drop)
     }
 
     /// Keeps the image that has a name, if there is one.
@@ -65,7 +70,11 @@ impl ImageStore<'_> {
             host.silence().unwrap_or_else(|| failure(format!("{}: cannot pull {name}: {cause}", host.name), hint))
         })?;
         let image = self.arrived(reference)?;
-        self.tag(&image.id, &ImageTags::of(self.project).pulled(&image.fingerprint())).map(|()| image)
+        self.mark_pulled(&image).map(|()| image)
+    }
+
+    fn mark_pulled(&self, image: &Image) -> Result<(), Error> {
+        self.tag(&image.id, &ImageTags::of(self.project).pulled(&image.fingerprint()))
     }
 
     /// Pulls an image, and makes it the newest one of its name.
@@ -153,7 +162,7 @@ pub(super) fn deliver(
     deliveries: &[Delivery<'_>],
     reporter: &Reporter,
 ) -> Result<ClusterSurvey, Error> {
-    let bring = |Delivery { host, name, platform, source }: &Delivery<'_>| {
+    let bring = |Delivery { host, name, platform, source, is_pulled }: &Delivery<'_>| {
         let host = logins.host(*host)?;
         let store = ImageStore { host: &host, project };
         store.keep_named(name)?;
@@ -173,7 +182,12 @@ pub(super) fn deliver(
                 copy(save, &host, name, reporter)?;
                 // The classic store does not note when it has loaded an image, but when it has tagged one.
                 store.tag(name, name)?;
-                store.keep_named(name)?;
+                let image = store.arrived(name)?;
+                if *is_pulled {
+                    store.mark_pulled(&image)?;
+                } else {
+                    store.keep(&image)?;
+                }
                 store.arrived(name)
             }
             _ => store.pull_as(name, name, *platform, reporter),
