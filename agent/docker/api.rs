@@ -285,10 +285,8 @@ impl Dockerd {
         }
         let mut image: Value = self.0.send(Method::GET, &format!("/images/{image}/json"), &()).await?;
         let of_image = image.pointer_mut("/Config/Labels").map(Value::take).unwrap_or_default();
-        Ok(ContainerLabels::new(
-            all,
-            &serde_json::from_value::<Option<Labels>>(of_image)?.unwrap_or_default(),
-        ))
+        let of_image = serde_json::from_value::<Option<Labels>>(of_image)?.unwrap_or_default();
+        Ok(ContainerLabels::new(all, &of_image).on(image["Architecture"].as_str().unwrap_or_default()))
     }
 
     pub(crate) async fn start(&self, id: &str) -> Result<()> {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use overlay_api::EndpointAttach;
 use overlay_api::model::{
-    Attachment, Availability, Constraint, DefaultRoute, EndpointId, Level, MacAddr, Nat, NetnsId, NetnsRef,
-    Network, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish, PublishMode, Service, ServiceId,
-    ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
+    Attachment, Availability, Constraint, DefaultRoute, Endpoint, EndpointId, IDENTITY_LABEL, Labels, Level,
+    MacAddr, Nat, NetnsId, NetnsRef, Network, NetworkId, NetworkOptions, Node, NodeId, Protocol, Publish,
+    PublishMode, Service, ServiceId, ServiceMembership, ServiceOptions, Tunnel, TunnelKey, Weight,
 };
 
 use crate::cluster::facts::{NodeFact, View};
@@ -18,6 +18,7 @@ use crate::cluster::intent::{
 };
 use crate::cluster::reachability::RoundTrips;
 use crate::cluster::typed::TypedMap;
+use crate::cluster::typed::release::{Mark, RELEASE_LABEL};
 use crate::containers::attach::AttachContext;
 
 pub(crate) fn node_id(n: u8) -> NodeId {
@@ -178,7 +179,7 @@ pub(crate) fn attach_request(network: &str, name: &str) -> EndpointAttach {
 /// An endpoint of `network` with this address. Its other fields are derived from `n`.
 pub(crate) fn attachment(n: u8, network: &Network, ip4: [u8; 4]) -> Attachment {
     Attachment {
-        endpoint: overlay_api::model::Endpoint {
+        endpoint: Endpoint {
             id: EndpointId::from_bytes([n; 16]),
             network: network.id,
             name: format!("c{n}").parse().unwrap(),
@@ -225,6 +226,22 @@ pub(crate) fn zone_a() -> BTreeSet<Constraint> {
 
 pub(crate) fn set_zone(intent: &mut Intent, n: u8, zone: &str) {
     intent.nodes.get_mut(&node_id(n)).unwrap().labels.insert("zone".to_owned(), zone.to_owned());
+}
+
+/// The labels of an endpoint whose container is of the service web in the project shop.
+pub(crate) fn release_labels(release: &str) -> Labels {
+    [(IDENTITY_LABEL, "shop/web"), (RELEASE_LABEL, release)]
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .into()
+}
+
+pub(crate) fn set_release(endpoint: &mut Endpoint, release: &str) {
+    endpoint.labels.extend(release_labels(release));
+}
+
+/// Gives node `n` a mark for the service of [`release_labels`].
+pub(crate) fn set_mark(intent: &mut Intent, n: u8, mark: &str) {
+    intent.nodes.get_mut(&node_id(n)).unwrap().labels.insert(Mark::key("shop", "web"), mark.to_owned());
 }
 
 /// The state that one node knows.

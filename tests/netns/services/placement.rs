@@ -234,7 +234,7 @@ fn long_the_label_of_a_container_on_a_worker_chooses_the_preference() {
 }
 
 /// Waits until a name leads to exactly these endpoints.
-fn wait_for_addresses(from: &LabEndpoint, name: &str, expected: &[&LabEndpoint]) -> Result<()> {
+pub(super) fn wait_for_addresses(from: &LabEndpoint, name: &str, expected: &[&LabEndpoint]) -> Result<()> {
     let dns = DnsClient::new(&from.netns, "10.77.0.1:53".parse()?, TIMEOUT)?;
     eventually(&format!("{name} leads to {} endpoints", expected.len()), TIMEOUT, || {
         let found: Vec<IpAddr> =

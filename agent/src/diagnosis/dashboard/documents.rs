@@ -90,7 +90,7 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     let service = |service: &Service| {
         let backend = |row| {
             let row: BackendRow = row;
-            backend(service, &row, snapshot.view.doubt(row.node, row.id), &sums)
+            backend(service, &row, snapshot.view.doubt(row.node, row.id).or(row.standby.as_deref()), &sums)
         };
         let backends: Vec<_> =
             sources.views.backends(&intent, &rows, service).into_iter().map(backend).collect();

@@ -20,6 +20,7 @@ use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
 use overlay_core::services::declared::Members;
 use overlay_core::services::declared::overruled;
+use overlay_core::services::outdated;
 use overlay_core::services::preference::keep_preferred;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
@@ -118,7 +119,7 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Servi
     let network_names = networks.map(|network| network.name.clone()).collect();
     let (mut backends, snapshot) = (backends(&intent, &rows, &service), member.snapshot());
     for row in backends.iter_mut().filter(|row| row.state == BackendState::Active) {
-        row.standby = snapshot.view.doubt(row.node, row.id).map(str::to_owned);
+        row.standby = snapshot.view.doubt(row.node, row.id).map(str::to_owned).or(row.standby.take());
     }
     mark_not_preferred(
         &mut backends,
@@ -280,6 +281,7 @@ pub(crate) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service)
         .iter()
         .filter(|row| service.is_backend(&row.endpoint) && !row.is_missing())
         .partition(|row| row.endpoint.backend_id() == row.endpoint.id);
+    let outdated = outdated::among(intent, primaries.iter().map(|row| (row.node, &row.endpoint)));
     let mut other_endpoints: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for EndpointRow { endpoint, network_name, .. } in others {
         let (id, network_name, addresses) =
@@ -307,6 +309,11 @@ pub(crate) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service)
             other_endpoints: other_endpoints.remove(&row.endpoint.id).unwrap_or_default(),
         })
         .collect();
+    for row in
+        backends.iter_mut().filter(|row| row.state == BackendState::Active && outdated.contains(&row.id))
+    {
+        row.standby = Some(outdated::STANDBY.to_owned());
+    }
     backends.sort_by(|one, other| (&one.hostname, &one.name).cmp(&(&other.hostname, &other.name)));
     backends
 }

@@ -12,11 +12,13 @@
 //! | `map` | networks, services or endpoints by their ids, with their typed options |
 //! | `options` | the options of each kind of object, and how its labels give them |
 //! | `awaited`, `egress`, [`reset_after`] | the values of single options |
+//! | [`release`] | what a container was made from, and which releases are current on a node |
 
 mod awaited;
 mod egress;
 mod map;
 mod options;
+pub mod release;
 pub mod reset_after;
 #[cfg(test)]
 mod tests;

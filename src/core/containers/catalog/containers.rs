@@ -11,6 +11,7 @@ use overlay_api::model::{
 
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
+use crate::services::outdated;
 
 /// The label with the host name of a container's node.
 const NODE_LABEL: &str = "overlay.node";
@@ -73,10 +74,10 @@ impl Catalog {
             (network.id, Arc::new(Network { labels, ..network.clone() }))
         });
         let mut catalog = Self { networks: networks.collect(), containers: BTreeMap::new() };
-        for (node, mut endpoints) in input.by_container() {
-            if !input.is_offered(node, &endpoints) {
-                continue;
-            }
+        let mut offered =
+            Vec::from_iter(input.by_container().filter(|(node, it)| input.is_offered(*node, it)));
+        input.drop_outdated(&mut offered);
+        for (node, mut endpoints) in offered {
             // Hosts that were cloned have containers with the same ids.
             let is_unique = |id: &&str| is_digest(id) && !catalog.containers.contains_key(*id);
             let id = runtime_id(endpoints[0]).filter(is_unique);
@@ -153,6 +154,28 @@ impl<'a> CatalogInput<'a> {
         self.intent.nodes.get(&node).is_some_and(|node| node.availability != Availability::Drain)
             && self.view.presence(node).stays()
             && endpoints.iter().all(takes_clients)
+    }
+
+    /// Leaves out the outdated containers of each Compose service of which a current one serves.
+    fn drop_outdated(&self, containers: &mut Vec<(NodeId, Vec<&'a Endpoint>)>) {
+        let endpoints = containers.iter().flat_map(|(node, all)| all.iter().map(move |it| (*node, *it)));
+        let outdated = outdated::among(self.intent, endpoints);
+        if outdated.is_empty() {
+            return;
+        }
+        let is_outdated = |endpoints: &[&Endpoint]| endpoints.iter().any(|it| outdated.contains(&it.id));
+        let service =
+            |endpoints: &[&'a Endpoint]| endpoints.iter().copied().find_map(outdated::compose_service);
+        let wanted = BTreeSet::from_iter(
+            containers.iter().filter(|(_, it)| is_outdated(it)).map(|(_, it)| service(it)),
+        );
+        let current = containers.iter().filter(|(node, all)| {
+            wanted.contains(&service(all))
+                && !is_outdated(all)
+                && all.iter().all(|it| outdated::serves(self.intent, self.view, *node, it))
+        });
+        let served = BTreeSet::from_iter(current.map(|(_, it)| service(it)));
+        containers.retain(|(_, it)| !is_outdated(it) || !served.contains(&service(it)));
     }
 
     fn service(&self, endpoint: &Endpoint) -> Option<&'a Service> {

@@ -286,3 +286,19 @@ fn containers_outside_the_constraints_of_their_service_or_networks_are_not_offer
         .for_each(|it| it.options.constraints = managers.clone().into());
     assert_eq!(cluster.names(""), "");
 }
+
+#[test]
+fn an_outdated_container_is_offered_only_if_no_current_one_serves() {
+    let mut cluster = Cluster::new();
+    let current = EndpointId::from_bytes([1; 16]);
+    fixtures::set_release(&mut cluster.world.attachments.get_mut(&current).unwrap().endpoint, "r2/amd64/a");
+    for n in [2, 3] {
+        fixtures::set_release(cluster.remote(n), "r1/amd64/a");
+    }
+    assert_eq!(cluster.names(""), "/c1/c2");
+    fixtures::set_mark(&mut cluster.world.intent, 2, "r2/amd64/a");
+    assert_eq!(cluster.names(""), "/c1");
+    let membership = cluster.world.attachments.get_mut(&current).unwrap().endpoint.service.as_mut();
+    membership.unwrap().health = Some(Health::starting(0));
+    assert_eq!(cluster.names(""), "/c1/c2");
+}

@@ -43,7 +43,7 @@ use overlay_api::{ApiError, ContainerStep};
 
 use super::attach::{AttachContext, Random};
 use crate::cluster::intent::Command;
-use crate::services::declared;
+use crate::services::{declared, outdated};
 
 pub use error::StepError;
 pub use interface::DEFAULT_IFNAME_PREFIX;
@@ -171,6 +171,11 @@ impl<'a> Machine<'a> {
         labels: &Labels,
         network: NetworkId,
     ) -> Result<Result<Option<String>, ApiError>, Halt> {
+        if outdated::starts_outdated(self.before.intent, self.before.me, labels)
+            && let Some(service) = self.before.intent.service_named(&declaration.service)
+        {
+            return Ok(Ok(service.networks.contains(&network).then(|| service.name.to_string())));
+        }
         let options = Box::new(declared::wanted_options(declaration, labels));
         let need = || Halt::Needs(Need::Service(Box::new(declaration.clone()), options, network));
         self.input.service.clone().ok_or_else(need)

@@ -9,6 +9,7 @@ use overlay_api::model::{Endpoint, EndpointId, Name, NetworkId, NodeId, Service,
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::RoundTrips;
+use crate::services::outdated;
 
 /// An endpoint and its node.
 type Holder = (NodeId, EndpointId);
@@ -126,6 +127,10 @@ impl Directory {
 
     pub(super) fn is_ejected(&self, node: NodeId, endpoint: &Endpoint) -> bool {
         self.view.is_ejected(node, endpoint.backend_id())
+    }
+
+    pub(super) fn serves(&self, node: NodeId, endpoint: &Endpoint) -> bool {
+        outdated::serves(&self.intent, &self.view, node, endpoint)
     }
 
     pub(super) fn service(&self, network: NetworkId, name: &str) -> Option<&Service> {

@@ -12,7 +12,7 @@ use super::asker::{Asker, NameSource, Scope};
 use super::directory::Directory;
 use crate::cluster::facts::Presence;
 use crate::services::preference::keep_preferred;
-use crate::services::stand_in;
+use crate::services::{outdated, stand_in};
 
 /// The prefix of a service's name, or of an alias, that leads to the containers behind it.
 const TASKS: &str = "tasks.";
@@ -162,6 +162,7 @@ impl Directory {
             endpoint.name.as_str().eq_ignore_ascii_case(name)
                 || self.service_of(endpoint).is_none_or(|it| self.intent.check_in_service(*node, it).is_ok())
         });
+        self.drop_outdated(&mut named, asker);
         let is_namesake = |endpoint: &Endpoint| {
             endpoint.is_joined_by_docker()
                 && endpoint.dns_names().next().is_some_and(|own| own.eq_ignore_ascii_case(name))
@@ -179,10 +180,11 @@ impl Directory {
     /// everybody does while none is healthy or answers. A preference chooses among the healthy ones.
     fn offered<'a>(
         &self,
-        members: Vec<(NodeId, &'a Endpoint)>,
+        mut members: Vec<(NodeId, &'a Endpoint)>,
         asker: &Asker,
         prefer: Preference,
     ) -> Vec<&'a Endpoint> {
+        self.drop_outdated(&mut members, asker);
         let members = members.into_iter().filter(|(node, endpoint)| self.is_active(*node, endpoint));
         let (mut fit, unfit): (Vec<_>, Vec<_>) =
             members.partition(|(node, endpoint)| endpoint.is_healthy() && self.presence(*node).answers());
@@ -196,6 +198,16 @@ impl Directory {
         let mut best = self.most_present(fit, Presence::Present);
         keep_preferred(&mut best, prefer, asker.node, &self.round_trips, |(node, _)| Some(*node));
         without_nodes(best)
+    }
+
+    /// Leaves out the outdated endpoints if a current one serves. A container still finds itself, as it may bind to its name.
+    fn drop_outdated(&self, endpoints: &mut Vec<(NodeId, &Endpoint)>, asker: &Asker) {
+        let outdated = outdated::among(&self.intent, endpoints.iter().copied());
+        if !outdated.is_empty()
+            && endpoints.iter().any(|(node, it)| !outdated.contains(&it.id) && self.serves(*node, it))
+        {
+            endpoints.retain(|(_, it)| !outdated.contains(&it.id) || asker.has(it));
+        }
     }
 
     /// The endpoints on the nodes that can be relied on most. More presence than `enough` makes no difference.

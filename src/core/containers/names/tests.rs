@@ -390,3 +390,33 @@ fn the_nearest_wildcard_answers_for_names_that_nothing_has() {
     }
     assert_eq!([lookups.addresses(&["mynet"], "test"), lookups.addresses(&[], "a.test")], [None, None]);
 }
+
+#[test]
+fn names_lead_to_an_outdated_container_only_if_no_current_one_serves() {
+    let mut world = World::new();
+    let mynet = world.network("mynet");
+    let [current, old] = [(2, "r2/amd64/a"), (3, "r1/amd64/a")].map(|(n, release)| {
+        let mut attachment = of_docker(&["shop-web-1", "web"], attachment(n, &mynet, [10, 1, 0, n]));
+        crate::fixtures::set_release(&mut attachment.endpoint, release);
+        attachment
+    });
+    let itself = Asker::new(world.me, &[&old.endpoint], &world.intent);
+    world.add_remote(2, current);
+    world.add_local(old);
+    let mut lookups = Lookups::new(world);
+    assert_eq!(lookups.addresses(&["mynet"], "web"), some(&["10.1.0.2", "10.1.0.3"]));
+
+    crate::fixtures::set_mark(&mut lookups.world.intent, 1, "r2/amd64/a");
+    lookups.update();
+    for name in ["web", "tasks.web", "shop-web-1"] {
+        assert_eq!(lookups.addresses(&["mynet"], name), some(&["10.1.0.2"]), "{name}");
+    }
+    assert_eq!(lookups.addresses(&["mynet"], "c3"), some(&["10.1.0.3"]));
+    assert_eq!(lookups.found_by(&itself, "shop-web-1"), some(&["10.1.0.3"]));
+
+    lookups.world.view.set_presence(node_id(2), Presence::Silent);
+    lookups.update();
+    for name in ["web", "tasks.web"] {
+        assert_eq!(lookups.addresses(&["mynet"], name), some(&["10.1.0.3"]), "{name}");
+    }
+}

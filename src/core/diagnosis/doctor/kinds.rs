@@ -196,6 +196,8 @@ kinds! {
         NameShared = "name_shared", Warning, "An endpoint's name also leads to other endpoints of its network.";
         DataSplit = "data_split", Warning,
             "The containers of one Compose service run on several hosts, and each writes to a [volume of its own](labels.md#data-on-several-hosts).";
+        ContainerOutdated = "container_outdated", Warning,
+            "The container's host was away while a [newer release](labels.md#outdated-containers) was deployed. It gets clients only if no current container serves.";
         LabelsTooLarge = "labels_too_large", Warning,
             "The container's labels are too large to travel between the nodes, so proxies do not get the container.";
     }

@@ -21,6 +21,7 @@
 //! | `labels` | finds labels of options whose values are wrong |
 //! | `announced` | finds endpoints without a grant, shared names and too large labels |
 //! | `split_data` | finds services of Compose that keep separate data on several hosts |
+//! | `outdated` | finds containers of an earlier release |
 //! | `versions` | finds agents that do not support the cluster's level |
 //! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
 //! | `text` | names, lists and limits for texts |
@@ -42,6 +43,7 @@ mod host;
 mod kinds;
 mod labels;
 mod multicast;
+mod outdated;
 mod paths;
 mod probing;
 mod readiness;
@@ -88,6 +90,7 @@ pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     of_settings.extend(constraints::findings(examination));
     of_settings.extend(labels::findings(examination));
     of_settings.extend(floating::findings(examination));
+    of_settings.extend(outdated::findings(examination));
     of_settings.extend(versions::finding(examination));
     of_settings.extend(examination.announced.findings());
     let paths = examination.paths();

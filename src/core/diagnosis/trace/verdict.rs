@@ -15,6 +15,7 @@ use super::report::{Fault, Report, list};
 use super::sender::Sender;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::denial::DENIED;
+use crate::services::outdated;
 
 /// The names of the drop reasons that get an explanation of their own.
 const NO_BACKEND: &str = "no_backend";
@@ -422,6 +423,8 @@ impl Report<'_> {
             )
         } else if let Some(doubt) = roster.view.doubt(*owner, endpoint.backend_id()) {
             format!("is left out: {doubt}")
+        } else if outdated::among(roster.intent, roster.view.backends()).contains(&endpoint.id) {
+            format!("is {}", outdated::STANDBY)
         } else {
             "is not selected for this port".to_owned()
         };

@@ -16,6 +16,7 @@ use super::options::{self, OPTION_LABELS};
 use super::spelling::{
     self, IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL, usual_spelling,
 };
+use crate::cluster::typed::release::{IMAGE_LABEL, RELEASE_LABEL, REVISION_LABEL, Release};
 use crate::services::reset_after;
 
 /// The labels of a container.
@@ -24,6 +25,8 @@ pub struct ContainerLabels<'a> {
     all: &'a Labels,
     /// The keys of Overlay's labels that come from the image.
     inherited: BTreeSet<&'a str>,
+    /// The architecture of the image, or an empty text.
+    architecture: String,
 }
 
 /// What the labels of a container say.
@@ -43,13 +46,22 @@ impl<'a> ContainerLabels<'a> {
 
     /// The labels of a container whose image has the labels `of_image`.
     pub fn new(all: &'a Labels, of_image: &Labels) -> Self {
-        Self { all, inherited: ours(all).filter(|key| of_image.get(*key) == all.get(*key)).collect() }
+        let inherited = ours(all).filter(|key| of_image.get(*key) == all.get(*key)).collect();
+        Self { all, inherited, architecture: String::new() }
+    }
+
+    /// The same for an image of this architecture.
+    #[must_use]
+    pub fn on(self, architecture: &str) -> Self {
+        Self { architecture: architecture.to_owned(), ..self }
     }
 
     /// The same without the image: the container's endpoint remembers which labels come from there.
     pub fn remembered(all: &'a Labels, endpoint: &Endpoint) -> Self {
         let known = endpoint.labels.get(INHERITED_LABEL).map_or("", String::as_str);
-        Self { all, inherited: ours(all).filter(|key| options::items(known).any(|it| it == *key)).collect() }
+        let inherited = ours(all).filter(|key| options::items(known).any(|it| it == *key)).collect();
+        let architecture = Release::of_endpoint(&endpoint.labels).map_or("", |it| it.architecture);
+        Self { all, inherited, architecture: architecture.to_owned() }
     }
 
     /// Reads the labels of the container with this name, which is in these networks. `of_cluster` is the cluster's option.
@@ -108,13 +120,16 @@ impl<'a> ContainerLabels<'a> {
         })
     }
 
-    /// The labels for the endpoints of a container that declares no service: who it is, its limits, and what comes from its image.
+    /// The labels for the endpoints of a container that declares no service: who it is, its limits, its release, and what comes from its image.
     pub fn without_service(&self, container: &str) -> Labels {
         let given = Vec::from_iter(ours(self.all).filter(|key| !self.inherited.contains(key)));
         let mut labels =
             identity::labels(container, self.all, given.iter().map(|key| (*key, self.all[*key].as_str())));
         let keys = Vec::from_iter(self.inherited.iter().copied()).join(",");
         labels.extend((!keys.is_empty()).then(|| (INHERITED_LABEL.to_owned(), keys)));
+        let value = |key: &str| self.all.get(key).map_or("", String::as_str);
+        let release = Release::new(value(REVISION_LABEL), &self.architecture, value(IMAGE_LABEL));
+        labels.extend(release.map(|release| (RELEASE_LABEL.to_owned(), release.to_string())));
         labels
     }
 
@@ -129,7 +144,7 @@ impl<'a> ContainerLabels<'a> {
 
 /// Whether an endpoint has this label from [`Declared::labels`].
 pub fn is_declared(key: &str) -> bool {
-    [INHERITED_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, reset_after::LABEL].contains(&key)
+    [INHERITED_LABEL, MISSPELLED_LABEL, IMAGE_LABELS_LABEL, RELEASE_LABEL, reset_after::LABEL].contains(&key)
         || identity::is_own(key)
         || OPTION_LABELS.iter().any(|label| label.key == key)
 }
@@ -152,6 +167,7 @@ mod tests {
     use overlay_api::model::{PREFER_LABEL, Preference};
 
     use super::*;
+    use crate::fixtures::{World, attachment};
 
     const COMPOSE: [(&str, &str); 3] = [
         ("com.docker.compose.project", "shop"),
@@ -190,6 +206,15 @@ mod tests {
         assert_eq!(name(&[&COMPOSE[..2], &publish]).unwrap(), "web1", "these labels come from the image");
         assert_eq!(name(&[&COMPOSE, &[(PUBLISH_LABEL, ""), (SERVICE_LABEL, " ")]]), None);
         assert_eq!(name(&[&COMPOSE, &publish, &[("com.docker.compose.oneoff", "True")]]), None);
+    }
+
+    #[test]
+    fn an_endpoint_tells_the_release_of_its_container_also_after_the_image_is_gone() {
+        let all = labels(&[&COMPOSE, &[(REVISION_LABEL, "r1"), (IMAGE_LABEL, "a")]]);
+        let mut endpoint = attachment(1, &World::new().network("mynet"), [10, 1, 0, 2]).endpoint;
+        endpoint.labels = ContainerLabels::new(&all, &Labels::new()).on("arm64").without_service("web1");
+        assert_eq!(endpoint.labels[RELEASE_LABEL], "r1/arm64/a");
+        assert_eq!(ContainerLabels::remembered(&all, &endpoint).without_service("web1"), endpoint.labels);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use overlay_deploy::compose::ComposeContainer;
 use serde::Serialize;
 
 use super::hosts::{Host, Logins, containers};
+use super::outdated::is_outdated;
 use crate::client::Client;
 use crate::error::Error;
 use crate::list::Comparison::{Part, Start, Whole};
@@ -41,6 +42,8 @@ struct ContainerRow {
     health: Option<String>,
     /// Whether it gets the clients of a service of the cluster.
     backend: Option<BackendState>,
+    /// Whether a newer release was deployed while its host was away.
+    outdated: bool,
     ports: Vec<String>,
 }
 
@@ -78,7 +81,8 @@ pub(super) fn run(
                 .map(|name| unless_gone(client.call(routes::INSPECT_SERVICE.request(name))))
                 .transpose()?;
             for (host, container) in same {
-                rows.push(row(host, container, service.as_ref().and_then(Option::as_ref))?);
+                let outdated = is_outdated(host, &hosts, project, container)?;
+                rows.push(row(host, container, service.as_ref().and_then(Option::as_ref), outdated)?);
             }
         }
         let titles = ["ID", "NAME", "SERVICE", "NODE", "IMAGE", "STATE", "PORTS"];
@@ -91,6 +95,7 @@ fn row(
     host: &Host,
     container: &ComposeContainer,
     service: Option<&ServiceDetail>,
+    outdated: bool,
 ) -> Result<ContainerRow, Error> {
     let endpoints = if service.is_some() { host.endpoints(&container.id)? } else { Vec::new() };
     let backend =
@@ -116,6 +121,7 @@ fn row(
         exit_code: (container.status() == "exited").then(|| container.exit_code()),
         health: container.health().filter(|_| container.runs()).map(str::to_owned),
         backend: backend.map(|row| row.state),
+        outdated,
         ports: everywhere.chain(own).collect(),
     })
 }
@@ -128,7 +134,12 @@ fn cells(row: &ContainerRow, id: String) -> [String; 7] {
     });
     let detail =
         row.exit_code.map(|code| code.to_string()).or(clients.map(str::to_owned)).or(row.health.clone());
-    let state = detail.map_or(row.state.clone(), |detail| format!("{} ({detail})", row.state));
+    let details = Vec::from_iter(detail.into_iter().chain(row.outdated.then(|| "outdated".to_owned())));
+    let state = if details.is_empty() {
+        row.state.clone()
+    } else {
+        format!("{} ({})", row.state, details.join(", "))
+    };
     [
         id,
         row.name.clone(),

@@ -320,3 +320,43 @@ fn a_container_that_starts_with_docker_has_the_options_of_its_last_run() {
     second.admit(&mut agent).unwrap();
     assert_eq!(second.join(&mut agent).unwrap().endpoint.labels["overlay.health"], "none");
 }
+
+#[test]
+fn only_a_successor_gets_the_addresses_and_the_id_of_a_held_endpoint() {
+    for start in [Start::named, Start::unnamed] {
+        for (name, is_removed) in
+            [("shop-db-3", false), ("shop-db-3", true), ("shop-db-1", false), ("shop-db-1", true)]
+        {
+            let mut agent = Agent::new();
+            let former = start("shop-db-3", 1).run(&mut agent).endpoint;
+            agent.vacated.hold(vec![former.clone()]);
+            agent.step(&disconnect("1")).unwrap();
+            if is_removed {
+                agent.step(&ContainerStep::Forget { endpoints: vec![former.id] }).unwrap();
+            }
+            // These use up the node's first block.
+            for number in 2..70 {
+                let other = start(&format!("shop-db-run-{number}"), number).run(&mut agent).endpoint;
+                assert!(other.ip4 != former.ip4 && other.ip6 != former.ip6);
+            }
+            let successor = start(name, 70).run(&mut agent).endpoint;
+            assert_eq!((successor.id, successor.ip4, successor.ip6), (former.id, former.ip4, former.ip6));
+        }
+    }
+}
+
+#[test]
+fn an_outdated_container_joins_its_service_without_changing_it() {
+    for (mark, is_provided) in [("r1/amd64/a", true), ("r2/amd64/a", false)] {
+        let mut agent = Agent::new();
+        service(&mut agent.world.intent, create_service(1, "s1", &[2], &[])).unwrap();
+        crate::fixtures::set_mark(&mut agent.world.intent, 1, mark);
+        let mut start = Start::named("web", 1).declaring("s1");
+        for spec in start.admit.spec.iter_mut().chain(&mut start.join.spec) {
+            spec.labels = crate::fixtures::release_labels("r1/amd64/a");
+        }
+        start.admit(&mut agent).unwrap();
+        // This agent answers each request for a service with none.
+        assert_eq!(start.join(&mut agent).unwrap().endpoint.service.is_none(), is_provided, "{mark}");
+    }
+}

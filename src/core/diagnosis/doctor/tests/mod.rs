@@ -4,6 +4,7 @@ mod announced;
 mod endpoints;
 mod labels;
 mod nodes;
+mod outdated;
 mod paths;
 mod readiness;
 

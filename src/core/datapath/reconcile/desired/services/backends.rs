@@ -16,7 +16,7 @@ use crate::datapath::reconcile::desired::{Host, ObservedHost};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
-use crate::services::{reset_after, stand_in};
+use crate::services::{outdated, reset_after, stand_in};
 
 /// The backends of each service.
 pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidate<'a>>>;
@@ -37,8 +37,10 @@ pub(super) struct Candidate<'a> {
     pub(super) node: Option<NodeId>,
     /// That of its node.
     pub(super) presence: Presence,
-    /// Whether its node has found that it leaves clients unanswered.
+    /// Whether it leaves clients unanswered: its node has found that, or holds it.
     pub(super) is_ejected: bool,
+    /// Whether it is of an earlier release.
+    pub(super) is_outdated: bool,
 }
 
 impl Candidate<'_> {
@@ -58,6 +60,11 @@ impl Candidate<'_> {
             _ if self.entry.accepts => Fitness::Healthy,
             _ => Fitness::Unfit,
         }
+    }
+
+    /// Whether it takes the clients of outdated backends, as far as it is fit for them.
+    pub(super) fn replaces_outdated(&self) -> bool {
+        !self.is_outdated && !self.is_ejected && self.presence.stays()
     }
 
     /// Whether only the tables know it.
@@ -133,13 +140,14 @@ pub(super) fn known_backends<'a>(
             has_aliases: stand_in::has_aliases(intent, service),
             node: Some(node),
             presence,
-            is_ejected: view.is_ejected(node, endpoint.backend_id()),
+            is_ejected: view.is_ejected(node, endpoint.backend_id()) || endpoint.is_held(),
+            is_outdated: false,
         };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
     };
     for attachment in attachments.values() {
-        if let Some(ifindex) = found.ifindexes.get(&attachment.host_ifname(&host.config.veth_prefix)) {
-            add(host.me, &attachment.endpoint, BackendLocation::Local { ifindex: *ifindex });
+        if let Some(ifindex) = host.device_of(attachment, found.ifindexes) {
+            add(host.me, &attachment.endpoint, BackendLocation::Local { ifindex });
         }
     }
     let peers = peers(host, view);
@@ -183,6 +191,19 @@ pub(super) fn give_up_lost<'a>(
         }
         _ => true,
     });
+}
+
+/// Finds the outdated backends, and keeps known clients from them where a current one can take these.
+pub(super) fn set_aside_outdated(intent: &Intent, backends: &mut BTreeMap<EndpointId, Candidate<'_>>) {
+    let outdated = outdated::among(intent, backends.values().filter_map(|it| it.node.zip(it.endpoint)));
+    if outdated.is_empty() {
+        return;
+    }
+    backends.iter_mut().for_each(|(id, backend)| backend.is_outdated = outdated.contains(id));
+    let serving = serving_networks(backends, |it| it.replaces_outdated());
+    for backend in backends.values_mut().filter(|it| it.is_outdated && serving.contains(&it.entry.vni)) {
+        (backend.entry.accepts, backend.entry.vip_only) = (false, false);
+    }
 }
 
 /// Keeps known clients from the ejected backends, too, where another one can take them.
@@ -245,6 +266,7 @@ pub(super) fn keep_observed_backends(
                 node: None,
                 presence,
                 is_ejected: false,
+                is_outdated: false,
             };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);
         }

@@ -144,14 +144,24 @@ impl ServiceBuilder<'_, '_> {
 
     /// The best of the backends that may get flows at all. One on a node that does not answer is the last choice, and among
     /// equals, those that are not ejected come first. Then the presence of their nodes decides, and then the service's preference.
+    /// An outdated backend takes part only if no current one serves.
     fn fittest<T: Ord>(&self, fitness: impl Fn(&Candidate<'_>) -> (Fitness, T)) -> MaglevBackends {
         let least = match self.service.options.unavailable {
             Unavailable::ServeAnyway => Fitness::Unhealthy,
             Unavailable::Reject | Unavailable::Drop => Fitness::LastResort,
         };
+        let has_current =
+            self.backends.values().any(|it| it.replaces_outdated() && fitness(it).0 == Fitness::Healthy);
         let rank = |backend: &Candidate<'_>| {
-            let fitness = Some(fitness(backend)).filter(|(fitness, _)| *fitness >= least)?;
-            Some((backend.presence.answers(), fitness, !backend.is_ejected, backend.presence))
+            let takes_part = !(backend.is_outdated && has_current);
+            let fitness = Some(fitness(backend)).filter(|(fitness, _)| takes_part && *fitness >= least)?;
+            Some((
+                backend.presence.answers(),
+                fitness,
+                !backend.is_ejected,
+                backend.presence,
+                !backend.is_outdated,
+            ))
         };
         let best = self.backends.values().filter_map(rank).max();
         let fittest = self.backends.iter().filter(|(_, backend)| best.is_some() && rank(backend) == best);

@@ -163,6 +163,7 @@ fn of_part(
     };
     for (id, of_service) in &mut backends {
         backends::give_up_lost(intent.services.typed(*id), of_service, &options_of, found.lost_for);
+        backends::set_aside_outdated(intent, of_service);
         backends::eject(of_service);
     }
     let used_slots =

@@ -1,5 +1,6 @@
 mod containers;
 mod full_arrays;
+mod outdated;
 mod placement;
 mod presence;
 mod stability;

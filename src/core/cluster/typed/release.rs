@@ -1,0 +1,177 @@
+//! The release of a container that `overlayctl compose` has made, and the releases that are current on a node.
+//!
+//! A deployment leaves only current containers on the hosts that it reaches. So only a node that it could not reach gets a
+//! *mark*: a label that lists the current releases of one service.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use overlay_api::model::Labels;
+
+/// The label of a container with the digest of its settings.
+pub const REVISION_LABEL: &str = "overlay.compose.revision";
+/// The label of a container with the fingerprint of its image.
+pub const IMAGE_LABEL: &str = "overlay.compose.image";
+/// The label of an endpoint with its container's [`Release`].
+pub const RELEASE_LABEL: &str = "docker.release";
+
+/// The start of a mark's key. An `overlayctl` of 0.2.0 would take a key below `overlay.compose.` for a project.
+const MARK_PREFIX: &str = "overlay.current.";
+
+/// The longest part of a release, in bytes. The release travels in the record of each endpoint.
+const MAX_PART: usize = 64;
+
+/// What a container was made from. Its text is `REVISION/ARCHITECTURE/IMAGE`, and a part that is unknown is empty.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Release<'a> {
+    /// The digest of its settings and files. It is the same on all hosts.
+    pub revision: &'a str,
+    /// The architecture of its image, such as `amd64`.
+    pub architecture: &'a str,
+    /// The fingerprint of its image. Each architecture has its own.
+    pub image: &'a str,
+}
+
+impl<'a> Release<'a> {
+    /// `None` without a revision, or if a part is not one short word.
+    pub fn new(revision: &'a str, architecture: &'a str, image: &'a str) -> Option<Self> {
+        let is_word = |part: &&str| {
+            part.len() <= MAX_PART && part.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'/')
+        };
+        let is_valid = !revision.is_empty() && [revision, architecture, image].iter().all(is_word);
+        is_valid.then_some(Self { revision, architecture, image })
+    }
+
+    /// The release in the labels of an endpoint. A node of 0.2.0 tells none.
+    pub fn of_endpoint(labels: &'a Labels) -> Option<Self> {
+        Self::parse(labels.get(RELEASE_LABEL)?)
+    }
+
+    fn parse(text: &'a str) -> Option<Self> {
+        let (revision, rest) = text.split_once('/')?;
+        let (architecture, image) = rest.split_once('/')?;
+        Self::new(revision, architecture, image)
+    }
+
+    /// Whether both have the same settings and the same image.
+    pub fn is_same(self, other: Release<'_>) -> bool {
+        self.revision == other.revision && self.image == other.image
+    }
+}
+
+impl fmt::Display for Release<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}/{}", self.revision, self.architecture, self.image)
+    }
+}
+
+/// What deployments have changed while a node was away. It decides about containers that cannot be compared with a release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Renewal {
+    /// No change is known.
+    #[default]
+    Unknown,
+    /// The revision has changed. So a container whose node tells no release is outdated.
+    Settings,
+    /// The image has changed under the same revision. So the image of an architecture that is not listed is outdated, too.
+    Image,
+}
+
+impl Renewal {
+    const WORDS: [(Self, &'static str); 2] = [(Self::Settings, "new-settings"), (Self::Image, "new-image")];
+}
+
+/// The releases of one service that are current on a node. `Display` prints the value of the label.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Mark<'a> {
+    /// One for each architecture that is known, and those that a deployment is starting on the node.
+    pub releases: BTreeSet<Release<'a>>,
+    /// What has changed since a deployment has last reached the node.
+    pub renewal: Renewal,
+}
+
+impl<'a> Mark<'a> {
+    /// The key of the label. The name of a project has no dot.
+    pub fn key(project: &str, service: &str) -> String {
+        format!("{MARK_PREFIX}{project}.{service}")
+    }
+
+    /// The projects and services that have a mark in the labels of a node.
+    pub fn services(labels: &Labels) -> impl Iterator<Item = (&str, &str)> {
+        labels.keys().filter_map(|key| key.strip_prefix(MARK_PREFIX)?.split_once('.'))
+    }
+
+    /// The mark in the labels of a node.
+    pub fn of(labels: &'a Labels, project: &str, service: &str) -> Option<Self> {
+        Self::parse(labels.get(&Self::key(project, service))?)
+    }
+
+    /// Unknown words are skipped. A text without any release is no mark, so it outdates nothing.
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let releases = BTreeSet::from_iter(text.split_whitespace().filter_map(Release::parse));
+        let named =
+            Renewal::WORDS.into_iter().filter(|(_, word)| text.split_whitespace().any(|it| it == *word));
+        let renewal = named.map(|(renewal, _)| renewal).max().unwrap_or_default();
+        (!releases.is_empty()).then_some(Self { releases, renewal })
+    }
+
+    /// Whether a container of this release is outdated.
+    pub fn outdates(&self, release: Option<Release<'_>>) -> bool {
+        let Some(release) = release else { return self.renewal >= Renewal::Settings };
+        let same_revision = || self.releases.iter().filter(|it| it.revision == release.revision);
+        if same_revision().any(|it| it.is_same(release)) {
+            return false;
+        }
+        let is_comparable =
+            |it: &Release<'_>| !it.image.is_empty() && it.architecture == release.architecture;
+        same_revision().next().is_none()
+            || same_revision().any(is_comparable)
+            || self.renewal == Renewal::Image
+    }
+}
+
+impl fmt::Display for Mark<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let renewal = Renewal::WORDS.into_iter().filter(|(renewal, _)| *renewal == self.renewal);
+        let words =
+            self.releases.iter().map(ToString::to_string).chain(renewal.map(|(_, word)| word.to_owned()));
+        f.write_str(&Vec::from_iter(words).join(" "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_outdated_only_if_that_is_known() {
+        for (text, release, expected) in [
+            ("r2/amd64/a", "r2/amd64/a", false),
+            ("r2/amd64/a", "r1/amd64/a", true),
+            ("r2/amd64/a", "r2/amd64/b", true),
+            ("r2/amd64/a", "r1/arm64/b", true),
+            ("r2/amd64/a", "r2/arm64/b", false),
+            ("r2/amd64/a", "r2//b", false),
+            ("r2//", "r2//b", false),
+            ("r2/amd64/a", "", false),
+            ("r2/amd64/a r2/arm64/c", "r2/arm64/b", true),
+            ("r2/amd64/a r3/amd64/b", "r3/amd64/b", false),
+            ("r2/amd64/a new-settings", "", true),
+            ("r2/amd64/a new-settings", "r2/arm64/b", false),
+            ("r2/amd64/a new-image", "r2/arm64/b", true),
+            ("r2/amd64/a new-image", "r2//a", false),
+        ] {
+            let mark = Mark::parse(text).unwrap();
+            assert_eq!(mark.outdates(Release::parse(release)), expected, "{release} under {text}");
+            assert_eq!(mark.to_string(), text);
+        }
+    }
+
+    #[test]
+    fn a_label_without_a_release_is_no_mark() {
+        for text in ["", "new-image", "/amd64/a", "r2/amd64", "r2/amd64/a/b", "{\"web\": 1}"] {
+            assert_eq!(Mark::parse(text), None, "{text}");
+        }
+        assert_eq!(Mark::parse("r2/amd64/a later"), Mark::parse("r2/amd64/a"));
+    }
+}

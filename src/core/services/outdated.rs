@@ -1,0 +1,69 @@
+//! Containers of an earlier release, on a host that a deployment could not reach. They get clients only if no current container
+//! serves. The data path, DNS, the catalog for proxies and `doctor` all decide by this.
+
+use std::collections::BTreeSet;
+
+use overlay_api::model::{Endpoint, EndpointId, IDENTITY_LABEL, Labels, NodeId};
+
+use super::backends::{Fitness, fitness};
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::cluster::typed::release::{Mark, Release};
+
+/// Why a backend is on standby, for users.
+pub const STANDBY: &str = "outdated: it gets clients only if no current backend serves";
+
+/// Returns the outdated ones of these endpoints.
+///
+/// An `overlayctl` of 0.2.0 deploys without changing the marks. So a release is current also if a healthy container has it on
+/// a node without a mark, where only the last deployment or a later one can have put it.
+pub fn among<'a>(
+    intent: &Intent,
+    endpoints: impl IntoIterator<Item = (NodeId, &'a Endpoint)>,
+) -> BTreeSet<EndpointId> {
+    let has_marks =
+        |node: &NodeId| intent.nodes.get(node).is_some_and(|it| Mark::services(&it.labels).next().is_some());
+    let endpoints = Vec::from_iter(endpoints);
+    if !endpoints.iter().any(|(node, _)| has_marks(node)) {
+        return BTreeSet::new();
+    }
+    let (mut suspects, mut deployed) = (Vec::new(), BTreeSet::new());
+    for (node, endpoint) in endpoints {
+        let Some((project, service)) = compose_service(endpoint) else { continue };
+        let release = Release::of_endpoint(&endpoint.labels);
+        let key = release.map(|it| (project, service, it.revision, it.image));
+        match intent.nodes.get(&node).and_then(|it| Mark::of(&it.labels, project, service)) {
+            Some(mark) if mark.outdates(release) => suspects.push((endpoint.id, key)),
+            None if fitness(endpoint) == Fitness::Healthy => deployed.extend(key),
+            _ => {}
+        }
+    }
+    suspects.retain(|(_, key)| key.is_none_or(|key| !deployed.contains(&key)));
+    suspects.into_iter().map(|(id, _)| id).collect()
+}
+
+/// Whether the mark of `node` outdates a container that starts there, with these labels for its endpoints. Such a container
+/// must not give its service the options and ports of its release back.
+pub fn starts_outdated(intent: &Intent, node: NodeId, labels: &Labels) -> bool {
+    let mark = || {
+        let (project, service) = labels.get(IDENTITY_LABEL)?.split_once('/')?;
+        Mark::of(&intent.nodes.get(&node)?.labels, project, service)
+    };
+    Release::of_endpoint(labels)
+        .is_some_and(|release| mark().is_some_and(|mark| mark.outdates(Some(release))))
+}
+
+/// The Compose project and service of an endpoint's container. One of `compose run` is of no service.
+pub fn compose_service(endpoint: &Endpoint) -> Option<(&str, &str)> {
+    let one_off = endpoint.container_info.as_ref().and_then(|it| it.labels.get("com.docker.compose.oneoff"));
+    endpoint.labels.get(IDENTITY_LABEL).filter(|_| one_off.is_none_or(|it| it != "True"))?.split_once('/')
+}
+
+/// Whether an endpoint can take the clients of an outdated one.
+pub fn serves(intent: &Intent, view: &View, node: NodeId, endpoint: &Endpoint) -> bool {
+    let service = endpoint.service.as_ref().and_then(|it| intent.service_named(&it.service));
+    fitness(endpoint) == Fitness::Healthy
+        && view.presence(node).stays()
+        && !view.is_ejected(node, endpoint.backend_id())
+        && service.is_none_or(|service| intent.is_active(service, endpoint.id, node))
+}

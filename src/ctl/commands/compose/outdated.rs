@@ -1,0 +1,69 @@
+//! Keeps the marks by which all nodes know the outdated containers of a host that a deployment could not reach.
+
+use std::io;
+use std::time::Duration;
+
+use overlay_api::{NodeUpdate, routes};
+use overlay_deploy::compose::{
+    self, ClusterSurvey, ComposeContainer, MarkChange, Project, ServicePlan, SurveyedHost,
+};
+
+use super::hosts::Host;
+use crate::commands::wait::confirm;
+use crate::error::Error;
+
+/// How long all nodes may take to know a mark.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Lets the containers that a plan is about to start count as current, also on a host that has come back.
+pub(super) fn admit(
+    manager: &Host,
+    project: &Project,
+    cluster: &ClusterSurvey,
+    plan: &ServicePlan<'_>,
+) -> Result<(), Error> {
+    apply(manager, cluster, compose::marks_before(&project.name, cluster, plan))
+}
+
+/// Makes the release of a plan that has succeeded the current one.
+pub(super) fn record(
+    manager: &Host,
+    project: &Project,
+    cluster: &ClusterSurvey,
+    plan: &ServicePlan<'_>,
+) -> Result<(), Error> {
+    apply(manager, cluster, compose::marks_after(&project.name, cluster, plan))
+}
+
+/// Whether a container of `host` is of an earlier release.
+pub(super) fn is_outdated(
+    host: &Host,
+    hosts: &[SurveyedHost],
+    project: &str,
+    container: &ComposeContainer,
+) -> Result<bool, Error> {
+    let has_it =
+        |it: &&SurveyedHost| it.name() == host.name && it.containers().iter().any(|it| it.id == container.id);
+    let labels = hosts.iter().find(has_it).map(|it| &it.node.labels);
+    let Some(labels) = labels.filter(|labels| compose::is_marked(labels, project, container)) else {
+        return Ok(false);
+    };
+    let image = host.image(&container.image)?;
+    let architecture = image.as_ref().map_or("", |image| image.architecture());
+    Ok(compose::is_outdated(labels, project, container, architecture)
+        && !compose::is_deployed_elsewhere(hosts, project, container))
+}
+
+fn apply(manager: &Host, cluster: &ClusterSurvey, changes: Vec<MarkChange>) -> Result<(), Error> {
+    let mut last = None;
+    for MarkChange { host, key, value } in changes {
+        let mut update = NodeUpdate::default();
+        match value {
+            Some(value) => drop(update.labels_add.insert(key, value)),
+            None => update.labels_rm.push(key),
+        }
+        let node = cluster.hosts[host].node.id.to_string();
+        last = Some(manager.call(routes::UPDATE_NODE.request(&node, &update))?);
+    }
+    last.map_or(Ok(()), |version| confirm(manager.agent(), version, CONFIRM_TIMEOUT, &mut io::sink()))
+}
