@@ -1,5 +1,6 @@
 //! The agent's kernel adapters. No other package of the product talks to the kernel's networking or BPF interfaces.
 
+pub mod activity;
 pub mod address_hook;
 pub mod bpf;
 pub mod capture;

@@ -5,6 +5,7 @@
 mod allowed_clients;
 mod client_errors;
 mod held_resets;
+mod holds;
 mod port_reuse;
 mod same_port;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use overlay_api::model::{EndpointId, Protocol};
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::attempts::{Fate, Ledger, Subject, Suffering, Target};
+use overlay_core::datapath::attempts::{Fate, HeldServers, Ledger, Subject, Suffering, Target};
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::events::Roster;
 use overlayd_kernel::bpf::Observer;
@@ -38,6 +38,7 @@ pub struct Connections {
 #[derive(Default)]
 struct Books {
     ledger: Ledger,
+    held: HeldServers,
     intent: Arc<Intent>,
     attachments: Arc<Endpoints>,
 }
@@ -59,7 +60,7 @@ impl Connections {
     /// The data path's maps cannot be read.
     pub fn traffic(&self) -> Result<Traffic> {
         let mut traffic = self.observer.traffic()?;
-        let Books { ledger, intent, attachments } = &*self.books.lock();
+        let Books { ledger, intent, attachments, .. } = &*self.books.lock();
         ledger.add_figures(&mut traffic, intent, attachments);
         Ok(traffic)
     }
@@ -128,6 +129,10 @@ impl Connections {
             reading.attempts.retain(|attempt| !roster.is_denied(attempt));
         }
         let mut books = self.books.lock();
+        if let Some(member) = &state.member {
+            books.held.follow(&member.snapshot().view, ended.end);
+            reading.attempts.retain(|attempt| !books.held.explain(attempt, &intent));
+        }
         books.ledger.record(&reading, &intent, &state.attachments, ended.end);
         (books.intent, books.attachments) = (intent, Arc::clone(&state.attachments));
         Ok(())

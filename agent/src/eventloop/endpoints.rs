@@ -81,7 +81,12 @@ impl EventLoop {
         let missing = self.attachments.missing().iter().map(|(id, missing)| (*id, missing.clone()));
         let (replaced, missing): (BTreeMap<_, _>, BTreeMap<_, _>) =
             missing.partition(|(_, missing)| attach::replaces(&request.endpoint, &missing.endpoint, &intent));
-        let released = self.unused_grants.pending();
+        let mut released = self.unused_grants.pending();
+        // Only an endpoint that asks for a held address gets it.
+        if request.endpoint.ip.is_none() && request.endpoint.ip6.is_none() {
+            let held = self.holds.kept().map(|(_, it)| &it.endpoint);
+            released.extend(held.flat_map(|it| it.addresses().map(|address| (it.network, address))));
+        }
         let context = AttachContext {
             me: member.node(),
             intent: &intent,

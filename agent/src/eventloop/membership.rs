@@ -56,6 +56,7 @@ impl EventLoop {
             return Err(crate::error::not_member());
         }
         self.attachments.clear();
+        self.holds = Default::default();
         self.attachments.save()?;
         self.reconcile().await;
         if let Some(member) = self.member.take() {
@@ -75,6 +76,7 @@ impl EventLoop {
             view: &View::default(),
             complete: true,
             attachments: self.attachments.present(),
+            shown: &self.shown,
             underlay: None,
             reachability: &ReachabilityReport::default(),
             tunnel_secret: None,

@@ -4,6 +4,7 @@
 
 mod endpoints;
 pub(crate) mod flow_growth;
+mod holds;
 mod membership;
 mod pass;
 mod proposals;
@@ -15,11 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef};
-use overlay_api::{ApiError, EndpointUpdate};
+use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::{Command, Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::containers::attach;
+use overlay_core::containers::holds::{Holds, Shown};
 use overlay_core::containers::life::Vacated;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_cluster::peers::Answers;
@@ -67,6 +69,8 @@ pub enum Request {
     Detach(EndpointId, Reply<Endpoint>),
     /// Takes a step in the life of a Docker container.
     Step(Box<StepRequest>, Reply<StepOutcome>),
+    /// Begins, renews or ends a hold.
+    Hold(HoldRequest, Reply<()>),
     /// Tells all nodes that this host is about to shut down.
     PrepareShutdown(Reply<()>),
     /// Publishes the current state, with current counters.
@@ -155,6 +159,9 @@ pub struct EventLoop {
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
     unused_grants: attach::UnusedGrants,
     vacated: Vacated,
+    holds: Holds,
+    /// The endpoints as the last pass has shown them.
+    shown: Shown,
     proposals: JoinSet<()>,
     /// The running check whether a majority of the managers answers.
     majority_check: JoinSet<bool>,
@@ -187,7 +194,7 @@ impl EventLoop {
         let (underlay, underlay_error, next_pass, last_input) = Default::default();
         let is_serving = reconciler.data_path().links().is_ok_and(|links| !links.is_empty());
         let is_booting = member.is_some() && !is_serving;
-        let this = Self {
+        let mut this = Self {
             config,
             addresses: Addresses::new(store.clone()),
             groups: Groups::default(),
@@ -201,6 +208,8 @@ impl EventLoop {
             docker_dns: DockerDns::start(),
             unused_grants,
             vacated: Vacated::default(),
+            holds: Holds::default(),
+            shown: Shown::default(),
             proposals,
             majority_check,
             reclaims,
@@ -216,6 +225,7 @@ impl EventLoop {
             ejected: BTreeSet::new(),
             state,
         };
+        this.follow_holds();
         // Readers need the membership even before the first pass is done.
         this.publish();
         this
@@ -303,6 +313,10 @@ impl EventLoop {
                     if self.attachments.follow_container(&container, &netns) {
                         self.reconcile().await;
                     }
+                }
+                Request::Hold(request, reply) => {
+                    self.apply_changes(std::mem::take(&mut changes)).await;
+                    drop(reply.send(self.change_hold(&request).await));
                 }
                 Request::PrepareShutdown(reply) => {
                     self.shuts_down = true;

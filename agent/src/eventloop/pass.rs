@@ -74,10 +74,13 @@ impl EventLoop {
         self.find_underlay().await;
         self.follow_groups().await;
         if let Some(member) = &self.member {
+            self.attachments.choose_primaries(member.node(), &member.intent());
+        }
+        self.follow_holds();
+        if let Some(member) = &self.member {
             let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::since_epoch());
             self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
             self.unused_grants.forget_released(&intent);
-            self.attachments.choose_primaries(member.node(), &intent);
             let peers = self.peers(member.node(), &snapshot.view);
             // An endpoint remembers for ten minutes that a packet was too big. So the data path must not use an old MTU when
             // the endpoints get a larger one.
@@ -115,6 +118,7 @@ impl EventLoop {
                 view: &snapshot.view,
                 complete: snapshot.settled,
                 attachments: self.attachments.present(),
+                shown: &self.shown,
                 underlay: self.underlay.as_ref(),
                 reachability: &reachability,
                 tunnel_secret: keys::for_tunnel(&self.store, &intent, member.node()),
@@ -138,7 +142,9 @@ impl EventLoop {
             };
             let grace = intent.next_grace_end(now).map(|end| end - now);
             let trial = self.reconciler.tries_shortcut().then(|| started.elapsed() + TRIAL);
-            let delays = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL), trial, election];
+            let hold =
+                self.holds.next_end().map(|end| started.elapsed() + end.saturating_sub(clock::since_boot()));
+            let delays = [grace, intent.encryption().step.map(|_| TUNNEL_INTERVAL), trial, election, hold];
             self.next_pass = delays.into_iter().flatten().min().and_then(|delay| started.checked_add(delay));
             self.is_booting &= self.underlay.is_none();
             if was_deaf && !self.reconciler.data_path().needs_handover() {
@@ -214,6 +220,7 @@ impl EventLoop {
             view: &snapshot.view,
             complete: *settled,
             attachments: self.attachments.present(),
+            shown: &self.shown,
             underlay: self.underlay.as_ref(),
             reachability: &self.monitor.report(),
             // A short pass leaves the tunnel alone.
@@ -237,7 +244,7 @@ impl EventLoop {
     /// Announces this node's facts to the other nodes: the node itself, and its endpoints in networks that exist.
     fn announce(&self, intent: &Intent) {
         let (Some(member), Some(underlay)) = (&self.member, &self.underlay) else { return };
-        let mut endpoints = policies::announced(self.attachments.present(), intent);
+        let mut endpoints = policies::announced(&self.shown.endpoints, intent);
         endpoints.retain(|endpoint| intent.networks.contains_key(&endpoint.network));
         let private = self.reconciler.private_addresses(underlay).into_iter().map(|net| net.addr());
         let fact = NodeFact {
@@ -258,6 +265,8 @@ impl EventLoop {
             member: self.member.as_ref().map(Member::handle),
             attachments: Arc::clone(self.attachments.present()),
             missing: Arc::clone(self.attachments.missing()),
+            shown: Arc::clone(&self.shown.endpoints),
+            holds: self.holds.clone(),
             local: LocalState {
                 underlay: self.underlay.clone(),
                 underlay_error: self.underlay_error.clone(),

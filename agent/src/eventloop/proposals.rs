@@ -15,7 +15,8 @@ impl EventLoop {
     /// reached when an endpoint was detached. Missing endpoints ask for their addresses again when they come back.
     pub(super) fn find_unused_grants(&mut self) {
         if let Some(member) = &self.member {
-            self.unused_grants.scan(member.node(), &member.intent(), self.attachments.with_reserved());
+            let attachments = self.attachments.with_reserved().chain(self.holds.kept());
+            self.unused_grants.scan(member.node(), &member.intent(), attachments);
         }
         self.check_majority();
         while self.proposals.try_join_next().is_some() {}
@@ -34,7 +35,7 @@ impl EventLoop {
 
     pub(super) fn return_unused_grants(&mut self, has_majority: bool) {
         if let Some(member) = self.member.as_ref().filter(|_| has_majority) {
-            let attachments = self.attachments.with_reserved();
+            let attachments = self.attachments.with_reserved().chain(self.holds.kept());
             let commands = self.unused_grants.take_commands(member.node(), &member.intent(), attachments);
             self.propose(commands, Duration::ZERO);
         }
@@ -49,7 +50,8 @@ impl EventLoop {
         let endpoints = present.values().map(|attachment| &attachment.endpoint);
         let declared =
             declared::missing(intent, endpoints.filter(|it| intent.why_ignored(member.node(), it).is_none()));
-        for command in attach::reclaim(member.node(), intent, present).into_iter().chain(declared) {
+        let grants = attach::reclaim(member.node(), intent, present.iter().chain(self.holds.kept()));
+        for command in grants.into_iter().chain(declared) {
             let log = member.handle().log;
             self.reclaims.spawn(async move {
                 let outcome = log.propose(command.clone()).await;

@@ -12,7 +12,7 @@ use super::cluster::{
     addresses, encryption, managers, membership, membership_check, nodes, recovery, rotation, set_address,
     settings,
 };
-use super::containers::{deployments, endpoints, exposure, networks, proxy, steps};
+use super::containers::{deployments, endpoints, exposure, holds, networks, proxy, steps};
 use super::diagnosis::{capture, dashboard, doctor, events, flows, stats, status};
 use super::handler::{ErrorResponse, Routes};
 use super::services::{manage, manifests};
@@ -113,6 +113,8 @@ fn routes(
         .route(ENDPOINT_SOCKETS, deployments::sockets)
         .route(CHECK_PORTS, deployments::check_ports)
         .route(CHANGE_LOCK, deployments::change_lock)
+        .route(CHANGE_HOLD, holds::change)
+        .route(INSPECT_HOLD, holds::inspect)
         .route(CHECK_POLICIES, policies::check)
         .route(SUGGEST_POLICIES, policies::suggest)
         .route(LIST_CONNECTIONS, policies::connections)

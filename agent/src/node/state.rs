@@ -12,6 +12,7 @@ use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLab
 use overlay_core::cluster::address::{Addresses, Standing};
 use overlay_core::cluster::intent::{Encryption, Intent};
 use overlay_core::cluster::reachability::ReachabilityReport;
+use overlay_core::containers::holds::Holds;
 use overlay_core::datapath::reconcile::desired::GuardedContainer;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
@@ -39,6 +40,10 @@ pub struct AgentState {
     pub attachments: Arc<Endpoints>,
     /// The endpoints on this node whose network namespace does not exist.
     pub missing: Arc<Endpoints>,
+    /// The endpoints on this node as other nodes see them. They differ from `attachments` only during a hold.
+    pub shown: Arc<Endpoints>,
+    /// The holds of this node.
+    pub holds: Holds,
     /// State that the node does not share with others.
     pub local: LocalState,
 }

@@ -152,6 +152,8 @@ reasons! {
         "A container's broadcasts and multicasts needed more copies on this node than the setting `multicast_rate` allows; find the program that sends so much, or raise the setting.";
     TooManyReceivers = 62, "too_many_receivers",
         "A broadcast or multicast was for more than 256 containers on this node, or for more than 256 other nodes, and the rest did not get it; split the network.";
+    Held = 63, "held",
+        "A client opened a connection while `overlayctl compose` replaced the container; this is normal, and the client repeats its SYN until the new container serves.";
 }
 
 #[cfg(test)]

@@ -129,6 +129,8 @@ pub mod map {
     pub const PEER_VPNS: &str = "PEER_VPNS";
     /// [`crate::VtepKey`] to [`crate::Probes`]. It is not pinned.
     pub const PROBES: &str = "PROBES";
+    /// [`crate::FdbKey`] to the time (`u64`) until which SYNs for this local endpoint are dropped. It is not pinned.
+    pub const HOLDS: &str = "HOLDS";
     /// Array of one [`crate::Tunnel`]. It is not pinned.
     pub const TUNNEL: &str = "TUNNEL";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
@@ -225,6 +227,9 @@ pub mod endpoint_flag {
 /// The priority that the host's firewall gives to a reply between two of its processes if the client's port is published.
 /// `tc_client` lets such a packet pass. Any number that no traffic class has would do.
 pub const OWN_REPLY_PRIORITY: u32 = 0x6f76_6f76;
+
+/// In place of a device's index: the endpoint is held, and has no container at the moment. The kernel drops what is sent there.
+pub const NO_DEVICE: u32 = i32::MAX as u32;
 
 /// The MAC address of the VXLAN device.
 pub const HOST_MAC: Mac = [0x02, 0x6f, 0x77, 0, 0, 1];

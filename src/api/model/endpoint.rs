@@ -14,6 +14,9 @@ use super::{
 /// too, separated by commas.
 pub const HOST_LABEL: &str = "overlay.host";
 
+/// The label that a node gives to an endpoint whose new connections wait, because its container is being replaced.
+pub const HELD_LABEL: &str = "overlay.held";
+
 /// The label of an endpoint that lists its aliases such as `*.app.test`, separated by commas.
 pub const WILDCARDS_LABEL: &str = "overlay.wildcard-aliases";
 
@@ -75,6 +78,11 @@ impl Endpoint {
     /// Whether it stands for its host: see [`HOST_LABEL`].
     pub fn is_of_host(&self) -> bool {
         self.labels.contains_key(HOST_LABEL)
+    }
+
+    /// Whether its new connections wait: see [`HELD_LABEL`].
+    pub fn is_held(&self) -> bool {
+        self.labels.contains_key(HELD_LABEL)
     }
 
     /// Returns [`ContainerInfo::dns_names`], and then the aliases in [`WILDCARDS_LABEL`].

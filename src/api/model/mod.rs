@@ -37,7 +37,7 @@ pub use bandwidth::Bandwidth;
 pub use cluster_options::{AllowedPorts, ClusterOption, ClusterOptions, ImageLabels};
 pub use constraint::Constraint;
 pub use container::{ContainerInfo, ContainerState, ExposedPort, LabelPrefixes};
-pub use endpoint::{Endpoint, HOST_LABEL, WILDCARDS_LABEL, by_family};
+pub use endpoint::{Endpoint, HELD_LABEL, HOST_LABEL, WILDCARDS_LABEL, by_family};
 pub use floating::{Announcement, EGRESS_LABEL, FloatingAddress, MoveReason};
 pub use id::{EndpointId, NetworkId, NodeId, ServiceId};
 pub use level::{Level, UnsupportedLevel};

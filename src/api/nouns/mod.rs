@@ -13,6 +13,7 @@ mod event;
 mod exposure;
 mod floating;
 mod flow;
+mod hold;
 mod manifest;
 mod network;
 mod node;
@@ -40,5 +41,5 @@ macro_rules! export {
 
 export!(
     capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event,
-    exposure, flow, floating, manifest, network, node, policy, service, stats, status, trace
+    exposure, flow, floating, hold, manifest, network, node, policy, service, stats, status, trace
 );

@@ -5,6 +5,7 @@
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
 //! | [`exposure`] | the endpoint through which a host reaches a network |
 //! | [`life`] | the life of a Docker container in a network, as a state machine |
+//! | [`holds`] | the endpoints whose new connections wait while their container is replaced |
 //! | [`names`] | what the names that containers look up lead to |
 //! | [`own_data`] | whether a container of Compose keeps data on its own host |
 //! | [`removal`] | whether a network may be removed |
@@ -14,6 +15,7 @@
 pub mod attach;
 pub mod catalog;
 pub mod exposure;
+pub mod holds;
 pub mod life;
 pub mod locks;
 pub mod names;

@@ -15,7 +15,7 @@ use overlay_core::services::stand_in::{ALIASES_LABEL, AWAIT_LABEL};
 use serde_json::Value;
 
 use self::Sign::{EndpointLabel, Field, Key, NetworkLabel, Route, ServiceLabel, WildcardName};
-use super::release::{BUILD_0B44F1C, Release, V0_2_0};
+use super::release::{BUILD_0B44F1C, Release, V0_2_0, V0_3_0};
 
 /// A command or an option that came with a later release than the first.
 #[derive(Debug)]
@@ -124,6 +124,8 @@ static FEATURES: &[Feature] = &[
     row(V0_2_0, "a tag", &[EndpointLabel(TAG_LABEL)]),
     row(V0_2_0, "a wildcard in --alias", &[EndpointLabel(WILDCARDS_LABEL), WildcardName]),
     row(V0_2_0, "a manager's DNS name", &[Route(FIND_MANAGER.info)]),
+
+    row(V0_3_0, "holding connections", &[Route(CHANGE_HOLD.info), Route(INSPECT_HOLD.info)]),
 ];
 
 impl Feature {

@@ -6,11 +6,12 @@ use overlay_api::model::Level;
 
 /// The numbers of a version, and its level. Only the level tells the builds of 0.1.0 apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Release([u32; 3], Level);
+pub(crate) struct Release([u32; 3], Level);
 
 /// The last build of 0.1.0.
 pub(super) const BUILD_0B44F1C: Release = Release([0, 1, 0], Level::FOURTH);
-pub(super) const V0_2_0: Release = Release([0, 2, 0], Level::BASE);
+pub(crate) const V0_2_0: Release = Release([0, 2, 0], Level::BASE);
+pub(super) const V0_3_0: Release = Release([0, 3, 0], Level::BASE);
 
 impl Release {
     /// Reads a version such as `0.2.0+173ed4e.level5`.
@@ -21,7 +22,7 @@ impl Release {
     }
 
     /// Whether an agent of this version has all that this release has. One whose version cannot be read does not.
-    pub(super) fn is_in(self, version: &str) -> bool {
+    pub(crate) fn is_in(self, version: &str) -> bool {
         Self::of_version(version).is_some_and(|release| release >= self)
     }
 }

@@ -8,6 +8,7 @@ mod counters;
 mod endpoints;
 mod floating;
 mod groups;
+mod holds;
 mod node;
 mod policies;
 mod ports;

@@ -93,7 +93,7 @@ impl Input {
             me: member.node,
             intent: member.intent(),
             view: Arc::clone(&snapshot.view),
-            attachments: Arc::clone(&state.attachments),
+            attachments: Arc::clone(&state.shown),
         })
     }
 

@@ -138,7 +138,7 @@ impl Live {
             intent: member.intent(),
             view: Arc::clone(&facts.view),
             lacks_facts: !facts.synced && !facts.settled,
-            attachments: Arc::clone(&state.attachments),
+            attachments: Arc::clone(&state.shown),
             docker: Arc::clone(&self.docker.borrow()),
             round_trips: Arc::clone(&state.local.reachability.round_trips),
         })

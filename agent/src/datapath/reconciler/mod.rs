@@ -29,6 +29,7 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
+use overlay_core::containers::holds::Shown;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
 use overlay_core::datapath::reconcile::groups::GroupTables;
@@ -65,6 +66,8 @@ pub struct ReconcileInput<'a> {
     pub complete: bool,
     /// The endpoints on this node whose network namespace exists.
     pub attachments: &'a TypedMap<EndpointId, Attachment>,
+    /// The same as the tables have them, with those that are held.
+    pub shown: &'a Shown,
     /// The underlay device, if this host has the node's address.
     pub underlay: Option<&'a Underlay>,
     /// What is known about the paths to the peers.
@@ -276,6 +279,7 @@ impl Reconciler {
     }
 
     async fn run_steps(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> anyhow::Result<bool> {
+        pass.record(&"hold new connections", self.data_path.hold(&input.shown.deadlines));
         self.tunnel_device(input, pass).await?;
         self.tunnel_routes(input, pass).await?;
         self.tunnel_firewall(input, pass);

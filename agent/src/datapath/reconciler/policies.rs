@@ -156,7 +156,7 @@ impl Reconciler {
             bridges_beside: &|index| interfaces.bridges_beside(index, &self.config),
         };
         let host = input.host(&self.config, self.mark);
-        self.policies.desired.update(&host, input.intent, input.view, input.attachments, found);
+        self.policies.desired.update(&host, input.intent, input.view, &input.shown.endpoints, found);
         Ok(interfaces.bridge_subnets())
     }
 

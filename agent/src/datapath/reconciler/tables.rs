@@ -44,7 +44,7 @@ impl Reconciler {
             }
         };
         let host = input.host(&self.config, self.mark);
-        self.planner.update(&host, input.intent, input.view, input.attachments, ifindexes);
+        self.planner.update(&host, input.intent, input.view, &input.shown.endpoints, ifindexes);
         let is_written = self.write_tables(&mut observed, input.intent, input.view, input.complete, pass);
         self.tables = Some(observed);
         Ok(input.complete && is_written)
@@ -84,7 +84,7 @@ impl Reconciler {
             now: input.now,
         };
         let (host, change) = (input.host(&self.config, self.mark), ([before, input.view], nodes));
-        let (desired, observed) = index.follow(&host, input.intent, change, input.attachments, found)?;
+        let (desired, observed) = index.follow(&host, input.intent, change, &input.shown.endpoints, found)?;
         let mut all = self.services.take()?;
         let is_written = self.write_services(plan::plan_services(&desired, &observed), &mut all, pass);
         self.services = Some(all);
@@ -161,8 +161,8 @@ impl Reconciler {
             round_trips: &input.reachability.round_trips,
             now: input.now,
         };
-        let ReconcileInput { intent, view, attachments, complete, .. } = *input;
-        let desired = desired::services(&host, intent, view, attachments, found, complete);
+        let ReconcileInput { intent, view, shown, complete, .. } = *input;
+        let desired = desired::services(&host, intent, view, &shown.endpoints, found, complete);
         for shortage in &desired.shortages {
             pass.record_failure(shortage.action(), &anyhow::Error::new(shortage.clone()));
         }

@@ -77,7 +77,7 @@ pub fn diagnose(
     let (me, intent, snapshot, now) =
         (member.node, &*member.intent(), member.snapshot(), clock::unix_seconds());
     let (view, alive, is_settled) = (&*snapshot.view, &snapshot.alive, snapshot.settled);
-    let endpoints = view.endpoints_with(me, &state.attachments);
+    let endpoints = view.endpoints_with(me, &state.shown);
     let announced = AnnouncedFaults::find(intent, view, endpoints, &member.facts.ungranted_endpoints());
     let findings = match reports.get(&me).filter(|_| !member.speaks_for_node()) {
         Some(own) => doctor::of_lone_host(&intent.hostname(me), own, now),

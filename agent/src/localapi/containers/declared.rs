@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Endpoint, NetworkId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
+    Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration, ServiceId, ServiceOptions,
 };
 use overlay_api::{ApiError, EndpointUpdate, ErrorCode};
 use overlay_core::cluster::intent::{Command, ServiceChange};
@@ -38,7 +38,11 @@ pub(crate) async fn provide(
     })
     .await?;
     let (id, settled) = (ServiceId::from_bytes(rand::random()), Instant::now() + SPREAD_TIME);
-    let plan = || with_members(context, member, |members| declared::plan(members, declaration, wanted, id));
+    let plan = || {
+        with_members(context, member, Some(&declaration.service), |members| {
+            declared::plan(members, declaration, wanted, id)
+        })
+    };
     loop {
         let (is_settled, planned) = (Instant::now() >= settled, plan());
         let result = match planned.clone() {
@@ -87,7 +91,8 @@ pub(crate) async fn release(
     ports: &[Publish],
     taker: ServiceId,
 ) -> Result<(), ApiError> {
-    propose(member, with_members(context, member, |members| declared::release(members, ports, taker))).await
+    propose(member, with_members(context, member, None, |members| declared::release(members, ports, taker)))
+        .await
 }
 
 /// Completes an operator's change, so that ports which the containers have given up do not open again.
@@ -97,7 +102,7 @@ pub(crate) fn drop_closed_ports(
     service: &Service,
     change: &mut ServiceChange,
 ) {
-    let open = with_members(context, member, |members| {
+    let open = with_members(context, member, None, |members| {
         members.has_any(service).then(|| members.open_ports(service))
     });
     let Some(open) = open else { return };
@@ -134,7 +139,19 @@ async fn propose(member: &MemberHandle, commands: Vec<Command>) -> Result<(), Ap
     Ok(())
 }
 
-fn with_members<T>(context: &Context, member: &MemberHandle, look: impl FnOnce(&Members<'_>) -> T) -> T {
+/// The placeholders of a hold keep their service's ports, but not from the successor, which declares the service `replaced`.
+fn with_members<T>(
+    context: &Context,
+    member: &MemberHandle,
+    replaced: Option<&Name>,
+    look: impl FnOnce(&Members<'_>) -> T,
+) -> T {
     let (state, intent, snapshot) = (context.state(), member.intent(), member.snapshot());
-    look(&Members::of(&intent, snapshot.view.endpoints_with(member.node, &state.attachments)))
+    let is_replaced = |node: NodeId, endpoint: &Endpoint| {
+        node == member.node
+            && !state.attachments.contains_key(&endpoint.id)
+            && endpoint.service.as_ref().map(|it| &it.service) == replaced
+    };
+    let all = snapshot.view.endpoints_with(member.node, &state.shown);
+    look(&Members::of(&intent, all.filter(|(node, endpoint)| !is_replaced(*node, endpoint))))
 }

@@ -5,6 +5,7 @@ pub(crate) mod declared;
 pub(crate) mod deployments;
 pub(crate) mod endpoints;
 pub(crate) mod exposure;
+pub(crate) mod holds;
 pub(crate) mod networks;
 pub(crate) mod ports;
 pub(crate) mod proxy;

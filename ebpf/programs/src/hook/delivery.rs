@@ -6,7 +6,7 @@ use aya_ebpf::programs::TcContext;
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::policy;
-use crate::state::attempts;
+use crate::state::{attempts, holds};
 
 /// Takes the outcome of a program that sets [`context::PacketContext::receiver`].
 #[inline(always)]
@@ -16,7 +16,10 @@ pub fn finish(ctx: &TcContext, outcome: Outcome) -> Outcome {
         && let receiver @ 1.. = core::mem::take(&mut packet.receiver)
     {
         policy::enters(ctx, receiver, receiver == skb::metadata(ctx).ifindex)?;
-        attempts::enters(ctx, &packet.headers, receiver);
+        if packet.headers.may_open_or_reset(ctx) {
+            holds::check(ctx, &packet.headers, receiver)?;
+            attempts::enters(ctx, &packet.headers, receiver);
+        }
     }
     outcome
 }

@@ -47,13 +47,11 @@ static ENDS: PerCpuArray<Ends> = PerCpuArray::with_max_entries(1, 0);
 const IS_V4: u32 = 1 << 8;
 const ONLY_ANSWERS: u32 = 1 << 9;
 
-/// Notes a packet that enters the endpoint behind a host device. The frame is final, and starts with its Ethernet header.
+/// Notes a TCP segment that enters the endpoint behind a host device. The frame is final, and starts with its Ethernet header.
 #[inline(always)]
 pub fn enters(ctx: &TcContext, headers: &Headers, ifindex: u32) {
-    if headers.may_open_or_reset(ctx) {
-        let is_from_gateway = vni_of_gateway(headers.ethernet.source).is_some();
-        note(ctx, headers, ifindex, if is_from_gateway { Way::Published } else { Way::Served } as u32, 0);
-    }
+    let is_from_gateway = vni_of_gateway(headers.ethernet.source).is_some();
+    note(ctx, headers, ifindex, if is_from_gateway { Way::Published } else { Way::Served } as u32, 0);
 }
 
 /// Notes an endpoint's packet before any change. Without a way, a SYN is left to a later call.

@@ -12,6 +12,7 @@
 //! | `route` | the devices that the host's routes choose |
 //! | `groups` | the members of multicast groups, and shared addresses |
 //! | `pace` | how much work each sender has caused |
+//! | `holds` | the endpoints whose SYNs go unanswered for a while |
 //! | `attempts` | what becomes of attempts to open a connection |
 //! | `events` | what the agent wants to hear of, and the flows that it has heard of |
 
@@ -23,6 +24,7 @@ pub mod flow_table;
 pub mod fragment;
 pub mod groups;
 pub mod handshake;
+pub mod holds;
 pub mod nat;
 pub mod next_hop;
 pub mod pace;

@@ -69,6 +69,20 @@ impl Intent {
             .chain((!is_id_valid).then_some(Claim::Id(endpoint.id)))
     }
 
+    /// Whether no node was granted what an endpoint of `network` claims, and `node` could be.
+    pub fn is_free(&self, claim: Claim, network: NetworkId, node: NodeId) -> bool {
+        let Some(network) = self.networks.get(&network) else { return false };
+        let (address, is_valid) = match claim {
+            Claim::Address(address) => {
+                let subnet = network.subnet_of(address);
+                (address, subnet.is_some_and(|it| self.check_address(network, it, address, node).is_ok()))
+            }
+            Claim::Mac(mac) => (mac.link_local().into(), self.check_mac(network, mac, node).is_ok()),
+            Claim::Id(_) => return false,
+        };
+        is_valid && self.block_of(network.id, address).is_none()
+    }
+
     /// Checks that an endpoint of `node` can have a MAC address that a user chose: `node` was granted it, or can be.
     ///
     /// # Errors

@@ -81,6 +81,27 @@ impl UnusedGrants {
         returnable.into_iter().map(command).collect()
     }
 
+    /// Returns the commands that return the addresses of these endpoints, so that they can move to another node. Call it only while a
+    /// majority of the managers is available.
+    pub fn give_up<'a>(
+        &mut self,
+        me: NodeId,
+        intent: &Intent,
+        endpoints: impl Iterator<Item = &'a Endpoint>,
+    ) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (network, first) in
+            endpoints.flat_map(|it| granted_addresses(it).map(|address| (it.network, address)))
+        {
+            if let Some(whole) = intent.block_of(network, first).filter(|block| block.node == me) {
+                let block = Block { first, count: 1, ..*whole };
+                self.pending.entry((network, first)).or_insert(block);
+                commands.push(Command::ReleaseBlock(ReleaseBlock { network, block }));
+            }
+        }
+        commands
+    }
+
     /// Forgets the grants whose return is complete according to `intent`.
     pub fn forget_released(&mut self, intent: &Intent) {
         self.pending.retain(|(network, first), part| {
@@ -92,11 +113,11 @@ impl UnusedGrants {
 /// Requests the grants that this node's endpoints need but `intent` does not have. That happens after the managers went
 /// back to an older state: from a backup, or because only one manager was left. Addresses that now belong to another
 /// node are lost.
-pub fn reclaim(me: NodeId, intent: &Intent, attachments: &BTreeMap<EndpointId, Attachment>) -> Vec<Command> {
+pub fn reclaim<'a>(me: NodeId, intent: &Intent, attachments: impl Attachments<'a>) -> Vec<Command> {
     if !intent.nodes.contains_key(&me) {
         return Vec::new();
     }
-    let endpoints = attachments.values().map(|attachment| &attachment.endpoint);
+    let endpoints = attachments.into_iter().map(|(_, attachment)| &attachment.endpoint);
     let command = |endpoint: &Endpoint, claim| {
         let network = intent.networks.get(&endpoint.network)?;
         let (command, address) = match claim {

@@ -19,7 +19,7 @@ use super::interface::{DEFAULT_IFNAME_PREFIX, Naming};
 use super::stage::{self, Lease, Stage};
 use super::start::plan;
 use super::{Halt, Machine, StepError};
-use crate::containers::attach;
+use crate::containers::attach::{self, Random};
 use crate::services::declared::is_declared;
 
 /// The number of digits in the short form of Docker's ids.
@@ -104,15 +104,16 @@ impl Machine<'_> {
             !attach::replaces(&request, &it.endpoint, intent)
                 || Stage::of(&it.endpoint, now) != Stage::Stopped
         });
+        let random = self.random_for(&reserved);
         // No service is created for a container that is refused for another reason.
-        let mut attachment = plan(&request, netns.clone(), &self.context(), self.input.random)?;
+        let mut attachment = plan(&request, netns.clone(), &self.context(), random)?;
         if let Some(declaration) = &info.declaration {
             let backend = self
                 .service(declaration, &request.labels, network.id)?
                 .map_err(|error| StepError::Service(error).into());
             let backend = backend.and_then(|service| {
                 request.service = service;
-                plan(&request, netns, &self.context(), self.input.random)
+                plan(&request, netns, &self.context(), random)
             });
             match backend {
                 Ok(backend) => attachment = backend,
@@ -126,6 +127,13 @@ impl Machine<'_> {
         // An agent that crashes before it has made the interface finds a reservation, and the step is repeated.
         lease.grant(&mut attachment.endpoint, now);
         Ok(self.store(attachment))
+    }
+
+    /// The successor of a held endpoint keeps its id. Other nodes could hear of the end of one endpoint before they hear of the next.
+    fn random_for(&self, reserved: &Endpoint) -> Random {
+        let is_former = |it: &&Endpoint| it.addresses().next() == reserved.addresses().next();
+        let former = self.vacated.held_in(reserved.network).find(is_former);
+        Random { id: former.map_or(self.input.random.id, |it| *it.id.as_bytes()), ..self.input.random }
     }
 
     /// The container's endpoints, also those that a user has attached by hand.

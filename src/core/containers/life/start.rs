@@ -132,12 +132,18 @@ impl Machine<'_> {
         offer.name.as_ref().map_or_else(|| offer.candidates.iter().find_map(candidate), named)
     }
 
-    /// The addresses that the last container of this name has left, unless an endpoint of this node has one of them by now.
+    /// The addresses that are held for a container of this name, or that the last one has left, unless an endpoint of this node has
+    /// one of them by now. The reservation of a held container that has stopped does not count.
     fn vacancy(&self, network: NetworkId, container: &str) -> Option<Former> {
-        let addresses = self.vacated.of(network, container)?;
-        let local = self.present.values().chain(self.missing.values()).map(|it| &it.endpoint);
-        let mut used = local.filter(|it| it.network == network).flat_map(Endpoint::addresses);
-        (!used.any(|address| addresses.contains(&address))).then(|| Former::Vacancy(addresses.to_vec()))
+        let is_free = |addresses: &[IpAddr], counts: &dyn Fn(&Attachment) -> bool| {
+            let local = self.present.values().chain(self.missing.values().filter(|it| counts(it)));
+            let local = local.map(|it| &it.endpoint).filter(|it| it.network == network);
+            !local.flat_map(Endpoint::addresses).any(|address| addresses.contains(&address))
+        };
+        let mut held = self.vacated.heritage(network, container).into_iter();
+        let held = held.find(|addresses| is_free(addresses, &|it| self.stage(it) != Stage::Stopped));
+        let left = || self.vacated.of(network, container).filter(|addresses| is_free(addresses, &|_| true));
+        held.or_else(|| left().map(<[IpAddr]>::to_vec)).map(Former::Vacancy)
     }
 
     /// Whether the endpoint is of the container with this name. Until `Describe`, only the endpoint's own name tells. That ends
@@ -233,11 +239,10 @@ impl Machine<'_> {
             self.before.check_node()?;
         }
 
-        let released = released
-            .iter()
-            .copied()
-            .chain(wish.avoided.iter().map(|address| (network.id, *address)))
-            .collect();
+        let held = self.vacated.held_in(network.id).flat_map(Endpoint::addresses);
+        let avoided =
+            held.filter(|address| !wish.addresses.contains(address)).chain(wish.avoided.iter().copied());
+        let released = released.iter().copied().chain(avoided.map(|address| (network.id, address))).collect();
         let context = AttachContext { released: &released, ..self.context() };
         // With the same bits, the endpoint keeps its id.
         let same = |it: &Attachment| Random { id: *it.endpoint.id.as_bytes(), mac: it.endpoint.mac.bytes() };

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ledger` | takes the readings, and keeps the figures and the record of each target |
 //! | `harm` | decides when failures are lasting harm, and when that is over |
+//! | `held` | finds the attempts that a hold has left unanswered |
 //! | `ejection` | decides for how long a backend gets no new clients |
 //! | `streaks` | finds the endpoints whose multicasts keep being dropped |
 //!
@@ -11,6 +12,7 @@
 
 mod ejection;
 mod harm;
+mod held;
 mod ledger;
 mod streaks;
 #[cfg(test)]
@@ -22,6 +24,7 @@ use std::time::Duration;
 use overlay_api::model::{EndpointId, ServiceId};
 
 pub use self::harm::Harm;
+pub use self::held::HeldServers;
 pub use self::ledger::{Ledger, Suffering};
 pub use self::streaks::Streaks;
 

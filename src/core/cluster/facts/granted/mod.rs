@@ -4,6 +4,9 @@
 //! else is left out. The whole agent reads facts through this view, so no node can take over the traffic of another
 //! node. An endpoint is also left out if its node does not meet the constraints of its network.
 //!
+//! A [held](crate::containers::holds) endpoint may be on its way to another node. Its grants go back to the managers first, so it
+//! stays in the view while they are nobody's.
+//!
 //! The result depends only on the current intent and facts. So an endpoint appears as soon as its grant arrives, even
 //! if its node announced it earlier. An update checks only the nodes whose facts, grants or networks have changed, because a
 //! cluster can have 100,000 endpoints.
@@ -11,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use overlay_api::HoldRequest;
 use overlay_api::model::{Endpoint, NetworkId, NodeId};
 
 use super::{NodeView, View};
@@ -34,6 +38,8 @@ struct CheckedNode {
     ungranted: Option<UngrantedEndpoints>,
     /// The networks whose constraints the node does not meet.
     closed: BTreeSet<NetworkId>,
+    /// The number of its held endpoints without a grant. These depend on the grants of all nodes.
+    moving: usize,
 }
 
 /// The endpoints of a node that the granted view leaves out.
@@ -56,7 +62,7 @@ impl GrantedView {
         } else {
             let constrained = constrained_networks(intent);
             let is_changed = |(node, checked): &(&NodeId, &CheckedNode)| {
-                closed_to(**node, &constrained, intent) != checked.closed
+                checked.moving > 0 || closed_to(**node, &constrained, intent) != checked.closed
             };
             let mut nodes = nodes_with_other_blocks(&self.intent, intent);
             nodes.extend(nodes_with_other_blocks(intent, &self.intent));
@@ -98,10 +104,17 @@ impl CheckedNode {
     fn new(node: NodeId, announced: &Arc<NodeView>, intent: &Intent) -> Self {
         let closed = closed_to(node, &constrained_networks(intent), intent);
         let (mut granted, mut ungranted) = (Arc::clone(announced), None);
+        let mut moving = 0;
         for (id, endpoint) in &announced.endpoints {
+            let claims = || intent.ungranted_claims(node, endpoint);
             if closed.contains(&endpoint.network) {
                 Arc::make_mut(&mut granted).ignored.insert(*id, endpoint.clone());
-            } else if let Some(claim) = intent.ungranted_claims(node, endpoint).next() {
+            } else if endpoint.is_held() && moving < HoldRequest::MAX_ENDPOINTS && claims().next().is_some() {
+                moving += 1;
+                if claims().all(|claim| intent.is_free(claim, endpoint.network, node)) {
+                    continue;
+                }
+            } else if let Some(claim) = claims().next() {
                 let first = || UngrantedEndpoints { endpoint: endpoint.clone(), claim, endpoints: 0 };
                 ungranted.get_or_insert_with(first).endpoints += 1;
             } else {
@@ -109,7 +122,7 @@ impl CheckedNode {
             }
             Arc::make_mut(&mut granted).endpoints.remove(id);
         }
-        Self { granted, ungranted, closed }
+        Self { granted, ungranted, closed, moving }
     }
 }
 

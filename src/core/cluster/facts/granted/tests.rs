@@ -1,10 +1,10 @@
-use overlay_api::model::{EndpointId, MacAddr};
+use overlay_api::model::{Attachment, EndpointId, HELD_LABEL, MacAddr};
 
 use super::*;
 use crate::cluster::intent::{Command, GrantMac, ReleaseBlock};
 use crate::cluster::typed::TypedMap;
-use crate::containers::attach::{AttachDecision, plan};
-use crate::fixtures::{World, apply, attach_request, netns, node_id, set_zone, zone_a};
+use crate::containers::attach::{AttachDecision, UnusedGrants, plan, reclaim};
+use crate::fixtures::{World, apply, attach_request, attachment, netns, node_id, set_zone, zone_a};
 
 /// Attaches an endpoint on node `n`, applies the grants that this needs, and announces the endpoint.
 fn attach(world: &mut World, n: u8, name: &str) -> Endpoint {
@@ -162,4 +162,32 @@ fn endpoints_are_ignored_while_their_node_does_not_meet_the_constraints_of_their
     set_zone(&mut world.intent, 2, "b");
     set_zone(&mut world.intent, 3, "a");
     assert_eq!(names(&world.intent), ["outside", "inside"]);
+}
+
+#[test]
+fn a_held_endpoint_stays_while_its_address_moves_to_another_node() {
+    let (mut world, mut view) = (World::new(), GrantedView::default());
+    let mut endpoint = attach(&mut world, 2, "db");
+    let give_up = UnusedGrants::default().give_up(node_id(2), &world.intent, [&endpoint].into_iter());
+    endpoint.labels.insert(HELD_LABEL.to_owned(), String::new());
+    let held = Attachment { endpoint: endpoint.clone(), ..attachment(1, &world.network("mynet"), [0; 4]) };
+    world.add_remote(2, held.clone());
+    world.add_remote(3, held.clone());
+    let mut owners = |world: &World| {
+        let granted = view.update(&Arc::new(world.intent.clone()), &Arc::new(world.view.clone()));
+        assert_eq!(view.ungranted_endpoints().count(), 0);
+        Vec::from_iter(granted.endpoints().map(|(node, _)| node))
+    };
+    assert_eq!(owners(&world), [node_id(2)]);
+    give_up.iter().for_each(|command| drop(apply(&mut world.intent, command).unwrap()));
+    assert_eq!(owners(&world), [node_id(2), node_id(3)]);
+    for command in reclaim(node_id(3), &world.intent, [(&endpoint.id, &held)]) {
+        apply(&mut world.intent, &command).unwrap();
+    }
+    assert_eq!(owners(&world), [node_id(3)]);
+
+    // No node could be granted the gateway's address.
+    let network = world.network("mynet");
+    let gateway = network.subnets[0].gateway;
+    assert!(!world.intent.is_free(Claim::Address(gateway), network.id, node_id(2)));
 }

@@ -15,7 +15,7 @@ pub use tables::DesiredTables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Network, NodeId, TunnelStage, UnderlayFamily};
+use overlay_api::model::{Attachment, Network, NodeId, TunnelStage, UnderlayFamily};
 
 use super::links::{HostDevice, Links, Underlay};
 use super::mesh::Mesh;
@@ -39,6 +39,18 @@ pub struct Host<'a> {
     pub path_mtus: &'a BTreeMap<IpAddr, u16>,
     /// The firewall mark of the packets that the agent's own BPF programs send.
     pub mark: u32,
+}
+
+/// In place of a device's index: the endpoint is [held](crate::containers::holds), and has no device at the moment. It keeps its
+/// entries, so that its clients are not refused.
+pub const NO_DEVICE: u32 = i32::MAX as u32;
+
+impl Host<'_> {
+    /// The index of the device to which the tables lead for a local endpoint. `ifindexes` has those of all devices, by name.
+    fn device_of(&self, attachment: &Attachment, ifindexes: &BTreeMap<String, u32>) -> Option<u32> {
+        let own = ifindexes.get(&attachment.host_ifname(&self.config.veth_prefix)).copied();
+        own.or_else(|| attachment.endpoint.is_held().then_some(NO_DEVICE))
+    }
 }
 
 /// The device on which a host's processes reach the host's own addresses.

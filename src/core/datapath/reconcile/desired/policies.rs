@@ -102,8 +102,11 @@ impl DesiredPolicies {
         found: PolicyHost<'_>,
     ) {
         let index = |it: &Attachment| found.ifindexes.get(&it.host_ifname(&host.config.veth_prefix)).copied();
-        let (of_host, of_containers): (Vec<_>, Vec<_>) =
-            attachments.values().partition(|it| it.endpoint.is_of_host());
+        // The placeholder of a held endpoint has a class, but nothing to guard.
+        let (of_host, of_containers): (Vec<_>, Vec<_>) = attachments
+            .values()
+            .filter(|it| !it.netns.is_reservation())
+            .partition(|it| it.endpoint.is_of_host());
         let mut guarded = Vec::new();
         for (identity, all) in Identity::of_local(of_containers, intent) {
             let restrictions = Restrictions {

@@ -14,7 +14,7 @@ use overlay_api::model::{
 };
 
 use super::claims::{Claimant, Claims};
-use super::{Host, effective_mtu};
+use super::{Host, NO_DEVICE, effective_mtu};
 use crate::cluster::facts::{NodeFact, NodeView, View};
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::tables::{
@@ -81,7 +81,7 @@ impl DesiredTables {
             .values()
             .filter_map(|attachment| {
                 let network = *networks.get(&attachment.endpoint.network)?;
-                let ifindex = ifindexes.get(&attachment.host_ifname(&host.config.veth_prefix)).copied();
+                let ifindex = host.device_of(attachment, ifindexes);
                 Some(LocalEndpoint {
                     network,
                     endpoint: &attachment.endpoint,
@@ -239,7 +239,7 @@ impl LocalEndpoint<'_> {
             serves: self.serves,
             is_host: self.is_host,
         };
-        Some((self.ifindex?, source))
+        Some((self.ifindex.filter(|ifindex| *ifindex != NO_DEVICE)?, source))
     }
 }
 
