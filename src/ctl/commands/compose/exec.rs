@@ -70,12 +70,12 @@ pub(super) fn run(
     exit_as(host, status.map_err(|error| host.error("run docker on this machine", &error.to_string()))?)
 }
 
-/// Passes on the exit code of the user's command, unless its host has cut it short.
+/// Passes on the exit code of the user's command, unless that was cut short. Docker reports 0 for a command that still runs.
 pub(super) fn exit_as(host: &Host, status: ExitStatus) -> Result<(), Error> {
-    match status.code() {
-        Some(0) => Ok(()),
-        code => Err(host
-            .silence()
-            .unwrap_or(Error::Exit(code.and_then(|code| code.try_into().ok()).unwrap_or(1)))),
+    let ended_login = host.agent().session().filter(|session| session.has_ended());
+    match (host.silence().or_else(|| ended_login?.loss()), status.code()) {
+        (Some(error), _) => Err(error),
+        (None, Some(0)) => Ok(()),
+        (None, code) => Err(Error::Exit(code.and_then(|code| code.try_into().ok()).unwrap_or(1))),
     }
 }

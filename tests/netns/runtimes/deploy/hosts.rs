@@ -13,10 +13,10 @@ services:
   db:
     image: busybox
     init: true
-    command: httpd -f -h /data
+    command: sh -c 'touch /data/index.html; exec httpd -f -h /data'
     hostname: primary
     environment: ["RELEASE=${RELEASE:-1}"]
-    healthcheck: {test: nc -z localhost 80, interval: 1s, start_period: 60s}
+    healthcheck: {test: wget -qO- localhost, interval: 1s, start_period: 60s}
     volumes: ["data:/data"]
     ports: ["127.0.0.1:5432:80"]
     networks: {default: {aliases: [sql]}}
@@ -52,7 +52,7 @@ fn run_and_cp_work_on_hosts_that_talk() {
         forbid_forwarding(&stage.hosts[1])?;
 
         let first =
-            "compose run -f shop.yaml --rm -e A=b tool sh -c 'nc -z sql 80 && echo $A $(cat); exit 7'";
+            "compose run -f shop.yaml --rm -e A=b tool sh -c 'wget -qO- sql && echo $A $(cat); exit 7'";
         stage.expect(
             &format!("echo input | {first} || echo code $?"),
             &["n2: starting", "b input\ncode 7\n"],
@@ -108,10 +108,16 @@ fn signals_reach_the_container_and_up_keeps_its_files(stage: &Stage) -> Result<(
     let script = r#"trap "cat /conf/file; exit 9" TERM; echo ready; while sleep 1; do :; done"#;
     let line = format!(
         "overlayctl compose run --rm --node n2 web sh -c '{script}' >out 2>&1 & pid=$!
-        until grep -q ready out; do kill -0 $pid || {{ cat out; exit 1; }}; sleep 0.2; done
+        until grep -qs ready out; do kill -0 $pid || {{ cat out; exit 1; }}; sleep 0.2; done
         echo second >conf/file; compose up web; kill $pid; wait $pid || echo code $?; cat out"
     );
-    stage.expect(&line, &["code 9\n", "ready\nfirst\n"])
+    stage.expect(&line, &["code 9\n", "ready\nfirst\n"])?;
+    // Ctrl-C reaches the whole process group, and so ends the logins too.
+    let line = "set -m; overlayctl compose run --rm --name brief web sh -c 'echo ready; exec sleep 1000' >brief 2>&1 & pid=$!
+        until grep -qs ready brief; do kill -0 $pid || { cat brief; exit 1; }; sleep 0.2; done
+        kill -INT -- -$pid; wait $pid || echo code $?; cat brief";
+    stage.expect(line, &["code 130\n"])?;
+    eventually("the container ends", TIMEOUT, || stage.hosts[0].run("! docker inspect brief")).map(drop)
 }
 
 /// More containers on each host than sshd allows sessions. They need no network, so that they start quickly.
@@ -126,7 +132,7 @@ fn commands_need_few_logins_and_end_although_a_host_hangs() {
     Stage::run(|stage| {
         forbid_forwarding(&stage.hosts[1])?;
         stage.hosts.iter().try_for_each(|host| host.run(CROWD).map(drop))?;
-        let follow = "overlayctl compose logs -f -p crowd >out 2>&1 & pid=$!
+        let follow = "touch out; overlayctl compose logs -f -p crowd >out 2>&1 & pid=$!
             for try in $(seq 300); do [ $(grep -c hello out) != 24 ] || break; sleep 0.2; done; kill $pid; grep -c hello out";
         stage.expect(follow, &["24\n"])?;
         for (host, most) in stage.hosts.iter().zip([1, 3]) {
@@ -134,6 +140,8 @@ fn commands_need_few_logins_and_end_although_a_host_hangs() {
                 host.run("journalctl -u ssh | grep -c 'Accepted publickey'")?.trim().parse()?;
             ensure!(logins <= most, "{logins} logins");
         }
+
+        ssh_breaks_and_freezes(stage)?;
 
         stage.write("compose.yaml", "services: {web: {image: busybox, init: true, command: httpd -f}}")?;
         let [manager, worker] = &stage.hosts;
@@ -164,4 +172,26 @@ fn commands_need_few_logins_and_end_although_a_host_hangs() {
         stage.expect("compose -H ssh://n2 -p crowd ps", &["crowd-talker-12"])?;
         stage.expect("compose -H ssh://n2 down --dry-run", &["n1"])
     });
+}
+
+fn ssh_breaks_and_freezes(stage: &Stage) -> Result<()> {
+    let await_line = r#"await() { for try in $(seq 300); do ! grep -qs "$1" lines || return 0; sleep 0.2; done; cat lines; exit 1; }"#;
+    // Each shell on n2 notes the process of sshd that serves its login.
+    stage.hosts[1].run("echo 'echo $PPID >>/run/logins' >~/.bashrc")?;
+    let signal = |name: &str| {
+        format!("ssh n2 'kill -{name} $(sort -u /run/logins | grep -vx $PPID) 2>/dev/null; true'")
+    };
+    let line = format!(
+        "{await_line}; overlayctl compose logs -f -p crowd >lines 2>&1 & pid=$!; await 'talker-12 on n2'; {}
+        ssh n2 'docker exec crowd-talker-12 sh -c \"echo again >/proc/1/fd/1\"; rm /run/logins'; await again; kill $pid",
+        signal("KILL")
+    );
+    stage.sh(&line)?;
+    let line = format!(
+        "{await_line}; overlayctl compose -p crowd exec --node n2 talker sh -c 'echo begun; sleep 1000' >lines 2>&1 & pid=$!
+        await begun; {}; wait $pid || echo code $?; cat lines; {}",
+        signal("STOP"),
+        signal("CONT")
+    );
+    stage.expect(&line, &["code 1\n", "error: ", "SSH connection"])
 }

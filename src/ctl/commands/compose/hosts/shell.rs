@@ -216,9 +216,7 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        if !self.has_ended() {
-            kill_tree(&mut self.child);
-        }
+        kill_tree(&mut self.child);
     }
 }
 
@@ -238,6 +236,10 @@ pub(super) fn pass_on(from: &mut dyn Read, to: &mut dyn Write, signs: &Signs) ->
 
 /// Kills a child with its descendants. They have no process group of their own, because Ctrl-C must reach them.
 pub(in crate::commands::compose) fn kill_tree(child: &mut Child) {
+    // The id of a child that has ended may be another process's by now.
+    if !matches!(child.try_wait(), Ok(None)) {
+        return;
+    }
     let parent_of = |id: u32| {
         let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
         stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse::<u32>().ok()
