@@ -16,8 +16,8 @@ use crate::application::Application;
 /// The hosts and the ports take turns.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// A hold lasts up to a minute, and Linux sends its next SYN up to 67 seconds after the first one.
-const TIMEOUT: Duration = Duration::from_secs(70);
+/// A hold lasts up to a minute, and Linux sends its next SYN up to 67 seconds after the first one. Its timers add a few more.
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Each of the `ports` leads to the application.
 pub(super) fn start(

@@ -30,7 +30,7 @@ services:
     restart: always
     command: bash /writer.sh orders db
     environment:
-      PGCONNECT_TIMEOUT: 70
+      PGCONNECT_TIMEOUT: 90
     volumes: ["./writer.sh:/writer.sh:ro", "/srv/orders:/app"]
     depends_on:
       db:
