@@ -26,7 +26,7 @@ services:
   web:
     image: busybox
     init: true
-    command: sh -c 'cat /app.conf /conf/* >/tmp/seen; exec httpd -f'
+    command: sh -c 'cat /app.conf /conf/* >/seen; exec httpd -f'
     volumes: ["./app.conf:/app.conf", "./conf:/conf", "./state:/state", "./data:/data"]
 "#;
 
@@ -96,7 +96,7 @@ fn edits_reach_only_the_files_that_no_container_has_written() {
         ];
         stage.expect("compose up", &plan)?;
         stage.expect(
-            "compose exec web sh -c 'cat /tmp/seen /state/file; ls /data; echo end'",
+            "compose exec web sh -c 'cat /seen /state/file; ls /data; echo end'",
             &["two\nA\nb\nseed\nend"],
         )?;
         stage.expect("compose up", &["is up to date", "your ./state/file differs"])?;
@@ -113,7 +113,8 @@ fn edits_reach_only_the_files_that_no_container_has_written() {
 fn expect_refusal_for_a_path_that_the_user_cannot_see(stage: &Stage) -> Result<()> {
     for host in &stage.hosts {
         host.run(
-            "useradd -m -p '*' -G docker deploy; cp -r /root/.ssh /home/deploy; chown -R deploy /home/deploy; chmod 700 /root
+            "echo deploy:*:1000:$(stat -c %g /run/docker.sock)::/home/deploy:/bin/sh >>/etc/passwd
+            mkdir -p /home/deploy; cp -r /root/.ssh /home/deploy; chown -R deploy /home/deploy; chmod 700 /root
             mkdir -p /etc/overlay; echo 'socket_group = \"docker\"' >>/etc/overlay/overlayd.toml; systemctl restart overlayd",
         )?;
         host.wait_ready()?;
