@@ -166,7 +166,7 @@ impl FromArgMatches for ComposeArgs {
 /// the values before the subcommand.
 fn with_source_args(subcommand: Command) -> Command {
     let taken = Vec::from_iter(subcommand.get_arguments().filter_map(clap::Arg::get_short));
-    let source = SourceArgs::augment_args(Command::new("source"));
+    let source = SourceArgs::augment_args(Command::default());
     subcommand.args(source.get_arguments().map(|option| {
         let short = option.get_short().filter(|short| !taken.contains(short));
         option.clone().short(Resettable::from(short)).help_heading("Project options")

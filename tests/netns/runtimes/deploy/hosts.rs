@@ -55,7 +55,7 @@ fn run_and_cp_work_on_hosts_that_talk() {
             "compose run -f shop.yaml --rm -e A=b tool sh -c 'wget -qO- sql && echo $A $(cat); exit 7'";
         stage.expect(
             &format!("echo input | {first} || echo code $?"),
-            &["n2: starting", "b input\ncode 7\n"],
+            &["n2: starting", "b input\n", "code 7\n"],
         )?;
         stage.sh("mv shop.yaml compose.yaml; compose up")?;
         let deployed = stage.containers("")?;
