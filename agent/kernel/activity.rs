@@ -1,12 +1,14 @@
 //! Tells when data last passed on the connections of a server's clients, in the calling thread's network namespace
 //! (sock_diag(7)).
 
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use overlay_api::model::Protocol;
 use overlay_core::containers::holds::Activity;
 
 use crate::ports;
@@ -40,7 +42,9 @@ const DATA_SEGMENTS_OUT_AT: usize = 156;
 /// # Errors
 /// The kernel lacks `CONFIG_INET_TCP_DIAG`.
 pub fn of_clients() -> Result<Vec<Activity>> {
-    let (listening, mut clients) = (ports::open_ports().tcp, Vec::new());
+    let listeners = ports::listeners().into_iter().filter(|it| it.protocol == Protocol::Tcp);
+    let listening = BTreeSet::from_iter(listeners.map(|it| it.port));
+    let mut clients = Vec::new();
     for family in [libc::AF_INET, libc::AF_INET6] {
         let found = |message: &[u8]| {
             clients.extend(parse(message).filter(|(port, _)| listening.contains(port)).map(|(_, it)| it));

@@ -22,9 +22,17 @@ impl EventLoop {
             &member.snapshot().view,
             clock::since_boot(),
         )?;
-        if let Some(hold) = self.holds.get(&request.name).filter(|_| request.action == HoldAction::GiveUp) {
-            let commands = self.unused_grants.give_up(me, &intent, hold.endpoints());
-            self.propose(commands, Duration::ZERO);
+        match (request.action, self.holds.get(&request.name)) {
+            (HoldAction::GiveUp, Some(hold)) => {
+                let commands = self.unused_grants.give_up(me, &intent, hold.endpoints());
+                self.propose(commands, Duration::ZERO);
+            }
+            // A pass would delay the successor's start. But only a pass asks for grants.
+            (HoldAction::Renew, Some(hold)) if hold.has_addresses(me, &intent) => {
+                self.follow_holds();
+                return self.reconciler.renew_holds(&self.shown).map_err(error::internal);
+            }
+            _ => {}
         }
         self.reconcile().await;
         Ok(())

@@ -262,6 +262,14 @@ impl Reconciler {
         &self.data_path
     }
 
+    /// Writes the deadlines of holds whose endpoints are as in the last pass.
+    ///
+    /// # Errors
+    /// The map cannot be written.
+    pub fn renew_holds(&mut self, shown: &Shown) -> anyhow::Result<()> {
+        self.data_path.hold(&shown.deadlines)
+    }
+
     /// Runs one pass and returns whether the tables are complete. Steps that failed are in [`Reconciler::failures`]
     /// afterwards.
     pub async fn run(&mut self, input: &ReconcileInput<'_>) -> bool {

@@ -7,14 +7,14 @@ use anyhow::{Result, ensure};
 
 use super::Stage;
 
-/// The servers take two seconds to listen, and end at once at their signal. `web` is a backend with two networks. `db` has no
+/// The servers take three seconds to listen, and end at once at their signal. `web` is a backend with two networks. `db` has no
 /// port, and a health check. The clients ask by name, and at the addresses that the names had at first.
 const FILE: &str = r#"
 x-server: &server
   image: busybox
   init: true
   environment: [RELEASE]
-  command: sh -c 'echo $$RELEASE >/data/index.html; sleep 2; exec httpd -f -h /data -p 80'
+  command: sh -c 'echo $$RELEASE >/data/index.html; sleep 3; exec httpd -f -h /data -p 80'
 services:
   web:
     <<: *server
@@ -36,13 +36,18 @@ services:
     command: >
       sh -c 'address() { ping -c1 -W1 $$1 | sed -n "s/^PING.*(\(.*\)):.*/\1/p"; };
       for server in web db $$(address web) $$(address db); do
-      while :; do (wget -qO- -T40 http://$$server || echo FAILED $$server) & sleep 0.4; done & done; wait'
+      while :; do (wget -qO- -T40 http://$$server || echo FAILED $$server) & sleep 1; done & done; wait'
 networks:
   back:
 volumes:
   web:
   db:
 "#;
+
+/// `doctor` looks while the services pause.
+const UP: &str = ": >log; RELEASE=two overlayctl compose up >log 2>&1 &
+    until [ $(grep -c 'stopping and replacing [a-z]*$' log) = 2 ]; do kill -0 $!; sleep 0.2; done
+    overlayctl doctor; wait $!; cat log";
 
 #[test]
 fn no_client_of_a_service_with_data_is_refused() {
@@ -54,22 +59,17 @@ fn no_client_of_a_service_with_data_is_refused() {
             let client = scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {
                     page(stage)?;
-                }
-                Ok(())
-            });
-            let watcher = scope.spawn(|| -> Result<()> {
-                while !is_done.load(Ordering::Relaxed) {
-                    stage.hosts[0].run("overlayctl doctor")?;
+                    std::thread::sleep(std::time::Duration::from_millis(200));
                 }
                 Ok(())
             });
             let waited =
                 ["new connections to shop-web-1 have waited", "new connections to shop-db-1 have waited"];
             let worked = stage
-                .expect("RELEASE=two compose up", &waited)
-                .and_then(|()| stage.expect("RELEASE=two compose restart web db", &waited));
+                .expect(UP, &waited)
+                .and_then(|()| stage.expect("RELEASE=two compose restart web", &waited[..1]));
             is_done.store(true, Ordering::Relaxed);
-            worked.and(client.join().unwrap()).and(watcher.join().unwrap())
+            worked.and(client.join().unwrap())
         })?;
         ensure!(page(stage)? == "two\ntwo\n");
         let log = stage.sh("compose logs client | cut -d'|' -f2 | sort | uniq -c")?;
