@@ -81,7 +81,9 @@ impl<'a> Switch<'a> {
         for level in dependencies.levels(&selected) {
             let turns =
                 level.into_iter().map(|service| self.turn(service, &selected, &dependencies, &mut plan));
-            let turns = Vec::from_iter(turns);
+            let mut turns = Vec::from_iter(turns);
+            // A container has no network from the restart of the one that it has joined until its own.
+            turns.sort_by_key(|turn| turn.containers.iter().all(|(_, it)| it.joined().next().is_none()));
             plan.levels.push(turns);
         }
         if self.verb == Verb::Stop {

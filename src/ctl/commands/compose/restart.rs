@@ -38,6 +38,9 @@ pub(super) struct RestartArgs {
     wait_timeout: Option<Duration>,
 }
 
+/// A container with the part of its service, and the place of its host among the nodes.
+type Step<'a> = (&'a Turn<'a>, usize, &'a ComposeContainer);
+
 /// A container that has started again, and is not known to serve.
 struct Restarted<'a> {
     host: Arc<Host>,
@@ -65,39 +68,48 @@ fn restart_all(switching: &Switching<'_>, args: &RestartArgs) -> Result<(), Erro
     let queue =
         Vec::from_iter(turns.flat_map(|turn| turn.containers.iter().map(move |it| (turn, it.0, it.1))));
     let mut unproven = Vec::new();
-    for (place, (turn, index, container)) in queue.iter().enumerate() {
+    for (place, step) in queue.iter().enumerate() {
         let rest = &queue[place + 1..];
-        // The ports in a container's namespace may be those of a container that has joined it.
-        let has_joiner = |it: &Restarted<'_>| {
-            rest.iter().any(|(.., other)| other.joined().any(|id| id == it.container.id))
-        };
-        let result =
-            restart(switching, turn, switching.logins.host(*index)?, container, args).and_then(|restarted| {
-                let mut needs = rest.iter().flat_map(|(other, ..)| &other.needs);
-                if has_joiner(&restarted)
-                    && needs.any(|(service, on)| *service == turn.service && on.is_healthy)
-                {
-                    let patience = Patience {
-                        is_backend: false,
-                        awaited: Awaited::AnyPort,
-                        ..restarted.patience.clone()
-                    };
-                    switching.await_start(&restarted.host, container, &patience)?;
-                }
-                unproven.push(restarted);
-                Vec::from_iter(unproven.extract_if(.., |it| !has_joiner(it)))
-                    .into_iter()
-                    .try_for_each(|it| prove(switching, it))
-            });
+        let result = take_step(switching, *step, rest, &mut unproven, args);
         if result.is_err() && !rest.is_empty() {
             switching
                 .clients
                 .reporter
-                .warn(format!("the containers after {} are not restarted", container.name()));
+                .warn(format!("the containers after {} are not restarted", step.2.name()));
         }
         result?;
     }
     Ok(())
+}
+
+/// The ports in a container's namespace may be those of a container that has joined it. So it stays among the `unproven` while
+/// such a container is in the `rest`.
+fn take_step<'a>(
+    switching: &Switching<'_>,
+    (turn, index, container): Step<'a>,
+    rest: &[Step<'a>],
+    unproven: &mut Vec<Restarted<'a>>,
+    args: &RestartArgs,
+) -> Result<(), Error> {
+    let has_joiner =
+        |it: &Restarted<'_>| rest.iter().any(|step| step.2.joined().any(|id| id == it.container.id));
+    if container.joined().next().is_none() {
+        // This container may need one of those in order to serve.
+        unproven
+            .iter_mut()
+            .filter_map(|it| it.hold.take())
+            .try_for_each(|it| it.release(switching.clients))?;
+    }
+    let restarted = restart(switching, turn, switching.logins.host(index)?, container, args)?;
+    let mut needs = rest.iter().flat_map(|step| &step.0.needs);
+    let is_awaited = needs.any(|(service, on)| *service == turn.service && on.is_healthy);
+    if has_joiner(&restarted) && is_awaited {
+        let patience =
+            Patience { is_backend: false, awaited: Awaited::AnyPort, ..restarted.patience.clone() };
+        switching.await_start(&restarted.host, container, &patience)?;
+    }
+    unproven.push(restarted);
+    unproven.extract_if(.., |it| !has_joiner(it)).try_for_each(|it| prove(switching, it))
 }
 
 fn restart<'a>(
