@@ -141,37 +141,42 @@ fn commands_need_few_logins_and_end_although_a_host_hangs() {
             ensure!(logins <= most, "{logins} logins");
         }
 
-        ssh_breaks_and_freezes(stage)?;
-
-        stage.write("compose.yaml", "services: {web: {image: busybox, init: true, command: httpd -f}}")?;
-        let [manager, worker] = &stage.hosts;
-        worker.run("systemctl kill --kill-whom=main -s STOP docker")?;
-        stage.expect(
-            "compose up",
-            &["n2: waiting for its Docker", "n2 is left out", "has not answered for 10 s"],
-        )?;
-        let start = Instant::now();
-        stage.expect("compose -p crowd logs", &["crowd-talker-12 on n1"])?;
-        ensure!(start.elapsed() < Duration::from_secs(40), "{:?}", start.elapsed());
-        eventually("no command waits for Docker", TIMEOUT, || worker.run("! pgrep -ax docker"))?;
-        worker.run("systemctl kill --kill-whom=main -s CONT docker")?;
-
-        // Quiet work may take longer than any limit, until Docker hangs.
-        let freeze = "(sleep 15; ssh n2 systemctl kill --kill-whom=main -s STOP docker) >/dev/null 2>&1 &";
-        let exec = "! compose -p crowd exec --node n2 talker sh -c 'sleep 1; echo begun; sleep 1000'";
-        stage.expect(&format!("{freeze} {exec}"), &["begun", "n2: its Docker has not answered for 30 s"])?;
-        eventually("no command waits for Docker", TIMEOUT, || worker.run("! pgrep -ax docker"))?;
-        worker.run("systemctl kill --kill-whom=main -s CONT docker")?;
-        eventually("no process stays behind", TIMEOUT, || stage.laptop.run("! pgrep -ax 'ssh|docker'"))?;
-
-        manager.run("systemctl kill --kill-whom=main -s STOP overlayd")?;
-        stage.expect("! compose ps", &["overlayd is frozen"])?;
-        manager.run("systemctl kill --kill-whom=main -s CONT overlayd; systemctl stop overlayd")?;
-        let recovery = ["no manager answers", "overlayctl cluster restore FILE"];
-        stage.expect("! compose -H ssh://n2 up", &recovery)?;
-        stage.expect("compose -H ssh://n2 -p crowd ps", &["crowd-talker-12"])?;
-        stage.expect("compose -H ssh://n2 down --dry-run", &["n1"])
+        let result = hosts_hang(stage);
+        // The evidence of a failed lab would wait for a stopped Docker.
+        stage.hosts[1].run("systemctl kill --kill-whom=main -s CONT docker").and(result)
     });
+}
+
+fn hosts_hang(stage: &Stage) -> Result<()> {
+    stage.write("compose.yaml", "services: {web: {image: busybox, init: true, command: httpd -f}}")?;
+    let [manager, worker] = &stage.hosts;
+    worker.run("systemctl kill --kill-whom=main -s STOP docker")?;
+    stage.expect(
+        "compose up",
+        &["n2: waiting for its Docker", "n2 is left out", "has not answered for 10 s"],
+    )?;
+    let start = Instant::now();
+    stage.expect("compose -p crowd logs", &["crowd-talker-12 on n1"])?;
+    ensure!(start.elapsed() < Duration::from_secs(40), "{:?}", start.elapsed());
+    eventually("no command waits for Docker", TIMEOUT, || worker.run("! pgrep -ax docker"))?;
+    worker.run("systemctl kill --kill-whom=main -s CONT docker")?;
+
+    // Quiet work may take longer than any limit, until Docker hangs.
+    let freeze = "(sleep 15; ssh n2 systemctl kill --kill-whom=main -s STOP docker) >/dev/null 2>&1 &";
+    let exec = "! compose -p crowd exec --node n2 talker sh -c 'sleep 1; echo begun; sleep 1000'";
+    stage.expect(&format!("{freeze} {exec}"), &["begun", "n2: its Docker has not answered for 30 s"])?;
+    eventually("no command waits for Docker", TIMEOUT, || worker.run("! pgrep -ax docker"))?;
+    worker.run("systemctl kill --kill-whom=main -s CONT docker")?;
+    ssh_breaks_and_freezes(stage)?;
+    eventually("no process stays behind", TIMEOUT, || stage.laptop.run("! pgrep -ax 'ssh|docker'"))?;
+
+    manager.run("systemctl kill --kill-whom=main -s STOP overlayd")?;
+    stage.expect("! compose ps", &["overlayd is frozen"])?;
+    manager.run("systemctl kill --kill-whom=main -s CONT overlayd; systemctl stop overlayd")?;
+    let recovery = ["no manager answers", "overlayctl cluster restore FILE"];
+    stage.expect("! compose -H ssh://n2 up", &recovery)?;
+    stage.expect("compose -H ssh://n2 -p crowd ps", &["crowd-talker-12"])?;
+    stage.expect("compose -H ssh://n2 down --dry-run", &["n1"])
 }
 
 fn ssh_breaks_and_freezes(stage: &Stage) -> Result<()> {
@@ -183,7 +188,7 @@ fn ssh_breaks_and_freezes(stage: &Stage) -> Result<()> {
     };
     let line = format!(
         "{await_line}; overlayctl compose logs -f -p crowd >lines 2>&1 & pid=$!; await 'talker-12 on n2'; {}
-        ssh n2 'docker exec crowd-talker-12 sh -c \"echo again >/proc/1/fd/1\"; rm /run/logins'; await again; kill $pid",
+        ssh n2 'docker exec crowd-talker-12 sh -c \"echo again >/proc/1/fd/1\"; rm /run/logins'; await '| again'; kill $pid",
         signal("KILL")
     );
     stage.sh(&line)?;
