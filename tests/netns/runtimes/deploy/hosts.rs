@@ -88,17 +88,14 @@ fn run_and_cp_work_on_hosts_that_talk() {
 }
 
 fn copies_both_ways(stage: &Stage) -> Result<()> {
-    stage.sh(
-        "echo one >one; echo two >two; compose cp one web:/tmp/; tar -c two | compose cp --all - web:/tmp",
-    )?;
-    let read = "docker exec $(docker ps -qf name=shop-web) cat /tmp/one /tmp/two";
+    stage.sh("echo one >one; echo two >two; compose cp one web:/; tar -c two | compose cp --all - web:/")?;
+    let read = "docker exec $(docker ps -qf name=shop-web) cat /one /two";
     stage.hosts.iter().try_for_each(|host| {
         ensure!(host.run(read)? == "one\ntwo\n");
         Ok(())
     })?;
-    ensure!(stage.hosts[0].run("docker exec reader ls /tmp")? == "two\n");
-    let back =
-        "compose cp --index 2 web:/tmp/one back; compose cp db:/data/index.html - | tar -xO | cat back -";
+    ensure!(stage.hosts[0].run("docker exec reader sh -c 'test ! -e /one && cat /two'")? == "two\n");
+    let back = "compose cp --index 2 web:/one back; compose cp db:/data/index.html - | tar -xO | cat back -";
     stage.expect(back, &["n2: copying shop-web", "one\nrow2\n"])?;
     stage.expect("! compose cp web:/missing .", &["Could not find the file /missing"])
 }
