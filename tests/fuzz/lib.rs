@@ -156,6 +156,7 @@ pub fn compose(bytes: &[u8]) {
         image: "",
         copies: &cluster.copies,
         joined: &BTreeMap::new(),
+        held_on: None,
     };
     for service in compose::plan(&project, &cluster, &options).map(|plan| plan.services).unwrap_or_default() {
         let (file, name) = (compose::render(&project, &service, &placing), &service.service.name);
