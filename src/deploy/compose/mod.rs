@@ -6,11 +6,17 @@
 //! | `project` | what the file asks for, read from the output of `docker compose config` |
 //! | `outline` | only the names in the file |
 //! | `survey` | what the hosts have |
-//! | `image` | what Docker tells of an image |
+//! | `image` | which image a name stands for, and what is pulled and built |
 //! | `footprint` | what the cluster remembers of a host, for the time when the host does not answer |
 //! | `plan` | where each service runs, and the changes that lead there |
 //! | `render` | the file that Compose gets for one service on one host |
 //! | `serving` | whether a container serves |
+//! | `rollout` | the operations that carry out a plan, and what follows each answer |
+//! | `outdated` | the marks by which nodes know the outdated containers of a host that was away |
+//! | `history` | the releases that the hosts remember, and where `rollback` goes |
+//! | `moving` | what `move` copies, and the order of its steps |
+//! | `one_off` | where and how the container of `run` runs |
+//! | `switch` | which containers `stop`, `start` and `restart` touch, and in which order |
 //! | `teardown` | what `down` removes, and what it keeps |
 
 mod error;
@@ -40,22 +46,35 @@ use overlay_core::cluster::typed::release::{IMAGE_LABEL, REVISION_LABEL};
 use serde_json::Value;
 use siphasher::sip128::{Hasher128 as _, SipHasher};
 
-pub use self::error::*;
-pub use self::footprint::*;
-pub use self::history::*;
-pub use self::image::*;
+pub use self::error::ComposeError;
+pub use self::footprint::{Footprint, Starting};
+pub use self::history::{History, KeptImage, Release, ReleasePart, RollbackTarget, check_data, follow_data};
+pub use self::image::{
+    Delivery, Image, ImageRequest, ImageTags, ImageUse, Pull, PullGroup, PullPolicy, Renewal, deliveries,
+    passed_over,
+};
 pub use self::moving::*;
-pub use self::one_off::*;
-pub use self::outdated::*;
-pub use self::outline::*;
-pub use self::plan::*;
-pub use self::project::*;
-pub use self::render::*;
-pub use self::rollout::*;
-pub use self::serving::*;
-pub use self::survey::*;
-pub use self::switch::*;
-pub use self::teardown::*;
+pub use self::one_off::{OneOff, OneOffInput, RUN_LABEL};
+pub use self::outdated::{
+    MarkChange, is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, obsolete_marks,
+};
+pub use self::outline::Outline;
+pub use self::plan::{
+    Change, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Front, Holder, HostPlan, ImageSource,
+    PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, UpOptions, path_in, plan,
+};
+pub use self::project::{
+    ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
+};
+pub use self::render::{Placing, render, with_image};
+pub use self::rollout::{
+    Aftermath, Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, Rollout,
+    ServiceAction,
+};
+pub use self::serving::{Observation, Patience, Progress, retry_time};
+pub use self::survey::{Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost};
+pub use self::switch::{Located, Switch, SwitchPlan, Turn, Verb};
+pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};
 
 /// The labels by which Compose knows its containers, networks and volumes.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";

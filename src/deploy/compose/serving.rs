@@ -134,6 +134,11 @@ impl Patience {
     }
 }
 
+/// How long after the end of a pause the last of its clients repeats its SYN. Each wait is twice the one before, from one second on.
+pub fn retry_time(pause: Duration) -> Duration {
+    Duration::from_secs(1 << (pause.as_secs().min(60) + 1).ilog2())
+}
+
 /// A program says why it fails at its start, as before a usage, or at its end, as after a meter of progress.
 fn failed_check(container: &ComposeContainer) -> String {
     let output = items(&container.state.health["Log"]).last().map_or("", |check| text(&check["Output"]));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use overlay_api::model::{Endpoint, Service};
 use overlay_api::text::list;
 use overlay_api::{BackendUpdate, EndpointsConfirm, IntentVersion, routes};
-use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, Observation, Patience, Progress};
+use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observation, Patience, Progress};
 
 use super::hosts::Host;
 use super::steps::Reporter;
@@ -74,15 +74,16 @@ impl Clients<'_> {
 
     /// The same without a hint.
     pub(super) fn cause_of_failure(host: &Host, container: &ComposeContainer, why: &str) -> String {
-        let logs =
-            host.script("read a log", r#"docker logs --tail "$1" "$2" 2>&1"#, &[LAST_LINES, &container.id]);
-        let lines: String = logs.unwrap_or_default().lines().map(|line| format!("\n  {line}")).collect();
+        let lines: String =
+            last_lines(host, container).iter().map(|(_, line)| format!("\n  {line}")).collect();
         let output = if lines.is_empty() {
             "It has printed nothing.".to_owned()
         } else {
             format!("Its last lines:{lines}")
         };
-        format!("{} on {} does not serve: {why}\n{output}", container.name(), host.name)
+        let lack =
+            if container.label(HOOK_LABEL).is_empty() { "does not serve" } else { "has not succeeded" };
+        format!("{} on {} {lack}: {why}\n{output}", container.name(), host.name)
     }
 
     /// Waits until all nodes know the names of a container, and with `serving` that it takes clients. A drain that an interrupted
@@ -222,22 +223,27 @@ struct Output {
 }
 
 impl Output {
-    /// Reports the new lines. Not every log driver can be read, and the wait goes on without them.
+    /// Reports the new lines.
     fn show(&mut self, host: &Host, container: &ComposeContainer, reporter: &Reporter) {
         if Instant::now() < self.due {
             return;
         }
-        let script = r#"docker logs --timestamps --tail "$1" "$2" 2>&1"#;
-        let log = host.script("read a log", script, &[LAST_LINES, &container.id]).unwrap_or_default();
-        let mut lines = Vec::from_iter(log.lines().filter_map(|line| line.split_once("Z ")));
-        lines.retain(|(time, _)| {
-            *time > self.latest.as_str() && time.starts_with(|it: char| it.is_ascii_digit())
-        });
-        lines.sort_by_key(|(time, _)| *time);
-        for (time, line) in lines {
-            reporter.say(&host.name, format!("{} | {line}", container.name()));
-            time.clone_into(&mut self.latest);
+        for (time, line) in last_lines(host, container) {
+            if time > self.latest {
+                reporter.say(&host.name, format!("{} | {line}", container.name()));
+                self.latest = time;
+            }
         }
         self.due = Instant::now() + OUTPUT_INTERVAL;
     }
+}
+
+/// A container's last lines, each with its time. Docker's own warnings have none, and not every log driver can be read.
+fn last_lines(host: &Host, container: &ComposeContainer) -> Vec<(String, String)> {
+    let script = r#"docker logs --timestamps --tail "$1" "$2" 2>&1"#;
+    let log = host.script("read a log", script, &[LAST_LINES, &container.id]).unwrap_or_default();
+    let timed = log.lines().filter(|line| line.starts_with(|it: char| it.is_ascii_digit()));
+    let mut lines = Vec::from_iter(timed.filter_map(|line| line.split_once(' ')));
+    lines.sort_by_key(|(time, _)| *time);
+    lines.into_iter().map(|(time, line)| (time.to_owned(), line.to_owned())).collect()
 }

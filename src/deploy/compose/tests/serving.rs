@@ -67,3 +67,12 @@ fn an_end_is_a_success_only_for_a_job_or_without_a_container_before_it() {
     assert!(judge(&job, &ended(3), &[], 1).contains("the code 3"));
     assert!(judge(&job, &json!({"Status": "running"}), &[80], 600).starts_with("Waiting"));
 }
+
+#[test]
+fn each_client_of_a_pause_has_repeated_its_syn_after_the_retry_time() {
+    for pause in (0..600).map(|tenths| Duration::from_millis(100 * tenths)) {
+        let syns = [0, 1, 3, 7, 15, 31, 63].map(Duration::from_secs);
+        let longest_wait = syns.windows(2).filter(|it| it[0] <= pause).map(|it| it[1].abs_diff(it[0])).max();
+        assert_eq!(Some(retry_time(pause)), longest_wait, "{pause:?}");
+    }
+}

@@ -1,11 +1,13 @@
 //! Carries out the operations for the containers of one service on one host.
 
 use std::sync::Arc;
+use std::time::Instant;
 use std::{panic, thread};
 
 use overlay_core::services::stand_in::Awaited;
 use overlay_deploy::compose::{
-    Answer, ComposeContainer, ContainerAction, Creation, Patience, Progress, ServicePlan, with_image,
+    Answer, ComposeContainer, ContainerAction, Creation, Patience, Progress, ServicePlan, retry_time,
+    with_image,
 };
 
 use super::copies::Folder;
@@ -71,6 +73,7 @@ impl<'a> Site<'a> {
             ContainerAction::Admit(container) => self.admit(container)?,
             ContainerAction::Drain(containers) => clients.drain(host, &Vec::from_iter(containers))?,
             ContainerAction::Hold(containers) => {
+                deployment.paused.lock().insert(self.name.to_owned(), Instant::now());
                 let hold = Hold::begin(*clients, host, &Vec::from_iter(containers))?;
                 self.keep_hold(hold, self.index);
             }
@@ -81,7 +84,7 @@ impl<'a> Site<'a> {
                 }
                 self.keep_hold(hold, *target);
             }
-            ContainerAction::Release => self.take_hold().map_or(Ok(()), |hold| hold.release(*clients))?,
+            ContainerAction::Release => self.release()?,
             ContainerAction::Remove(containers) => clients.remove(host, &Vec::from_iter(containers))?,
         }
         Ok(Answer::Done)
@@ -164,6 +167,15 @@ impl<'a> Site<'a> {
         }
         self.say(format!("{} serves", container.name()));
         Ok(())
+    }
+
+    fn release(&self) -> Result<(), Error> {
+        let Some(hold) = self.take_hold() else { return Ok(()) };
+        let pause = self.deployment.paused.lock().get(self.name).map(Instant::elapsed);
+        let mut retried = self.deployment.retried.lock();
+        *retried = (*retried).max(Some(Instant::now() + retry_time(pause.unwrap_or_default())));
+        drop(retried);
+        hold.release(self.clients)
     }
 
     fn keep_hold(&self, hold: Option<Hold>, host: usize) {

@@ -1,7 +1,7 @@
 //! What the operations of a rollout share: the project, the ways to its hosts, and the clients that wait.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use overlay_api::routes;
 use overlay_deploy::compose::{
@@ -29,6 +29,10 @@ pub(in crate::commands::compose) struct Deployment<'a> {
     pub(super) timeout: Option<Duration>,
     /// The holds by their services, each with the host whose new containers end it. Without one, any host's do.
     pub(super) holds: Mutex<BTreeMap<(String, Option<usize>), Hold>>,
+    /// When the latest hold of each service has begun.
+    pub(super) paused: Mutex<BTreeMap<String, Instant>>,
+    /// When the clients of the holds that have ended are all through.
+    pub(super) retried: Mutex<Option<Instant>>,
     /// The hosts that have their files and networks.
     prepared: Mutex<BTreeSet<usize>>,
     /// Held while a service of the cluster gets its ports, since containers on several hosts may begin to serve at once.
@@ -45,8 +49,21 @@ impl<'a> Deployment<'a> {
         lock: &'a ProjectLock,
         timeout: Option<Duration>,
     ) -> Self {
-        let (holds, prepared, retargeting) = Default::default();
-        Self { source, project, cluster, logins, clients, lock, timeout, holds, prepared, retargeting }
+        let (holds, paused, retried, prepared, retargeting) = Default::default();
+        Self {
+            source,
+            project,
+            cluster,
+            logins,
+            clients,
+            lock,
+            timeout,
+            holds,
+            paused,
+            retried,
+            prepared,
+            retargeting,
+        }
     }
 
     /// Ends a hold that the caller has begun, when the new containers of the service serve.

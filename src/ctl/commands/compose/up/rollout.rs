@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::mpsc;
 use std::thread;
+use std::time::{Duration, Instant};
 
 use overlay_deploy::compose::{
-    Aftermath, Answer, ContainerAction, Event, Operation, Progress, ProjectPlan, Rollout,
+    Aftermath, Answer, ContainerAction, Event, HOOK_LABEL, Operation, Progress, ProjectPlan, Rollout,
 };
 
 use super::containers::Site;
@@ -14,6 +15,12 @@ use super::deployment::Deployment;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::failure;
 use crate::error::Error;
+
+const SLOW_HINT: &str = "it goes on running, because it may be writing data. `overlayctl compose up` waits for it again, and for \
+                         longer with --wait-timeout. If it will never serve, deploy a corrected file or run \
+                         `overlayctl compose rollback`";
+
+const LATE_HINT: &str = "if the program only needs more time, raise --wait-timeout, or give it a health check with a start_period";
 
 /// Something that has gone wrong.
 enum Fault {
@@ -77,6 +84,16 @@ impl Deployment<'_> {
     }
 
     fn perform(&self, plan: &ProjectPlan<'_>, operation: &Operation) -> Result<Answer, Error> {
+        // The open requests of an application may still wait for the database that was replaced before it.
+        if matches!(
+            operation,
+            Operation::Containers { action: ContainerAction::Hold(_) | ContainerAction::Drain(_), .. }
+        ) {
+            let retried = *self.retried.lock();
+            thread::sleep(
+                retried.map_or(Duration::ZERO, |time| time.saturating_duration_since(Instant::now())),
+            );
+        }
         if operation.needs_lock() {
             self.lock.check()?;
         }
@@ -102,6 +119,15 @@ impl Deployment<'_> {
             _ => return None,
         };
         let cause = Clients::cause_of_failure(&*self.logins.host(*host).ok()?, container, why);
+        if is_late && !container.label(HOOK_LABEL).is_empty() {
+            let hint = format!(
+                "it goes on running, because it may be writing data, and `overlayctl compose up` waits for it again. If it hangs, \
+                 run `docker stop {}` on {}",
+                container.name(),
+                self.cluster.hosts[*host].name()
+            );
+            return Some(Fault::Operation(failure(cause, hint)));
+        }
         Some(Fault::Container { service: *service, host: *host, cause, is_late })
     }
 }
@@ -124,17 +150,13 @@ fn errors(rollout: &Rollout<'_>, faults: Vec<Fault>) -> Vec<Error> {
 
 fn hint(aftermath: Option<Aftermath>, is_late: bool) -> String {
     let state = match aftermath {
-        Some(Aftermath::Slow) => {
-            return "it goes on running, because it may be writing data. `overlayctl compose up` waits for it again, and for \
-                    longer with --wait-timeout. If it will never serve, deploy a corrected file or run `overlayctl compose rollback`"
-                .to_owned();
-        }
+        Some(Aftermath::Slow) if is_late => return SLOW_HINT.to_owned(),
+        Some(Aftermath::Slow) => "nothing was taken back, because another new container may be writing data",
         Some(Aftermath::OldServes) => "the containers before it go on serving",
         Some(Aftermath::Restored) => "the container before it runs again",
         Some(Aftermath::Down | Aftermath::Unknown) | None => {
             "it was left as it is; correct the file, and run this again"
         }
     };
-    let patience = "; if the program only needs more time, raise --wait-timeout, or give it a health check with a start_period";
-    format!("{state}{}", if is_late { patience } else { "" })
+    if is_late { format!("{state}; {LATE_HINT}") } else { state.to_owned() }
 }
