@@ -9,7 +9,6 @@ mod compose;
 mod core;
 #[cfg(feature = "runtimes")]
 pub(crate) mod cures;
-#[cfg(feature = "runtimes")]
 mod deploy;
 #[cfg(feature = "runtimes")]
 mod docker;

@@ -1,15 +1,43 @@
-//! `overlayctl compose` from a laptop, over the real sshd, on a manager and a worker.
+//! `overlayctl compose` from a laptop, over the real sshd, on a manager and a worker. `make test` runs `core`.
 
+mod core;
+#[cfg(feature = "runtimes")]
 mod data;
+#[cfg(feature = "runtimes")]
 mod down;
+#[cfg(feature = "runtimes")]
+mod hold;
+#[cfg(feature = "runtimes")]
+mod hosts;
+#[cfg(feature = "runtimes")]
+mod r#move;
+#[cfg(feature = "runtimes")]
 mod multicast;
+#[cfg(feature = "runtimes")]
+mod outdated;
+#[cfg(feature = "runtimes")]
 mod policies;
+#[cfg(feature = "runtimes")]
+mod releases;
+#[cfg(feature = "runtimes")]
 mod requests;
+#[cfg(feature = "runtimes")]
+mod settings;
+#[cfg(feature = "runtimes")]
+mod slow;
+#[cfg(feature = "runtimes")]
+mod takeover;
+
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
 use overlay_harness::{ExternalNetwork, Lab, Machine, System, Topology};
 
 use super::quick_start::write;
+
+/// So many seconds are more than a hold can last. How short a pause is depends on the machine's load.
+const PATIENCE: u32 = 130;
 
 struct Stage {
     laptop: Machine,
@@ -60,4 +88,31 @@ impl Stage {
         let lines = self.hosts.iter().map(|host| host.run(&list)).collect::<Result<String>>()?;
         Ok(lines.lines().map(str::to_owned).collect())
     }
+}
+
+/// What port 8080 says. A client outside asks each host, and waits for so many seconds.
+fn page(stage: &Stage, seconds: u32) -> Result<String> {
+    let urls = stage.hosts.iter().map(|host| format!("http://{}:8080/", host.address()));
+    let pages = stage
+        .external
+        .client()
+        .output(Command::new("curl").args(["-sSf", "--fail-early", "-m", &seconds.to_string()]).args(urls))?;
+    Ok(pages.split_inclusive('\n').next_back().unwrap_or_default().to_owned())
+}
+
+/// A client outside asks both hosts without a pause.
+fn under_load(stage: &Stage, seconds: u32, work: impl FnOnce() -> Result<()>) -> Result<()> {
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                page(stage, seconds)?;
+                std::thread::sleep(std::time::Duration::from_millis(30));
+            }
+            Ok(())
+        });
+        let worked = work();
+        is_done.store(true, Ordering::Relaxed);
+        worked.and(client.join().unwrap())
+    })
 }

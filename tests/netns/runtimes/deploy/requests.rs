@@ -1,12 +1,9 @@
 //! Clients outside and inside lose no request, whatever happens to a deployment.
 
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use overlay_harness::eventually;
 
-use super::Stage;
+use super::{Stage, page, under_load};
 use crate::steps::TIMEOUT;
 
 /// The servers take three seconds to listen, have no health check, and end at once at their signal. `api` names no port at all.
@@ -49,12 +46,12 @@ fn a_redeployment_loses_no_request() {
         stage.expect("compose up", &["shop is up to date"])?;
         ensure!(stage.containers("")? == first);
 
-        under_load(stage, || {
+        under_load(stage, 10, || {
             stage.expect(
                 "echo two >www/index.html; compose up",
                 &["replace shop-web-1", "replace shop-api-1"],
             )?;
-            ensure!(page(stage)? == "two\n");
+            ensure!(page(stage, 10)? == "two\n");
 
             let good = stage.containers("")?;
             let never = "! SERVER=sleep PORT=88 compose up --wait-timeout 5";
@@ -66,7 +63,7 @@ fn a_redeployment_loses_no_request() {
                 until grep -q 'gets no new clients' log; do kill -0 $!; sleep 0.1; done; kill -9 $!";
             stage.sh(killed)?;
             stage.expect("compose up", &["waiting for another command", "shop is deployed"])?;
-            ensure!(stage.containers("")?.len() == 4 && page(stage)? == "three\n");
+            ensure!(stage.containers("")?.len() == 4 && page(stage, 10)? == "three\n");
             stage.expect("compose restart web", &["Restarted 2 containers"])
         })?;
         stage.expect("compose logs client | cut -d'|' -f2 | uniq", &[" one\n", " two\n", " three\n"])?;
@@ -77,7 +74,7 @@ fn a_redeployment_loses_no_request() {
 
         // Connections that are open when a port gets another target may be reset, so no client runs meanwhile.
         stage.expect("echo PORT=88 >.env; compose up >/dev/null; overlayctl service ls", &["8080->88"])?;
-        ensure!(page(stage)? == "three\n");
+        ensure!(page(stage, 10)? == "three\n");
 
         // Each of two runs at once either does all or nothing.
         stage.sh("{ compose up --scale web=1 || true; } & compose up --scale web=4 || true; wait")?;
@@ -94,7 +91,7 @@ fn a_redeployment_loses_no_request() {
 
         let renamed = "sed -i 's/^  web:/  edge:/' compose.yaml; compose up --remove-orphans";
         stage.expect(renamed, &["edge: it takes 8080/tcp over from web"])?;
-        ensure!(stage.containers("web")?.is_empty() && page(stage)? == "three\n");
+        ensure!(stage.containers("web")?.is_empty() && page(stage, 10)? == "three\n");
 
         stage.expect("compose -p shpo down", &["no project shpo; it has shop"])?;
         stage.expect("cd /; compose -p shop down", &["Removed 4 containers"])?;
@@ -102,30 +99,4 @@ fn a_redeployment_loses_no_request() {
         ensure!(stage.containers("")?.is_empty() && !left.contains("shop"), "{left}");
         Ok(())
     });
-}
-
-fn page(stage: &Stage) -> Result<String> {
-    let urls = stage.hosts.iter().map(|host| format!("http://{}:8080/", host.address()));
-    let pages = stage
-        .external
-        .client()
-        .output(Command::new("curl").args(["-sSf", "--fail-early", "-m", "10"]).args(urls))?;
-    Ok(pages.split_inclusive('\n').next_back().unwrap_or_default().to_owned())
-}
-
-/// A client outside asks both hosts without a pause.
-fn under_load(stage: &Stage, work: impl FnOnce() -> Result<()>) -> Result<()> {
-    let is_done = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let client = scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                page(stage)?;
-                std::thread::sleep(std::time::Duration::from_millis(30));
-            }
-            Ok(())
-        });
-        let worked = work();
-        is_done.store(true, Ordering::Relaxed);
-        worked.and(client.join().unwrap())
-    })
 }
