@@ -53,8 +53,9 @@ impl MoveMark {
         let peer = &self.peer;
         match self.state {
             CopyState::Old => format!(
-                "allow {peer}, and run `overlayctl compose move {service} {peer}` if the move was interrupted. If the data \
-                 there is lost, `overlayctl compose move {service} {host} --use-old-copy` goes back"
+                "let it run on {peer}, where `overlayctl compose move {service} {peer}` ends an interrupted move. \
+                 `overlayctl compose move {service} {host} --replace-old-copy` brings the data back; if that is lost, \
+                 --use-old-copy goes back to the old one"
             ),
             _ => format!("run `overlayctl compose move {service} {host}` again"),
         }

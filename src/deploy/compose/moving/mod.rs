@@ -4,12 +4,14 @@
 //! | module | decides |
 //! |---|---|
 //! | `marks` | how the cluster remembers the copies that do not count |
-//! | `plan` | whether a move is possible, and which services take part |
+//! | `plan` | which services move, and from where |
+//! | `checks` | whether the target can run them as they run now |
 //! | `copies` | which volumes and folders are copied, and whether the target has room for them |
 //! | `records` | what each step writes into the footprints |
 //! | `placeholder` | how a new container gets the copies of anonymous volumes |
 //! | `steps` | the order of the steps, and what follows a failure |
 
+mod checks;
 mod copies;
 mod marks;
 mod placeholder;

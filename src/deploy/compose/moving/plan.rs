@@ -6,16 +6,16 @@ use std::fmt::Display;
 use std::path::Path;
 
 use overlay_api::model::{Availability, Protocol};
-use overlay_api::text::list;
 
+use super::checks::{check_target, notes};
 use super::placeholder::anonymous_volumes;
 use super::{CopyState, DataCopy, MoveMark, MoveStep, copies};
 use crate::compose::json::text;
 use crate::compose::plan::group_of;
 use crate::compose::project::HostConstraint;
 use crate::compose::{
-    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Project, Store, SurveyedHost,
-    UpOptions, plan,
+    Access, ClusterSurvey, ComposeContainer, ComposeError, ComposeService, Project, SurveyedHost, UpOptions,
+    plan,
 };
 
 /// What the user asks of `move`.
@@ -40,7 +40,7 @@ pub struct MovePlan {
     pub services: Vec<String>,
     /// Those that start on the target.
     pub started: BTreeSet<String>,
-    /// Those that get containers there, but stay stopped.
+    /// Those whose containers are stopped. The next `up` starts them on the target.
     pub stopped: BTreeSet<String>,
     /// Their containers on the source.
     pub old: Vec<ComposeContainer>,
@@ -241,53 +241,6 @@ fn not_deployed(service: &str) -> ComposeError {
     ComposeError::of_service(service, "", "no host that answers has containers or data of it", hint)
 }
 
-fn check_target(
-    group: &[&ComposeService],
-    named: &str,
-    [source, target]: [&SurveyedHost; 2],
-) -> Result<(), ComposeError> {
-    let name = target.name();
-    if let Access::Absent { cause, hint, .. } = &target.access {
-        return Err(ComposeError::of_service(named, "", format!("{name} does not answer: {cause}"), hint));
-    }
-    if !target.takes_containers() {
-        let cause = format!("{name} has the availability {}", target.node.availability);
-        let hint = format!("run `overlayctl node update {name} --availability active`");
-        return Err(ComposeError::of_service(named, "", cause, hint));
-    }
-    let has = |host: &SurveyedHost, path| host.survey().is_some_and(|it| it.paths.contains(path));
-    for service in group {
-        let refuse =
-            |key, cause: String, hint: String| Err(ComposeError::of_service(&service.name, key, cause, hint));
-        if let Some(constraint) = service.deploy.constraints.iter().find(|it| !it.is_met_by(target)) {
-            let hint = format!(
-                "change the file so that it allows {name}, as with node.hostname=={name}, and run this again"
-            );
-            return refuse(
-                "deploy.placement.constraints",
-                format!("{name} does not meet {constraint}"),
-                hint,
-            );
-        }
-        if let Some(address) = service.ports.addresses().find(|it| *it == source.node.addr) {
-            let hint =
-                "publish the port without that address, and run `overlayctl compose up` first".to_owned();
-            return refuse("ports", format!("only {} has the address {address}", source.name()), hint);
-        }
-        for store in service.stores.keys().filter(|store| !service.data.contains(store)) {
-            if let Store::HostPath(path) = store
-                && has(source, path)
-                && !has(target, path)
-            {
-                let cause =
-                    format!("{name} lacks {}, which is the host's own and is not copied", path.display());
-                return refuse("volumes", cause, format!("provide it on {name}"));
-            }
-        }
-    }
-    Ok(())
-}
-
 fn pinned(project: &Project, options: &UpOptions, target: &SurveyedHost) -> Project {
     let mut project = project.clone();
     let constraint = format!("node.id=={}", target.node.id).parse().ok().map(HostConstraint::Node);
@@ -295,37 +248,6 @@ fn pinned(project: &Project, options: &UpOptions, target: &SurveyedHost) -> Proj
         service.deploy.constraints.extend(constraint.clone());
     }
     project
-}
-
-fn notes(project: &Project, group: &[&ComposeService], [source, target]: [&SurveyedHost; 2]) -> Vec<String> {
-    let stores = BTreeSet::from_iter(group.iter().flat_map(|it| it.stores.keys()));
-    let remote = stores.into_iter().filter(|store| project.is_remote(store));
-    let mut notes = Vec::from_iter(
-        remote.map(|it| format!("{} is on a file server, and needs no copy", project.describe(it))),
-    );
-    for service in group {
-        let ports = service.ports.own_host_texts();
-        notes.extend((!ports.is_empty()).then(|| {
-            format!(
-                "{} has {} on {} afterwards, and no longer on {}",
-                service.name,
-                list(&ports, 10),
-                target.name(),
-                source.name()
-            )
-        }));
-    }
-    if let [Some(from), Some(to)] =
-        [source, target].map(|it| it.survey().map(|it| it.engine.image_architecture()))
-        && from != to
-    {
-        notes.push(format!(
-            "{} is {from} and {} is {to}, and the data is not converted",
-            source.name(),
-            target.name()
-        ));
-    }
-    notes
 }
 
 impl MovePlan {
@@ -357,29 +279,6 @@ impl MovePlan {
             (name, Some(count @ 1..)) => format!("{name}:{count}"),
             (name, _) => name.to_owned(),
         }
-    }
-
-    /// Checks that the target has got the images that the old containers run.
-    ///
-    /// # Errors
-    /// The name of an image stands for another one by now.
-    pub fn check_images(&self) -> Result<(), ComposeError> {
-        let [Some(here), Some(there)] = [self.source, self.target].map(|it| self.after.hosts[it].survey())
-        else {
-            return Ok(());
-        };
-        let is_comparable = here.engine.image_architecture() == there.engine.image_architecture();
-        for container in
-            self.old.iter().filter(|_| is_comparable && self.first.is_none_or(MoveStep::is_preparation))
-        {
-            let name = &self.project.service(container.service())?.image;
-            if there.images.get(name).is_some_and(|it| it.fingerprint() != container.image_fingerprint()) {
-                let cause = format!("{name} is no longer the image that {} runs", container.name());
-                let hint = "a move changes only the host: run `overlayctl compose up` first";
-                return Err(ComposeError::of_service(container.service(), "image", cause, hint));
-            }
-        }
-        Ok(())
     }
 
     /// Notes which containers of the moving services the target has.
@@ -426,29 +325,5 @@ impl MovePlan {
             placeholders.iter_mut().for_each(|it| "created".clone_into(&mut it.state.status));
             self.set_placeholders(placeholders);
         }
-    }
-
-    /// `containers` are those of the moving services on the target.
-    fn check_leftovers(
-        &self,
-        target: &SurveyedHost,
-        containers: &[ComposeContainer],
-        request: MoveRequest<'_>,
-    ) -> Result<(), ComposeError> {
-        let name = target.name();
-        if let Some(container) =
-            containers.iter().find(|it| target.footprint.mark_of_service(it.service()).is_none())
-        {
-            let cause = format!("{name} has the container {} already", container.name());
-            return Err(self.refusal("", cause, "run `overlayctl compose up` first, which removes it"));
-        }
-        let old = Vec::from_iter(
-            self.copies.iter().filter(|it| it.leftover == Some(CopyState::Old)).map(|it| &it.title),
-        );
-        if old.is_empty() || request.replaces_old_copy {
-            return Ok(());
-        }
-        let cause = format!("{name} still has the old copy of {} from an earlier move", list(&old, 5));
-        Err(self.refusal("volumes", cause, "add --replace-old-copy, which deletes that copy first"))
     }
 }

@@ -61,6 +61,9 @@ impl MovePlan {
                 footprint.moves.retain(|mark| mark.state != CopyState::Incomplete || !is_ours(mark));
                 footprint.data.extend(self.data.clone());
                 footprint.services.extend(self.started.iter().chain(&self.stopped).cloned());
+                footprint
+                    .former
+                    .extend(self.services.iter().filter(|it| !self.started.contains(*it)).cloned());
             }
             MoveStep::Close => footprint.moves.retain_mut(|mark| {
                 let is_closed = mark.state == CopyState::Old && is_ours(mark);

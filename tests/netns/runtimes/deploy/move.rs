@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::{Stage, under_load};
 
-/// `db` appends a line at each start, and keeps each kind of data. `backup` shares its volume.
+/// `db` appends a line at each start, and keeps each kind of data. `backup` shares its volume, and `web` has none.
 const FILE: &str = r#"
 services:
   db:
@@ -21,6 +21,7 @@ services:
     command: sleep 1000
     healthcheck: {test: "true", interval: 1s}
     volumes: ["data:/data:ro"]
+  web: {image: busybox, init: true, command: httpd -f}
 volumes:
   data: {labels: {kind: precious}}
 "#;
@@ -45,8 +46,10 @@ fn data_moves_while_clients_wait_and_the_old_copy_stays_unused() {
         let before = stage.sh(LOOK)?;
         // The login on n2 may use Docker and the agent, and is not root.
         stage.hosts[1].run(
-            "useradd -m -p '*' -G docker deploy; cp -r /root/.ssh /home/deploy; chown -R deploy /home/deploy
-            echo OVERLAY_SOCKET_GROUP=docker >>/etc/default/overlayd; systemctl restart overlayd",
+            "echo deploy:*:1000:$(stat -c %g /run/docker.sock)::/home/deploy:/bin/sh >>/etc/passwd
+            mkdir -p /home/deploy; cp -r /root/.ssh /home/deploy; chown -R deploy /home/deploy
+            mkdir -p /etc/overlay; echo 'socket_group = \"docker\"' >>/etc/overlay/overlayd.toml
+            systemctl restart overlayd",
         )?;
         stage.hosts[1].wait_ready()?;
         stage.sh("overlayctl node update n2 --label-add overlay.ssh=ssh://deploy@n2")?;
@@ -54,37 +57,47 @@ fn data_moves_while_clients_wait_and_the_old_copy_stays_unused() {
 
         under_load(stage, 70, || {
             expect_failure_to_start_the_old_containers(stage)?;
-            let told = ["db must run on one host with backup", "n2: verifying", "backup, db run on n2 now"];
+            let told =
+                ["db must run on one host with backup", "n2: verifying", "backup and db run on n2 now"];
             stage.expect("WHERE=node.hostname==n2 compose move db n2", &told)
         })?;
+        stage.expect("compose move web n2", &["then remove the old ones", "web runs on n2 now"])?;
         let after = stage.sh(LOOK)?;
         ensure!(after == before, "{before}\nhas become\n{after}");
         ensure!(stage.containers("")?.iter().all(|it| it.starts_with("n2 ")));
         ensure!(stage.hosts[1].run("docker volume inspect shop_data")?.contains("precious"));
         ensure!(stage.hosts[0].run(&format!("cat {VOLUME}/row /srv/wal/row"))? == "data\nwal\n");
         stage.expect("compose up; compose move db n2", &["is up to date", "db is on n2 already"])?;
-        stage.expect("! WHERE=node.hostname==n1 compose up", &["its data is on n2"])?;
+        stage.expect("! WHERE=node.hostname==n1 compose up", &["n1 has only the old copy"])?;
 
-        // The way back deletes the old copy, and is killed in the pause.
+        // The way back deletes the old copy, and is killed before and after the switch.
         stage.sh("compose exec db sh -c 'rm /data/pipe; echo newer >/anonymous/row'")?;
         stage.expect("! compose move db n1", &["n1 still has the old copy", "--replace-old-copy"])?;
-        stage.sh("overlayctl compose move db n1 --replace-old-copy >log 2>&1 &
-            until grep -q 'n1: copying' log; do kill -0 $! || { cat log; exit 1; }; sleep 0.05; done; kill -9 $!")?;
-        stage
-            .expect("compose move db n1", &["The incomplete copy that n1 has", "backup, db run on n1 now"])?;
+        stage.expect(&killed_at("db n1 --replace-old-copy", "n1: copying"), &["The old copy that n1 has"])?;
+        stage.expect(&killed_at("db n1", "n1: starting"), &["The incomplete copy that n1 has"])?;
+        stage.expect("compose move db n1", &["An earlier run has copied", "backup and db run on n1 now"])?;
         stage.expect("compose exec db sh -c 'cat /anonymous/row; test ! -e /data/pipe'", &["newer"])?;
 
-        stage.sh("compose stop")?;
+        stage.sh("compose stop db backup")?;
         stage.expect("compose move db n2 --replace-old-copy", &["leave it stopped"])?;
-        stage.expect("compose start; compose exec db cat /anonymous/row", &["newer"])?;
-        stage
-            .expect("compose down; compose up; compose exec db cat /data/row", &["n2: starting", "data\n"])?;
+        stage.expect("compose up; compose exec db cat /anonymous/row", &["n2: shop-db-1 serves", "newer"])?;
+        stage.expect("compose down; compose move db n1 --replace-old-copy", &["start nothing"])?;
+        let started = ["n1: shop-db-1 serves", "data\nwal\n"];
+        stage.expect("compose up db; compose exec db cat /data/row /wal/row", &started)?;
         for host in &stage.hosts {
             let left = host.run("docker ps -aq -f name=overlay-move; docker images -qf dangling=true")?;
             ensure!(left.is_empty(), "{left}");
         }
         Ok(())
     });
+}
+
+/// A line that runs a move, and kills it when it reports a step.
+fn killed_at(arguments: &str, step: &str) -> String {
+    format!(
+        ": >log; overlayctl compose move {arguments} >log 2>&1 &
+        until grep -q '{step}' log; do kill -0 $! || {{ cat log; exit 1; }}; sleep 0.05; done; kill -9 $!; cat log"
+    )
 }
 
 fn expect_refusals(stage: &Stage) -> Result<()> {
@@ -95,7 +108,10 @@ fn expect_refusals(stage: &Stage) -> Result<()> {
     stage.hosts[0].run("docker run -d --name writer --network none -v shop_data:/data busybox sleep 1000")?;
     stage.expect("! compose move db n2", &["the container writer on n1 can write to shop_data"])?;
     stage.hosts[0].run("docker rm -f writer")?;
-    stage.expect("compose move db n2 --dry-run", &["Copy shop_data (", "There is a pause for backup, db"])?;
+    stage.expect(
+        "compose move db n2 --dry-run",
+        &["Copy shop_data (", "There is a pause for backup and db"],
+    )?;
     ensure!(stage.hosts[1].run("docker ps -aq; docker volume ls -q; ls /srv")?.is_empty());
     Ok(())
 }

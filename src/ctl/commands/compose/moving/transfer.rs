@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use overlay_api::routes;
+use overlay_api::text::list;
 use overlay_deploy::compose::{
     ClusterSurvey, ComposeContainer, Footprint, MoveEvent, MoveOutcome, MovePlan, MoveState, MoveStep,
     PolicyPlan, ProjectPlan, UpOptions, placeholder, plan,
@@ -14,7 +15,7 @@ use super::old::OldContainers;
 use super::places::Origin;
 use crate::commands::compose::clients::Clients;
 use crate::commands::compose::failure;
-use crate::commands::compose::hosts::{Host, Logins, capture, record};
+use crate::commands::compose::hosts::{Host, Logins, record};
 use crate::commands::compose::lock::ProjectLock;
 use crate::commands::compose::source::Source;
 use crate::commands::compose::up::Deployment;
@@ -78,18 +79,16 @@ impl<'a> Transfer<'a> {
         self.errors.pop().map_or(Ok(()), Err)
     }
 
-    /// Takes the other steps. The target gets its files, and all plans are made, before any client waits.
+    /// Takes the other steps. The target gets its files, and the plan is made, before any client waits.
     pub(super) fn switch(mut self, moving: &MovePlan, deployment: &Deployment<'_>) -> Result<(), Error> {
-        let options =
-            [&moving.started, &moving.stopped, &(&moving.started | &moving.stopped)].map(MovePlan::options);
-        let [started, stopped, all] = options.each_ref().map(|options| arrival(self.source, moving, options));
-        let (started, stopped, all) = (started?, stopped?, all?);
-        if all.networks.is_empty() {
-            deployment.prepare(moving.target, &all)?;
+        let options = MovePlan::options(&moving.started);
+        let started = arrival(self.source, moving, &options)?;
+        if started.networks.is_empty() {
+            deployment.prepare(moving.target, &started)?;
         }
         let outcome = loop {
             let result = match self.state {
-                MoveState::At(MoveStep::Start, _) => self.start(moving, deployment, &started, &stopped),
+                MoveState::At(MoveStep::Start, _) => self.start(moving, deployment, &started),
                 MoveState::At(step, _) => self.perform(moving, step),
                 MoveState::Ended(outcome) => break outcome,
             };
@@ -98,7 +97,7 @@ impl<'a> Transfer<'a> {
         if self.errors.is_empty() {
             return Ok(());
         }
-        let ([source, target], services) = (moving.names(), moving.services.join(", "));
+        let ([source, target], services) = (moving.names(), list(&moving.services, 10));
         let again = "run this command again".to_owned();
         let (cause, hint) = match outcome {
             MoveOutcome::Stayed => {
@@ -222,7 +221,6 @@ impl<'a> Transfer<'a> {
         moving: &MovePlan,
         deployment: &Deployment<'_>,
         started: &ProjectPlan<'_>,
-        stopped: &ProjectPlan<'_>,
     ) -> Result<(), Error> {
         let to = self.logins.host(moving.target)?;
         for (service, mut hold) in std::mem::take(&mut self.old.holds) {
@@ -234,32 +232,7 @@ impl<'a> Transfer<'a> {
                 }
             }
         }
-        if !started.services.is_empty() {
-            deployment.run(started, &[].into())?;
-        }
-        for service in &stopped.services {
-            let (name, Some(on_host)) = (&service.service.name, service.hosts.get(&moving.target)) else {
-                continue;
-            };
-            // A second attempt may find the containers running.
-            if on_host.kept.is_empty() {
-                let (file, mut command) = (
-                    deployment.file(service, moving.target)?,
-                    self.source.for_rendered(&moving.project.name)?,
-                );
-                to.lend_docker(&mut command)?.args([
-                    "--progress=quiet",
-                    "up",
-                    "--no-start",
-                    "--no-build",
-                    "--pull=never",
-                ]);
-                command.args(["--force-recreate".to_owned(), format!("--scale={name}={}", on_host.count)]);
-                let created = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
-                created.map_err(|cause| to.error(&format!("create the containers of {name}"), &cause))?;
-            }
-        }
-        Ok(())
+        if started.services.is_empty() { Ok(()) } else { deployment.run(started, &[].into()) }
     }
 }
 

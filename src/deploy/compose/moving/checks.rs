@@ -1,0 +1,139 @@
+//! Checks that the target can run the services as they run now, and names what will differ there.
+
+use std::collections::BTreeSet;
+
+use overlay_api::text::list;
+
+use super::{CopyState, MovePlan, MoveRequest, MoveStep};
+use crate::compose::{Access, ComposeContainer, ComposeError, ComposeService, Project, Store, SurveyedHost};
+
+pub(super) fn check_target(
+    group: &[&ComposeService],
+    named: &str,
+    [source, target]: [&SurveyedHost; 2],
+) -> Result<(), ComposeError> {
+    let name = target.name();
+    if let Access::Absent { cause, hint, .. } = &target.access {
+        return Err(ComposeError::of_service(named, "", format!("{name} does not answer: {cause}"), hint));
+    }
+    if !target.takes_containers() {
+        let cause = format!("{name} has the availability {}", target.node.availability);
+        let hint = format!("run `overlayctl node update {name} --availability active`");
+        return Err(ComposeError::of_service(named, "", cause, hint));
+    }
+    let has = |host: &SurveyedHost, path| host.survey().is_some_and(|it| it.paths.contains(path));
+    for service in group {
+        let refuse =
+            |key, cause: String, hint: String| Err(ComposeError::of_service(&service.name, key, cause, hint));
+        if let Some(constraint) = service.deploy.constraints.iter().find(|it| !it.is_met_by(target)) {
+            let hint = format!(
+                "change the file so that it allows {name}, as with node.hostname=={name}, and run this again"
+            );
+            return refuse(
+                "deploy.placement.constraints",
+                format!("{name} does not meet {constraint}"),
+                hint,
+            );
+        }
+        if let Some(address) = service.ports.addresses().find(|it| *it == source.node.addr) {
+            let hint =
+                "publish the port without that address, and run `overlayctl compose up` first".to_owned();
+            return refuse("ports", format!("only {} has the address {address}", source.name()), hint);
+        }
+        for store in service.stores.keys().filter(|store| !service.data.contains(store)) {
+            if let Store::HostPath(path) = store
+                && has(source, path)
+                && !has(target, path)
+            {
+                let cause =
+                    format!("{name} lacks {}, which is the host's own and is not copied", path.display());
+                return refuse("volumes", cause, format!("provide it on {name}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn notes(
+    project: &Project,
+    group: &[&ComposeService],
+    [source, target]: [&SurveyedHost; 2],
+) -> Vec<String> {
+    let stores = BTreeSet::from_iter(group.iter().flat_map(|it| it.stores.keys()));
+    let remote = stores.into_iter().filter(|store| project.is_remote(store));
+    let mut notes = Vec::from_iter(
+        remote.map(|it| format!("{} is on a file server, and needs no copy", project.describe(it))),
+    );
+    for service in group {
+        let ports = service.ports.own_host_texts();
+        notes.extend((!ports.is_empty()).then(|| {
+            format!(
+                "{} has {} on {} afterwards, and no longer on {}",
+                service.name,
+                list(&ports, 10),
+                target.name(),
+                source.name()
+            )
+        }));
+    }
+    if let [Some(from), Some(to)] =
+        [source, target].map(|it| it.survey().map(|it| it.engine.image_architecture()))
+        && from != to
+    {
+        notes.push(format!(
+            "{} is {from} and {} is {to}, and the data is not converted",
+            source.name(),
+            target.name()
+        ));
+    }
+    notes
+}
+
+impl MovePlan {
+    /// Checks that the target has got the images that the old containers run.
+    ///
+    /// # Errors
+    /// The name of an image stands for another one by now.
+    pub fn check_images(&self) -> Result<(), ComposeError> {
+        let [Some(here), Some(there)] = [self.source, self.target].map(|it| self.after.hosts[it].survey())
+        else {
+            return Ok(());
+        };
+        let is_comparable = here.engine.image_architecture() == there.engine.image_architecture();
+        for container in
+            self.old.iter().filter(|_| is_comparable && self.first.is_none_or(MoveStep::is_preparation))
+        {
+            let name = &self.project.service(container.service())?.image;
+            if there.images.get(name).is_some_and(|it| it.fingerprint() != container.image_fingerprint()) {
+                let cause = format!("{name} is no longer the image that {} runs", container.name());
+                let hint = "a move changes only the host: run `overlayctl compose up` first";
+                return Err(ComposeError::of_service(container.service(), "image", cause, hint));
+            }
+        }
+        Ok(())
+    }
+
+    /// `containers` are those of the moving services on the target.
+    pub(super) fn check_leftovers(
+        &self,
+        target: &SurveyedHost,
+        containers: &[ComposeContainer],
+        request: MoveRequest<'_>,
+    ) -> Result<(), ComposeError> {
+        let name = target.name();
+        if let Some(container) =
+            containers.iter().find(|it| target.footprint.mark_of_service(it.service()).is_none())
+        {
+            let cause = format!("{name} has the container {} already", container.name());
+            return Err(self.refusal("", cause, "run `overlayctl compose up` first, which removes it"));
+        }
+        let old = Vec::from_iter(
+            self.copies.iter().filter(|it| it.leftover == Some(CopyState::Old)).map(|it| &it.title),
+        );
+        if old.is_empty() || request.replaces_old_copy {
+            return Ok(());
+        }
+        let cause = format!("{name} still has the old copy of {} from an earlier move", list(&old, 5));
+        Err(self.refusal("volumes", cause, "add --replace-old-copy, which deletes that copy first"))
+    }
+}
