@@ -53,7 +53,10 @@ pub use self::image::{
     Delivery, Image, ImageRequest, ImageTags, ImageUse, Pull, PullGroup, PullPolicy, Renewal, deliveries,
     passed_over,
 };
-pub use self::moving::*;
+pub use self::moving::{
+    CopyContent, CopyKind, CopyState, DataCopy, FreeSpace, MoveEvent, MoveMark, MoveOutcome, MovePlan,
+    MoveRequest, MoveState, MoveStep, placeholder, plan_move, revive_old_copy,
+};
 pub use self::one_off::{OneOff, OneOffInput, RUN_LABEL};
 pub use self::outdated::{
     MarkChange, is_deployed_elsewhere, is_marked, is_outdated, marks_after, marks_before, obsolete_marks,

@@ -283,10 +283,12 @@ impl<'a> Site<'a> {
                     self.steps.pop_front();
                 }
                 for (container, may_write) in late {
-                    if may_write || !self.can_take_back() {
+                    if may_write {
                         self.slow.push(container);
-                    } else {
+                    } else if self.can_take_back() {
                         self.first(vec![Action::AskConnections(container.into())]);
+                    } else {
+                        self.failed.push(container);
                     }
                 }
             }

@@ -2,8 +2,8 @@
 
 mod data;
 mod files;
-mod hosts;
-mod r#move;
+mod moving;
+mod one_off;
 mod outdated;
 mod placement;
 mod policies;
@@ -203,7 +203,7 @@ fn start(host: &mut HostSurvey, plan: &ServicePlan<'_>, number: usize) {
         match store {
             Store::Volume(name) => host.volumes.insert(name.clone()),
             Store::Folder(path) => {
-                host.paths.insert(data_path(&host.folder, Path::new("/home/ann/shop"), path))
+                host.paths.insert(project::data_path(&host.folder, Path::new("/home/ann/shop"), path))
             }
             Store::HostPath(path) => host.paths.insert(path.clone()),
             Store::Network(_) => continue,

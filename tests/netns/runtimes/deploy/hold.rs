@@ -8,7 +8,8 @@ use anyhow::{Result, ensure};
 use super::Stage;
 
 /// The servers take three seconds to listen, and end at once at their signal. `web` is a backend with two networks. `db` has no
-/// port, and a health check. The clients ask by name, and at the addresses that the names had at first.
+/// port, and a health check. The clients ask by name, and at the addresses that the names had at first. Policies know both
+/// ends only by their services.
 const FILE: &str = r#"
 x-server: &server
   image: busybox
@@ -42,6 +43,9 @@ networks:
 volumes:
   web:
   db:
+x-overlay-policies:
+  db: {for: service=db, in: [{from: service=client, ports: [80]}]}
+  client: {for: service=client, out: [{to: service=db}, {to: service=web}]}
 "#;
 
 /// `doctor` looks while the services pause.

@@ -10,7 +10,7 @@ mod hold;
 #[cfg(feature = "runtimes")]
 mod hosts;
 #[cfg(feature = "runtimes")]
-mod r#move;
+mod moving;
 #[cfg(feature = "runtimes")]
 mod multicast;
 #[cfg(feature = "runtimes")]
