@@ -1,9 +1,11 @@
 //! Decides what happens to the containers of one service on one host.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::{FolderEdit, ImageSource, Planner, ServicePlan};
-use crate::compose::json::text;
+use crate::compose::json::{items, text};
+use crate::compose::project::Source;
 use crate::compose::survey::Presence;
 use crate::compose::{ComposeContainer, ComposeError, ComposeService, Store, SurveyedHost};
 
@@ -180,6 +182,33 @@ impl<'a> Planner<'a> {
             }
             on_host.folders.push(DataFolder { existing, ..self.data_folder(&survey.folder, origin) });
         }
+        plan.notes.extend(self.displaced_data(plan.service, host, &on_host.new_data));
+    }
+
+    /// Names the data that the containers have at paths where the file now has new data, as after a volume has got another name.
+    fn displaced_data(
+        self,
+        service: &ComposeService,
+        host: &SurveyedHost,
+        new: &[&Store],
+    ) -> BTreeSet<String> {
+        let is_at = |store: &Store, target: &str| match (store, service.binds.get(target)) {
+            (Store::Folder(root), Some(Source::Data(path)))
+            | (Store::HostPath(root), Some(Source::Host(path))) => path.starts_with(root),
+            (Store::Volume(name), None) => items(service.setting("volumes")).iter().any(|mount| {
+                mount["target"] == target
+                    && self.project.document["volumes"][text(&mount["source"])]["name"] == *name
+            }),
+            _ => false,
+        };
+        let mounts = host.containers_of(&service.name).flat_map(|container| &container.mounts);
+        let notes = mounts.filter(|mount| mount.is_writable).filter_map(|mount| {
+            let store = new.iter().find(|store| is_at(store, &mount.destination))?;
+            let former = if mount.kind == "volume" { mount.name.clone() } else { mount.source.display().to_string() };
+            let (store, path, host) = (self.project.describe(store), &mount.destination, host.name());
+            Some(format!("it starts WITHOUT its data: {path} becomes the new {store}, and {former} stays unused on {host}"))
+        });
+        notes.collect()
     }
 }
 

@@ -116,12 +116,19 @@ impl<'a> Planner<'a> {
     ) -> Option<ComposeError> {
         let marks = self.hosts().filter_map(|(_, host)| Some((host.name(), self.mark(host, group)?)));
         let (host, mark) = marks.min_by_key(|(_, mark)| mark.state != CopyState::Old)?;
-        Some(ComposeError::of_service(
-            &service.name,
-            "volumes",
-            mark.cause(host),
-            mark.hint(&service.name, host),
-        ))
+        let name = &service.name;
+        let has_lost = |it: &SurveyedHost| self.local_data(service).any(|store| self.has_lost(it, store));
+        if self.hosts().any(|(_, it)| it.name() == mark.peer && has_lost(it)) && mark.state == CopyState::Old
+        {
+            let peer = &mark.peer;
+            let cause = format!("{}, and {peer} no longer has it", mark.cause(host));
+            let hint = format!(
+                "restore it on {peer}; or `overlayctl compose move {name} {host} --use-old-copy` gives up what was written \
+                 since the move"
+            );
+            return Some(ComposeError::of_service(name, "volumes", cause, hint));
+        }
+        Some(ComposeError::of_service(name, "volumes", mark.cause(host), mark.hint(name, host)))
     }
 
     /// Whether a host has data of the service, or files at a path that the service writes to.

@@ -338,3 +338,15 @@ fn a_copy_that_a_move_has_marked_is_never_the_data() {
         assert!(stage.refusal().ends_with(&cause));
     }
 }
+
+#[test]
+fn the_plan_names_the_data_that_a_renamed_volume_leaves_behind() {
+    let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}}));
+    stage.up();
+    let mount = json!({"Type": "volume", "RW": true, "Name": "shop_data", "Destination": "/data"});
+    stage.host(1).containers[0].mounts = vec![serde_json::from_value(mount).unwrap()];
+    stage.set("db", "volumes", json!([volume("data"), volume("files")]));
+    assert!(!stage.notes().contains("WITHOUT"));
+    stage.set("db", "volumes", json!([{"type": "volume", "source": "files", "target": "/data"}]));
+    assert!(stage.notes().contains("/data becomes the new shop_files, and shop_data stays unused on host-1"));
+}

@@ -95,7 +95,8 @@ fn copies_both_ways(stage: &Stage) -> Result<()> {
         Ok(())
     })?;
     ensure!(stage.hosts[0].run("docker exec reader sh -c 'test ! -e /one && cat /two'")? == "two\n");
-    let back = "compose cp --index 2 web:/one back; compose cp db:/data/index.html - | tar -xO | cat back -";
+    let back =
+        "compose cp --index 2 web:/one back; compose cp db:/data/index.html - | tar -xO >row; cat back row";
     stage.expect(back, &["n2: copying shop-web", "one\nrow2\n"])?;
     stage.expect("! compose cp web:/missing .", &["Could not find the file /missing"])
 }

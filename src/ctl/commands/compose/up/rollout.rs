@@ -16,9 +16,9 @@ use crate::commands::compose::clients::Clients;
 use crate::commands::compose::failure;
 use crate::error::Error;
 
-const SLOW_HINT: &str = "it goes on running, because it may be writing data. `overlayctl compose up` waits for it again, and for \
-                         longer with --wait-timeout. If it will never serve, deploy a corrected file or run \
-                         `overlayctl compose rollback`";
+const SLOW_HINT: &str = "it goes on running, because it may be writing data, and gets no clients until it serves. \
+                         `overlayctl compose up` waits for it again, and for longer with --wait-timeout. If it will never \
+                         serve, deploy a corrected file or run `overlayctl compose rollback`";
 
 const LATE_HINT: &str = "if the program only needs more time, raise --wait-timeout, or give it a health check with a start_period";
 

@@ -131,3 +131,14 @@ fn the_old_copy_is_used_or_deleted_only_on_request() {
     stage.cluster.hosts[0].footprint = revive_old_copy(&stage.cluster, "db", 0).unwrap();
     assert!(stage.up().contains("db+1@1"));
 }
+
+#[test]
+fn the_old_copy_is_not_replaced_by_data_that_is_lost() {
+    let mut stage = Stage::new(json!({"db": {"volumes": [volume("data")]}}));
+    stage.up();
+    carry_out(&mut stage, TO_SECOND);
+    stage.down();
+    stage.host(2).volumes.clear();
+    let refusal = refused(&stage, MoveRequest { target: 0, replaces_old_copy: true, ..TO_SECOND });
+    assert!(refusal.contains("host-2 no longer has it") && !refusal.contains("--replace"), "{refusal}");
+}
