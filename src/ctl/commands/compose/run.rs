@@ -324,10 +324,11 @@ fn attend(
     let find =
         || host.ask("look for the container", r#"docker ps -aq -f "$1""#, &[&label]).unwrap_or_default();
     let mut passed = 0;
+    let mut code_of_signal = None;
     loop {
         let end = compose.try_wait()?;
         if let Some(signal) = signals.pending().next() {
-            let interrupted = Error::Exit(u8::try_from(128 + signal).unwrap_or(1));
+            let interrupted = Error::Exit(*code_of_signal.insert(u8::try_from(128 + signal).unwrap_or(1)));
             // The first question may end with the login.
             let container = (0..2).map(|_| find()).find(|id| !id.is_empty()).unwrap_or_default();
             let flag = format!("--signal={signal}");
@@ -340,7 +341,9 @@ fn attend(
             }
         }
         if let Some(status) = end {
-            return Ok(status);
+            // Compose ends with 255 if the signal has cut its connection, and does not know the container's code then.
+            let is_cut = matches!(status.code(), None | Some(255));
+            return code_of_signal.filter(|_| is_cut).map_or(Ok(status), |code| Err(Error::Exit(code)));
         }
         until_created.take_if(|_| !find().is_empty());
         thread::sleep(if until_created.is_some() { ASK_INTERVAL } else { CHECK_INTERVAL });
