@@ -11,7 +11,7 @@ use overlay_deploy::compose::{ComposeContainer, DRAIN_TIME, HOOK_LABEL, Observat
 
 use super::hosts::Host;
 use super::steps::Reporter;
-use super::{count, failure, lifecycle};
+use super::{count, failure};
 use crate::commands::wait::confirm;
 use crate::error::Error;
 use crate::list::unless_gone;
@@ -198,20 +198,6 @@ impl Clients<'_> {
             }
         }
         Ok(BTreeSet::new())
-    }
-
-    /// Stops containers and removes them. Their volumes stay.
-    pub(super) fn remove(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
-        if containers.is_empty() {
-            return Ok(());
-        }
-        let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
-        let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
-        self.reporter.say(&host.name, format!("removing {names}"));
-        lifecycle::pre_stop(self, host, containers);
-        // Whether the containers are gone is for the second command to say.
-        host.script("stop containers", r#"docker stop "$@" || true"#, &ids)?;
-        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
     }
 }
 

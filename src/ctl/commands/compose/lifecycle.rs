@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use overlay_api::routes;
+use overlay_api::text::list;
 use overlay_deploy::compose::{ComposeContainer, Footprint, Hook, PROJECT_LABEL, Placing};
 
 use super::clients::Clients;
@@ -83,4 +84,20 @@ fn exec(host: &Host, container: &ComposeContainer, hook: &Hook, key: &str) -> Re
             failure(cause, "correct the hook, and run `overlayctl compose up`")
         })
     })
+}
+
+impl Clients<'_> {
+    /// Stops containers and removes them. Their volumes stay.
+    pub(super) fn remove(self, host: &Host, containers: &[&ComposeContainer]) -> Result<(), Error> {
+        if containers.is_empty() {
+            return Ok(());
+        }
+        let names = list(&Vec::from_iter(containers.iter().map(|it| it.name())), 5);
+        let ids = Vec::from_iter(containers.iter().map(|container| container.id.as_str()));
+        self.reporter.say(&host.name, format!("removing {names}"));
+        pre_stop(self, host, containers);
+        // Whether the containers are gone is for the second command to say.
+        host.script("stop containers", r#"docker stop "$@" || true"#, &ids)?;
+        host.run(&format!("remove {names}"), &[&["docker", "rm", "--force"][..], &ids].concat()).map(drop)
+    }
 }
