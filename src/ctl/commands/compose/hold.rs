@@ -133,6 +133,11 @@ impl Hold {
         }
     }
 
+    /// How long its first clients have waited.
+    pub(super) fn age(&self) -> Duration {
+        self.began.elapsed()
+    }
+
     /// Lets the clients in. The hold ends by itself if the agent cannot be told, so that is no failure.
     #[expect(clippy::unnecessary_wraps, reason = "callers treat it like the other steps of a hold")]
     pub(super) fn release(mut self, clients: Clients<'_>) -> Result<(), Error> {

@@ -73,7 +73,6 @@ impl<'a> Site<'a> {
             ContainerAction::Admit(container) => self.admit(container)?,
             ContainerAction::Drain(containers) => clients.drain(host, &Vec::from_iter(containers))?,
             ContainerAction::Hold(containers) => {
-                deployment.paused.lock().insert(self.name.to_owned(), Instant::now());
                 let hold = Hold::begin(*clients, host, &Vec::from_iter(containers))?;
                 self.keep_hold(hold, self.index);
             }
@@ -171,9 +170,8 @@ impl<'a> Site<'a> {
 
     fn release(&self) -> Result<(), Error> {
         let Some(hold) = self.take_hold() else { return Ok(()) };
-        let pause = self.deployment.paused.lock().get(self.name).map(Instant::elapsed);
         let mut retried = self.deployment.retried.lock();
-        *retried = (*retried).max(Some(Instant::now() + retry_time(pause.unwrap_or_default())));
+        *retried = (*retried).max(Some(Instant::now() + retry_time(hold.age())));
         drop(retried);
         hold.release(self.clients)
     }

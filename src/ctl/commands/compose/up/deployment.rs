@@ -29,8 +29,6 @@ pub(in crate::commands::compose) struct Deployment<'a> {
     pub(super) timeout: Option<Duration>,
     /// The holds by their services, each with the host whose new containers end it. Without one, any host's do.
     pub(super) holds: Mutex<BTreeMap<(String, Option<usize>), Hold>>,
-    /// When the latest hold of each service has begun.
-    pub(super) paused: Mutex<BTreeMap<String, Instant>>,
     /// When the clients of the holds that have ended are all through.
     pub(super) retried: Mutex<Option<Instant>>,
     /// The hosts that have their files and networks.
@@ -49,7 +47,7 @@ impl<'a> Deployment<'a> {
         lock: &'a ProjectLock,
         timeout: Option<Duration>,
     ) -> Self {
-        let (holds, paused, retried, prepared, retargeting) = Default::default();
+        let (holds, retried, prepared, retargeting) = Default::default();
         Self {
             source,
             project,
@@ -59,7 +57,6 @@ impl<'a> Deployment<'a> {
             lock,
             timeout,
             holds,
-            paused,
             retried,
             prepared,
             retargeting,
