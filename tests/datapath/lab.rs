@@ -83,6 +83,7 @@ impl TwoNodeLab {
             let vtep = vteps[other];
             node.apply(TableAction::PutVtep(vtep, VtepEntry { mtu: self.mtu, vpn: None }));
             node.apply(TableAction::PutFdb(vni(), mac(other), Destination::Remote { vtep, forward: false }));
+            await_operational(&node.host, "under0");
             node.host.enter(|| {
                 for (program, device) in [
                     (Program::TcGuard, "under0"),
@@ -217,5 +218,13 @@ fn create_endpoint(host: &Netns, device: &str, index: usize, mtu: u16) -> Netns 
     endpoint.ip(&format!("addr add {}/24 dev eth0", address(index, false)));
     endpoint.ip(&format!("addr add {}/64 dev eth0 nodad", address(index, true)));
     endpoint.ip("link set eth0 up");
+    await_operational(host, device);
+    await_operational(&endpoint, "eth0");
     endpoint
+}
+
+/// A job of the kernel starts a device's transmit queue after both ends are up (net/core/link_watch.c). Until then, the device drops
+/// what it should send.
+fn await_operational(netns: &Netns, device: &str) {
+    eventually("operational", || netns.run(&format!("ip link show dev {device}")).contains("state UP"));
 }
