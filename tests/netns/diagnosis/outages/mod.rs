@@ -2,8 +2,6 @@
 
 mod clients;
 #[cfg(feature = "long")]
-mod faults;
-#[cfg(feature = "long")]
 mod long;
 mod site;
 
@@ -23,7 +21,10 @@ const ONLY_OWN_SUBNET: &str = "nft 'add table ip own; add chain ip own in { type
 #[test]
 fn a_backend_that_leaves_clients_unanswered_is_ejected_named_and_counted() {
     Lab::run(Topology::of(3).config("dashboard_listen = \"0.0.0.0:7948\"\n").without_capture(), |lab| {
-        let ([n1, n2, _], site) = (lab.nodes(), Site::start(lab)?);
+        let [n1, n2, _] = lab.nodes();
+        let mut site = Site::new(lab)?;
+        site.add_requests()?;
+        site.wait_until_well()?;
         site.run(Place::Web1, ONLY_OWN_SUBNET)?;
         eventually("the backend is ejected", READY_TIMEOUT, || {
             let backends = n1.ctl(&["service", "ps", "web"])?;
