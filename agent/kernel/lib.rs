@@ -2,6 +2,8 @@
 
 pub mod activity;
 pub mod address_hook;
+pub mod arrivals;
+pub mod backend_sockets;
 pub mod bpf;
 pub mod capture;
 pub mod clock;
@@ -20,6 +22,7 @@ pub mod preflight;
 pub mod process;
 pub mod repairs;
 pub mod resolved;
+pub mod sock_diag;
 mod solicitation;
 pub mod tap;
 pub mod wireguard;

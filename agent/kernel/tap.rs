@@ -87,11 +87,10 @@ impl Tap {
         self.0.async_io(FRAME_OR_REMOVAL, |mut device| device.read(frame)).await
     }
 
-    /// Sends a frame. The kernel takes it at once or drops it, as any network does.
-    pub fn send(&self, frame: &[u8]) {
-        if let Err(error) = self.0.get_ref().write(frame) {
-            tracing::debug!(%error, "cannot send a frame to an endpoint");
-        }
+    /// Sends a frame. The kernel takes it at once or drops it, as any network does. Returns whether it has taken it.
+    pub fn send(&self, frame: &[u8]) -> bool {
+        let sent = self.0.get_ref().write(frame);
+        sent.inspect_err(|error| tracing::debug!(%error, "cannot send a frame to an endpoint")).is_ok()
     }
 }
 

@@ -360,6 +360,9 @@ fn the_gateway_answers_echo_requests_and_the_agent_answers_dns() {
         ));
         let query = to_gateway(&IpPacket::udp(own_ip(v6), gateway_ip(v6), 53, b"x"));
         cases.push(redirects("DNS query", query.clone(), query));
+        let refusal =
+            to_gateway(&frames::port_unreachable(&IpPacket::udp(gateway_ip(v6), own_ip(v6), 53, b"")));
+        cases.push(redirects("port unreachable", refusal.clone(), refusal));
         cases.push(drops(
             "echo reply",
             to_gateway(&icmp_echo(own_ip(v6), gateway_ip(v6), true)),

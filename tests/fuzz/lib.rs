@@ -21,6 +21,7 @@ use overlay_core::containers::catalog::{Catalog, Request};
 use overlay_core::containers::names::ResolvConf;
 use overlay_core::datapath::firewall::{Route, iptables, nftables};
 use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
+use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
 use overlay_deploy::compose;
 use overlay_deploy::stack::{Deployment, Files};
@@ -241,7 +242,7 @@ pub fn facts(bytes: &[u8]) {
     let mut store = FactStore::new(NodeId::from_bytes([9; 16]), 1);
     for _ in 0..2 {
         store.merge(delta.clone());
-        store.view(&alive);
+        store.view(&alive).backends().for_each(|(_, backend)| drop(PortFaults::of(backend)));
         store.digest(&alive);
         store.deltas(u64::MAX, &[], &alive);
         store.gaps().for_each(drop);

@@ -117,7 +117,7 @@ pub struct ServiceRow {
     pub service: Service,
     /// The number of backends.
     pub backends: usize,
-    /// The number of backends that take new flows.
+    /// The number of backends that take new flows. An ejected one does not count.
     pub backends_active: usize,
 }
 
@@ -167,6 +167,19 @@ pub struct BackendRow {
 }
 
 impl BackendRow {
+    /// The first word of [`BackendRow::standby`] while the backend is ejected.
+    pub const EJECTED: &str = "ejected";
+
+    /// Whether it gets no new clients on one of its ports, because it has left clients unanswered there.
+    pub fn is_ejected(&self) -> bool {
+        self.standby.as_deref().is_some_and(|reason| reason.starts_with(Self::EJECTED))
+    }
+
+    /// Whether it counts in [`ServiceRow::backends_active`].
+    pub fn is_serving(&self) -> bool {
+        self.state == BackendState::Active && !self.is_ejected()
+    }
+
     /// The ids of all of the backend's endpoints.
     pub fn endpoint_ids(&self) -> impl Iterator<Item = EndpointId> {
         std::iter::once(self.id).chain(self.other_endpoints.iter().map(|other| other.id))

@@ -12,6 +12,7 @@ use overlay_harness::client::{Conversation, ask_often};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{EchoServer, Lab, LabEndpoint, Netns, Node, Topology, eventually, is_unanswered};
 
+use crate::diagnosis::doctor::{expect_finding, expect_quiet};
 use crate::services::commands::inspect_service;
 use crate::steps::{TIMEOUT, create_network};
 
@@ -124,6 +125,24 @@ fn the_answers_of_backends_can_be_checked() {
     });
 }
 
+#[test]
+fn a_backend_may_open_only_another_port_until_its_start_period_ends() {
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        cluster_with_client(lab, &["--publish", "8080:80", "--health-start-period", "1h"])?;
+        let backend = lab.attach(node, "blue", "web1", &["--service", "web"])?;
+        let _management = EchoServer::start(&backend.netns, "web1", 9000)?;
+        eventually("the backend has been starting for a while", TIMEOUT * 2, || {
+            let row = backend_row(node, "web1")?;
+            ensure!(row.health.as_ref().is_some_and(|health| health.seconds > 5), "{row:?}");
+            Ok(())
+        })?;
+        expect_quiet(node)?;
+        node.ctl(&["service", "update", "web", "--health-start-period", "1s"])?;
+        expect_finding(node, "backend_wrong_port", &[node], &["port 9000"]).map(drop)
+    });
+}
+
 /// Answers one HTTP request. The request must name the path.
 fn respond(listener: &TcpListener, status: &str) -> Result<()> {
     let (mut stream, _) = listener.accept()?;
@@ -171,13 +190,13 @@ fn wait_for_servers(client: &LabEndpoint, vip: SocketAddr, servers: &[&str]) -> 
     eventually(&format!("clients reach {servers:?}"), TIMEOUT, || expect_servers(client, vip, servers))
 }
 
-fn backend_row(node: &Node, name: &str) -> Result<BackendRow> {
+pub(super) fn backend_row(node: &Node, name: &str) -> Result<BackendRow> {
     let backends = inspect_service(node, "web")?.backends;
     backends.into_iter().find(|row| row.name.as_str() == name).context("the backend is not listed")
 }
 
 /// Waits until a node shows this state of a backend of the service `web`, and the reason.
-fn expect_backend(node: &Node, name: &str, state: BackendState, error: &str) -> Result<()> {
+pub(super) fn expect_backend(node: &Node, name: &str, state: BackendState, error: &str) -> Result<()> {
     eventually(&format!("{name} is {state:?}"), Duration::from_secs(20), || {
         let row = backend_row(node, name)?;
         let found = row.health.as_ref().and_then(|health| health.error.as_deref());

@@ -7,7 +7,7 @@ use etherparse::{EtherType, Ethernet2Header, NetSlice, PacketBuilder, SlicedPack
 use overlay_abi::vni_of_gateway;
 
 /// The hop limit of the gateway's packets.
-const HOP_LIMIT: u8 = 64;
+pub(super) const HOP_LIMIT: u8 = 64;
 
 /// A packet from an endpoint to the gateway of one of its networks.
 pub(super) struct Request<'a> {
@@ -21,7 +21,7 @@ pub(super) struct Request<'a> {
     pub(super) destination: IpAddr,
     /// The whole IP packet.
     pub(super) packet: &'a [u8],
-    /// The datagram, or `None` if this is a TCP packet.
+    /// The datagram, or `None` if this is a TCP or ICMP packet.
     pub(super) datagram: Option<Datagram<'a>>,
     /// The port to which this packet opens a connection, if it is a SYN.
     pub(super) syn_to: Option<u16>,
@@ -34,7 +34,7 @@ pub(super) struct Datagram<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Reads a frame. Returns `None` if it has no UDP or TCP packet for a gateway.
+    /// Reads a frame. Returns `None` if it has no UDP, TCP or ICMP packet for a gateway.
     pub(super) fn parse(frame: &'a [u8]) -> Option<Self> {
         let (ethernet, packet) = Ethernet2Header::from_slice(frame).ok()?;
         let sliced = SlicedPacket::from_ether_type(ethernet.ether_type, packet).ok()?;
@@ -53,7 +53,7 @@ impl<'a> Request<'a> {
                 destination_port: udp.destination_port(),
                 payload: udp.payload(),
             }),
-            TransportSlice::Tcp(_) => None,
+            TransportSlice::Tcp(_) | TransportSlice::Icmpv4(_) | TransportSlice::Icmpv6(_) => None,
             _ => return None,
         };
         let vni = vni_of_gateway(ethernet.destination)?;

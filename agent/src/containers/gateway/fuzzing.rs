@@ -10,11 +10,13 @@ use overlay_core::containers::names::{Asker, Directory};
 
 use super::dns::{Response, Transport, Zone};
 use super::frame::Request;
+use super::knock;
 use super::upstream::Reply;
 
 /// Answers a frame from an endpoint.
 pub fn answer(frame: &[u8]) {
     let Some(request) = Request::parse(frame) else { return };
+    knock::read_answer(request.packet);
     let Some(datagram) = &request.datagram else { return };
     if let Some(response) = respond_alone(datagram.payload) {
         let message = response.encode(Transport::Udp).expect("a response encodes");

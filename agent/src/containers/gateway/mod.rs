@@ -12,6 +12,8 @@ mod dns;
 mod frame;
 pub mod fuzzing;
 mod health;
+mod knock;
+mod lookups;
 mod policy;
 mod report;
 mod resolver;
@@ -32,11 +34,11 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use self::health::HealthChecks;
+pub use self::lookups::{suspect_lookups, try_resolvers};
 pub(crate) use self::resolver::Live;
 use self::resolver::{Resolver, Source};
 use self::server::{MAX_FRAME, Server};
 use self::standby::{Keeper, News, Port};
-pub use self::upstream::try_resolvers;
 use crate::eventloop;
 use crate::multicast::Reports;
 

@@ -12,6 +12,8 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use overlay_abi::{gateway_mac, gateway_port};
+use overlay_api::model::Protocol;
+use overlay_core::services::health::Knock;
 use overlayd_kernel::tap::Tap;
 use parking_lot::{Mutex, MutexGuard};
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
@@ -21,9 +23,10 @@ use smoltcp::socket::udp;
 use smoltcp::time::Instant;
 use smoltcp::wire::{HardwareAddress, IpCidr};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::frame;
+use super::knock::{self, Asked};
 
 /// The size of a connection's buffers in each direction.
 const BUFFER: usize = 8192;
@@ -31,6 +34,8 @@ const BUFFER: usize = 8192;
 const MTU: usize = 1500;
 /// A connection ends if the endpoint does not answer for this time.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time after which the SYN of a knock is sent again. A busy listener has room now and then.
+const SYN_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of endpoints whose MAC addresses are remembered.
 const MAX_NEIGHBOURS: usize = 4096;
 
@@ -53,6 +58,10 @@ struct StackState {
     closing: Vec<SocketHandle>,
     /// The port that the last client socket got.
     last_port: u16,
+    /// The knocks that wait for their answers.
+    knocks: HashMap<Asked, oneshot::Sender<Knock>>,
+    /// The number of frames that the gateway device has not taken.
+    failed_sends: u64,
 }
 
 /// A TCP connection with an endpoint.
@@ -85,6 +94,8 @@ impl Stack {
             neighbours: HashMap::new(),
             closing: Vec::new(),
             last_port: rand::random_range(gateway_port::FIRST_CLIENT..=u16::MAX),
+            knocks: HashMap::new(),
+            failed_sends: 0,
         };
         Self { vni, tap, state: Mutex::new(state), changed: Notify::new() }
     }
@@ -93,6 +104,13 @@ impl Stack {
     pub(super) fn receive(&self, source: IpAddr, mac: [u8; 6], packet: Vec<u8>) {
         let mut state = self.lock();
         state.learn(source, mac);
+        if !state.knocks.is_empty()
+            && let Some((asked, answer)) = knock::read_answer(&packet)
+            && let Some(waiting) = state.knocks.remove(&asked)
+        {
+            waiting.send(answer).ok();
+        }
+        // No socket has the port of a knock, so its SYN-ACK gets a reset.
         state.packets.received.push_back(packet);
         drop(state);
         self.changed.notify_one();
@@ -111,12 +129,12 @@ impl Stack {
     /// Handles what was received, sends what is due, and returns the time after which more will be due.
     fn send(&self) -> Option<Duration> {
         let mut state = self.lock();
-        let StackState { interface, sockets, packets, neighbours, closing, .. } = &mut *state;
+        let StackState { interface, sockets, packets, neighbours, closing, failed_sends, .. } = &mut *state;
         let now = Instant::now();
         interface.poll(now, packets, sockets);
         for packet in packets.sent.drain(..) {
             if let Some(frame) = frame::to_endpoint(&packet, gateway_mac(self.vni), neighbours) {
-                self.tap.send(&frame);
+                *failed_sends += u64::from(!self.tap.send(&frame));
             }
         }
         closing.retain(|socket| {
@@ -193,6 +211,36 @@ impl Stack {
             Poll::Pending
         })
         .await
+    }
+
+    /// Finds out whether a port of an endpoint with this MAC address is open: by a SYN, after which the connection is reset, or
+    /// by an empty datagram. Returns `None` if the gateway cannot ask. If the endpoint does not answer, this waits.
+    pub(super) async fn knock(&self, protocol: Protocol, to: SocketAddr, mac: [u8; 6]) -> Option<Knock> {
+        let (sender, mut answer) = oneshot::channel();
+        let packet = {
+            let mut state = self.lock();
+            state.learn(to.ip(), mac);
+            let asked = Asked { protocol, from: state.next_port(), to };
+            state.knocks.retain(|_, waiting| !waiting.is_closed());
+            state.knocks.insert(asked, sender);
+            let mut gateways = state.interface.ip_addrs().iter().map(|it| IpAddr::from(it.address()));
+            gateways.find_map(|gateway| knock::packet(gateway, asked))?
+        };
+        loop {
+            self.lock().packets.sent.push(packet.clone());
+            self.changed.notify_one();
+            if protocol == Protocol::Udp {
+                return answer.await.ok();
+            }
+            if let Ok(answer) = tokio::time::timeout(SYN_INTERVAL, &mut answer).await {
+                return answer.ok();
+            }
+        }
+    }
+
+    /// The number of frames that the gateway device has not taken, as when it is down.
+    pub(super) fn failed_sends(&self) -> u64 {
+        self.lock().failed_sends
     }
 
     fn lock(&self) -> MutexGuard<'_, StackState> {

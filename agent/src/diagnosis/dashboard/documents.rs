@@ -88,12 +88,8 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     services.sort_by_key(|service| &service.name);
     let snapshot = member.map(|member| member.snapshot()).unwrap_or_default();
     let service = |service: &Service| {
-        let backend = |row| {
-            let row: BackendRow = row;
-            backend(service, &row, snapshot.view.doubt(row.node, row.id).or(row.standby.as_deref()), &sums)
-        };
-        let backends: Vec<_> =
-            sources.views.backends(&intent, &rows, service).into_iter().map(backend).collect();
+        let backends = sources.views.backends(&intent, &snapshot.view, &rows, service);
+        let backends: Vec<_> = backends.iter().map(|row| backend(service, row, &sums)).collect();
         self::service(&intent, service, &backends, &sums)
     };
     Ok(serde_json::to_vec(&json!({
@@ -165,14 +161,14 @@ fn service(intent: &Intent, service: &Service, backends: &[Value], sums: &Sums) 
     })
 }
 
-fn backend(service: &Service, row: &BackendRow, standby: Option<&str>, sums: &Sums) -> Value {
+fn backend(service: &Service, row: &BackendRow, sums: &Sums) -> Value {
     let counts = traffic::sum(&sums.traffic.backends, service.id, row);
     let (rate, open) =
         (traffic::sum(&sums.backends, service.id, row), traffic::open(&sums.open, service.id, row));
     let addresses = row.addresses.iter().chain(row.other_endpoints.iter().flat_map(|other| &other.addresses));
     json!({
         "name": row.name, "node": row.hostname, "addresses": addresses.collect::<Vec<_>>(), "weight": row.weight,
-        "state": row.state, "health": row.health, "standby": standby, "open": open, "rate": rate,
+        "state": row.state, "health": row.health, "standby": row.standby, "open": open, "rate": rate,
         "flows": counts.flows, "bytes": counts.bytes, "outcomes": traffic::sum(&sums.traffic.served, service.id, row),
     })
 }

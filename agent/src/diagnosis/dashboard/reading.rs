@@ -5,10 +5,9 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use overlay_abi::DropReason;
-use overlay_api::model::{Network, Node, Service};
-use overlay_api::{BackendRow, EncryptionState, EndpointRow, Majority, Status};
+use overlay_api::model::{HealthState, Network, Node, Service};
+use overlay_api::{BackendRow, BackendState, EncryptionState, EndpointRow, Majority, Status};
 use overlay_core::addresses::overview;
-use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::flows::FlowCount;
 use overlay_core::datapath::traffic::{self, Traffic};
@@ -54,7 +53,7 @@ pub(super) fn take(sources: &Sources, status: &Status) -> Result<Reading> {
     reading.services = intent
         .services
         .values()
-        .map(|it| service(it, views.backends(&intent, &rows, it), &traffic, &flows, &view))
+        .map(|it| service(it, views.backends(&intent, &view, &rows, it), &traffic, &flows))
         .collect();
     reading.subnets = intent.networks.values().flat_map(|network| subnets(&intent, &rows, network)).collect();
     if let Some(tunnel) = &state.local.tunnel {
@@ -77,20 +76,28 @@ fn service(
     backends: Vec<BackendRow>,
     traffic: &Traffic,
     flows: &FlowCount,
-    view: &View,
 ) -> ServiceReading {
     let backend = |row: BackendRow| BackendReading {
         counts: traffic::sum(&traffic.backends, service.id, &row),
         open: traffic::open(&flows.open, service.id, &row),
         outcomes: traffic::sum(&traffic.served, service.id, &row),
-        is_ejected: view.is_ejected(row.node, row.id),
+        is_ejected: row.is_ejected(),
+        state: counted_state(&row),
         name: row.name.to_string(),
         node: row.hostname,
-        state: row.state,
     };
     let backends = backends.into_iter().map(backend).collect();
     let ingress = traffic.of_node.ingress.get(&service.id).copied();
     ServiceReading { name: service.name.to_string(), backends, ingress, drops: traffic.drops_of(service.id) }
+}
+
+/// Alerts must see a backend that answers nobody, also while it is ejected, or gets clients for lack of a better one.
+fn counted_state(row: &BackendRow) -> BackendState {
+    let fails_checks = row.health.as_ref().is_some_and(|health| health.state == HealthState::Unhealthy);
+    match row.state {
+        BackendState::Active if fails_checks || row.is_ejected() => BackendState::Unhealthy,
+        state => state,
+    }
 }
 
 /// How many addresses the endpoints and services have in each subnet of a network.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use overlay_api::model::Service;
 use overlay_api::{ApiError, BackendRow, EndpointRow, NodeRow, Status};
+use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::diagnosis::dashboard::{STEP, Survey};
@@ -19,8 +20,8 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::journal::JournalKeeper;
 use super::meter::Meter;
+use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
-use crate::diagnosis::connections::Connections;
 use crate::node::state::{AgentState, MemberHandle};
 
 /// How long a document waits for the other nodes. Later answers get into the next one.
@@ -35,7 +36,13 @@ pub(crate) trait LocalViews: Send + Sync {
 
     fn endpoints(&self, member: &MemberHandle) -> Vec<EndpointRow>;
 
-    fn backends(&self, intent: &Intent, endpoints: &[EndpointRow], service: &Service) -> Vec<BackendRow>;
+    fn backends(
+        &self,
+        intent: &Intent,
+        view: &View,
+        endpoints: &[EndpointRow],
+        service: &Service,
+    ) -> Vec<BackendRow>;
 }
 
 /// What the documents are made from.

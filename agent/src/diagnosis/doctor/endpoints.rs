@@ -34,7 +34,7 @@ pub(super) async fn observe(
     let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();
     let is_suspect = |it: &Attachment| {
         let health = it.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
-        health.is_some_and(|health| health.state != HealthState::Healthy || !health.closed_ports.is_empty())
+        health.is_some_and(|health| health.state != HealthState::Healthy || health.error.is_some())
             || without_link.contains(&it.host_ifname(&config.veth_prefix))
             || without_exit(&intent, &state.attachments, &it.endpoint).is_some()
             || named.contains(&it.endpoint.name.to_string())

@@ -11,6 +11,7 @@ use overlay_api::model::Service;
 use overlay_api::{
     ApiError, BackendRow, DASHBOARD_PROTOCOL, Dashboard, EndpointRow, ErrorCode, NodeRow, Status,
 };
+use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use tokio::net::TcpListener;
 
@@ -19,7 +20,7 @@ use crate::diagnosis::dashboard::{LocalViews, Server, Sources};
 use crate::localapi::Context;
 use crate::localapi::cluster::nodes;
 use crate::localapi::containers::endpoints;
-use crate::localapi::services::manage;
+use crate::localapi::services::backends;
 use crate::node::state::MemberHandle;
 
 pub(crate) async fn address(context: Context) -> Result<Dashboard, ApiError> {
@@ -72,7 +73,13 @@ impl LocalViews for Context {
         endpoints::rows(self, member)
     }
 
-    fn backends(&self, intent: &Intent, endpoints: &[EndpointRow], service: &Service) -> Vec<BackendRow> {
-        manage::backends(intent, endpoints, service)
+    fn backends(
+        &self,
+        intent: &Intent,
+        view: &View,
+        endpoints: &[EndpointRow],
+        service: &Service,
+    ) -> Vec<BackendRow> {
+        backends::rows(intent, view, endpoints, service)
     }
 }

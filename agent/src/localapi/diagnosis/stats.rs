@@ -6,16 +6,15 @@ use std::sync::Arc;
 use overlay_abi::DropReason;
 use overlay_api::model::{Node, Service};
 use overlay_api::{
-    ApiError, BackendStats, ConnectionStats, DropCount, EndpointRow, ServiceStats, Stats, UnconfirmedNode,
+    ApiError, BackendRow, BackendStats, ConnectionStats, DropCount, ServiceStats, Stats, UnconfirmedNode,
 };
-use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic::{self, Traffic};
 use overlayd_cluster::peers::PeerError;
 use overlayd_cluster::peers::table::TRAFFIC;
 
 use super::flows;
 use crate::localapi::containers::endpoints;
-use crate::localapi::services::manage;
+use crate::localapi::services::{backends, manage};
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
@@ -45,7 +44,7 @@ pub(crate) async fn connections(context: Context) -> Result<ConnectionStats, Api
     stats.nodes.sort_by(|one, other| one.hostname.cmp(&other.hostname));
     let rows = endpoints::rows(&context, &member);
     for service in intent.services.values() {
-        let backends = manage::backends(&intent, &rows, service).into_iter();
+        let backends = backends::rows(&intent, &member.snapshot().view, &rows, service).into_iter();
         stats.backends.extend(backends.map(|row| (row.id, traffic::sum(&sum.served, service.id, &row))));
     }
     Ok(stats)
@@ -77,12 +76,14 @@ async fn sum(context: &Context, member: &MemberHandle, services: &[Service]) -> 
         }
     }
     let (intent, rows) = (member.intent(), endpoints::rows(context, member));
-    let services = services.iter().map(|service| stats(&intent, &rows, service, &sum)).collect();
+    let snapshot = member.snapshot();
+    let backends = |service| backends::rows(&intent, &snapshot.view, &rows, service);
+    let services = services.iter().map(|service| stats(service, backends(service), &sum)).collect();
     Ok(Stats { services, missing, down })
 }
 
-fn stats(intent: &Intent, rows: &[EndpointRow], service: &Service, sum: &Traffic) -> ServiceStats {
-    let backends = manage::backends(intent, rows, service).into_iter().map(|row| {
+fn stats(service: &Service, backends: Vec<BackendRow>, sum: &Traffic) -> ServiceStats {
+    let backends = backends.into_iter().map(|row| {
         let counts = traffic::sum(&sum.backends, service.id, &row);
         BackendStats { id: row.id, name: row.name, hostname: row.hostname, counts }
     });

@@ -1,32 +1,23 @@
 //! Lists, creates, changes and removes services, and drains their backends. Services are intent, so every change is
 //! proposed to the managers. This module also finds out which nodes have applied a change.
 
-use std::collections::BTreeMap;
-
 use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
-use overlay_api::model::{
-    Endpoint, Health, HealthState, Labels, NetworkId, Node, NodeId, Preference, Publish, Service, ServiceId,
-};
+use overlay_api::model::{Labels, NetworkId, Node, Publish, Service, ServiceId};
 use overlay_api::{
-    ApiError, BackendEndpoint, BackendHealth, BackendRow, BackendState, BackendUpdate, ConfirmRequest,
-    ConfirmResponse, EndpointRow, ErrorCode, IntentVersion, ServiceChanged, ServiceCreate, ServiceDetail,
-    ServiceRow, ServiceUpdate, UnconfirmedNode,
+    ApiError, BackendUpdate, ConfirmRequest, ConfirmResponse, EndpointRow, ErrorCode, IntentVersion,
+    ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
 };
-use overlay_core::cluster::intent::{
-    self, Command, CreateService, DrainState, Intent, Reply, ServiceChange, apply,
-};
-use overlay_core::cluster::reachability::RoundTrips;
+use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply, ServiceChange, apply};
 use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
 use overlay_core::services::declared::Members;
 use overlay_core::services::declared::overruled;
-use overlay_core::services::outdated;
-use overlay_core::services::preference::keep_preferred;
 use overlayd_cluster::peers::table::APPLIED;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_cluster::peers::wire::AppliedRequest;
 use overlayd_kernel::clock;
 
+use super::backends;
 use crate::error::internal;
 use crate::localapi::containers::{declared, endpoints, ports};
 use crate::localapi::{Context, consistency};
@@ -36,9 +27,10 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ServiceRow>, ApiError> 
     let member = context.member()?;
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
     let members = members(&intent, &rows);
+    let snapshot = member.snapshot();
     let row = |service: &Service| {
-        let backends = backends(&intent, &rows, service);
-        let active = backends.iter().filter(|backend| backend.state == BackendState::Active).count();
+        let backends = backends::rows(&intent, &snapshot.view, &rows, service);
+        let active = backends.iter().filter(|backend| backend.is_serving()).count();
         ServiceRow {
             service: members.as_declared(service),
             backends: backends.len(),
@@ -117,11 +109,8 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Servi
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
     let networks = service.networks.iter().filter_map(|id| intent.networks.get(id));
     let network_names = networks.map(|network| network.name.clone()).collect();
-    let (mut backends, snapshot) = (backends(&intent, &rows, &service), member.snapshot());
-    for row in backends.iter_mut().filter(|row| row.state == BackendState::Active) {
-        row.standby = snapshot.view.doubt(row.node, row.id).map(str::to_owned).or(row.standby.take());
-    }
-    mark_not_preferred(
+    let mut backends = backends::rows(&intent, &member.snapshot().view, &rows, &service);
+    backends::mark_not_preferred(
         &mut backends,
         service.options.prefer,
         member.node,
@@ -129,17 +118,6 @@ pub(crate) async fn inspect(context: Context, reference: String) -> Result<Servi
     );
     let service = members(&intent, &rows).as_declared(&service);
     Ok(ServiceDetail { service, network_names, backends })
-}
-
-/// Shows the healthy backends as on standby that this node gives no clients because of a preference.
-fn mark_not_preferred(backends: &mut [BackendRow], prefer: Preference, me: NodeId, round_trips: &RoundTrips) {
-    let is_first_choice = |row: &BackendRow| row.state == BackendState::Active && row.standby.is_none();
-    let mut preferred: Vec<NodeId> =
-        backends.iter().filter(|row| is_first_choice(row)).map(|row| row.node).collect();
-    keep_preferred(&mut preferred, prefer, me, round_trips, |node| Some(*node));
-    for row in backends.iter_mut().filter(|row| is_first_choice(row) && !preferred.contains(&row.node)) {
-        row.standby = Some(format!("this node prefers the {prefer} backends"));
-    }
 }
 
 pub(crate) async fn remove(context: Context, reference: String) -> Result<ServiceBody, ApiError> {
@@ -275,74 +253,6 @@ pub(crate) async fn version_after(
     Ok(IntentVersion { version: intent.version })
 }
 
-/// Returns the service's backends, sorted by node and name.
-pub(crate) fn backends(intent: &Intent, rows: &[EndpointRow], service: &Service) -> Vec<BackendRow> {
-    let (primaries, others): (Vec<_>, Vec<_>) = rows
-        .iter()
-        .filter(|row| service.is_backend(&row.endpoint) && !row.is_missing())
-        .partition(|row| row.endpoint.backend_id() == row.endpoint.id);
-    let outdated = outdated::among(intent, primaries.iter().map(|row| (row.node, &row.endpoint)));
-    let mut other_endpoints: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for EndpointRow { endpoint, network_name, .. } in others {
-        let (id, network_name, addresses) =
-            (endpoint.id, network_name.clone(), endpoint.addresses().collect());
-        other_endpoints.entry(endpoint.backend_id()).or_default().push(BackendEndpoint {
-            id,
-            network_name,
-            addresses,
-        });
-    }
-    let mut backends: Vec<BackendRow> = primaries
-        .into_iter()
-        .map(|row| BackendRow {
-            id: row.endpoint.id,
-            name: row.endpoint.name.clone(),
-            network_name: row.network_name.clone(),
-            addresses: row.endpoint.addresses().collect(),
-            node: row.node,
-            hostname: row.hostname.clone(),
-            weight: row.endpoint.service.as_ref().map(|membership| membership.weight).unwrap_or_default(),
-            state: backend_state(intent, row, service),
-            health: backend_health(&row.endpoint),
-            standby: None,
-            ignored: row.ignored.clone(),
-            other_endpoints: other_endpoints.remove(&row.endpoint.id).unwrap_or_default(),
-        })
-        .collect();
-    for row in
-        backends.iter_mut().filter(|row| row.state == BackendState::Active && outdated.contains(&row.id))
-    {
-        row.standby = Some(outdated::STANDBY.to_owned());
-    }
-    backends.sort_by(|one, other| (&one.hostname, &one.name).cmp(&(&other.hostname, &other.name)));
-    backends
-}
-
 fn members<'a>(intent: &'a Intent, rows: &'a [EndpointRow]) -> Members<'a> {
     Members::of(intent, rows.iter().filter(|row| !row.is_missing()).map(|row| (row.node, &row.endpoint)))
-}
-
-fn backend_health(endpoint: &Endpoint) -> Option<BackendHealth> {
-    let Health { state, since, error, .. } = endpoint.service.as_ref()?.health.clone()?;
-    Some(BackendHealth { state, seconds: clock::unix_seconds().saturating_sub(since), error })
-}
-
-fn backend_state(intent: &Intent, row: &EndpointRow, service: &Service) -> BackendState {
-    // Earlier versions of overlayctl could not read another state.
-    if row.ignored.is_some() {
-        return BackendState::Drained;
-    }
-    let drained = service.drained_since(row.endpoint.id).is_some();
-    let state = intent.drain_state(service, row.endpoint.id, Some(row.node), clock::since_epoch());
-    match (state, drained) {
-        (DrainState::Active, _) => match row.endpoint.service.as_ref().and_then(|it| it.health.as_ref()) {
-            Some(Health { state: HealthState::Starting, .. }) => BackendState::Starting,
-            Some(Health { state: HealthState::Unhealthy, .. }) => BackendState::Unhealthy,
-            _ => BackendState::Active,
-        },
-        (DrainState::Draining, true) => BackendState::Draining,
-        (DrainState::Draining, false) => BackendState::NodeDraining,
-        (DrainState::Drained, true) => BackendState::Drained,
-        (DrainState::Drained, false) => BackendState::NodeDrained,
-    }
 }

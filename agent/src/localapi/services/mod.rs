@@ -1,4 +1,5 @@
 //! Requests about services and manifests.
 
+pub(crate) mod backends;
 pub(crate) mod manage;
 pub(crate) mod manifests;

@@ -25,17 +25,23 @@ pub fn is_destination(vni: u32, header: &ip::Header) -> bool {
     header.destination() == gateway
 }
 
-/// Whether the agent serves this packet to the gateway.
+/// Whether the agent serves this packet to the gateway. A port unreachable answers its check of a UDP port.
 #[inline(never)]
 pub fn is_served(ctx: &TcContext, header: &ip::Header) -> bool {
-    if !matches!(header.protocol(), ip::protocol::TCP | ip::protocol::UDP) || header.is_fragment() {
+    if header.is_fragment() {
         return false;
     }
-    match skb::load::<2>(ctx, ethernet::LEN + header.length() + 2).map(u16::from_be_bytes) {
-        Ok(port) => {
-            matches!(port, gateway_port::DNS | gateway_port::DOCKER_DNS | gateway_port::FIRST_CLIENT..)
-        }
-        Err(_) => false,
+    let Ok([kind, code, high, low]) = skb::load::<4>(ctx, ethernet::LEN + header.length()) else {
+        return false;
+    };
+    match header.protocol() {
+        ip::protocol::TCP | ip::protocol::UDP => matches!(
+            u16::from_be_bytes([high, low]),
+            gateway_port::DNS | gateway_port::DOCKER_DNS | gateway_port::FIRST_CLIENT..
+        ),
+        ip::protocol::ICMP => kind == icmp::v4::UNREACHABLE && code == icmp::v4::PORT_UNREACHABLE,
+        ip::protocol::ICMPV6 => kind == icmp::v6::UNREACHABLE && code == icmp::v6::PORT_UNREACHABLE,
+        _ => false,
     }
 }
 

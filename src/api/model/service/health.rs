@@ -14,8 +14,8 @@ use crate::model::{Invalid, serde_as_text, text_enum};
 #[derive(Debug, Clone, Default, PartialEq, Eq, JsonSchema)]
 #[schemars(with = "String")]
 pub enum HealthCheck {
-    /// Accept connections on the TCP ports that its service publishes, not counting ranges. Each port counts by itself. Without
-    /// such ports, nothing is checked.
+    /// Accept connections on the TCP ports that its service publishes, not counting ranges. Each port counts by itself. A UDP port
+    /// that refuses datagrams loses its clients.
     #[default]
     Ports,
     /// Nothing: each backend counts as healthy.
@@ -105,7 +105,7 @@ pub struct Health {
     /// Why the backend does not pass the checks.
     #[serde(default)]
     pub error: Option<String>,
-    /// The ports that fail the check [`HealthCheck::Ports`]. The backend is healthy while any other passes it.
+    /// The TCP ports that fail the check [`HealthCheck::Ports`]. The backend is healthy while any other passes it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub closed_ports: BTreeSet<u16>,
 }

@@ -9,8 +9,9 @@ use overlay_api::model::{
     Attachment, ContainerState, Endpoint, EndpointId, Health, HealthCheck, HealthState, Network, NodeId,
     Protocol, Service,
 };
-use overlay_api::model::{Direction, PolicyMode};
+use overlay_api::model::{Direction, MacAddr, PolicyMode};
 
+use super::drops::changed_mac;
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use super::text::list;
@@ -19,9 +20,9 @@ use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
 use crate::policies::{Identity, Selection};
-use crate::services::health::{Checks, Probe};
+use crate::services::health::{Checks, PortFaults, Probe};
 
-/// A backend that has just started may take this many seconds to open its ports in the right order.
+/// A backend may take this many seconds to open its ports, however short its start period is.
 const START_GRACE: u64 = 5;
 
 /// Where Docker's own resolver listens in each container.
@@ -50,6 +51,8 @@ pub enum EndpointObservation {
 pub struct Interface {
     /// Whether it is up.
     pub is_up: bool,
+    /// Its MAC address, if that is known.
+    pub mac: Option<MacAddr>,
     /// Its addresses.
     pub addresses: Vec<IpAddr>,
     /// The destinations of the routes through it.
@@ -196,6 +199,9 @@ impl Interface {
                 ..symptom(FindingKind::InterfaceChanged, [text, &cut_off, REPAIR])
             });
         }
+        if let Some(symptom) = changed_mac(self.mac, endpoint, &cut_off) {
+            return Some(symptom);
+        }
         let texts = [
             "a container has no default route",
             "that container reaches nothing outside its networks",
@@ -220,9 +226,13 @@ fn of_backend(
     let health = membership.health.as_ref();
     let starts_since =
         health.filter(|health| health.state == HealthState::Starting).map(|health| health.since);
+    let start_period = u64::from(service.options.health_start_period.0);
+    // A program that starts may have opened only a port for its management, or listen on loopback until it has set itself up.
+    // Docker ends the start period of a container's own health check.
     if !intent.is_active(service, endpoint.id, me)
         || container.is_some_and(|it| it.state == ContainerState::Stopping)
-        || starts_since.is_some_and(|since| now < since + START_GRACE)
+        || container.is_some_and(|it| it.health == Some(HealthState::Starting))
+        || starts_since.is_some_and(|since| now < since + start_period.max(START_GRACE))
     {
         return None;
     }
@@ -236,20 +246,15 @@ fn of_backend(
             && service.options.health == HealthCheck::Ports
             && health.is_some_and(is_open)
     };
-    let doubtful = || wanted.iter().filter(|port| !passes(port));
     // Until its start period ends, a program may have opened only some of its ports.
-    let is_early = health.is_some_and(|health| {
-        health.state != HealthState::Unhealthy
-            && now < health.since + u64::from(service.options.health_start_period.0)
-    });
-    let has_one = wanted.iter().any(|port| listeners.iter().any(|it| (it.protocol, it.port) == *port));
+    let is_early = health.is_some_and(|it| it.state == HealthState::Healthy && now < it.since + start_period);
+    let PortFaults { silent, closed_udp, awaited_udp } = PortFaults::of(endpoint);
+    let may_open = |(protocol, port): &&(Protocol, u16)| match protocol {
+        Protocol::Udp if closed_udp.contains(port) => awaited_udp.contains(port),
+        _ => is_early,
+    };
+    let doubtful = || wanted.iter().filter(|port| !passes(port) && !may_open(port));
     let misplaced = doubtful().find_map(|port| misplaced(service, endpoint, *port, &wanted, listeners));
-    if is_early
-        && has_one
-        && !misplaced.as_ref().is_some_and(|it| FindingKind::BackendWrongAddress.is(&it.kind))
-    {
-        return None;
-    }
     let deaf = || {
         let has_socket = |port: &&_| listeners.iter().any(|it| (it.protocol, it.port) == **port);
         let (protocol, port) = doubtful().find(|port| starts_since.is_none() && !has_socket(port))?;
@@ -258,9 +263,16 @@ fn of_backend(
         Some(symptom(FindingKind::BackendUnhealthy, [&text, &affected, LOOK_AT_LOG]))
     };
     let unhealthy = || {
-        let Health { error, .. } = failing.filter(|_| starts_since.is_none())?;
+        let Health { error, .. } = failing.filter(|_| starts_since.is_none() && !is_early)?;
         let text = format!("a backend of {} fails its checks", service.name);
-        let affected = format!("{} has one backend less; without any, it refuses its clients", service.name);
+        let affected = if silent.is_empty() {
+            format!("{} has one backend less; without any, it refuses its clients", service.name)
+        } else {
+            format!(
+                "{} has one backend less; without enough others, this one leaves clients waiting",
+                service.name
+            )
+        };
         let evidence = error.iter().map(|error| format!("{}: {error}", endpoint.name)).collect();
         Some(Symptom { evidence, ..symptom(FindingKind::BackendUnhealthy, [&text, &affected, LOOK_AT_LOG]) })
     };

@@ -8,6 +8,7 @@ use overlay_api::{EncryptionState, Event, EventKind};
 
 use crate::cluster::facts::{NodeView, Presence, View};
 use crate::cluster::intent::Intent;
+use crate::services::health::PortFaults;
 
 /// The cluster as one node knows it at one moment.
 #[derive(Debug, Clone, Default)]
@@ -235,10 +236,9 @@ impl Changes<'_> {
 
     fn ejections(&mut self, node: NodeId, old: &NodeView, new: &NodeView) {
         let (Some(before), Some(now)) = (&old.fact, &new.fact) else { return };
-        for backend in
-            before.ejected.symmetric_difference(&now.ejected).filter_map(|id| new.endpoints.get(id))
-        {
-            let what = match now.ejected.contains(&backend.id) {
+        let [before, now] = [before, now].map(|fact| BTreeSet::from_iter(fact.ejected_on_any_port()));
+        for backend in before.symmetric_difference(&now).filter_map(|id| new.endpoints.get(id)) {
+            let what = match now.contains(&backend.id) {
                 true => "is ejected: it has left clients unanswered",
                 false => "is no longer ejected",
             };
@@ -316,9 +316,10 @@ fn container_state(endpoint: &Endpoint) -> ContainerState {
 }
 
 /// What decides whether a backend gets clients, and the same in words. The words alone may change with each check.
-fn condition(endpoint: &Endpoint) -> Option<((HealthState, &BTreeSet<u16>), String)> {
+fn condition(endpoint: &Endpoint) -> Option<((HealthState, Vec<String>), String)> {
     let health = endpoint.service.as_ref()?.health.as_ref()?;
-    let ports: Vec<_> = health.closed_ports.iter().map(ToString::to_string).collect();
+    let udp = PortFaults::of_health(health).closed_udp.into_iter().map(|port| format!("{port}/udp"));
+    let ports: Vec<_> = health.closed_ports.iter().map(ToString::to_string).chain(udp).collect();
     let words = match (health.state, &health.error) {
         (HealthState::Healthy, _) if !ports.is_empty() => {
             format!("is healthy, except on port {}", ports.join(", "))
@@ -326,5 +327,5 @@ fn condition(endpoint: &Endpoint) -> Option<((HealthState, &BTreeSet<u16>), Stri
         (HealthState::Healthy, _) | (_, None) => format!("is {}", health.state),
         (state, Some(error)) => format!("is {state}: {error}"),
     };
-    Some(((health.state, &health.closed_ports), words))
+    Some(((health.state, ports), words))
 }

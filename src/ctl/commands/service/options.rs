@@ -66,9 +66,9 @@ pub(crate) struct OptionArgs {
     /// are ignored (drop), or they are sent to the unhealthy backends (serve-anyway)
     #[arg(long, value_name = "ANSWER", ignore_case = true, value_parser = words::<Unavailable>(Unavailable::VALUES))]
     unavailable: Option<Unavailable>,
-    /// What a backend must do to get clients: accept connections on all published TCP ports (ports, the default) or on one
-    /// (tcp://:PORT), answer an HTTP request with a status below 400 (http://:PORT/PATH), answer DNS queries (dns), or
-    /// nothing (none)
+    /// What a backend must do to get clients: have the port open that they ask for (ports, the default), accept connections on
+    /// one TCP port (tcp://:PORT), answer an HTTP request with a status below 400 (http://:PORT/PATH), answer DNS queries (dns),
+    /// or nothing (none)
     #[arg(long, value_name = "CHECK")]
     health: Option<HealthCheck>,
     /// Time between two checks of a backend, by default 1s

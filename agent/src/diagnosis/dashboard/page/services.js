@@ -34,9 +34,14 @@ const isNamed = (service, view) => matches(view, [service.name, ...service.netwo
 /** @type {(backend: Backend, view: View) => boolean} */
 const isFound = (backend, view) => matches(view, [backend.name, backend.node, ...backend.addresses]);
 
+/** @type {(backend: Backend) => boolean} */
+const isEjected = ({ standby }) => standby !== null && standby.startsWith('ejected');
+
 /** @type {(backend: Backend) => [Level, string]} */
-function stateOf({ state, standby }) {
-  if (state === 'active') return standby ? ['warning', standby.startsWith('ejected') ? 'Ejected' : 'Standby'] : ['ok', 'Active'];
+function stateOf(backend) {
+  const { state, standby, health } = backend;
+  if (state === 'active' && standby) return ['warning', isEjected(backend) ? 'Ejected' : 'Standby'];
+  if (state === 'active') return [health && health.error ? 'warning' : 'ok', 'Active'];
   return [state === 'unhealthy' ? 'error' : 'idle', label(state)];
 }
 
@@ -50,7 +55,7 @@ function levelOf({ backends }) {
 /** @type {(service: Service, history: History, view: View) => Element} */
 function service(service, history, view) {
   const { name, backends, rates } = service;
-  const active = backends.filter(backend => backend.state === 'active').length;
+  const active = backends.filter(backend => backend.state === 'active' && !isEjected(backend)).length;
   const found = backends.filter(backend => isNamed(service, view) || isFound(backend, view));
   found.sort((one, other) => ORDER.indexOf(stateOf(one)[0]) - ORDER.indexOf(stateOf(other)[0]) || byName(one.name, other.name));
   const [shown, more] = shortened(view, `service ${name}`, found, 8);

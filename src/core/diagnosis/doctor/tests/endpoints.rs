@@ -1,7 +1,8 @@
 //! Faults inside containers.
 
 use overlay_api::model::{
-    Availability, Endpoint, EndpointId, Health, HealthState, Protocol, ServiceMembership, Weight,
+    Availability, ContainerInfo, Endpoint, EndpointId, Health, HealthState, Protocol, ServiceMembership,
+    Weight,
 };
 
 use super::NOW;
@@ -25,7 +26,7 @@ fn backend() -> (Intent, Endpoint) {
 
 fn intact() -> Interface {
     let (addresses, routes) = (vec![[10, 1, 0, 9].into()], vec!["10.1.0.0/24".parse().unwrap()]);
-    Interface { is_up: true, addresses, routes, has_default_route: true, unguardable: Vec::new() }
+    Interface { is_up: true, addresses, routes, has_default_route: true, ..Interface::default() }
 }
 
 /// The kind and the text of the symptom, if the backend has these sockets and this health.
@@ -74,6 +75,41 @@ fn a_backend_that_starts_is_no_fault() {
     assert_eq!(with(HealthState::Starting, 1, &["[::]:9000"]), "");
     assert_eq!(with(HealthState::Starting, 20, &["127.0.0.11:40000"]), "");
     assert!(with(HealthState::Unhealthy, 1, &[]).starts_with("backend_unhealthy"));
+}
+
+#[test]
+fn a_backend_may_listen_anywhere_until_its_start_period_ends() {
+    for (tcp, kind) in [("[::]:9000", "backend_wrong_port"), ("127.0.0.1:80", "backend_wrong_address")] {
+        let at = |age| symptom(intact(), &[tcp], &[], Some(Health::starting(NOW - age)));
+        assert_eq!(at(29), "");
+        assert!(at(30).starts_with(kind), "{}", at(30));
+    }
+}
+
+#[test]
+fn docker_decides_for_how_long_a_container_with_a_health_check_starts() {
+    let kind = |health| {
+        let (intent, mut endpoint) = backend();
+        endpoint.service.as_mut().unwrap().health =
+            Some(Health { state: health, ..Health::starting(NOW - 600) });
+        endpoint.container_info = Some(ContainerInfo { health: Some(health), ..ContainerInfo::default() });
+        let listeners = vec![Listener { protocol: Protocol::Tcp, address: [0; 4].into(), port: 9000 }];
+        let observed = EndpointObservation::Present { interface: intact(), listeners };
+        Some(observed.symptom(&intent, node_id(1), &Default::default(), &endpoint, NOW)?.kind)
+    };
+    assert_eq!(kind(HealthState::Starting), None);
+    assert_eq!(kind(HealthState::Unhealthy).unwrap(), "backend_wrong_port");
+}
+
+#[test]
+fn a_udp_port_is_a_fault_once_it_has_been_open_or_is_overdue() {
+    let with = |error: &str, age| {
+        let error = Some(error.to_owned());
+        let health = Health { state: HealthState::Healthy, error, ..Health::starting(NOW - age) };
+        symptom(intact(), &["[::]:80"], &[], Some(health))
+    };
+    assert_eq!(with("UDP port 53 is not open yet", 40), "");
+    assert!(with("UDP port 53 is closed", 1).ends_with("nothing listens on port 53/udp"));
 }
 
 #[test]

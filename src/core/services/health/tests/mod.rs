@@ -1,5 +1,9 @@
+mod load;
+mod udp;
+
 use overlay_api::model::{PublishMode, ServiceOptions};
 
+use super::tracker::FLAPPING;
 use super::*;
 use crate::fixtures::{bare_service, publish};
 
@@ -30,11 +34,11 @@ impl Backend {
     }
 
     fn time_out(&mut self) -> HealthState {
-        self.check(Err(Failure { cause: "no answer".to_owned(), is_refusal: false }))
+        self.check(Err(Failure::Failed("no answer".to_owned())))
     }
 
     fn refuse(&mut self) -> HealthState {
-        self.check(Err(Failure { cause: "refused".to_owned(), is_refusal: true }))
+        self.check(Err(Failure::Refused("refused".to_owned())))
     }
 }
 
@@ -56,9 +60,9 @@ fn a_new_backend_is_healthy_after_its_first_success() {
     let mut backend = Backend::new();
     assert_eq!([backend.refuse(), backend.time_out()], [HealthState::Starting; 2]);
     assert!(backend.tracker.delay() <= START_INTERVAL);
-    assert_eq!(backend.tracker.health.as_ref().unwrap().error.as_deref(), Some("no answer"));
+    assert_eq!(backend.tracker.health().unwrap().error.as_deref(), Some("no answer"));
     assert_eq!(backend.pass(), HealthState::Healthy);
-    assert_eq!(backend.tracker.health.as_ref().unwrap().error, None);
+    assert_eq!(backend.tracker.health().unwrap().error, None);
 }
 
 #[test]
@@ -106,9 +110,10 @@ fn a_flapping_backend_has_to_pass_more_and_more_checks() {
 
 #[test]
 fn a_backend_that_was_never_checked_keeps_its_traffic_until_it_fails() {
-    let checks = Backend::new().tracker.checks;
+    let checks =
+        Checks::of(&Service { publish: vec![publish("80", 80)], ..bare_service(1, &[]) }, None).unwrap();
     let now = Duration::from_secs(1_000_000);
-    let silent = || Err(Failure { cause: "no answer".to_owned(), is_refusal: false });
+    let silent = || Err(Failure::Failed("no answer".to_owned()));
     let mut tracker = Tracker::new(checks, None);
     tracker.record([silent()], now);
     assert_eq!(tracker.health(), None);
@@ -121,7 +126,7 @@ fn each_published_port_counts_by_itself() {
     let service = Service { publish: vec![publish("80", 80), publish("443", 443)], ..bare_service(1, &[]) };
     let checks = Checks::of(&service, None).unwrap();
     let now = Duration::from_secs(1_000_000);
-    let refused = || Err(Failure { cause: "443 refuses".to_owned(), is_refusal: true });
+    let refused = || Err(Failure::Refused("443 refuses".to_owned()));
     let mut tracker = Tracker::new(checks.clone(), Some(Health::starting(now.as_secs())));
     tracker.record([Ok(()), refused()], now);
     let partly = tracker.health().cloned().unwrap();
@@ -133,4 +138,60 @@ fn each_published_port_counts_by_itself() {
     assert_eq!(restarted.health(), Some(&partly));
     restarted.record([Ok(()), Ok(())], now + FLAPPING);
     assert_eq!(restarted.health(), Some(&Health { error: None, closed_ports: [].into(), ..partly }));
+}
+
+#[test]
+fn a_check_that_could_not_be_made_changes_nothing() {
+    let mut backend = Backend::new();
+    backend.pass();
+    assert!((0..100).all(|_| backend.check(Err(Failure::Unknown)) == HealthState::Healthy));
+    backend.refuse();
+    assert!((0..100).all(|_| backend.check(Err(Failure::Unknown)) == HealthState::Unhealthy));
+}
+
+#[test]
+fn a_very_slow_backend_is_back_with_its_first_answer() {
+    let passes_after = |failure: Failure| {
+        let mut backend = Backend::new();
+        backend.pass();
+        let outage = |_| {
+            while backend.check(Err(failure.clone())) == HealthState::Healthy {}
+            (1..).find(|_| backend.pass() == HealthState::Healthy).unwrap()
+        };
+        [0; 3].map(outage)
+    };
+    assert_eq!([passes_after(Failure::Stuck), passes_after(Failure::Silent)], [[1, 1, 1], [2, 4, 8]]);
+}
+
+#[test]
+fn other_nodes_can_tell_silent_ports_from_refusing_ones() {
+    let ports = [80, 81, 443].map(|port| publish(&port.to_string(), port));
+    let checks = Checks::of(&Service { publish: ports.into(), ..bare_service(1, &[]) }, None).unwrap();
+    let now = Duration::from_secs(1_000_000);
+    let mut tracker = Tracker::new(checks.clone(), None);
+    for _ in 0..checks.retries {
+        let refused = Failure::Refused("443 refuses".to_owned());
+        tracker.record([Failure::Silent, Failure::Stuck, refused].map(Err), now);
+    }
+    let health = tracker.health().cloned().unwrap();
+    assert_eq!(health.error.as_deref(), Some("443 refuses; TCP ports 80, 81 accept no connection in 1 s"));
+    assert_eq!((PortFaults::of_health(&health).silent, health.closed_ports.len()), ([80, 81].into(), 3));
+
+    let mut restarted = Tracker::new(checks, Some(health.clone()));
+    restarted.record([const { Err(Failure::Unknown) }; 3], now);
+    assert_eq!(restarted.health(), Some(&health));
+    restarted.record([Ok(()), Err(Failure::Silent), Ok(())], now);
+    let health = restarted.health().unwrap();
+    assert_eq!(health.error.as_deref(), Some("TCP port 81 accepts no connection in 1 s"));
+    assert_eq!((health.state, PortFaults::of_health(health).silent), (HealthState::Healthy, [81].into()));
+}
+
+#[test]
+fn neither_a_users_check_nor_a_backend_that_starts_is_only_suspected() {
+    let error = describe_silent(&[80].into(), Duration::from_secs(1));
+    let by_users_check = Health { state: HealthState::Unhealthy, error, ..Health::starting(0) };
+    assert_eq!(PortFaults::of_health(&by_users_check), PortFaults::default());
+    let mut backend = Backend::new();
+    assert_eq!(backend.check(Err(Failure::Silent)), HealthState::Starting);
+    assert_eq!(PortFaults::of_health(backend.tracker.health().unwrap()), PortFaults::default());
 }

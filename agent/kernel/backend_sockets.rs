@@ -1,0 +1,148 @@
+//! What the checks of a backend read about its sockets, in the calling thread's network namespace.
+//!
+//! A table that cannot be read is an error, because an empty one would say that ports are closed.
+
+use std::fs;
+use std::io::{self, BufRead as _, BufReader, ErrorKind};
+
+use overlay_core::services::health::{AcceptQueue, UdpSockets};
+
+use crate::ports::parse_socket;
+
+/// The states `TCP_ESTABLISHED`, `TCP_CLOSE_WAIT` and `TCP_LISTEN`, as the tables write them.
+const ESTABLISHED: &str = "01";
+const CLOSE_WAIT: &str = "08";
+const LISTEN: &str = "0A";
+
+/// The protocols of the packet sockets that get datagrams: `ETH_P_ALL`, `ETH_P_IP` and `ETH_P_IPV6`.
+const IP_FRAMES: [&str; 3] = ["0003", "0800", "86dd"];
+
+/// The end of the address of a raw socket for UDP, which has the number of the protocol in place of a port.
+const RAW_UDP: &str = ":0011";
+
+/// The connections to a TCP port that no program has accepted yet.
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn accept_queue(port: u16) -> io::Result<AcceptQueue> {
+    let mut queue = AcceptQueue::default();
+    read_tables(&["tcp", "tcp6"], |fields| {
+        let [_, local, remote, state, queues, _, _, _, _, inode, ..] = *fields else { return };
+        if parse_socket(local).is_none_or(|local| local.port() != port) {
+            return;
+        }
+        match state {
+            // For a listener, the kernel writes the length of the accept queue in place of the received bytes.
+            LISTEN => {
+                let length = queues.split_once(':').and_then(|(_, it)| usize::from_str_radix(it, 16).ok());
+                queue.length += length.unwrap_or_default();
+            }
+            // A connection gets its inode when it is accepted.
+            ESTABLISHED | CLOSE_WAIT if inode == "0" => queue.clients.extend(parse_socket(remote)),
+            _ => {}
+        }
+    })?;
+    Ok(queue)
+}
+
+/// The sockets that get datagrams.
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn udp_sockets() -> io::Result<UdpSockets> {
+    let mut found = UdpSockets { refusals: udp_refusals()?, ..UdpSockets::default() };
+    read_tables(&["udp", "udp6"], |fields| {
+        let [_, local, _, state, ..] = *fields else { return };
+        let sockets = if state == ESTABLISHED { &mut found.connected } else { &mut found.unconnected };
+        sockets.extend(parse_socket(local).map(|local| (local.ip(), local.port())));
+    })?;
+    read_tables(&["raw", "raw6"], |fields| {
+        found.has_raw_socket |= fields.get(1).is_some_and(|local| local.ends_with(RAW_UDP));
+    })?;
+    read_tables(&["packet"], |fields| {
+        found.has_raw_socket |= fields.get(3).is_some_and(|protocol| IP_FRAMES.contains(protocol));
+    })?;
+    Ok(found)
+}
+
+/// How many datagrams have come for ports without a socket.
+///
+/// # Errors
+/// The kernel's counters cannot be read.
+pub fn udp_refusals() -> io::Result<u64> {
+    let mut sum = 0;
+    read_tables(&["snmp", "snmp6"], |fields| {
+        if let ["Udp:", _, count, ..] | ["Udp6NoPorts", count] = fields {
+            // The first of the two lines for IPv4 names the counters.
+            sum += count.parse::<u64>().unwrap_or_default();
+        }
+    })?;
+    Ok(sum)
+}
+
+/// Calls `take` with the fields of each line of these files in `/proc/net`.
+fn read_tables(names: &[&str], mut take: impl FnMut(&[&str])) -> io::Result<()> {
+    for name in names {
+        let table = match fs::File::open(format!("/proc/thread-self/net/{name}")) {
+            // A kernel may lack IPv6 and packet sockets.
+            Err(error)
+                if error.kind() == ErrorKind::NotFound && (name.ends_with('6') || *name == "packet") =>
+            {
+                continue;
+            }
+            table => table?,
+        };
+        for line in BufReader::new(table).lines() {
+            take(&line?.split_whitespace().collect::<Vec<_>>());
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{TcpListener, TcpStream, UdpSocket};
+
+    use socket2::{Domain, Protocol, Socket, Type};
+
+    use super::*;
+    use crate::testing::in_own_netns;
+
+    #[test]
+    fn a_connection_is_in_the_queue_until_it_is_accepted() {
+        in_own_netns(async || {
+            let listener = TcpListener::bind("[::]:80").unwrap();
+            let [_first, second] = ["127.0.0.1:80", "[::1]:80"].map(|to| TcpStream::connect(to).unwrap());
+            while accept_queue(80).unwrap().length < 2 {
+                tokio::task::yield_now().await;
+            }
+            let _accepted = listener.accept().unwrap();
+            let clients = [second.local_addr().unwrap()].into();
+            assert_eq!(accept_queue(80).unwrap(), AcceptQueue { length: 1, clients });
+            assert_eq!(accept_queue(81).unwrap(), AcceptQueue::default());
+        });
+    }
+
+    #[test]
+    fn sockets_and_refusals_of_both_families_are_found() {
+        in_own_netns(async || {
+            let server = UdpSocket::bind("[::]:53").unwrap();
+            let client = UdpSocket::bind("127.0.0.1:54").unwrap();
+            client.connect("127.0.0.1:53").unwrap();
+            for to in ["[::1]:9", "[::ffff:127.0.0.1]:9"] {
+                server.send_to(b"", to).unwrap();
+            }
+            while udp_refusals().unwrap() < 2 {
+                tokio::task::yield_now().await;
+            }
+            let [unconnected, connected] = [&server, &client].map(|socket| {
+                let address = socket.local_addr().unwrap();
+                [(address.ip(), address.port())].into()
+            });
+            let expected = UdpSockets { unconnected, connected, has_raw_socket: false, refusals: 2 };
+            assert_eq!(udp_sockets().unwrap(), expected);
+            let _raw = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::UDP)).unwrap();
+            assert!(udp_sockets().unwrap().has_raw_socket);
+        });
+    }
+}

@@ -1,0 +1,109 @@
+//! The backends of a service as users see them: in `service ls`, `service ps`, the dashboard and the metrics.
+
+use std::collections::BTreeMap;
+
+use overlay_api::model::{Endpoint, Health, HealthState, NodeId, Preference, Service};
+use overlay_api::{BackendEndpoint, BackendHealth, BackendRow, BackendState, EndpointRow};
+use overlay_core::cluster::facts::View;
+use overlay_core::cluster::intent::{DrainState, Intent};
+use overlay_core::cluster::reachability::RoundTrips;
+use overlay_core::services::health::shown_state;
+use overlay_core::services::outdated;
+use overlay_core::services::outliers::Siblings;
+use overlay_core::services::preference::keep_preferred;
+use overlayd_kernel::clock;
+
+/// Returns the service's backends, sorted by node and name.
+pub(crate) fn rows(intent: &Intent, view: &View, rows: &[EndpointRow], service: &Service) -> Vec<BackendRow> {
+    let all =
+        Vec::from_iter(rows.iter().filter(|row| service.is_backend(&row.endpoint) && !row.is_missing()));
+    let standing =
+        Siblings::of(intent, view, service, all.iter().map(|row| (row.node, &row.endpoint))).standing();
+    let (primaries, others): (Vec<_>, Vec<_>) =
+        all.iter().copied().partition(|row| row.endpoint.backend_id() == row.endpoint.id);
+    let outdated = outdated::among(intent, primaries.iter().map(|row| (row.node, &row.endpoint)));
+    let mut other_endpoints: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for EndpointRow { endpoint, network_name, .. } in others {
+        let (id, network_name, addresses) =
+            (endpoint.id, network_name.clone(), endpoint.addresses().collect());
+        other_endpoints.entry(endpoint.backend_id()).or_default().push(BackendEndpoint {
+            id,
+            network_name,
+            addresses,
+        });
+    }
+    let mut backends: Vec<BackendRow> = primaries
+        .into_iter()
+        .map(|row| BackendRow {
+            id: row.endpoint.id,
+            name: row.endpoint.name.clone(),
+            network_name: row.network_name.clone(),
+            addresses: row.endpoint.addresses().collect(),
+            node: row.node,
+            hostname: row.hostname.clone(),
+            weight: row.endpoint.service.as_ref().map(|membership| membership.weight).unwrap_or_default(),
+            state: backend_state(intent, row, service),
+            health: backend_health(&row.endpoint, service),
+            standby: None,
+            ignored: row.ignored.clone(),
+            other_endpoints: other_endpoints.remove(&row.endpoint.id).unwrap_or_default(),
+        })
+        .collect();
+    for row in &mut backends {
+        if row.state == BackendState::Unhealthy && standing.is_spared(row.id) {
+            row.state = BackendState::Active;
+        }
+        if row.state == BackendState::Active {
+            let doubt = view.presence(row.node).doubt();
+            let doubt = doubt.or_else(|| outdated.contains(&row.id).then_some(outdated::STANDBY));
+            row.standby = standing.ejection(row.id).or_else(|| doubt.map(str::to_owned));
+        }
+    }
+    backends.sort_by(|one, other| (&one.hostname, &one.name).cmp(&(&other.hostname, &other.name)));
+    backends
+}
+
+/// Shows the healthy backends as on standby that this node gives no clients because of a preference.
+pub(super) fn mark_not_preferred(
+    backends: &mut [BackendRow],
+    prefer: Preference,
+    me: NodeId,
+    round_trips: &RoundTrips,
+) {
+    let is_first_choice = |row: &BackendRow| row.state == BackendState::Active && row.standby.is_none();
+    let mut preferred: Vec<NodeId> =
+        backends.iter().filter(|row| is_first_choice(row)).map(|row| row.node).collect();
+    keep_preferred(&mut preferred, prefer, me, round_trips, |node| Some(*node));
+    for row in backends.iter_mut().filter(|row| is_first_choice(row) && !preferred.contains(&row.node)) {
+        row.standby = Some(format!("this node prefers the {prefer} backends"));
+    }
+}
+
+fn backend_health(endpoint: &Endpoint, service: &Service) -> Option<BackendHealth> {
+    let health @ Health { since, error, .. } = endpoint.service.as_ref()?.health.as_ref()?;
+    Some(BackendHealth {
+        state: shown_state(service, endpoint.container_info.as_ref(), health),
+        seconds: clock::unix_seconds().saturating_sub(*since),
+        error: error.clone(),
+    })
+}
+
+fn backend_state(intent: &Intent, row: &EndpointRow, service: &Service) -> BackendState {
+    // Earlier versions of overlayctl could not read another state.
+    if row.ignored.is_some() {
+        return BackendState::Drained;
+    }
+    let drained = service.drained_since(row.endpoint.id).is_some();
+    let state = intent.drain_state(service, row.endpoint.id, Some(row.node), clock::since_epoch());
+    match (state, drained) {
+        (DrainState::Active, _) => match backend_health(&row.endpoint, service).map(|health| health.state) {
+            Some(HealthState::Starting) => BackendState::Starting,
+            Some(HealthState::Unhealthy) => BackendState::Unhealthy,
+            _ => BackendState::Active,
+        },
+        (DrainState::Draining, true) => BackendState::Draining,
+        (DrainState::Draining, false) => BackendState::NodeDraining,
+        (DrainState::Drained, true) => BackendState::Drained,
+        (DrainState::Drained, false) => BackendState::NodeDrained,
+    }
+}
