@@ -62,6 +62,7 @@ impl TestServices {
             underlay_clients: true,
             vpn_only: false,
             floating: false,
+            detours: false,
         };
         services.apply(&ServiceAction::SetLookups(lookups));
         services

@@ -38,8 +38,7 @@ fn every_node_stores_a_service_in_its_bpf_maps_and_keeps_it_after_a_restart() {
                 // A node stores the two virtual addresses only if it has an endpoint in the service's network.
                 ensure!(maps.tables.vips.len() == local.map_or(0, |_| 2), "{maps:?}");
                 let (vips, ports, bound_ports, underlay_clients) = (local.is_some(), true, false, true);
-                let lookups =
-                    Lookups { vips, ports, bound_ports, underlay_clients, vpn_only: false, floating: false };
+                let lookups = Lookups { vips, ports, bound_ports, underlay_clients, ..Lookups::default() };
                 ensure!(maps.tables.lookups == lookups, "{maps:?}");
                 Ok(())
             })?;

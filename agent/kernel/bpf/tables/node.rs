@@ -156,6 +156,7 @@ impl Encode for Lookups {
             | flag(self.underlay_clients, node_flag::UNDERLAY_CLIENTS)
             | flag(self.vpn_only, node_flag::VPN_ONLY)
             | flag(self.floating, node_flag::FLOATING)
+            | flag(self.detours, node_flag::DETOURS)
     }
 
     fn decode(raw: &u16) -> Result<Self> {
@@ -166,6 +167,7 @@ impl Encode for Lookups {
             underlay_clients: raw & node_flag::UNDERLAY_CLIENTS != 0,
             vpn_only: raw & node_flag::VPN_ONLY != 0,
             floating: raw & node_flag::FLOATING != 0,
+            detours: raw & node_flag::DETOURS != 0,
         })
     }
 }

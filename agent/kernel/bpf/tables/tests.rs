@@ -108,6 +108,7 @@ fn decoding_returns_the_encoded_entry_of_a_service() {
                 underlay_clients: !local_only,
                 vpn_only: local_only,
                 floating: local_only,
+                detours: snat,
             });
         }
         for (affinity, unavailable) in [("none", Unavailable::Reject), ("client-ip:10800", Unavailable::Drop)]

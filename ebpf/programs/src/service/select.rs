@@ -11,6 +11,7 @@ use overlay_abi::{Address, Mac, gateway_mac, ingress_mac};
 use overlay_packet::ip;
 use overlay_packet::transport::tcp;
 
+use super::detour;
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::transport::{Part, Transport};
@@ -111,7 +112,9 @@ fn backend_of(key: &FlowKey, flow: &mut Found, transport: &Transport) -> u32 {
     let (slot, generation) = (flow.backend, flow.generation);
     match maps::backend(slot) {
         Some(backend)
-            if backend.generation == generation && !flow::is_retry_for_another(backend, transport) =>
+            if backend.generation == generation
+                && !flow::is_retry_for_another(backend, transport)
+                && !detour::moves(slot, key, transport) =>
         {
             if flow.state == state::SYN {
                 note_answer(key, transport);
@@ -165,14 +168,14 @@ fn choose_backend(key: &FlowKey, port: &Port, is_syn: bool) -> u32 {
             return slot;
         }
     }
-    let known = match events::steered_backend(key.source_port) {
-        0 => affinity::backend(&client(key, port)),
-        slot => slot,
-    };
-    let slot = match known {
+    let slot = match events::steered_backend(key.source_port) {
         0 => {
             let table = Service::table(!key.source.is_v4(), is_local_only(port));
-            maps::maglev_slot(&service.tables[table & 3], hash)
+            let usual = match affinity::backend(&client(key, port)) {
+                0 => maps::maglev_slot(&service.tables[table & 3], hash),
+                slot => slot,
+            };
+            detour::follow(usual, key, hash)
         }
         slot => slot,
     };
@@ -211,9 +214,7 @@ fn store(key: &FlowKey, transport: &Transport, port: &Port, slot: u32, snat: boo
 
 #[inline(never)]
 fn store_affinity(key: &FlowKey, port: &Port, slot: u32) {
-    if let Some(backend) = maps::backend(slot) {
-        affinity::store(&client(key, port), slot, backend.generation);
-    }
+    detour::store_affinity(&client(key, port), key, slot);
 }
 
 #[inline(never)]

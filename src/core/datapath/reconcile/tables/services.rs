@@ -56,6 +56,12 @@ tables! {
         DeleteService("remove service {slot}"),
     }
 
+    /// The tables for the clients that would reach a backend on a port on which it is out.
+    detours: Detours(backend: BackendSlot, asked: AskedPort) -> tables: TablesByFamily {
+        PutDetour("lead {asked} past backend {backend}, to {tables}"),
+        DeleteDetour("no longer lead {asked} past backend {backend}"),
+    }
+
     /// The virtual addresses in networks that have a local endpoint.
     vips: Vips(vni: Vni, address: IpAddr) -> entry: VipEntry {
         PutVip(
@@ -109,6 +115,19 @@ pub struct Lookups {
     pub vpn_only: bool,
     /// Whether there is a floating address to look up.
     pub floating: bool,
+    /// Whether there is a detour to look up.
+    pub detours: bool,
+}
+
+/// A port of a service, as its clients ask for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AskedPort {
+    /// The protocol.
+    pub protocol: Protocol,
+    /// The number.
+    pub port: u16,
+    /// Whether it is a published port, and none of a virtual address.
+    pub is_published: bool,
 }
 
 /// A published port of this node.
@@ -235,11 +254,14 @@ impl ServiceTables {
     pub const BOUND_PORTS_MAX: usize = 65_536;
     /// The maximum number of networks of clients, of all services.
     pub const CLIENTS_MAX: usize = 65_536;
+    /// The maximum number of detours.
+    pub const DETOURS_MAX: usize = 4096;
 
     /// Returns the Maglev tables that the entries refer to. A table may occur several times.
     pub fn maglev(&self) -> impl Iterator<Item = MaglevTable> {
         let services = self.services.values().flat_map(ServiceEntry::maglev);
-        services.chain(self.vips.values().filter_map(|vip| vip.table))
+        let detours = self.detours.values().flat_map(|tables| [tables.v4, tables.v6]).flatten();
+        services.chain(detours).chain(self.vips.values().filter_map(|vip| vip.table))
     }
 }
 
@@ -258,6 +280,13 @@ impl fmt::Display for Lookups {
             (false, true) => "published ports",
             (true, true) => "virtual addresses and published ports",
         })
+    }
+}
+
+impl fmt::Display for AskedPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_published { "published" } else { "virtual" };
+        write!(f, "the {kind} port {}/{}", self.port, self.protocol)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::datapath::reconcile::desired::{Host, ObservedHost};
 use crate::datapath::reconcile::tables::{BackendEntry, BackendLocation};
 use crate::services::backends::{self, Fitness};
 use crate::services::lb::{Generation, ServiceSlot};
+use crate::services::outliers::{Siblings, Standing};
 use crate::services::{outdated, reset_after, stand_in};
 
 /// The backends of each service.
@@ -26,7 +27,7 @@ pub(super) type Backends<'a> = BTreeMap<ServiceId, BTreeMap<EndpointId, Candidat
 pub(super) struct Candidate<'a> {
     pub(super) entry: BackendEntry,
     /// `None` if only the tables know it, because its node's facts have not arrived.
-    endpoint: Option<&'a Endpoint>,
+    pub(super) endpoint: Option<&'a Endpoint>,
     /// Whether it is not drained.
     is_active: bool,
     /// Whether published ports may lead to it.
@@ -37,18 +38,24 @@ pub(super) struct Candidate<'a> {
     pub(super) node: Option<NodeId>,
     /// That of its node.
     pub(super) presence: Presence,
-    /// Whether it leaves clients unanswered: its node has found that, or holds it.
+    /// Whether it leaves clients unanswered on all ports: its node has found that, or holds it.
     pub(super) is_ejected: bool,
+    /// Whether it is unhealthy only because its checks time out, and too many of its siblings are suspected as well.
+    pub(super) is_spared: bool,
     /// Whether it is of an earlier release.
     pub(super) is_outdated: bool,
 }
 
 impl Candidate<'_> {
     /// How fit it is for new flows to a published port.
-    pub(super) fn fitness_for(&self, service: &Service, port: &Publish) -> Fitness {
+    pub(super) fn fitness_for(&self, service: &Service, standing: &Standing, port: &Publish) -> Fitness {
         match self.endpoint {
             _ if !self.is_published => Fitness::Unfit,
-            Some(endpoint) if self.is_active => backends::fitness_for(service, endpoint, port),
+            Some(endpoint) if self.is_active => match backends::fitness_for(service, endpoint, port) {
+                Fitness::Unfit => Fitness::Unfit,
+                _ if standing.is_spared_on(endpoint.backend_id(), port.targets().first()) => Fitness::Healthy,
+                fitness => fitness,
+            },
             _ => self.fitness(),
         }
     }
@@ -56,6 +63,7 @@ impl Candidate<'_> {
     /// How fit it is for new flows to the virtual address.
     pub(super) fn fitness(&self) -> Fitness {
         match self.endpoint {
+            _ if self.is_spared => Fitness::Healthy,
             Some(endpoint) if self.is_active => backends::fitness_for_vip(endpoint, self.has_aliases),
             _ if self.entry.accepts => Fitness::Healthy,
             _ => Fitness::Unfit,
@@ -64,18 +72,17 @@ impl Candidate<'_> {
 
     /// Whether it takes the clients of outdated backends, as far as it is fit for them.
     pub(super) fn replaces_outdated(&self) -> bool {
-        !self.is_outdated && !self.is_ejected && self.presence.stays()
+        !self.is_outdated && !self.is_ejected && !self.is_spared && self.presence.stays()
+    }
+
+    /// Whether nothing but its health speaks against giving it the clients of another backend.
+    pub(super) fn is_reliable(&self) -> bool {
+        !self.is_ejected && !self.is_spared && self.presence.answers()
     }
 
     /// Whether only the tables know it.
     pub(super) const fn is_unheard(&self) -> bool {
         self.endpoint.is_none()
-    }
-
-    /// The number of its ports that fail the checks.
-    pub(super) fn closed_ports(&self) -> usize {
-        let health = self.endpoint.and_then(|endpoint| endpoint.service.as_ref()?.health.as_ref());
-        health.map_or(0, |health| health.closed_ports.len())
     }
 }
 
@@ -140,7 +147,8 @@ pub(super) fn known_backends<'a>(
             has_aliases: stand_in::has_aliases(intent, service),
             node: Some(node),
             presence,
-            is_ejected: view.is_ejected(node, endpoint.backend_id()) || endpoint.is_held(),
+            is_ejected: endpoint.is_held(),
+            is_spared: false,
             is_outdated: false,
         };
         backends.entry(service.id).or_default().entry(endpoint.id).or_insert(candidate);
@@ -191,6 +199,30 @@ pub(super) fn give_up_lost<'a>(
         }
         _ => true,
     });
+}
+
+/// Decides which ejections, and which checks that time out, take a backend out.
+pub(super) fn weigh_suspicions(
+    intent: &Intent,
+    view: &View,
+    service: &Service,
+    backends: &mut BTreeMap<EndpointId, Candidate<'_>>,
+) -> Standing {
+    let known = || backends.values().filter_map(|it| it.node.zip(it.endpoint));
+    if !known().any(|(node, endpoint)| Standing::may_concern(view, node, endpoint)) {
+        return Standing::default();
+    }
+    let standing = Siblings::of(intent, view, service, known()).standing();
+    for backend in backends.values_mut() {
+        let Some(endpoint) = backend.endpoint else { continue };
+        backend.is_ejected |= standing.is_wholly_ejected(endpoint.backend_id());
+        if backend.is_active && !endpoint.is_healthy() && standing.is_spared(endpoint.backend_id()) {
+            backend.is_spared = true;
+            backend.entry.accepts = backend.presence.stays();
+            backend.entry.vip_only = backend.entry.accepts && !backend.is_published;
+        }
+    }
+    standing
 }
 
 /// Finds the outdated backends, and keeps known clients from them where a current one can take these.
@@ -266,6 +298,7 @@ pub(super) fn keep_observed_backends(
                 node: None,
                 presence,
                 is_ejected: false,
+                is_spared: false,
                 is_outdated: false,
             };
             backends.entry(service.id).or_default().entry(entry.endpoint).or_insert(kept);

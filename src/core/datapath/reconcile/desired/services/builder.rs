@@ -18,12 +18,14 @@ use crate::services::lb::{
     BackendSlot, MaglevBackend, MaglevBackends, MaglevTable, ServiceSlot, Slot as _, SlotAllocator,
     TableAllocator, id_of_port, maglev,
 };
+use crate::services::outliers::Standing;
 use crate::services::preference::keep_preferred;
 
 pub(super) struct ServiceBuilder<'a, 'room> {
     pub(super) service: &'a Service,
     pub(super) slot: ServiceSlot,
     pub(super) backends: &'a BTreeMap<BackendSlot, Candidate<'a>>,
+    pub(super) standing: &'a Standing,
     pub(super) me: NodeId,
     pub(super) round_trips: &'a RoundTrips,
     pub(super) slots: &'a mut SlotAllocator<'room, ServiceSlot, ServiceId>,
@@ -76,13 +78,9 @@ impl ServiceBuilder<'_, '_> {
     pub(super) fn add_vips(&mut self, intent: &Intent, local_networks: &BTreeSet<NetworkId>) {
         for vip in self.service.vips.iter().filter(|vip| local_networks.contains(&vip.network)) {
             let Some(vni) = intent.networks.get(&vip.network).map(|network| network.vni) else { continue };
-            // A client may ask any port, so it goes where the fewest are closed.
             let backends = self.fittest(|backend| {
                 let is_there = backend.entry.vni == vni && has_family(&backend.entry, vip.address.is_ipv4());
-                (
-                    if is_there { backend.fitness() } else { Fitness::Unfit },
-                    usize::MAX - backend.closed_ports(),
-                )
+                if is_there { backend.fitness() } else { Fitness::Unfit }
             });
             let entry = VipEntry { service: self.slot, table: self.table(backends) };
             self.desired.tables.vips.insert((vni, vip.address), entry);
@@ -137,24 +135,36 @@ impl ServiceBuilder<'_, '_> {
             self.fittest(|backend| {
                 let is_there = has_family(&backend.entry, v4)
                     && (port.mode() == PublishMode::Ingress || is_local(&backend.entry));
-                (if is_there { backend.fitness_for(self.service, port) } else { Fitness::Unfit }, ())
+                if is_there { backend.fitness_for(self.service, self.standing, port) } else { Fitness::Unfit }
             })
         })
+    }
+
+    /// The backends that get new flows. One that is only spared may well be dead, so it displaces no healthy one, however it ranks.
+    pub(super) fn fittest(&self, fitness: impl Fn(&Candidate<'_>) -> Fitness) -> MaglevBackends {
+        let mut fittest = self.best(&fitness);
+        if self.backends.values().any(|it| it.is_spared && fittest.contains_key(&it.entry.endpoint)) {
+            fittest.extend(self.best(&|backend| match fitness(backend) {
+                Fitness::Healthy if backend.is_reliable() => Fitness::Healthy,
+                _ => Fitness::Unfit,
+            }));
+        }
+        fittest
     }
 
     /// The best of the backends that may get flows at all. One on a node that does not answer is the last choice, and among
     /// equals, those that are not ejected come first. Then the presence of their nodes decides, and then the service's preference.
     /// An outdated backend takes part only if no current one serves.
-    fn fittest<T: Ord>(&self, fitness: impl Fn(&Candidate<'_>) -> (Fitness, T)) -> MaglevBackends {
+    fn best(&self, fitness: &dyn Fn(&Candidate<'_>) -> Fitness) -> MaglevBackends {
         let least = match self.service.options.unavailable {
             Unavailable::ServeAnyway => Fitness::Unhealthy,
             Unavailable::Reject | Unavailable::Drop => Fitness::LastResort,
         };
         let has_current =
-            self.backends.values().any(|it| it.replaces_outdated() && fitness(it).0 == Fitness::Healthy);
+            self.backends.values().any(|it| it.replaces_outdated() && fitness(it) == Fitness::Healthy);
         let rank = |backend: &Candidate<'_>| {
             let takes_part = !(backend.is_outdated && has_current);
-            let fitness = Some(fitness(backend)).filter(|(fitness, _)| takes_part && *fitness >= least)?;
+            let fitness = Some(fitness(backend)).filter(|fitness| takes_part && *fitness >= least)?;
             Some((
                 backend.presence.answers(),
                 fitness,
@@ -173,7 +183,7 @@ impl ServiceBuilder<'_, '_> {
     }
 
     /// Returns the table of these backends. If the array has no room for a table of the right size, a smaller one is used.
-    fn table(&mut self, backends: MaglevBackends) -> Option<MaglevTable> {
+    pub(super) fn table(&mut self, backends: MaglevBackends) -> Option<MaglevTable> {
         if backends.is_empty() {
             return None;
         }
@@ -190,10 +200,10 @@ impl ServiceBuilder<'_, '_> {
     }
 }
 
-const fn is_local(backend: &BackendEntry) -> bool {
+pub(super) const fn is_local(backend: &BackendEntry) -> bool {
     matches!(backend.location, BackendLocation::Local { .. })
 }
 
-const fn has_family(backend: &BackendEntry, v4: bool) -> bool {
+pub(super) const fn has_family(backend: &BackendEntry, v4: bool) -> bool {
     if v4 { backend.ip4.is_some() } else { backend.ip6.is_some() }
 }

@@ -95,6 +95,7 @@ impl ServiceIndex {
         }
         services.sort_by_key(|service| service.id);
         observed.local_backends = local_backends(&observed.backends);
+        let found_detours = &found.tables.detours;
         let (part, found) =
             (Part { services, remote, room: &mut self.room }, ObservedHost { tables: &observed, ..found });
         let mut desired = of_part(host, intent, view, attachments, found, true, part);
@@ -102,6 +103,10 @@ impl ServiceIndex {
         let tables = &desired.tables;
         let has_same_keys = tables.services.keys().eq(observed.services.keys())
             && tables.vips.keys().eq(observed.vips.keys());
+        let had_detours = found_detours.keys().any(|(slot, _)| observed.backends.contains_key(slot));
+        if had_detours || !tables.detours.is_empty() {
+            return None;
+        }
         if !desired.shortages.is_empty() || !has_same_keys || tables.ports != observed.ports {
             return None;
         }

@@ -2,6 +2,7 @@
 
 mod backends;
 mod builder;
+mod detours;
 mod host_ports;
 mod index;
 mod shortage;
@@ -161,8 +162,12 @@ fn of_part(
         }
         Some(view.node_view(node)?.endpoints.typed(endpoint))
     };
+    let mut standings = BTreeMap::new();
     for (id, of_service) in &mut backends {
         backends::give_up_lost(intent.services.typed(*id), of_service, &options_of, found.lost_for);
+        if let Some((_, service)) = reachable.get(id) {
+            standings.insert(*id, backends::weigh_suspicions(intent, view, service, of_service));
+        }
         backends::set_aside_outdated(intent, of_service);
         backends::eject(of_service);
     }
@@ -192,18 +197,22 @@ fn of_part(
                 && observed.ports.get(&key).is_some_and(|entry| entry.service == slot)
         };
         let open = service.publish.iter().filter(|port| members.is_open(service, port) || was_open(port));
+        let open: Vec<Publish> = open.copied().collect();
+        let standing = standings.remove(&id).unwrap_or_default();
         let mut builder = ServiceBuilder {
             service,
             slot,
             backends: &by_slot,
+            standing: &standing,
             me: host.me,
             round_trips: found.round_trips,
             slots: &mut service_slots,
             regions: &mut regions,
             desired: &mut desired,
         };
-        builder.add_service(&open.copied().collect::<Vec<_>>());
+        builder.add_service(&open);
         builder.add_vips(intent, &local_networks);
+        builder.add_detours(&open);
         builder.add_clients();
         desired.tables.backends.extend(by_slot.into_iter().map(|(slot, backend)| (slot, backend.entry)));
     }
@@ -225,6 +234,7 @@ fn lookups(host: &Host<'_>, intent: &Intent, tables: &ServiceTables, observed: &
         underlay_clients: ports && is_open,
         vpn_only: host.underlay.map_or(observed.lookups.vpn_only, |underlay| underlay.is_vpn()),
         floating: !intent.floating.is_empty(),
+        detours: !tables.detours.is_empty(),
     }
 }
 

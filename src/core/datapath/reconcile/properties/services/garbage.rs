@@ -83,7 +83,7 @@ pub(super) fn garbage() -> impl Strategy<Value = ServiceTables> {
             0..3,
         ),
         any::<[bool; 6]>().prop_map(|[vips, ports, bound_ports, underlay_clients, vpn_only, floating]| {
-            Lookups { floating, vips, ports, bound_ports, underlay_clients, vpn_only }
+            Lookups { floating, vips, ports, bound_ports, underlay_clients, vpn_only, detours: vips }
         }),
     )
         .prop_map(|(ports, clients, vips, services, backends, local_backends, addresses, lookups)| {

@@ -74,8 +74,14 @@ impl DataPath {
         let of_services = self.tables.services.iter().flat_map(|(slot, entry)| {
             [entry.all.v4, entry.all.v6, entry.local.v4, entry.local.v6].map(|table| (*slot, table))
         });
-        let tables: BTreeSet<(ServiceSlot, MaglevTable)> =
-            of_vips.chain(of_services).filter_map(|(slot, table)| Some((slot, table?))).collect();
+        let of_detours = self.tables.detours.iter().flat_map(|((backend, _), tables)| {
+            [tables.v4, tables.v6].map(|table| (self.tables.backends[backend].service, table))
+        });
+        let tables: BTreeSet<(ServiceSlot, MaglevTable)> = of_vips
+            .chain(of_services)
+            .chain(of_detours)
+            .filter_map(|(slot, table)| Some((slot, table?)))
+            .collect();
         for (service, table) in tables {
             let entries: Vec<BackendSlot> =
                 self.array.range(table.region.offset()..table.region.end()).map(|(_, slot)| *slot).collect();

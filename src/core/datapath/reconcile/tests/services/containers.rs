@@ -78,7 +78,13 @@ fn health_counts_for_each_port() {
         (ports.map(|(protocol, port)| backends_of(&wanted, protocol, port).unwrap()), vip)
     };
     set_health(&mut world, 12, HealthState::Healthy, &[443]);
-    assert_eq!(all(&world), ([vec![11, 12], vec![11], vec![11], vec![11, 12]], vec![11]));
+    assert_eq!(all(&world), ([vec![11, 12], vec![11], vec![11], vec![11, 12]], vec![11, 12]));
+    let wanted = desired(&world, &ServiceTables::default(), true);
+    let mut detours = wanted.tables.detours.iter().filter(|((_, asked), _)| !asked.is_published);
+    assert_eq!(
+        detours.next().map(|((_, asked), to)| (asked.port, numbers(&wanted, to.v4))),
+        Some((443, vec![11]))
+    );
     set_health(&mut world, 11, HealthState::Healthy, &[443]);
     assert_eq!(all(&world), ([vec![11, 12], vec![], vec![11, 12], vec![11, 12]], vec![11, 12]));
     set_health(&mut world, 11, HealthState::Unhealthy, &[80, 443]);

@@ -1,6 +1,7 @@
 mod containers;
 mod full_arrays;
 mod outdated;
+mod outliers;
 mod placement;
 mod presence;
 mod stability;
@@ -359,6 +360,7 @@ fn published_ports_are_open_on_addresses_that_other_hosts_can_reach() {
         underlay_clients: true,
         vpn_only: false,
         floating: false,
+        detours: false,
     };
     assert_eq!(published.lookups, lookups);
 
