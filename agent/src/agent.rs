@@ -29,7 +29,7 @@ use crate::datapath::encryption::{self, Readiness};
 use crate::datapath::events::{self, Events};
 use crate::datapath::reachability::Monitor;
 use crate::datapath::reconciler::Reconciler;
-use crate::diagnosis::connections::Connections;
+use crate::datapath::connections::Connections;
 use crate::diagnosis::dashboard::Meter;
 use crate::diagnosis::doctor::{self, Examiner};
 use crate::eventloop::{self, EventLoop, flow_growth};

@@ -14,9 +14,9 @@ use crate::containers::deployments::{self, ProjectLocks};
 use crate::containers::network_users;
 use crate::datapath::encryption::Readiness;
 use crate::datapath::events::Events;
-use crate::diagnosis::connections::Connections;
+use crate::datapath::connections::Connections;
 use crate::diagnosis::dashboard::Meter;
-use crate::diagnosis::doctor::Examine;
+use crate::diagnosis::doctor::{Examine, backends_answer};
 use crate::diagnosis::trace::questions;
 use crate::node::state::{AgentState, STARTING};
 use crate::policies::recorder::Ledger;
@@ -93,6 +93,10 @@ fn add_diagnosis(answers: &mut Answers, context: &Arc<Context>) {
     });
     answers.add(table::EXAMINE, context, |context, request, _| async move {
         Ok((context.examine)(request).await.context("the agent is stopping")?)
+    });
+    answers.add(table::BACKENDS_ANSWER, context, |context, request, _| async move {
+        let state = context.started()?;
+        Ok(backends_answer(&state, &request).await)
     });
     answers.add(table::EVENTS, context, |context, request, asker| async move {
         context.started()?;

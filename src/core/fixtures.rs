@@ -56,6 +56,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Default::default(),

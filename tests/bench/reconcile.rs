@@ -364,6 +364,7 @@ fn fact(number: u32) -> NodeFact {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Default::default(),

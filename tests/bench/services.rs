@@ -94,6 +94,7 @@ impl ServiceCluster {
             shuts_down: false,
             private: Vec::new(),
             ejected: Default::default(),
+            troubles: Default::default(),
             stances: [].into(),
             groups: Default::default(),
             report: Default::default(),

@@ -320,6 +320,7 @@ pub(crate) fn delta() -> Delta {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Default::default(),

@@ -87,7 +87,7 @@ pub(super) fn sample_node(number: u8) -> Node {
     for input in [
         Input::Peers(peers.to_vec()),
         Input::Members(members.map(foca::Member::alive).to_vec()),
-        Input::Announce(fact(number), vec![endpoint(number * 10)]),
+        Input::Announce(Box::new(fact(number)), vec![endpoint(number * 10)]),
         Input::Merge(Offer { deltas: deltas.into_iter().flatten().collect(), settled: false }),
     ] {
         sample.handle(input, Duration::ZERO);

@@ -53,6 +53,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Default::default(),

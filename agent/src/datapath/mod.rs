@@ -6,7 +6,9 @@
 //! | [`encryption`] | keeps the tunnel's key, and turns encryption on and off |
 //! | [`reachability`] | checks which peers VXLAN packets reach |
 //! | [`events`] | collects drops, flows, DNS queries and changes for those who ask |
+//! | [`connections`] | follows what becomes of clients' connections, and ejects backends |
 
+pub mod connections;
 pub mod encryption;
 pub mod events;
 pub mod reachability;

@@ -1,16 +1,13 @@
-//! Observes this node, and shows what it has seen. Nothing here changes the node, but `connections` asks the event
-//! loop to eject backends.
+//! Observes this node, and shows what it has seen. Nothing here changes the node.
 //!
 //! | module | content |
 //! |---|---|
-//! | [`connections`] | follows what becomes of clients' connections |
 //! | [`doctor`] | finds out what is wrong with this node |
 //! | `trace` | sends one packet, and follows it through the nodes |
 //! | `metrics` | the names of the metrics, and the bound on their series |
 //! | `reference` | makes the pages of findings, metrics and drop reasons, in a test |
 //! | `dashboard` | serves the dashboard and the metrics over HTTP; its folder `page` runs in the browser |
 
-pub mod connections;
 pub(crate) mod dashboard;
 pub mod doctor;
 pub(crate) mod metrics;

@@ -23,6 +23,7 @@ use overlay_core::config::Config;
 use overlay_core::containers::attach;
 use overlay_core::containers::holds::{Holds, Shown};
 use overlay_core::containers::life::Vacated;
+use overlay_core::datapath::attempts::Verdicts;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_cluster::peers::Answers;
 use overlayd_cluster::store::Store;
@@ -81,8 +82,8 @@ pub enum Request {
     GrowFlowTable(u32, oneshot::Sender<bool>),
     /// The node has examined itself.
     Examined(Arc<Examinations>),
-    /// These local backends should get no new clients, and no others.
-    Ejected(BTreeSet<EndpointId>),
+    /// These local backends fail their clients, and no others.
+    Judged(Verdicts),
     /// Docker has started a container that a user has attached by hand.
     ContainerStarted {
         /// The container's id.
@@ -99,6 +100,12 @@ pub enum Request {
         /// Its new health.
         health: Option<Health>,
     },
+}
+
+impl From<Verdicts> for Request {
+    fn from(verdicts: Verdicts) -> Self {
+        Self::Judged(verdicts)
+    }
 }
 
 /// A change of the store that the membership must not see half done. It may block.
@@ -181,8 +188,8 @@ pub struct EventLoop {
     encryption: Encryption,
     shuts_down: bool,
     examined: Arc<Examinations>,
-    /// See [`Request::Ejected`].
-    ejected: BTreeSet<EndpointId>,
+    /// See [`Request::Judged`].
+    verdicts: Verdicts,
     state: watch::Sender<Arc<AgentState>>,
 }
 
@@ -222,7 +229,7 @@ impl EventLoop {
             encryption: Encryption::default(),
             shuts_down: false,
             examined: Arc::default(),
-            ejected: BTreeSet::new(),
+            verdicts: Verdicts::default(),
             state,
         };
         this.follow_holds();
@@ -328,8 +335,8 @@ impl EventLoop {
                     let _ = reply.send(self.reconciler.grow_flow_table(flows));
                 }
                 Request::Examined(examined) => self.set_examined(examined),
-                Request::Ejected(ejected) => {
-                    self.ejected = ejected;
+                Request::Judged(verdicts) => {
+                    self.verdicts = verdicts;
                     self.reconcile().await;
                 }
                 Request::Refresh(reply) => {

@@ -250,7 +250,8 @@ impl EventLoop {
         let fact = NodeFact {
             shuts_down: self.shuts_down,
             private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
-            ejected: self.ejected.clone(),
+            ejected: self.verdicts.ejected.clone(),
+            troubles: self.verdicts.troubles.clone(),
             stances: self.addresses.stances(),
             report: self.examined.history.announced(),
             groups: self.groups.memberships.announced(),

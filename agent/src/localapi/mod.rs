@@ -32,7 +32,7 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::datapath::events::Events;
-use crate::diagnosis::connections::Connections;
+use crate::datapath::connections::Connections;
 use crate::diagnosis::dashboard::Meter;
 use crate::diagnosis::doctor::Examine;
 use crate::error::not_member;

@@ -7,6 +7,7 @@
 //! | [`health`] | whether a backend is able to serve clients |
 //! | [`stand_in`] | a service that hides the replacement of containers from those who know them by an alias |
 //! | [`outdated`] | containers of an earlier release, which get clients only if no current one serves |
+//! | [`outliers`] | which backends are out on a suspicion, and the limit on their number |
 //! | [`preference`] | which backends a node prefers: its own, or the nearest |
 //! | [`labelled`] | the options of a service that its labels store |
 //! | [`reset_after`] | how long connections outlast a silence of their backend's node |
@@ -21,6 +22,7 @@ pub mod labelled;
 pub mod lb;
 pub mod manifest;
 pub mod outdated;
+pub mod outliers;
 pub mod preference;
 pub mod reset_after;
 pub mod stand_in;

@@ -21,7 +21,7 @@ pub(in crate::gossip) enum Input {
     /// A datagram, and the address that it came from.
     Datagram(Vec<u8>, SocketAddr),
     /// All facts of this node.
-    Announce(NodeFact, Vec<Endpoint>),
+    Announce(Box<NodeFact>, Vec<Endpoint>),
     /// This node's agent stops, but its data path keeps running. The agent will be back within this time.
     Leave(Duration),
     /// Whether the other nodes' data paths answer.

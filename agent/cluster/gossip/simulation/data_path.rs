@@ -170,7 +170,7 @@ impl Hosts {
         let unreached: BTreeMap<NodeId, u64> =
             unreached.map(|(node, since)| (*node, since.as_secs())).collect();
         let fact = NodeFact { unreached, ..own_fact(index) };
-        self.world.input(index, Input::Announce(fact, vec![endpoint(1)]));
+        self.world.input(index, Input::Announce(Box::new(fact), vec![endpoint(1)]));
     }
 }
 

@@ -109,7 +109,7 @@ impl World {
     }
 
     pub(super) fn announce_endpoints(&mut self, index: usize, endpoints: Vec<Endpoint>) {
-        self.input(index, Input::Announce(fact(index as u8), endpoints));
+        self.input(index, Input::Announce(Box::new(fact(index as u8)), endpoints));
     }
 
     /// Gives a node new gossip keys.

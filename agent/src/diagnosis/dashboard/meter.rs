@@ -11,7 +11,7 @@ use overlay_core::diagnosis::dashboard::{History, NodeReport};
 use overlayd_kernel::clock;
 use parking_lot::Mutex;
 
-use crate::diagnosis::connections::Connections;
+use crate::datapath::connections::Connections;
 use crate::diagnosis::doctor;
 use crate::node::state::AgentState;
 

@@ -325,6 +325,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         shuts_down: false,
         private: Vec::new(),
         ejected: BTreeSet::new(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Report::default(),

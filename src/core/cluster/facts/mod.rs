@@ -74,7 +74,8 @@ mod vteps;
 
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
-pub use node::{MAX_PRIVATE, MAX_UNREACHED, NodeFact};
+pub(crate) use node::{MAX_EJECTED, MAX_TROUBLES};
+pub use node::{MAX_PRIVATE, MAX_UNREACHED, NodeFact, Trouble, Troubles};
 pub use node_view::NodeView;
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};

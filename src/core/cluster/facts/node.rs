@@ -28,14 +28,29 @@ pub struct NodeFact {
     pub shuts_down: bool,
     /// Its addresses in private networks, through which the tunnel may lead. Only the first [`MAX_PRIVATE`] count.
     pub private: Vec<IpAddr>,
-    /// Its backends that leave clients unanswered, and should get no new ones. Only the first 16 count.
+    /// Its backends that are ejected on all ports on which they listen. Only the first 16 count. Nodes of 0.2.0 announce and
+    /// read only this, and names follow only this.
     pub ejected: BTreeSet<EndpointId>,
+    /// The ports on which its backends fail clients. Only 32 are announced, the ejections first.
+    pub troubles: Troubles,
     /// What it says about the floating addresses, by the first IP address of each.
     pub stances: BTreeMap<IpAddr, Stance>,
     /// What the node has found wrong. It travels in records of its own.
     pub report: Report,
     /// The multicast groups that its containers have joined in each network. These have records of their own too.
     pub groups: BTreeSet<(NetworkId, IpAddr)>,
+}
+
+/// What is wrong with backends, by their primary endpoints and their TCP ports.
+pub type Troubles = BTreeMap<(EndpointId, u16), Trouble>;
+
+/// What a node has found on one port of one of its backends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Trouble {
+    /// Attempts to connect fail, or are answered late. So a sibling that fails too is less of an outlier.
+    Strained,
+    /// It is an outlier, and should get no new clients.
+    Ejected,
 }
 
 /// The largest number of unreached peers that a node announces. A node that is cut off need not list 1,000 peers.
@@ -45,7 +60,10 @@ pub const MAX_UNREACHED: usize = 16;
 pub const MAX_PRIVATE: usize = 4;
 
 /// The largest number of ejected backends that a node announces.
-const MAX_EJECTED: usize = 16;
+pub(crate) const MAX_EJECTED: usize = 16;
+
+/// The largest number of troubles that a node announces.
+pub(crate) const MAX_TROUBLES: usize = 32;
 
 #[derive(Serialize, Deserialize)]
 struct EncodedNode {
@@ -62,6 +80,17 @@ struct EncodedNode {
     ejected: Vec<[u8; 16]>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stances: Vec<(IpAddr, Stance)>,
+    /// Each with its backend, its port, and whether it is an ejection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    troubles: Vec<([u8; 16], u16, bool)>,
+}
+
+impl NodeFact {
+    /// Its backends that are ejected on any port. One may occur several times.
+    pub fn ejected_on_any_port(&self) -> impl Iterator<Item = EndpointId> {
+        let on_ports = self.troubles.iter().filter(|(_, trouble)| **trouble == Trouble::Ejected);
+        on_ports.map(|((backend, _), _)| *backend).chain(self.ejected.iter().copied())
+    }
 }
 
 pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
@@ -73,11 +102,14 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         shuts_down,
         private,
         ejected,
+        troubles,
         stances,
         report: _,
         groups: _,
     } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
+    let of_kind = |kind| troubles.iter().filter(move |(_, trouble)| **trouble == kind);
+    let troubles = of_kind(Trouble::Ejected).chain(of_kind(Trouble::Strained)).take(MAX_TROUBLES);
     super::encode(&EncodedNode {
         vtep: *vtep,
         underlay_mtu: *underlay_mtu,
@@ -87,15 +119,31 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         private: private.clone(),
         ejected: ejected.iter().take(MAX_EJECTED).map(|backend| *backend.as_bytes()).collect(),
         stances: stances.clone().into_iter().collect(),
+        troubles: troubles.map(|((id, port), it)| (*id.as_bytes(), *port, *it == Trouble::Ejected)).collect(),
     })
 }
 
 pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
-    let EncodedNode { vtep, underlay_mtu, version, unreached, shuts_down, mut private, ejected, stances } =
-        super::decode(body)?;
+    let EncodedNode {
+        vtep,
+        underlay_mtu,
+        version,
+        unreached,
+        shuts_down,
+        mut private,
+        ejected,
+        stances,
+        troubles,
+    } = super::decode(body)?;
     private.truncate(MAX_PRIVATE);
     let unreached = unreached.into_iter().map(|(node, since)| (NodeId::from_bytes(node), since)).collect();
     let ejected = ejected.into_iter().take(MAX_EJECTED).map(EndpointId::from_bytes).collect();
+    let troubles = troubles.into_iter().take(MAX_TROUBLES).map(|(backend, port, is_ejected)| {
+        (
+            (EndpointId::from_bytes(backend), port),
+            if is_ejected { Trouble::Ejected } else { Trouble::Strained },
+        )
+    });
     Some(NodeFact {
         vtep,
         underlay_mtu,
@@ -104,6 +152,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         shuts_down,
         private,
         ejected,
+        troubles: troubles.collect(),
         stances: stances.into_iter().take(MAX_FLOATING).collect(),
         groups: Default::default(),
         report: Report::default(),
@@ -126,6 +175,9 @@ mod tests {
             shuts_down: true,
             private: vec!["10.0.0.7".parse().unwrap()],
             ejected: [EndpointId::from_bytes([8; 16])].into(),
+            troubles: [(80, Trouble::Ejected), (81, Trouble::Strained)]
+                .map(|(port, trouble)| ((EndpointId::from_bytes([8; 16]), port), trouble))
+                .into(),
             stances: [([192, 0, 2, 50].into(), Stance { announces: true, ..Stance::default() })].into(),
             groups: Default::default(),
             report: Report::default(),
@@ -154,6 +206,7 @@ mod tests {
             shuts_down: false,
             private: Vec::new(),
             ejected: BTreeSet::new(),
+            troubles: Troubles::new(),
             stances: [].into(),
             groups: Default::default(),
             report: Report::default(),

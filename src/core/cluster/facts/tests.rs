@@ -33,6 +33,7 @@ fn fact() -> NodeFact {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Default::default(),

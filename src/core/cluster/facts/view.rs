@@ -117,14 +117,21 @@ impl View {
         }
     }
 
-    /// Whether `node` has found that this backend of its own leaves clients unanswered.
+    /// Whether `node` has found that this backend of its own leaves clients unanswered on all its ports.
     pub fn is_ejected(&self, node: NodeId, backend: EndpointId) -> bool {
         self.node(node).is_some_and(|fact| fact.ejected.contains(&backend))
     }
 
+    /// Whether `node` has ejected this backend of its own on any port.
+    pub fn is_ejected_on_any_port(&self, node: NodeId, backend: EndpointId) -> bool {
+        self.node(node).is_some_and(|fact| fact.ejected_on_any_port().any(|id| id == backend))
+    }
+
     /// What speaks against giving clients to a backend on `node`, for users.
     pub fn doubt(&self, node: NodeId, backend: EndpointId) -> Option<&'static str> {
-        let ejected = || self.is_ejected(node, backend).then_some("ejected: it has left clients unanswered");
+        let ejected = || {
+            self.is_ejected_on_any_port(node, backend).then_some("ejected: it has left clients unanswered")
+        };
         self.presence(node).doubt().or_else(ejected)
     }
 

@@ -129,6 +129,7 @@ impl Update {
                 shuts_down,
                 private,
                 ejected,
+                troubles: Default::default(),
                 stances: [].into(),
                 groups: Default::default(),
                 report,

@@ -3,17 +3,21 @@
 //! | module | does |
 //! |---|---|
 //! | `ledger` | takes the readings, and keeps the figures and the record of each target |
+//! | `clients` | tells real clients from SYNs with forged sources |
 //! | `harm` | decides when failures are lasting harm, and when that is over |
 //! | `held` | finds the attempts that a hold has left unanswered |
-//! | `ejection` | decides for how long a backend gets no new clients |
-//! | `streaks` | finds the endpoints whose multicasts keep being dropped |
+//! | `ejection` | finds the backends that fail while their siblings serve, and ejects them for a while |
+//! | `streaks` | finds the endpoints whose packets keep being dropped |
+//! | `outsiders` | finds the clients outside that have an address of a network |
 //!
 //! All times count from the host's boot.
 
+mod clients;
 mod ejection;
 mod harm;
 mod held;
 mod ledger;
+mod outsiders;
 mod streaks;
 #[cfg(test)]
 mod tests;
@@ -23,9 +27,12 @@ use std::time::Duration;
 
 use overlay_api::model::{EndpointId, ServiceId};
 
+pub use self::clients::publisher;
+pub use self::ejection::{Detector, Surroundings, Verdicts};
 pub use self::harm::Harm;
 pub use self::held::HeldServers;
 pub use self::ledger::{Ledger, Suffering};
+pub use self::outsiders::Outsiders;
 pub use self::streaks::Streaks;
 
 /// Where an attempt is seen.
@@ -106,6 +113,17 @@ pub struct Attempt {
     pub is_crafted: bool,
     /// When it has ended.
     pub at: Duration,
+}
+
+/// An attempt of a real client that has entered an endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sample {
+    /// The endpoint.
+    pub endpoint: EndpointId,
+    /// The attempt.
+    pub attempt: Attempt,
+    /// The number of attempts that it stands for.
+    pub weight: u64,
 }
 
 /// The attempts at one spot that got an answer.

@@ -86,6 +86,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 shuts_down,
                 private,
                 ejected,
+                troubles: Default::default(),
                 stances: [].into(),
                 groups: Default::default(),
                 report,

@@ -13,6 +13,7 @@ fn first_delta(generation: u64) -> Delta {
         shuts_down: false,
         private: Vec::new(),
         ejected: Default::default(),
+        troubles: Default::default(),
         stances: [].into(),
         groups: Default::default(),
         report: Default::default(),

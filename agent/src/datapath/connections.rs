@@ -1,13 +1,17 @@
-//! Reads every second what has become of attempts to open connections, and gives it to the core's [`Ledger`].
+//! Reads every second what has become of attempts to open connections, and gives it to the core's [`Ledger`] and [`Detector`].
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay_api::model::{EndpointId, Protocol};
+use overlay_api::model::{EndpointId, NetworkId, Protocol};
+use overlay_core::cluster::facts::Trouble;
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::attempts::{Fate, HeldServers, Ledger, Subject, Suffering, Target};
+use overlay_core::datapath::attempts::{
+    Detector, Fate, HeldServers, Ledger, Subject, Suffering, Surroundings, Target, Verdicts,
+};
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::events::Roster;
 use overlayd_kernel::bpf::Observer;
@@ -18,7 +22,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
-use crate::eventloop::Request;
 use crate::node::attachments::Endpoints;
 use crate::node::state::AgentState;
 
@@ -38,6 +41,7 @@ pub struct Connections {
 #[derive(Default)]
 struct Books {
     ledger: Ledger,
+    detector: Detector,
     held: HeldServers,
     intent: Arc<Intent>,
     attachments: Arc<Endpoints>,
@@ -66,32 +70,43 @@ impl Connections {
     }
 
     /// The lasting harm at this moment.
-    pub(super) fn sufferings(&self) -> Vec<Suffering> {
-        self.books.lock().ledger.sufferings(clock::since_boot())
+    pub(crate) fn sufferings(&self) -> Vec<Suffering> {
+        let books = self.books.lock();
+        let mut sufferings = books.ledger.sufferings();
+        books.detector.complete(&mut sufferings);
+        sufferings
     }
 
-    /// The endpoints whose broadcasts and multicasts keep being dropped, with the reasons.
-    pub(super) fn lasting_drops(&self) -> Vec<(EndpointId, &'static str)> {
+    /// The clients of published ports that get no answer, each with the network that has its address.
+    pub(crate) fn outsiders(&self) -> Vec<(NetworkId, IpAddr)> {
+        self.books.lock().ledger.outsiders.unanswered(clock::since_boot())
+    }
+
+    /// The endpoints whose packets keep being dropped, with the reasons.
+    pub(crate) fn lasting_drops(&self) -> Vec<(EndpointId, &'static str)> {
         self.books.lock().ledger.streaks.lasting()
     }
 
     /// Changes whenever harm begins or ends.
-    pub(super) fn watch_harm(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
+    pub(crate) fn watch_harm(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
         self.harmed.subscribe()
     }
 
     /// Forgets harm that has ended.
-    pub(super) fn forget(&self, Suffering { subject, target, .. }: &Suffering) {
-        self.books.lock().ledger.forget(*subject, *target);
+    pub(crate) fn forget(&self, Suffering { subject, target, .. }: &Suffering) {
+        let mut books = self.books.lock();
+        books.ledger.forget(*subject, *target);
+        books.detector.forget(*subject, *target);
     }
 
-    /// Reads, and tells the event loop which backends are ejected. Returns when that has ended.
+    /// Reads, and tells the event loop which backends fail their clients. Returns when that has ended.
     pub async fn follow(
         self: Arc<Self>,
         states: watch::Receiver<Arc<AgentState>>,
-        requests: mpsc::Sender<Request>,
+        requests: mpsc::Sender<impl From<Verdicts>>,
     ) {
-        let (mut tick, mut ejected) = (interval(INTERVAL), BTreeSet::new());
+        let mut announced = Verdicts::default();
+        let mut tick = interval(INTERVAL);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut read_until = clock::since_boot();
         while !requests.is_closed() {
@@ -105,16 +120,28 @@ impl Connections {
             {
                 debug!("cannot read the attempts to connect: {error:#}");
             }
-            self.look_for_listeners(&state).await;
+            self.look_for_listeners(&state, until).await;
+            let verdicts = self.judge(&state, until);
             let harmed = self.sufferings().into_iter().map(|it| (it.subject, it.target)).collect();
             self.harmed.send_if_modified(|before| std::mem::replace(before, harmed) != *before);
-            let now: BTreeSet<_> = self.books.lock().ledger.ejected(clock::since_boot()).collect();
-            if now != ejected {
-                log_ejections(&ejected, &now, &state.attachments);
-                ejected.clone_from(&now);
-                drop(requests.send(Request::Ejected(now)).await);
+            if verdicts != announced {
+                log_ejections(&announced, &verdicts, &state.attachments);
+                announced.clone_from(&verdicts);
+                drop(requests.send(verdicts.into()).await);
             }
         }
+    }
+
+    fn judge(&self, state: &AgentState, now: Duration) -> Verdicts {
+        let Some(member) = &state.member else { return Verdicts::default() };
+        let snapshot = member.snapshot();
+        let Books { ledger, detector, intent, .. } = &mut *self.books.lock();
+        for (subject, target) in detector.take_recovered() {
+            ledger.forget(subject, target);
+        }
+        let around =
+            Surroundings { me: member.node, intent, view: &snapshot.view, attachments: &state.attachments };
+        detector.judge(around, &ledger.sufferings(), now)
     }
 
     fn read(&self, state: &AgentState, ended: std::ops::Range<Duration>) -> Result<()> {
@@ -133,30 +160,42 @@ impl Connections {
             books.held.follow(&member.snapshot().view, ended.end);
             reading.attempts.retain(|attempt| !books.held.explain(attempt, &intent));
         }
-        books.ledger.record(&reading, &intent, &state.attachments, ended.end);
+        let samples = books.ledger.record(&reading, &intent, &state.attachments, ended.end);
+        books.detector.record(&samples, &state.attachments, ended.end);
         (books.intent, books.attachments) = (intent, Arc::clone(&state.attachments));
         Ok(())
     }
 
-    async fn look_for_listeners(&self, state: &AgentState) {
-        let unexamined = self.books.lock().ledger.unexamined();
-        for attachment in unexamined.iter().filter_map(|id| state.attachments.get(id)) {
-            let listeners =
-                netns::run_in(&attachment.netns, || Ok(ports::listeners())).await.unwrap_or_default();
-            let ports =
-                listeners.iter().filter(|it| it.protocol == Protocol::Tcp).map(|it| it.port).collect();
-            self.books.lock().ledger.set_listeners(attachment.endpoint.id, &ports);
+    async fn look_for_listeners(&self, state: &AgentState, now: Duration) {
+        let unexamined = {
+            let Books { ledger, detector, .. } = &*self.books.lock();
+            &ledger.unexamined() | &detector.unexamined(&ledger.sufferings(), now)
+        };
+        for (id, attachment) in unexamined.iter().filter_map(|id| state.attachments.get_key_value(id)) {
+            let Ok(listeners) = netns::run_in(&attachment.netns, || Ok(ports::listeners())).await else {
+                continue;
+            };
+            let tcp = listeners.iter().filter(|it| it.protocol == Protocol::Tcp).map(|it| it.port).collect();
+            let reachable = listeners.iter().filter(|it| !it.address.is_loopback());
+            let mut books = self.books.lock();
+            books.ledger.set_listeners(*id, &tcp);
+            books.detector.set_listeners(*id, reachable.map(|it| (it.protocol, it.port)).collect(), now);
         }
     }
 }
 
-fn log_ejections(before: &BTreeSet<EndpointId>, now: &BTreeSet<EndpointId>, attachments: &Endpoints) {
-    for (id, attachment) in before.symmetric_difference(now).filter_map(|id| attachments.get_key_value(id)) {
+fn log_ejections(before: &Verdicts, now: &Verdicts, attachments: &Endpoints) {
+    let [before, now] = [before, now].map(|verdicts| {
+        let ejected = verdicts.troubles.iter().filter(|(_, trouble)| **trouble == Trouble::Ejected);
+        BTreeSet::from_iter(ejected.map(|(place, _)| *place))
+    });
+    for place @ (id, port) in before.symmetric_difference(&now) {
+        let Some(attachment) = attachments.get(id) else { continue };
         let backend = &attachment.endpoint.name;
-        if now.contains(id) {
-            warn!(%backend, "ejecting a backend that leaves clients unanswered");
+        if now.contains(place) {
+            warn!(%backend, port, "ejecting a backend that leaves clients unanswered");
         } else {
-            info!(%backend, "an ejected backend gets clients again");
+            info!(%backend, port, "an ejected backend gets clients again");
         }
     }
 }
