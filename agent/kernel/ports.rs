@@ -10,9 +10,10 @@ use overlay_api::EndpointSockets;
 use overlay_api::model::{Direction, Ports, Protocol, Publish};
 use overlay_core::diagnosis::doctor::Listener;
 
-/// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
+use crate::sock_diag::{self, Sums};
+
+/// The states `TCP_ESTABLISHED`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
 const ESTABLISHED: u8 = 1;
-const SYN_SENT: u8 = 2;
 const TIME_WAIT: u8 = 6;
 const LISTEN: u8 = 10;
 
@@ -80,16 +81,8 @@ pub fn open_ports() -> EndpointSockets {
 
 /// The TCP connections that have sent their SYN more than once, with their own addresses and their servers.
 pub fn stuck_connections() -> Vec<(IpAddr, SocketAddr)> {
-    let stuck = |line: String| {
-        let [_, local, remote, state, _, _, repeats, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
-        (u8::from_str_radix(state, 16) == Ok(SYN_SENT) && u32::from_str_radix(repeats, 16).ok()? > 0)
-            .then_some(())?;
-        Some((parse_socket(local)?.ip(), parse_socket(remote)?))
-    };
-    tables(Protocol::Tcp).flat_map(|table| table.lines().map_while(Result::ok)).filter_map(stuck).collect()
+    let repeated = sock_diag::opening().unwrap_or_default().into_iter().filter(|it| it.timeouts > 0);
+    repeated.map(|it| (it.own.ip(), it.other)).collect()
 }
 
 /// An open connection, or a UDP socket with a fixed peer.
@@ -144,6 +137,8 @@ fn are_exhausted_towards_one_server() -> Option<()> {
     let range = setting("ip_local_port_range")?;
     let mut ends = range.split_whitespace().flat_map(str::parse::<u16>);
     let (ports, reuses) = (ends.next()?..=ends.next()?, setting("tcp_tw_reuse")?.trim() == "1");
+    // Reading the table walks the connections of all namespaces.
+    (Sums::read().total() >= ports.len()).then_some(())?;
     let mut by_server = BTreeMap::<SocketAddr, usize>::new();
     for line in tables(Protocol::Tcp).flat_map(|table| table.lines().map_while(Result::ok)) {
         if let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
@@ -233,7 +228,7 @@ fn entries(table: impl BufRead) -> impl Iterator<Item = (u8, Socket)> {
     })
 }
 
-fn parse_socket(text: &str) -> Option<SocketAddr> {
+pub(super) fn parse_socket(text: &str) -> Option<SocketAddr> {
     let (address, port) = text.rsplit_once(':')?;
     Some(SocketAddr::new(parse_address(address)?, u16::from_str_radix(port, 16).ok()?))
 }

@@ -22,11 +22,11 @@ use overlay_core::policies::TalkReport;
 use super::access::Access::{self, Anybody, Manager, ManagerCertificate, ManagerTo, Member, RaftMember};
 use super::route::{Route, Row};
 use super::wire::{
-    AppliedRequest, CollectRequest, EventsRequest, ExamineRequest, Examined, InspectRequest, IntentStream,
-    JoinRefusal, JoinRequest, JoinResponse, LanFinding, LanRequest, LookUpRequest, MAX_JOIN_REQUEST,
-    MAX_RAFT_REQUEST, MAX_REQUEST, NeedRequest, OfRaft, PortInUse, ProposeResponse, RaftGroupStatus,
-    RecallRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest, TalksRequest,
-    TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
+    AppliedRequest, BackendsRequest, CollectRequest, EventsRequest, ExamineRequest, Examined, InspectRequest,
+    IntentStream, JoinRefusal, JoinRequest, JoinResponse, LanFinding, LanRequest, LookUpRequest,
+    MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, NeedRequest, OfRaft, PortInUse, ProposeResponse,
+    RaftGroupStatus, RecallRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest,
+    TalksRequest, TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
 };
 
 macro_rules! requests {
@@ -117,6 +117,8 @@ requests! {
     /// What the node finds when it examines itself.
     pub EXAMINE: "/v1/examine", ExamineRequest => Examined, Member, 10 s,
         even_if_away(), with_managers_certificate_to(|request| request.repair.then_some("repair other nodes"));
+    /// Whether one of these backends on the node answers requests. The node watches their sockets for a moment.
+    pub BACKENDS_ANSWER: "/v1/backends-answer", BackendsRequest => bool, Member, 4 s;
     /// The node's time since the Unix epoch.
     pub(crate) TIME: "/v1/time", () => Duration, Member, 1 s, ignoring_body();
     /// The events since the last such request of a session. The answer to the first one is `None`.

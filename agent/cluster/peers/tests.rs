@@ -42,6 +42,7 @@ const MANAGERS: &[&str] = &["manager"];
 /// Each request's path, who gets an answer, the time limit in seconds, and how errors travel.
 const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/applied", MEMBERS, 8, AS_503),
+    ("/v1/backends-answer", MEMBERS, 4, AS_503),
     ("/v1/dashboard", MEMBERS, 3, AS_503),
     ("/v1/events", MANAGERS_BY_INTENT, 3, IN_BODY),
     ("/v1/examine", MEMBERS, 10, AS_503),

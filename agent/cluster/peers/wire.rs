@@ -206,6 +206,15 @@ pub struct ExamineRequest {
     pub repair: bool,
 }
 
+/// Asks a node about some of its backends.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BackendsRequest {
+    /// The backends.
+    pub backends: Vec<EndpointId>,
+    /// The TCP port on which they listen.
+    pub port: u16,
+}
+
 /// The result of a node's examination of itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

@@ -8,8 +8,7 @@ use futures_util::future::BoxFuture;
 use overlay_api::model::{EndpointId, Name};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
-use overlay_core::diagnosis::doctor::multicast_symptoms;
-use overlay_core::diagnosis::doctor::{Depth, FindingKind, History};
+use overlay_core::diagnosis::doctor::{Depth, FindingKind, History, drop_symptoms, multicast_symptoms};
 use overlayd_cluster::peers::wire::{ExamineRequest, Examined};
 use overlayd_cluster::store::Store;
 use overlayd_kernel::bpf::EchoClient;
@@ -18,11 +17,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::host::Host;
+use super::stalls::Watches;
 use super::surroundings::Lookout;
 use super::{agent, endpoints, harm, paths, unsent};
+use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
 use crate::datapath::reconciler::Audit;
-use crate::diagnosis::connections::Connections;
 use crate::eventloop::Request;
 use crate::node::state::{AgentState, Examinations};
 
@@ -69,6 +69,7 @@ pub struct Examiner {
     events: Arc<Events>,
     host: Host,
     lookout: Lookout,
+    watches: Watches,
     paths: paths::Prober,
     history: History,
     /// See [`known`], as of the last examination.
@@ -97,6 +98,7 @@ impl Examiner {
             events,
             host,
             lookout: Lookout::default(),
+            watches: Watches::default(),
             paths,
             history: History::default(),
             known: (0, 0),
@@ -147,23 +149,26 @@ impl Examiner {
             if is_due { ask_for_audit(&self.requests, Audit::Compare).await } else { Some(Vec::new()) }
         };
         let sufferings = self.connections.sufferings();
-        let (audited, harm, unsent, surroundings, mut host, endpoints, paths) = tokio::join!(
+        let (audited, harm, unsent, stalls, surroundings, mut host, endpoints, paths) = tokio::join!(
             audit,
             harm::observe(&self.connections, &self.events, &state, depth),
             unsent::observe(&self.events, &state, before, depth),
-            self.lookout.observe(&state, before, &sufferings, depth),
+            self.watches.observe(&state, before, depth),
+            self.lookout.observe(&state, before, &sufferings, self.connections.outsiders(), depth),
             self.host.observe(&state, before, depth),
             endpoints::observe(&self.config, &state, before, depth),
             self.paths.probe(&self.state, before, depth),
         );
         (host.hangs, host.damaged_tables) = (audited.is_none(), audited.unwrap_or_default());
-        (host.harm, host.surroundings) = ([harm, unsent].concat(), surroundings);
+        (host.harm, host.surroundings) = ([harm, unsent, stalls].concat(), surroundings);
         let now = clock::unix_seconds();
         if let Some((intent, me)) = state.member.as_ref().map(|member| (member.intent(), member.node)) {
             host.of_endpoints.extend(endpoints.iter().filter_map(|(it, observed)| {
                 observed.symptom(&intent, me, &state.attachments, &it.endpoint, now)
             }));
             let drops = self.connections.lasting_drops();
+            let dropped = drop_symptoms(&intent, &state.attachments, &drops, &host.of_endpoints);
+            host.of_endpoints.extend(dropped);
             host.of_endpoints.extend(multicast_symptoms(
                 &intent,
                 &state.attachments,

@@ -6,9 +6,10 @@
 //! | `agent` | observes the agent |
 //! | `host` | observes the host |
 //! | `endpoints` | looks into the endpoints' network namespaces |
-//! | `surroundings` | observes what others do to the host |
+//! | `surroundings`, `neighbours`, `routes` | observe what others do to the host |
 //! | `harm` | describes the connections that fail, and traces some |
 //! | `unsent` | looks for connections that never leave their container |
+//! | `stalls` | looks for connections that stall after their handshake |
 //! | `paths` | probes the paths to other nodes |
 //! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |
 //! | [`without_agent`] | asks them in the place of an agent that is stopped or frozen |
@@ -19,7 +20,10 @@ mod endpoints;
 mod examiner;
 mod harm;
 mod host;
+mod neighbours;
 mod paths;
+mod routes;
+mod stalls;
 mod surroundings;
 mod unsent;
 pub mod without_agent;
@@ -37,6 +41,7 @@ use overlayd_cluster::store::Store;
 
 pub(crate) use self::answers::Answers;
 pub use self::examiner::{Examine, Examiner, Inbox, channel};
+pub(crate) use self::stalls::backends_answer;
 use overlayd_kernel::clock;
 
 use crate::node::member::description::hostname;

@@ -85,6 +85,7 @@ const SEPARATING: &[FindingKind] = &[
     FindingKind::AgentAway,
     FindingKind::AgentFrozen,
     FindingKind::PathBlocked,
+    FindingKind::WrongNeighbour,
     FindingKind::ApiPortBlocked,
     FindingKind::CertificateRefused,
     FindingKind::DiskFull,
@@ -130,6 +131,9 @@ kinds! {
             mild if "the certificate has not ended yet", hides [CertificateRefused];
         ResolverDead = "resolver_dead", Error, "A resolver in the host's `resolv.conf` gives no reply.",
             mild if "another resolver replies";
+        LookupsFail = "lookups_fail", Error,
+            "The host's resolvers fail, refuse or leave unanswered at least three and a tenth of the names that containers ask for, or cannot deliver a long answer.",
+            mild if "many names fail, but only in one or two domains that fail as a whole";
         TableFull = "table_full", Error,
             "The kernel's table of tracked connections is 95 % full, or the flow table forgets flows in use or refuses new ones.";
         KernelDiffers = "kernel_differs", Error,
@@ -142,13 +146,20 @@ kinds! {
                 PathBlocked, DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, PacketLoss, NodeDown,
                 NodeCutOff, AgentAway
             ];
+        WrongNeighbour = "wrong_neighbour", Error,
+            "The host has a permanent neighbour entry for a node or a router, and another MAC address answers.",
+            hides [
+                PathBlocked, DataPortBlocked, TunnelBlocked, NatBetweenNodes, GossipPortBlocked, ApiPortBlocked, PacketLoss,
+                NodeDown, NodeCutOff, AgentAway
+            ];
         ForeignProgram = "foreign_program", Error,
             "Packets do not pass, and a BPF program of other software gets them before Overlay's.",
             hides [DataPortBlocked, TunnelBlocked];
         NoWayOut = "no_way_out", Error, "The host has lost its default route, or its router does not answer.",
             mild if "only IPv6 is affected";
         RepairRepeats = "repair_repeats", Error,
-            "The agent has had to put the same thing back four times in five minutes: a setting, a rule, a program, a device or a mount.";
+            "The agent has had to put the same thing back four times in five minutes: a setting, a rule, a program, a device or a mount.",
+            hides [PacketLoss];
         FirewallBlocks = "firewall_blocks", Warning, "The host's firewall drops packets of containers.";
         PortsClosed = "ports_closed", Warning, "The host has not joined yet, and its firewall closes ports that other nodes need.";
         DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
@@ -176,11 +187,14 @@ kinds! {
     }
     Container {
         InterfaceDown = "interface_down", Error, "The container's interface is down.";
-        InterfaceChanged = "interface_changed", Error, "The container's interface has lost an address or a route.",
+        InterfaceChanged = "interface_changed", Error, "The container's interface has lost an address or a route, or has another MAC address.",
             mild if "only the default route is missing";
         InterfaceUnguarded = "interface_unguarded", Warning,
             "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
         EgressMissing = "egress_missing", Error, "A container is to leave from a floating address that does not exist.";
+        PacketsDropped = "packets_dropped", Error,
+            "A container keeps sending packets that are [dropped](drop-reasons.md), such as from an address that is not its own.",
+            mild if "the packets are too big, too many, invalid, or for a port or protocol that is not served";
         MulticastOff = "multicast_off", Warning,
             "A container keeps sending broadcasts or multicasts in a network without [`--multicast`](../how-to/multicast.md).";
         MulticastLimit = "multicast_limit", Warning, "Broadcasts or multicasts exceed a [limit](../how-to/multicast.md#limits).";
@@ -204,17 +218,29 @@ kinds! {
     Network {
         SubnetExhausted = "subnet_exhausted", Error, "A subnet has no free address.",
             mild if "running containers do not have all of the addresses";
+        RouteOverlap = "route_overlap", Error,
+            "A route of a host leads addresses of a network elsewhere. Clients there get no reply, or the host misses an exposed network.",
+            mild if "no such client has asked, and the host misses no container";
         SubnetOverlap = "subnet_overlap", Warning, "A device of a host, such as a bridge of Docker, has a part of a network's subnet.";
     }
     Harm {
         ClientsUnanswered = "clients_unanswered", Error,
-            "Connections arrive in a container, which leaves them unanswered or refuses them. A backend is ejected for that.";
+            "Connections arrive in a container, which leaves them unanswered or refuses them. A backend is ejected for that while its siblings fare better.";
         ConnectionsFail = "connections_fail", Error, "A container's connections to another one, or to a virtual address, fail.";
         ConnectionsUnsent = "connections_unsent", Error,
             "A container's connections do not leave it: its firewall or its VPN swallows them, or it has no ports left.";
         PublishedPortFails = "published_port_fails", Error, "Clients of a published port get no answer, or find no backend.";
         OutsideUnanswered = "outside_unanswered", Error, "A container's connections to the host or the outside fail.",
             mild if "other addresses there answer, or the server refuses them";
+        RequestsUnanswered = "requests_unanswered", Error,
+            "A container's program does not accept its clients, never answers them, or ends their connections without a byte.",
+            mild if "the program may be busy, or its clients may be giving up a long poll";
+        LargePacketsLost = "large_packets_lost", Error,
+            "Connections stall because full-size packets are lost without an ICMP error, while small ones pass.",
+            mild if "one connection stalls, or clients of a server outside wait without giving up";
+        ConnectionsStall = "connections_stall", Error,
+            "The data of open connections does not arrive or is rejected, although the other end is there.",
+            mild if "one connection stalls, most clients outside are served, or a server outside may hang";
     }
 }
 
@@ -278,6 +304,12 @@ pub(super) fn is_harm(code: &str) -> bool {
     FindingKind::of(code).is_some_and(|kind| kind.declaration().subject == Subject::Harm)
 }
 
+/// Whether only a look into a container's sockets shows harm with this code.
+pub(super) fn is_stall(code: &str) -> bool {
+    use FindingKind::*;
+    matches!(FindingKind::of(code), Some(RequestsUnanswered | LargePacketsLost | ConnectionsStall))
+}
+
 /// Whether a fault with this code can make connections fail.
 pub(super) fn costs_connections(code: &str) -> bool {
     use FindingKind::*;
@@ -295,6 +327,7 @@ pub(super) fn costs_connections(code: &str) -> bool {
                 | KernelDiffers
                 | TunnelMissing
                 | AddressConflict
+                | WrongNeighbour
                 | ForeignProgram
                 | NoWayOut
                 | RepairRepeats

@@ -8,7 +8,10 @@
 //! | `kinds` | declares each kind of finding: its code, its severity, its meaning, and what it hides |
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
 //! | `harm`, `unsent` | make symptoms of the connections that fail |
-//! | `multicast` | makes symptoms of the broadcasts and multicasts that are dropped |
+//! | `drops`, `multicast` | make symptoms of the packets that keep being dropped |
+//! | `lookups` | makes a symptom of the names that the host's resolvers fail at |
+//! | `neighbours`, `routes` | make symptoms of a host's wrong neighbour entries, and of its routes that overlap a network |
+//! | `stalls` | makes symptoms of the connections that stall after their handshake |
 //! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
 //! | `history` | dates symptoms, and chooses those that the node announces |
@@ -34,6 +37,7 @@ mod announced;
 mod blame;
 mod compat;
 mod constraints;
+mod drops;
 mod endpoints;
 mod examination;
 mod floating;
@@ -42,13 +46,17 @@ mod history;
 mod host;
 mod kinds;
 mod labels;
+mod lookups;
 mod multicast;
+mod neighbours;
 mod outdated;
 mod paths;
 mod probing;
 mod readiness;
+mod routes;
 mod settings;
 mod split_data;
+mod stalls;
 mod surroundings;
 mod symptoms;
 #[cfg(test)]
@@ -64,6 +72,7 @@ use self::absent::{Absence, Absent};
 pub use self::agent::{AgentObservation, Certificate, ManagerContact};
 pub use self::announced::AnnouncedFaults;
 pub use self::compat::findings_in;
+pub use self::drops::drop_symptoms;
 pub use self::endpoints::{EndpointObservation, Interface, Listener, without_exit};
 pub use self::examination::Examination;
 use self::examination::Paths;
@@ -71,9 +80,13 @@ pub use self::harm::{Complaint, Scene, is_cured};
 pub use self::history::History;
 pub use self::host::{Disk, HeldPort, HostObservation, Usage};
 pub use self::kinds::{FindingKind, KindDeclaration, Subject};
+pub use self::lookups::{LookupFailure, LookupLog, PastLookup, ResolverTrial};
 pub use self::multicast::multicast_symptoms;
+pub use self::neighbours::PermanentNeighbour;
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::readiness::{FactsProgress, Progress};
+pub use self::routes::{HostRoute, SubnetUse};
+pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpCounters, TcpSocket, Watch};
 pub use self::surroundings::{DeadEnd, Surroundings};
 pub use self::symptoms::of_lone_host;
 pub(crate) use self::text::list;
@@ -123,6 +136,7 @@ fn explain(
 ) -> Vec<Finding> {
     let mut findings = absent::findings(examination, absent);
     findings.extend(paths::findings(examination, paths, absent));
+    neighbours::hide_effects(examination, absent, &mut findings);
     findings.extend(of_settings);
     symptoms::add_findings(examination, absent, &mut findings);
     findings.sort_by_key(|finding| Reverse(finding.severity));

@@ -9,7 +9,7 @@ use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::absent::Absent;
-use super::kinds::{FindingKind, causes_of, costs_connections, hides, is_harm};
+use super::kinds::{FindingKind, causes_of, costs_connections, hides, is_harm, is_stall};
 use super::text::{list, printable};
 use crate::cluster::facts::{Report, Symptom};
 
@@ -83,22 +83,46 @@ fn add_harms(
     mut harms: Vec<Vec<(String, &Symptom)>>,
     findings: &mut Vec<Finding>,
 ) {
-    // What a server does explains what its clients see.
-    harms.sort_by_key(|symptoms| !FindingKind::ClientsUnanswered.is(&symptoms[0].1.kind));
+    // What a server does explains what its clients see, and a stall without a known cause comes last.
+    harms.sort_by_key(|symptoms| {
+        let kind = &symptoms[0].1.kind;
+        (!FindingKind::ClientsUnanswered.is(kind), is_stall(kind), FindingKind::ConnectionsStall.is(kind))
+    });
     for symptoms in harms {
         let harm = merge(&symptoms, examination.now);
         let towards = examination.place(symptoms.iter().flat_map(|(_, it)| it.towards.iter().copied())).nodes;
         let is_involved = |name: &String| {
             harm.place.endpoints.contains(name) || symptoms.iter().any(|(_, it)| it.servers.contains(name))
         };
-        let is_at_server = FindingKind::ClientsUnanswered.is(&harm.kind);
+        let is_at_server = [FindingKind::ClientsUnanswered, FindingKind::RequestsUnanswered]
+            .iter()
+            .any(|it| it.is(&harm.kind));
+        let has_servers = symptoms.iter().any(|(_, it)| !it.servers.is_empty());
+        let explains_stall = |it: &Finding| match (FindingKind::of(&harm.kind), FindingKind::of(&it.kind)) {
+            (Some(FindingKind::LargePacketsLost), Some(FindingKind::SmallMtu)) => {
+                it.place.nodes.iter().any(|node| towards.contains(node))
+            }
+            (Some(FindingKind::ConnectionsStall), Some(FindingKind::LargePacketsLost)) => true,
+            (Some(FindingKind::ConnectionsStall), Some(FindingKind::PublishedPortFails)) => {
+                !has_servers && !towards.is_empty()
+            }
+            (Some(FindingKind::ConnectionsStall), Some(FindingKind::RequestsUnanswered)) => symptoms
+                .iter()
+                .any(|(_, symptom)| symptom.servers.iter().any(|name| it.place.endpoints.contains(name))),
+            (Some(FindingKind::ConnectionsStall), _) => {
+                is_harm(&it.kind) && !is_stall(&it.kind) && it.place.endpoints.iter().any(is_involved)
+            }
+            _ => false,
+        };
         let explains = |it: &&mut Finding| match &it.place {
+            _ if explains_stall(it) => true,
             _ if !costs_connections(&it.kind) || it.kind == harm.kind => false,
             Place { nodes, service: None, endpoints, .. } if endpoints.is_empty() => {
                 let is_on_the_way = |node| harm.place.nodes.contains(node) || towards.contains(node);
                 let is_for_outside =
                     [FindingKind::NoWayOut, FindingKind::FirewallBlocks].iter().any(|kind| kind.is(&it.kind));
-                let stays_inside = is_for_outside && FindingKind::ConnectionsFail.is(&harm.kind);
+                let stays_inside = is_for_outside
+                    && (FindingKind::ConnectionsFail.is(&harm.kind) || is_stall(&harm.kind) && has_servers);
                 // These packets have arrived, so the way is not at fault.
                 !is_at_server && !stays_inside && nodes.iter().any(is_on_the_way)
             }

@@ -1,12 +1,17 @@
 //! A cluster in which tests seed faults, and read the findings.
 
 mod announced;
+mod drops;
 mod endpoints;
 mod labels;
+mod lookups;
+mod neighbours;
 mod nodes;
 mod outdated;
 mod paths;
 mod readiness;
+mod stalls;
+mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

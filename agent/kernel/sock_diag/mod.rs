@@ -1,0 +1,242 @@
+//! Lists the TCP sockets of the calling thread's network namespace, and tells of those that end (sock_diag(7)).
+//!
+//! All namespaces share one table of connections, and a listing walks all of it. So the namespace's own sums decide first
+//! whether there is anything to list.
+
+mod message;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+
+use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+use netlink_sys::{Socket, SocketAddr};
+use overlay_core::diagnosis::doctor::{AcceptQueue, TcpCounters, TcpSocket};
+
+use self::message::{
+    ATTRIBUTES, CLOSE_WAIT, CLOSING, ESTABLISHED, FIN_WAIT1, FIN_WAIT2, LAST_ACK, LISTEN, SYN_SENT,
+};
+use crate::clock;
+
+/// `SOCK_DIAG_BY_FAMILY`.
+const BY_FAMILY: u16 = 20;
+
+/// The lengths of `struct nlmsghdr` and `struct inet_diag_req_v2`.
+const HEADER_LEN: usize = 16;
+const REQUEST_LEN: usize = 56;
+
+/// The kernel's datagrams have at most 32 KiB.
+const BUFFER_LEN: usize = 1 << 16;
+
+/// The bits of the groups `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
+const TCP_DESTROY: u32 = 0b101;
+
+/// How many ended sockets are read at a time.
+const MAX_ENDED: usize = 512;
+
+/// The listening sockets of a namespace, and the address families in which it has other sockets.
+pub struct Tables {
+    /// The listening sockets.
+    pub queues: Vec<AcceptQueue>,
+    families: Vec<i32>,
+}
+
+impl Tables {
+    /// Reads them. That costs little.
+    ///
+    /// # Errors
+    /// The kernel lacks `CONFIG_INET_TCP_DIAG`.
+    pub fn read() -> io::Result<Self> {
+        let (mut queues, mut families, sums) = (Vec::new(), Vec::new(), Sums::read());
+        for (family, in_use) in [libc::AF_INET, libc::AF_INET6].into_iter().zip(sums.in_use) {
+            let before = queues.len();
+            if in_use > 0 {
+                dump(family, &[LISTEN], |message| queues.extend(message::queue(message)))?;
+            }
+            families.extend((in_use > queues.len() - before || sums.closed > 0).then_some(family));
+        }
+        Ok(Self { queues, families })
+    }
+
+    /// Whether there is no socket at all.
+    pub fn is_empty(&self) -> bool {
+        self.queues.is_empty() && self.families.is_empty()
+    }
+
+    /// Calls `found` with each connection that is past its handshake, and that not both ends are done with.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn connections(&self, mut found: impl FnMut(&TcpSocket)) -> io::Result<()> {
+        let states = [ESTABLISHED, FIN_WAIT1, FIN_WAIT2, CLOSE_WAIT, LAST_ACK, CLOSING];
+        self.families.iter().try_for_each(|family| sockets(*family, &states, &mut found))
+    }
+}
+
+/// The connections that have sent their SYN, and have no answer yet.
+///
+/// # Errors
+/// The kernel lacks `CONFIG_INET_TCP_DIAG`.
+pub(crate) fn opening() -> io::Result<Vec<TcpSocket>> {
+    let mut found = Vec::new();
+    for family in Tables::read()?.families {
+        sockets(family, &[SYN_SENT], |socket| found.push(*socket))?;
+    }
+    Ok(found)
+}
+
+/// Tells of the connections that end, as `ss --events` does. Only while it exists does their end cost the kernel anything.
+pub struct Endings(Socket);
+
+impl Endings {
+    /// Subscribes. The socket stays in the calling thread's namespace.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn open() -> io::Result<Self> {
+        let mut socket = Socket::new(NETLINK_SOCK_DIAG)?;
+        socket.bind(&SocketAddr::new(0, TCP_DESTROY))?;
+        socket.set_non_blocking(true)?;
+        Ok(Self(socket))
+    }
+
+    /// Calls `found` with those since the last call, and never waits. Of very many, the kernel keeps only the first.
+    pub fn read(&self, mut found: impl FnMut(&TcpSocket)) {
+        let (mut datagram, now) = (Vec::with_capacity(1 << 12), clock::since_boot());
+        for _ in 0..MAX_ENDED {
+            datagram.clear();
+            match self.0.recv(&mut datagram, 0) {
+                Ok(_) => datagram
+                    .get(HEADER_LEN..)
+                    .and_then(|it| message::socket(it, now))
+                    .iter()
+                    .for_each(&mut found),
+                Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => {}
+                Err(_) => return,
+            }
+        }
+    }
+}
+
+/// The namespace's counters. One that cannot be read is 0.
+pub fn counters() -> TcpCounters {
+    let text = read("snmp") + &read("netstat");
+    // A line of names is followed by a line of values.
+    let pairs =
+        text.lines().zip(text.lines().skip(1)).step_by(2).filter(|(names, _)| names.starts_with("Tcp"));
+    let pairs = Vec::from_iter(pairs.flat_map(|(names, values)| names.split(' ').zip(values.split(' '))));
+    let value =
+        |name| pairs.iter().find(|it| it.0 == name).and_then(|it| it.1.parse::<u64>().ok()).unwrap_or(0);
+    TcpCounters {
+        accepted: value("PassiveOpens"),
+        aborts: value("TCPAbortOnData") + value("TCPAbortOnClose"),
+        segments_sent: value("TCPOrigDataSent"),
+    }
+}
+
+/// The numbers of the namespace's TCP sockets.
+pub(crate) struct Sums {
+    /// Those of IPv4 and of IPv6 that listen or are connected.
+    in_use: [usize; 2],
+    /// Those in TIME-WAIT, and those in FIN-WAIT-2 that no program has.
+    closed: usize,
+}
+
+impl Sums {
+    pub(crate) fn read() -> Self {
+        let value = |text: &str, name: &str| {
+            let mut words = text.lines().find(|line| line.starts_with("TCP"))?.split(' ');
+            words.find(|word| *word == name).and_then(|_| words.next()?.parse().ok())
+        };
+        let (four, six) = (read("sockstat"), read("sockstat6"));
+        let in_use = [&four, &six].map(|text| value(text, "inuse").unwrap_or(0));
+        Self { in_use, closed: value(&four, "tw").unwrap_or(0) }
+    }
+
+    pub(crate) const fn total(&self) -> usize {
+        self.in_use[0] + self.in_use[1] + self.closed
+    }
+}
+
+/// A kernel without IPv6 lacks some of these files.
+fn read(name: &str) -> String {
+    fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap_or_default()
+}
+
+fn sockets(family: i32, states: &[u8], mut found: impl FnMut(&TcpSocket)) -> io::Result<()> {
+    dump(family, states, |message| message::socket(message, clock::since_boot()).iter().for_each(&mut found))
+}
+
+/// Calls `found` with the message about each socket of an address family in one of these states. The list is never in memory
+/// as a whole.
+fn dump(family: i32, states: &[u8], mut found: impl FnMut(&[u8])) -> io::Result<()> {
+    let mut request = [0; HEADER_LEN + REQUEST_LEN];
+    request[..4].copy_from_slice(&((HEADER_LEN + REQUEST_LEN) as u32).to_ne_bytes());
+    request[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
+    request[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
+    request[16..19].copy_from_slice(&[family as u8, libc::IPPROTO_TCP as u8, ATTRIBUTES]);
+    request[20..24].copy_from_slice(&states.iter().fold(0_u32, |all, state| all | 1 << state).to_ne_bytes());
+    let socket = Socket::new(NETLINK_SOCK_DIAG)?;
+    socket.send(&request, 0)?;
+    let mut datagram = Vec::with_capacity(BUFFER_LEN);
+    loop {
+        datagram.clear();
+        socket.recv(&mut datagram, 0)?;
+        let mut rest = datagram.as_slice();
+        while let [a, b, c, d, e, f, ..] = *rest {
+            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+            let body = rest.get(HEADER_LEN..length).ok_or(ErrorKind::InvalidData)?;
+            if u16::from_ne_bytes([e, f]) != BY_FAMILY {
+                // `NLMSG_DONE` and `NLMSG_ERROR` both begin with a negative error number, or 0.
+                let error = body.first_chunk().map(|it| i32::from_ne_bytes(*it)).filter(|error| *error < 0);
+                return error.map_or(Ok(()), |error| Err(io::Error::from_raw_os_error(-error)));
+            }
+            found(body);
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Duration;
+
+    use overlay_core::diagnosis::doctor::Phase;
+
+    use super::*;
+    use crate::testing::in_own_netns;
+
+    #[test]
+    fn a_connection_is_seen_from_the_accept_queue_to_its_end() {
+        in_own_netns(async || {
+            assert!(Tables::read().unwrap().is_empty());
+            let (listener, endings) = (TcpListener::bind("[::]:80").unwrap(), Endings::open().unwrap());
+            assert_eq!(Tables::read().unwrap().queues, [AcceptQueue { port: 80, is_full: false }]);
+            let wait_for = async |is_it: fn(&TcpSocket) -> bool| loop {
+                let mut all = Vec::new();
+                Tables::read().unwrap().connections(|it| all.push(*it)).unwrap();
+                endings.read(|it| all.push(*it));
+                if let Some(socket) = all.into_iter().find(|it| it.own.port() == 80 && is_it(it)) {
+                    return socket;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            };
+            let mut client = TcpStream::connect("127.0.0.1:80").unwrap();
+            client.write_all(b"request").unwrap();
+            let queued = wait_for(|it| it.unread == 7).await;
+            assert_eq!((queued.phase, queued.has_owner), (Phase::Open, false));
+            assert_eq!((queued.other, queued.segments_received), (client.local_addr().unwrap(), 1));
+
+            let (mut server, _) = listener.accept().unwrap();
+            server.read_exact(&mut [0; 4]).unwrap();
+            server.write_all(b"no").unwrap();
+            let served = wait_for(|it| it.acked == 2).await;
+            assert_eq!((served.has_owner, served.sent, served.received, served.unread), (true, 2, 7, 3));
+            drop(server);
+            let ended = wait_for(|it| it.phase == Phase::Ended).await;
+            assert_eq!((ended.id, ended.sent), (queued.id, 2));
+            assert_eq!((counters().accepted, counters().aborts), (1, 1));
+        });
+    }
+}

@@ -1,0 +1,190 @@
+//! Looks into the containers for connections that stall after their handshake.
+//!
+//! A first look lasts about as long as the probes of the paths. Only a container that is suspect then is watched for longer.
+
+mod look;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use overlay_api::model::{EndpointId, Name, NetnsId, NodeId};
+use overlay_core::cluster::facts::{Report, Symptom, View};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::diagnosis::doctor::{Container, Depth, PINGS, Reach, Scene, Watch};
+use overlayd_cluster::peers::table::BACKENDS_ANSWER;
+use overlayd_cluster::peers::wire::BackendsRequest;
+use overlayd_kernel::clock;
+use overlayd_kernel::mtu::pings;
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use self::look::Look;
+use crate::node::state::{AgentState, MemberHandle};
+
+/// How long the first look lasts, and until when a node with many sockets may begin it.
+const FIRST_LOOK: Duration = Duration::from_millis(600);
+const TIME_TO_BEGIN: Duration = Duration::from_secs(3);
+
+/// A suspect is listed again after each round.
+const ROUND: Duration = Duration::from_millis(1400);
+const ROUNDS: usize = 2;
+
+/// How long backends are watched for an answer. The result must arrive within the rounds.
+const SIBLING_LOOK: Duration = Duration::from_millis(2500);
+
+/// The limits of one examination: containers that are watched for longer, ports that are compared, and addresses that get pings.
+const MAX_SUSPECTS: usize = 32;
+const MAX_COMPARED: usize = 4;
+const MAX_PINGED: usize = 4;
+
+/// What this node remembers of its containers' sockets.
+#[derive(Default)]
+pub(super) struct Watches(BTreeMap<NetnsId, Arc<Mutex<Watch>>>);
+
+impl Watches {
+    pub(super) async fn observe(
+        &mut self,
+        state: &AgentState,
+        before: &Report,
+        depth: Depth,
+    ) -> Vec<Symptom> {
+        let Some(member) = &state.member else { return Vec::new() };
+        let (intent, snapshot, start) = (member.intent(), member.snapshot(), Instant::now());
+        let scene = scene(state, member, &intent, &snapshot.view);
+        let containers = Container::all(&scene);
+        let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
+        self.0.retain(|id, _| present.contains(id));
+        let due = containers.into_iter().filter(|it| it.is_due(before, depth));
+        let due = Vec::from_iter(due.map(|it| {
+            let watch = Arc::clone(self.0.entry(it.netns.id).or_default());
+            (it, watch)
+        }));
+        let looks = Look::begin_all(due, start + TIME_TO_BEGIN).await;
+        Look::follow(&looks, start + FIRST_LOOK, || false).await;
+
+        let (mut suspects, mut looks): (Vec<_>, Vec<_>) = looks.into_iter().partition(Look::is_suspect);
+        // Further suspects are not judged, because one listing cannot show that a queue stands still.
+        suspects.truncate(MAX_SUSPECTS);
+        looks.retain(|look| !look.watch.lock().paths_to_measure(clock::since_boot()).is_empty());
+        let comparison = compare(state, member, &scene, doubts(&suspects));
+        looks.extend(tokio::select! {
+            suspects = watch_longer(suspects) => suspects,
+            never = comparison => match never {},
+        });
+
+        let paths = looks.iter().flat_map(|look| look.watch.lock().paths_to_measure(clock::since_boot()));
+        let reaches = measure(BTreeMap::from_iter(paths)).await;
+        let now = clock::since_boot();
+        looks
+            .iter()
+            .flat_map(|look| look.container.symptoms(&scene, &look.watch.lock(), &reaches, now))
+            .collect()
+    }
+}
+
+/// Whether one of these backends on this node answers requests. It waits for one to do so.
+pub(crate) async fn backends_answer(state: &AgentState, request: &BackendsRequest) -> bool {
+    let Some(member) = &state.member else { return false };
+    let (intent, snapshot, end) = (member.intent(), member.snapshot(), Instant::now() + SIBLING_LOOK);
+    let mut containers = Container::all(&scene(state, member, &intent, &snapshot.view));
+    containers.retain(|it| request.backends.iter().take(MAX_SUSPECTS).any(|id| it.endpoints.contains(id)));
+    let looks =
+        Look::begin_all(Vec::from_iter(containers.into_iter().map(|it| (it, Arc::default()))), end).await;
+    let answers = || looks.iter().any(|look| look.watch.lock().answers(request.port, clock::since_boot()));
+    Look::follow(&looks, end, &answers).await;
+    answers()
+}
+
+fn scene<'a>(state: &'a AgentState, member: &MemberHandle, intent: &'a Intent, view: &'a View) -> Scene<'a> {
+    let boot = clock::since_epoch().saturating_sub(clock::since_boot());
+    Scene { me: member.node, intent, view, attachments: &state.attachments, boot }
+}
+
+async fn watch_longer(mut suspects: Vec<Look>) -> Vec<Look> {
+    for _ in 0..ROUNDS {
+        let is_cleared = || !suspects.iter().any(Look::is_suspect);
+        Look::follow(&suspects, Instant::now() + ROUND, is_cleared).await;
+        let listings = Vec::from_iter(suspects.into_iter().map(Look::list_again));
+        suspects = join_all(listings).await.into_iter().flatten().collect();
+        if !suspects.iter().any(Look::is_suspect) {
+            break;
+        }
+    }
+    suspects
+}
+
+/// The backends on this node that may fail their clients on one port.
+#[derive(Default)]
+struct Doubt {
+    backends: BTreeSet<EndpointId>,
+    watches: Vec<Arc<Mutex<Watch>>>,
+}
+
+fn doubts(suspects: &[Look]) -> BTreeMap<(Name, u16), Doubt> {
+    let mut doubts = BTreeMap::<_, Doubt>::new();
+    for Look { container, watch, .. } in suspects {
+        let Some(service) = &container.service else { continue };
+        for port in watch.lock().doubtful_ports(clock::since_boot()) {
+            let doubt = doubts.entry((service.clone(), port)).or_default();
+            doubt.backends.extend(&container.endpoints);
+            doubt.watches.push(Arc::clone(watch));
+        }
+    }
+    doubts
+}
+
+/// Tells the watches if other backends answer. It never ends, so that the rounds decide how long an examination takes.
+async fn compare(
+    state: &AgentState,
+    member: &MemberHandle,
+    scene: &Scene<'_>,
+    doubts: BTreeMap<(Name, u16), Doubt>,
+) -> Infallible {
+    let mut questions = FuturesUnordered::new();
+    for ((service, port), doubt) in doubts.iter().take(MAX_COMPARED) {
+        for (node, backends) in Container::siblings(scene, service, &doubt.backends) {
+            questions.push(async move {
+                if ask(state, member, scene, node, BackendsRequest { backends, port: *port }).await {
+                    doubt
+                        .watches
+                        .iter()
+                        .for_each(|watch| watch.lock().note_sibling(*port, clock::since_boot()));
+                }
+            });
+        }
+    }
+    while questions.next().await.is_some() {}
+    std::future::pending().await
+}
+
+/// A node that is away or too old to answer gives no reason to expect an answer.
+async fn ask(
+    state: &AgentState,
+    member: &MemberHandle,
+    scene: &Scene<'_>,
+    node: NodeId,
+    request: BackendsRequest,
+) -> bool {
+    match scene.intent.nodes.get(&node) {
+        _ if node == member.node => backends_answer(state, &request).await,
+        Some(node) => member.peers.ask(node, BACKENDS_ANSWER, &request).await.unwrap_or(false),
+        None => false,
+    }
+}
+
+async fn measure(paths: BTreeMap<IpAddr, u16>) -> BTreeMap<IpAddr, Reach> {
+    let ping = |(address, full): (IpAddr, u16)| {
+        spawn_blocking(move || {
+            Some((address, Reach::of(&pings::replies(address, &Reach::sizes(full), PINGS).ok()?)?))
+        })
+    };
+    let pings = Vec::from_iter(paths.into_iter().take(MAX_PINGED).map(ping));
+    join_all(pings).await.into_iter().flatten().flatten().collect()
+}

@@ -1,0 +1,319 @@
+//! Finds programs that leave their clients without an answer.
+//!
+//! A socket that has got data and sends none may belong to a long poll or to a one-way stream. So waiting alone is never a fault.
+//! It is one if the program does not accept, does not read or resets. If clients only give up or are sent away, there must be a
+//! reason to expect an answer: other backends answer on that port, or this one has done so before.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::socket::{AcceptQueue, Phase, TcpCounters, TcpSocket};
+use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
+
+/// A program that works accepts, reads and answers an ordinary request within this time.
+const PROMPT: Duration = Duration::from_secs(2);
+
+/// Requests that were never read count for this long after the program has answered others.
+const UNREAD_LASTS: Duration = Duration::from_secs(5);
+
+/// How long it is remembered that another backend answers.
+const SIBLING_LASTS: Duration = Duration::from_secs(60);
+
+/// More than this is a stream, and no request.
+const MAX_REQUEST_BYTES: u64 = 32 << 10;
+const MAX_REQUEST_SEGMENTS: u32 = 24;
+
+/// How many failures of one port are kept.
+const MAX_FAILURES: usize = 1000;
+
+/// What a program does to its clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Neglect {
+    /// It leaves them in the accept queue.
+    Unaccepted,
+    /// It has not read the request when the client gives up.
+    Unread,
+    /// It has read the request, and does not notice that the client gives up.
+    Held,
+    /// The client gives up.
+    Unanswered,
+    /// It resets the connection without a byte.
+    Reset,
+    /// It closes the connection without a byte.
+    Closed,
+}
+
+/// A port whose clients get no answer.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Neglected {
+    pub(super) port: u16,
+    pub(super) how: Neglect,
+    /// The client of each connection that has suffered.
+    pub(super) clients: Vec<IpAddr>,
+    pub(super) is_certain: bool,
+    pub(super) is_queue_full: bool,
+    pub(super) sibling_answers: bool,
+}
+
+/// The ports on which a container listens.
+#[derive(Debug, Default)]
+pub(super) struct Serving {
+    is_backend: bool,
+    ports: BTreeMap<u16, Port>,
+    /// As of the last listing.
+    counters: TcpCounters,
+    /// Whether they showed resets of many of the new connections.
+    resets_often: bool,
+    /// The connections that have ended with a reset since then. Only the counters show which end has sent it.
+    reset: Vec<TcpSocket>,
+}
+
+#[derive(Debug, Default)]
+struct Port {
+    /// When the program last sent data, and when it last did so soon after a request.
+    sent_at: Option<Duration>,
+    answered_at: Option<Duration>,
+    sibling_answered_at: Option<Duration>,
+    failures: BTreeMap<u64, Failure>,
+    /// Whether a connection has left the accept queue during this look.
+    accepts: bool,
+    /// The clients that were in the accept queue during this look.
+    queued: BTreeMap<u64, TcpSocket>,
+    is_queue_full: bool,
+    /// The clients that wait for their first byte in this listing and since when, and whether some have done so for long.
+    waiting: Vec<(IpAddr, Duration)>,
+    has_patient_clients: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Failure {
+    how: Neglect,
+    client: IpAddr,
+    at: Duration,
+}
+
+impl Serving {
+    pub(super) fn begin(&mut self, is_backend: bool) {
+        (self.is_backend, self.resets_often) = (is_backend, false);
+        self.reset.clear();
+        for port in self.ports.values_mut() {
+            (port.accepts, port.queued) = Default::default();
+        }
+    }
+
+    pub(super) fn list(&mut self, queues: &[AcceptQueue], counters: TcpCounters, now: Duration) {
+        self.count(counters);
+        let mut before = std::mem::take(&mut self.ports);
+        for queue in queues {
+            let port = self.ports.entry(queue.port).or_insert_with(|| {
+                let mut port = before.remove(&queue.port).unwrap_or_default();
+                port.failures.retain(|_, failure| now < failure.at + RECENT);
+                Port { is_queue_full: false, waiting: Vec::new(), has_patient_clients: false, ..port }
+            });
+            port.is_queue_full |= queue.is_full;
+        }
+    }
+
+    fn count(&mut self, counters: TcpCounters) {
+        let before = std::mem::replace(&mut self.counters, counters);
+        let accepted = counters.accepted.saturating_sub(before.accepted);
+        let aborts = counters.aborts.saturating_sub(before.aborts);
+        self.resets_often = aborts >= MIN_VICTIMS as u64 && (accepted / 10..=accepted).contains(&aborts);
+        let ended = self.reset.len() as u64;
+        let is_by_program = 2 * aborts >= ended;
+        // Some servers end each connection with a reset after they have answered.
+        let is_mute = 2 * counters.segments_sent.saturating_sub(before.segments_sent) < ended;
+        for socket in self.reset.drain(..) {
+            let how = match socket.phase {
+                Phase::Aborted if !is_mute => continue,
+                _ if is_by_program => Neglect::Reset,
+                _ => Neglect::Closed,
+            };
+            self.ports.entry(socket.own.port()).and_modify(|port| port.fail(&socket, how));
+        }
+    }
+
+    /// Returns whether the other end has opened the connection.
+    pub(super) fn see(&mut self, socket: &TcpSocket) -> bool {
+        let Some(port) = self.ports.get_mut(&socket.own.port()) else { return false };
+        let is_reset = match socket.phase {
+            Phase::Aborted => true,
+            // The program has sent no FIN, or the request has come after it.
+            Phase::Ended => has_unanswered_request(socket) && (socket.acked == 0 || socket.received == 0),
+            _ => false,
+        };
+        if matches!(socket.phase, Phase::Open | Phase::PeerClosed) && !socket.has_owner {
+            // A client that has left at once without a word only wanted to know whether the port is open.
+            if socket.phase == Phase::Open || socket.segments_received > 0 || patience(socket) >= MIN_PATIENCE
+            {
+                port.queued.insert(socket.id, *socket);
+            }
+            return true;
+        }
+        port.accepts |= port.queued.remove(&socket.id).is_some() || socket.phase == Phase::Aborted;
+        if is_reset && (socket.phase == Phase::Aborted || socket.since_received < MIN_PATIENCE) {
+            self.reset.push(*socket);
+        } else {
+            port.see(socket);
+        }
+        true
+    }
+
+    pub(super) fn is_suspect(&self, now: Duration) -> bool {
+        let is_silent = |port: &Port| !port.has_sent_within(PROMPT, now);
+        let is_suspect = |port: &Port| {
+            let can_compare = self.is_backend || port.answered_at.is_some();
+            !port.accepts
+                && port.queued.values().any(|it| is_silent(port) || it.since_received >= MIN_PATIENCE)
+                || port.failures(now).any(|failure| can_compare || failure.how != Neglect::Closed)
+                || can_compare && is_silent(port) && !port.waiting.is_empty() && !port.has_patient_clients
+        };
+        self.ports.iter().any(|(number, port)| is_suspect(port) || is_silent(port) && self.has_reset(*number))
+            || self.resets_often && self.ports.values().all(is_silent)
+    }
+
+    pub(super) fn doubtful_ports(&self, now: Duration) -> Vec<u16> {
+        let is_doubtful = |(number, port): &(&u16, &Port)| {
+            let may_fail = !port.waiting.is_empty() || self.has_reset(**number);
+            !port.sibling_answers(now)
+                && (port.failures(now).next().is_some() || may_fail && !port.has_sent_within(PROMPT, now))
+        };
+        self.ports.iter().filter(is_doubtful).map(|(number, _)| *number).collect()
+    }
+
+    fn has_reset(&self, port: u16) -> bool {
+        self.reset.iter().any(|socket| socket.own.port() == port)
+    }
+
+    pub(super) fn answers(&self, port: u16, now: Duration) -> bool {
+        self.ports.get(&port).and_then(|port| port.answered_at).is_some_and(|at| now < at + RECENT)
+    }
+
+    pub(super) fn note_sibling(&mut self, port: u16, now: Duration) {
+        self.ports.entry(port).and_modify(|port| port.sibling_answered_at = Some(now));
+    }
+
+    pub(super) fn neglected(&self, now: Duration) -> impl Iterator<Item = Neglected> {
+        self.ports.iter().filter_map(move |(number, port)| {
+            let (how, clients, is_certain) = port.unaccepted().or_else(|| port.unanswered(now))?;
+            let (is_queue_full, sibling_answers) = (port.is_queue_full, port.sibling_answers(now));
+            Some(Neglected { port: *number, how, clients, is_certain, is_queue_full, sibling_answers })
+        })
+    }
+}
+
+impl Port {
+    fn see(&mut self, socket: &TcpSocket) {
+        if socket.sent > 0 || socket.pending > 1 {
+            let at = Some(socket.at(socket.since_sent));
+            self.sent_at = self.sent_at.max(at);
+            if socket.segments_received > 0 && socket.since_received < socket.since_sent + PROMPT {
+                self.answered_at = self.answered_at.max(at);
+            }
+            self.failures.remove(&socket.id);
+        }
+        // A request that has not arrived whole is the network's fault.
+        if !has_unanswered_request(socket) || socket.has_gap || socket.received == 0 {
+            return;
+        }
+        let (waited, patience) = (socket.since_received, patience(socket));
+        let has_given_up = (MIN_PATIENCE..=MAX_PATIENCE).contains(&patience);
+        let is_stuck = waited >= PROMPT && socket.since_heard >= MIN_PATIENCE;
+        match socket.phase {
+            Phase::Open if waited > MAX_PATIENCE => self.has_patient_clients = true,
+            Phase::Open if self.waiting.len() < MAX_FAILURES => {
+                self.waiting.push((socket.other.ip(), socket.at(waited)));
+            }
+            Phase::PeerClosed if is_stuck && patience >= MIN_PATIENCE && socket.unread >= socket.received => {
+                self.fail(socket, Neglect::Unread);
+            }
+            Phase::PeerClosed if has_given_up && is_stuck => self.fail(socket, Neglect::Held),
+            Phase::PeerClosed if has_given_up => self.fail(socket, Neglect::Unanswered),
+            Phase::Ended if self.failures.contains_key(&socket.id) => {}
+            Phase::Ended if has_given_up => self.fail(socket, Neglect::Unanswered),
+            Phase::Ended if waited < MIN_PATIENCE => self.fail(socket, Neglect::Closed),
+            _ => {}
+        }
+    }
+
+    fn fail(&mut self, socket: &TcpSocket, how: Neglect) {
+        if socket.since_heard < RECENT {
+            let failure = Failure { how, client: socket.other.ip(), at: socket.at(socket.since_heard) };
+            self.failures.insert(socket.id, failure);
+        }
+        if self.failures.len() > MAX_FAILURES {
+            self.failures.pop_first();
+        }
+    }
+
+    fn has_sent_within(&self, time: Duration, now: Duration) -> bool {
+        self.sent_at.is_some_and(|at| now < at + time)
+    }
+
+    fn sibling_answers(&self, now: Duration) -> bool {
+        self.sibling_answered_at.is_some_and(|at| now < at + SIBLING_LASTS)
+    }
+
+    /// The recent failures since the program last sent anything.
+    fn failures(&self, now: Duration) -> impl Iterator<Item = &Failure> {
+        self.failures.values().filter(move |failure| {
+            let lasts = if failure.how == Neglect::Unread { UNREAD_LASTS } else { Duration::ZERO };
+            now < failure.at + RECENT && self.sent_at.is_none_or(|sent_at| sent_at < failure.at + lasts)
+        })
+    }
+
+    /// A queue that moves belongs to a busy program, and not to one that hangs.
+    fn unaccepted(&self) -> Option<(Neglect, Vec<IpAddr>, bool)> {
+        let longest = self.queued.values().map(|it| it.since_received).max()?;
+        let has_given_up = |it: &TcpSocket| it.phase == Phase::PeerClosed && patience(it) >= MIN_PATIENCE;
+        let is_certain =
+            self.is_queue_full || longest > MAX_PATIENCE || self.queued.values().any(has_given_up);
+        let clients = Vec::from_iter(self.queued.values().map(|it| it.other.ip()));
+        let is_stuck =
+            !self.accepts && longest >= PROMPT && (self.is_queue_full || clients.len() >= MIN_VICTIMS);
+        is_stuck.then_some((Neglect::Unaccepted, clients, is_certain))
+    }
+
+    fn unanswered(&self, now: Duration) -> Option<(Neglect, Vec<IpAddr>, bool)> {
+        let count = |how| self.failures(now).filter(|failure| failure.how == how).count();
+        let mut clients = Vec::from_iter(self.failures(now).map(|failure| failure.client));
+        if let Some(how) =
+            [Neglect::Unread, Neglect::Reset].into_iter().find(|how| count(*how) >= MIN_VICTIMS)
+        {
+            return Some((how, clients, true));
+        }
+        let is_closed = 2 * (count(Neglect::Closed) + count(Neglect::Reset)) > clients.len();
+        let how = if is_closed { Neglect::Closed } else { Neglect::Unanswered };
+        let (are_many, sibling_answers) = (clients.len() >= MIN_VICTIMS, self.sibling_answers(now));
+        if are_many && sibling_answers {
+            return Some((how, clients, true));
+        }
+        let is_likely = if sibling_answers {
+            // One client that sends request after request fails only once or twice during a look.
+            let has_given_up = !clients.is_empty() && !is_closed;
+            clients.extend(
+                self.waiting
+                    .iter()
+                    .filter(|(_, since)| now >= *since + MIN_PATIENCE)
+                    .map(|(client, _)| client),
+            );
+            has_given_up && clients.len() > 1
+        } else {
+            are_many && self.answered_at.is_some() || count(Neglect::Held) >= MIN_VICTIMS
+        };
+        (is_likely && !self.has_patient_clients).then_some((how, clients, false))
+    }
+}
+
+fn has_unanswered_request(socket: &TcpSocket) -> bool {
+    socket.sent == 0
+        && socket.pending <= 1
+        && socket.received <= MAX_REQUEST_BYTES
+        && (1..=MAX_REQUEST_SEGMENTS).contains(&socket.segments_received)
+}
+
+/// How long a client that has closed has waited after its request.
+const fn patience(socket: &TcpSocket) -> Duration {
+    socket.since_received.saturating_sub(socket.since_heard)
+}

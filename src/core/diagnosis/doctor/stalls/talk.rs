@@ -1,0 +1,197 @@
+//! Judges the connections of a container with one other end.
+//!
+//! A peer that has vanished looks the same from one socket. So a stall counts only with a sign that its peer is still there. A
+//! container that only receives sees next to nothing of what is lost, so pings of several sizes measure its path.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::reach::Reach;
+use super::socket::{Phase, TcpSocket};
+use super::{MAX_PATIENCE, MIN_PATIENCE, MIN_VICTIMS, RECENT};
+
+/// So many timeouts in a row are a stall. They take at least 1.4 s.
+const MIN_TIMEOUTS: u8 = 3;
+
+/// The same for a single connection. They take at least 6 s.
+const MIN_TIMEOUTS_ALONE: u8 = 5;
+
+/// The bytes from which on a segment may be too large for a path.
+pub(super) const LARGE: u64 = 1000;
+
+/// A client opens fewer connections at once. So many do not all begin just when it vanishes.
+const CROWD: usize = 8;
+
+/// Who the other end is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Side {
+    Inside,
+    OutsideClient,
+    OutsideServer,
+}
+
+/// The connections with one other end on one port of the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Talk {
+    pub(super) side: Side,
+    pub(super) peer: IpAddr,
+    pub(super) port: u16,
+}
+
+/// What does not arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Loss {
+    Large,
+    Any,
+    /// The answers of a server outside, if it sends any.
+    Answers,
+    /// The first request, for which a reset comes back.
+    Requests,
+}
+
+/// The stalled connections of one talk.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Stalled {
+    pub(super) talk: Talk,
+    pub(super) loss: Loss,
+    pub(super) count: usize,
+    /// Whether the container sends the data that is lost.
+    pub(super) is_sender: bool,
+    pub(super) is_certain: bool,
+}
+
+/// The sockets of one talk.
+pub(super) struct Sockets<'a> {
+    pub(super) all: Vec<&'a TcpSocket>,
+    pub(super) now: Duration,
+}
+
+impl Sockets<'_> {
+    fn delivered_at(&self, loss: Loss) -> Option<Duration> {
+        self.all.iter().filter(|it| !is_troubled(it)).filter_map(|it| delivered_at(it, loss)).max()
+    }
+
+    /// Retransmissions become rare, so a socket notices late that its path works again. A stall counts the shorter, the more
+    /// suggests that.
+    pub(super) fn stalls(&self) -> Vec<&TcpSocket> {
+        let [large, any] = [Loss::Large, Loss::Any].map(|loss| self.delivered_at(loss));
+        let counts = |it: &&TcpSocket| {
+            let has_others_pass = (if it.pending >= LARGE { large } else { any }) > Some(last_sign(it));
+            let lasts = match (matches!(it.phase, Phase::Open | Phase::OwnClosed), has_others_pass) {
+                (true, false) => 2 * RECENT,
+                (false, true) => RECENT / 4,
+                _ => RECENT,
+            };
+            // A client that resets its connection leaves no time for more.
+            let has_lasted = it.timeouts + u8::from(it.phase == Phase::Ended) >= MIN_TIMEOUTS
+                || it.has_gap && it.since_received > RECENT / 10;
+            is_troubled(it) && has_lasted && self.now < last_sign(it) + lasts
+        };
+        self.all.iter().copied().filter(counts).collect()
+    }
+
+    pub(super) fn has_lasting_stall(&self) -> bool {
+        self.stalls().iter().any(|it| it.phase == Phase::Open && it.timeouts >= MIN_TIMEOUTS_ALONE)
+    }
+
+    pub(super) fn stalled(&self, talk: Talk, reach: Option<Reach>, is_node: bool) -> Option<Stalled> {
+        let (mut stalls, is_narrow) = (self.stalls(), matches!(reach, Some(Reach::Narrow(_))));
+        // On a congested link, some connections starve while others make their way through the loss.
+        let struggles = |it: &&TcpSocket| {
+            it.has_retransmitted && delivered_at(it, Loss::Large).is_some_and(|at| self.now < at + RECENT / 4)
+        };
+        if !is_narrow && self.all.iter().any(struggles) {
+            return None;
+        }
+        let is_first_large = |it: &TcpSocket| it.pending >= LARGE && it.acked < LARGE;
+        let at_first_large = stalls.iter().filter(|it| is_first_large(it)).count();
+        let cannot_have_vanished =
+            talk.side != Side::OutsideClient || reach.is_some() || at_first_large >= CROWD;
+        let heard_at = self.all.iter().map(|it| it.at(it.since_heard)).max()?;
+        stalls.retain(|it| {
+            let heard_at = if is_node { it.at(it.since_heard) } else { heard_at };
+            is_narrow
+                || it.has_gap
+                || is_first_large(it) && (it.peer_has_gap || cannot_have_vanished)
+                || heard_at > it.at(it.stalled_for) + MIN_PATIENCE
+        });
+        let began_at = stalls.iter().map(|it| it.at(it.stalled_for)).max()?;
+        let is_large = |it: &&TcpSocket| it.pending >= LARGE || it.has_gap && it.segments_received > 0;
+        let small_ones_pass = stalls.iter().any(|it| it.has_gap || is_first_large(it))
+            || self.delivered_at(Loss::Any) > Some(began_at);
+        let only_large =
+            stalls.iter().all(is_large) && small_ones_pass && self.delivered_at(Loss::Large) < Some(began_at);
+        Some(Stalled {
+            talk,
+            loss: if is_narrow || only_large { Loss::Large } else { Loss::Any },
+            count: stalls.len(),
+            is_sender: stalls.iter().any(|it| it.timeouts > 0),
+            is_certain: true,
+        })
+    }
+
+    /// The connections that wait or have waited for more from a server, if no large segment has come from it since.
+    pub(super) fn starved(&self) -> Vec<&TcpSocket> {
+        let fed_at = self.all.iter().filter(|it| it.receives_large).map(|it| it.at(it.since_received)).max();
+        let waits = |it: &&TcpSocket| {
+            let is_waiting = match it.phase {
+                Phase::Unclosed => (MIN_PATIENCE..RECENT).contains(&it.since_heard),
+                _ => {
+                    it.sent > 0 && it.received < LARGE && it.since_sent.min(it.since_received) >= MIN_PATIENCE
+                }
+            };
+            is_waiting && fed_at < Some(it.at(it.since_heard))
+        };
+        self.all.iter().copied().filter(waits).collect()
+    }
+
+    /// A firewall that inspects data lets the handshake pass.
+    pub(super) fn resets(&self, talk: Talk) -> Option<Stalled> {
+        let served_at = self.all.iter().filter(|it| it.acked > 1).map(|it| it.at(it.since_sent)).max();
+        let counts =
+            |it: &&&TcpSocket| is_reset(it) && talk.port == it.other.port() && served_at < Some(it.seen_at);
+        let count = self.all.iter().filter(counts).count();
+        let is_fault =
+            count >= MIN_VICTIMS && 2 * count > self.all.iter().filter(|it| it.phase == Phase::Ended).count();
+        is_fault.then_some(Stalled { talk, loss: Loss::Requests, count, is_sender: true, is_certain: true })
+    }
+
+    /// A server whose data is stuck cannot close its side after the client has given up.
+    pub(super) fn starves(&self, talk: Talk, reach: Option<Reach>) -> Option<Stalled> {
+        let starved = (talk.side == Side::OutsideServer).then(|| self.starved())?;
+        let unclosed = starved.iter().filter(|it| it.phase == Phase::Unclosed).count();
+        let stalled = |loss, count, is_certain| Stalled { talk, loss, count, is_sender: false, is_certain };
+        if matches!(reach, Some(Reach::Narrow(_))) && starved.len() >= MIN_VICTIMS {
+            return Some(stalled(Loss::Large, starved.len(), unclosed > 0));
+        }
+        let is_unanswered = |it: &&TcpSocket| it.phase != Phase::Unclosed && it.since_sent <= MAX_PATIENCE;
+        let is_mute =
+            self.all.iter().all(|it| it.segments_received == 0) && starved.iter().any(is_unanswered);
+        (is_mute && unclosed >= MIN_VICTIMS).then(|| stalled(Loss::Answers, unclosed, false))
+    }
+}
+
+/// Whether data has timed out, or the first large segment is missing before later ones.
+pub(super) fn is_troubled(socket: &TcpSocket) -> bool {
+    socket.timeouts > 0 && socket.pending > 1 || socket.has_gap && !socket.receives_large
+}
+
+/// Whether a connection has ended at once after its first data, of which the other end has taken nothing.
+pub(super) fn is_reset(socket: &TcpSocket) -> bool {
+    (socket.phase, socket.acked, socket.received, socket.timeouts) == (Phase::Ended, 1, 0, 0)
+        && socket.sent > 0
+}
+
+/// When a socket in trouble has last tried its path.
+pub(super) fn last_sign(socket: &TcpSocket) -> Duration {
+    socket.at(if socket.timeouts > 0 { socket.since_sent } else { socket.since_heard })
+}
+
+/// About when the other end last acknowledged data of this kind.
+pub(super) fn delivered_at(socket: &TcpSocket, loss: Loss) -> Option<Duration> {
+    let has_delivered = match loss {
+        Loss::Large => socket.sends_large && socket.acked >= 2 * LARGE,
+        _ => socket.sent > 0 && socket.acked > 1,
+    };
+    has_delivered.then(|| socket.at(socket.since_sent.max(socket.since_heard).max(socket.stalled_for)))
+}

@@ -1,0 +1,147 @@
+//! Programs that leave their clients without an answer, and those that only look so.
+
+use super::{CLIENT, Case, Phase, TcpSocket, ms};
+
+const NEVER_ANSWERS: &str = "a backend of web accepts connections and never answers on port 80";
+const DOES_NOT_ACCEPT: &str = "a backend of web does not accept connections on port 80";
+const ENDS: &str = "a backend of web ends connections without an answer on port 80";
+
+impl Case {
+    /// The client has closed 2 s ago, so long after its request. The program still has the socket.
+    fn given_up(&self, patience: u64) -> TcpSocket {
+        TcpSocket {
+            phase: Phase::PeerClosed,
+            received: 81,
+            since_heard: ms(2000),
+            ..self.request(2000 + patience)
+        }
+    }
+
+    /// Both ends have just closed, so long after the request.
+    fn ended(&self, age: u64) -> TcpSocket {
+        TcpSocket { phase: Phase::Ended, received: 81, acked: 1, since_heard: ms(0), ..self.request(age) }
+    }
+}
+
+#[test]
+fn waiting_and_idle_clients_are_no_fault_whatever_other_backends_do() {
+    let mut case = Case::new();
+    case.watch.note_sibling(80, case.now);
+    case.see(50, case.answered(60_000));
+    case.see(50, case.from(CLIENT));
+    case.see(
+        50,
+        TcpSocket { received: 1 << 20, segments_received: 900, unread: 1 << 16, ..case.request(3000) },
+    );
+    // Clients that close only their sending side, and a long poll whose clients leave after half a minute.
+    case.see(50, case.given_up(0));
+    case.see(50, case.given_up(30_000));
+    assert!(!case.watch.is_suspect(case.now));
+    case.see(50, case.request(5000));
+    assert!(case.watch.is_suspect(case.now) && case.found().is_empty());
+    case.see(1, case.request(20_000));
+    assert!(!case.watch.is_suspect(case.now) && case.found().is_empty());
+}
+
+#[test]
+fn health_checks_do_not_count() {
+    let mut case = Case::new();
+    let other = ([10, 1, 0, 1], 50_000).into();
+    case.see(9, TcpSocket { other, unread: 81, ..case.given_up(1000) });
+    case.see(9, TcpSocket { other, has_owner: false, ..case.request(5000) });
+    // Those of a load balancer outside send nothing.
+    case.see(9, TcpSocket { phase: Phase::Ended, received: 1, acked: 1, ..case.from(CLIENT) });
+    case.watch.note_sibling(80, case.now);
+    assert!(!case.watch.is_suspect(case.now) && case.found().is_empty());
+}
+
+#[test]
+fn requests_that_are_never_read_are_an_error_until_the_program_answers() {
+    let mut case = Case::new();
+    case.see(2, TcpSocket { unread: 81, ..case.given_up(1000) });
+    assert_eq!(case.found(), "");
+    case.see(1, TcpSocket { unread: 81, ..case.given_up(1000) });
+    assert_eq!(case.found(), format!("Error: {NEVER_ANSWERS}"));
+    case.look_again(ms(4000));
+    assert_eq!(case.found(), format!("Error: {NEVER_ANSWERS}"));
+    case.see(1, case.answered(0));
+    assert_eq!(case.found(), "");
+}
+
+#[test]
+fn clients_that_give_up_or_are_sent_away_need_a_reason_to_expect_an_answer() {
+    for (age, text) in [(1000, NEVER_ANSWERS), (0, ENDS)] {
+        // So far, this may be a one-way stream.
+        let mut case = Case::new();
+        case.see(5, case.ended(age));
+        assert_eq!((case.found().as_str(), case.watch.doubtful_ports(case.now)), ("", vec![80]));
+        case.see(1, case.answered(60_000));
+        assert_eq!(case.found(), format!("Warning: {text}"));
+        case.watch.note_sibling(80, case.now);
+        assert_eq!(case.found(), format!("Error: {text}"));
+        case.look_again(ms(15_000));
+        assert_eq!(case.found(), "");
+    }
+}
+
+#[test]
+fn sockets_that_pile_up_are_a_warning_unless_other_clients_are_patient_or_served() {
+    for other in [Case::request, Case::answered] {
+        let mut case = Case::new();
+        case.see(5, case.given_up(1000));
+        assert_eq!(case.found(), format!("Warning: {NEVER_ANSWERS}"));
+        let socket = other(&case, 20_000);
+        case.see(1, TcpSocket { since_sent: ms(100), ..socket });
+        assert_eq!(case.found(), "");
+    }
+}
+
+#[test]
+fn one_client_that_keeps_giving_up_is_a_warning_if_other_backends_answer() {
+    let mut case = Case::new();
+    case.see(1, case.ended(3000));
+    case.see(1, case.request(1000));
+    assert_eq!(case.found(), "");
+    case.watch.note_sibling(80, case.now);
+    assert_eq!(case.found(), format!("Warning: {NEVER_ANSWERS}"));
+}
+
+#[test]
+fn a_late_answer_of_another_backend_may_be_that_of_a_long_poll() {
+    let mut case = Case::new();
+    case.see(1, TcpSocket { since_sent: ms(0), ..case.answered(9000) });
+    assert!(!case.watch.answers(80, case.now));
+    case.see(1, case.answered(0));
+    assert!(case.watch.answers(80, case.now) && !case.watch.answers(81, case.now));
+}
+
+#[test]
+fn an_accept_queue_is_a_fault_only_while_it_stands_still() {
+    let mut case = Case::new();
+    case.see(3, TcpSocket { has_owner: false, ..case.request(3000) });
+    assert_eq!(case.found(), format!("Warning: {DOES_NOT_ACCEPT}"));
+    case.see(1, TcpSocket { has_owner: false, ..case.given_up(1000) });
+    assert_eq!(case.found(), format!("Error: {DOES_NOT_ACCEPT}"));
+    case.watch.see(&TcpSocket { id: 1, ..case.request(3000) });
+    assert_eq!(case.found(), "");
+
+    case.queue.is_full = true;
+    case.look_again(ms(0));
+    case.see(1, TcpSocket { has_owner: false, since_received: ms(3000), ..case.from(CLIENT) });
+    assert_eq!(case.found(), format!("Error: {DOES_NOT_ACCEPT}"));
+}
+
+#[test]
+fn resets_count_if_the_program_sends_them_and_nothing_else() {
+    let found = |is_opaque: bool, aborts, segments_sent| {
+        let mut case = Case::new();
+        let aborted = TcpSocket { phase: Phase::Aborted, ..case.from(CLIENT) };
+        case.see(6, if is_opaque { aborted } else { TcpSocket { acked: 0, ..case.ended(0) } });
+        assert!(case.watch.is_suspect(case.now));
+        (case.counters.aborts, case.counters.segments_sent) = (aborts, segments_sent);
+        case.list_again(ms(1000));
+        case.found()
+    };
+    assert_eq!([found(false, 6, 0), found(true, 6, 0)], [0; 2].map(|_| format!("Error: {ENDS}")));
+    assert_eq!([found(false, 0, 0), found(true, 6, 6)], ["", ""]);
+}
