@@ -57,7 +57,7 @@ pub mod state {
     pub const WAITING: u8 = 1;
     /// The server has accepted it.
     pub const ANSWERED: u8 = 2;
-    /// It was reset.
+    /// It was reset, even if the reset is held back.
     pub const REFUSED: u8 = 3;
     /// An endpoint has got the answer, and has repeated its SYN all the same.
     pub const IGNORED: u8 = 4;
@@ -65,9 +65,9 @@ pub mod state {
 
 /// Bits of [`Attempt::marks`].
 pub mod mark {
-    /// The SYN has few options or none, or came again too soon. No operating system sends it so.
+    /// The SYN has few options or none, came again too soon, or has the ports of the one before. No operating system sends it so.
     pub const CRAFTED: u8 = 1;
-    /// The client has repeated it.
+    /// The client has repeated it. Except in the client's own endpoint, that counts only before the answer.
     pub const REPEATED: u8 = 2;
 }
 

@@ -11,7 +11,7 @@ use aya_ebpf::maps::{Array, PerCpuArray, PerCpuHashMap};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::map::{ACCOUNTS_SIZE, ATTEMPTS_SIZE, PART_BITS};
 use overlay_abi::attempts::{Account, Answers, Attempt, EndpointDropKey, Ends, PATIENCE, Way, mark, state};
-use overlay_abi::services::FlowKey;
+use overlay_abi::services::{Flow, FlowKey};
 use overlay_abi::{Address, DropReason, vni_of_gateway};
 use overlay_packet::transport::{quick_hash, tcp};
 use overlay_packet::{ethernet, ip};
@@ -27,6 +27,8 @@ const KEPT: u64 = PATIENCE as u64 * MICROSECOND + 2 * SECOND;
 const SAME_PACKET: u64 = 20 * MILLISECOND;
 /// No operating system repeats a SYN sooner.
 const SHORTEST_TIMEOUT: u64 = 200 * MILLISECOND;
+/// How long Linux keeps a half-open connection whose SYN-ACKs get no answer (`tcp_synack_retries` in tcp(7)).
+const HALF_OPEN: u64 = 64 * SECOND;
 /// Operating systems send a TCP header of at least so many words in a SYN. Scanners send one option at most.
 const USUAL_HEADER_WORDS: u8 = 7;
 
@@ -147,6 +149,21 @@ pub extern "C" fn client_knows(key: *const FlowKey, state: u32) -> u32 {
     1
 }
 
+/// Notes that a backend has refused an endpoint, although the reset is held back. `key` and `replies` are the flow of the replies
+/// from a virtual address.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn reset_is_held(key: *const FlowKey, replies: *const Flow) -> u32 {
+    // SAFETY: as in `client_asks`.
+    let (Some(key), Some(replies)) = (unsafe { (key.as_ref(), replies.as_ref()) }) else { return 0 };
+    let Some(ends) = present_ends() else { return 0 };
+    (ends.client, ends.server) = (key.destination.copy_by_words(), replies.address.copy_by_words());
+    ends.client_port = if replies.client_port == 0 { key.destination_port } else { replies.client_port };
+    (ends.server_port, ends.at) = (replies.port, replies.endpoint);
+    answer(ends, Way::Inside, state::REFUSED, clock::now());
+    1
+}
+
 #[inline(always)]
 fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
     let ends = present_ends()?;
@@ -183,7 +200,8 @@ fn has_ends(attempt: &Attempt, ends: &Ends) -> bool {
 fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32, now: u64) {
     let Some(attempt) = place(ends, way) else { return };
     let age = since(attempt.began, now);
-    if attempt.sequence == sequence && has_ends(attempt, ends) {
+    let has_same_ends = has_ends(attempt, ends);
+    if has_same_ends && attempt.sequence == sequence {
         return repeat(attempt, age);
     }
     if attempt.state == state::WAITING && age < KEPT {
@@ -192,17 +210,22 @@ fn open(ends: &Ends, way: u8, (sequence, header_length): (u32, u8), backend: u32
     (attempt.ends.client, attempt.ends.server) = (ends.client.copy_by_words(), ends.server.copy_by_words());
     (attempt.ends.client_port, attempt.ends.server_port) = (ends.client_port, ends.server_port);
     (attempt.ends.at, attempt.sequence, attempt.backend) = (ends.at, sequence, backend as u16);
-    attempt.marks = if header_length >> 4 < USUAL_HEADER_WORDS { mark::CRAFTED } else { 0 };
+    // A server that still waits for the end of a handshake between these ports accepts no other SYN (RFC 9293, section 3.10.7.4).
+    // Operating systems take a new port for each connection.
+    let keeps_its_port = has_same_ends && age < HALF_OPEN && way == Way::Published as u8;
+    let is_crafted = header_length >> 4 < USUAL_HEADER_WORDS || keeps_its_port;
+    attempt.marks = if is_crafted { mark::CRAFTED } else { 0 };
     (attempt.way, attempt.state, attempt.took, attempt.began) = (way, state::WAITING, PATIENCE, now);
 }
 
 #[inline(always)]
 fn repeat(attempt: &mut Attempt, age: u64) {
-    if age < SAME_PACKET {
+    let is_of_client = Way::part(attempt.way) == Way::part(Way::Inside as u8);
+    // A server that has answered was not late, whatever has become of its answer.
+    if age < SAME_PACKET || !is_of_client && attempt.state != state::WAITING {
         return;
     }
     attempt.marks |= if age < SHORTEST_TIMEOUT { mark::CRAFTED } else { mark::REPEATED };
-    let is_of_client = Way::part(attempt.way) == Way::part(Way::Inside as u8);
     // The answer may have crossed the repeated SYN.
     let has_had_time = age > u64::from(attempt.took) * MICROSECOND + SHORTEST_TIMEOUT;
     if is_of_client && attempt.state == state::ANSWERED && has_had_time {

@@ -12,7 +12,7 @@ const LASTING: Duration = Duration::from_secs(5);
 const RAREST: u64 = 10;
 /// The number of readings with traffic that count, and their greatest age.
 const READINGS: usize = 30;
-pub(super) const MEMORY: Duration = Duration::from_mins(5);
+const MEMORY: Duration = Duration::from_mins(5);
 /// Harm is over after a time without failures, unless its clients have always paused that long.
 const QUIET: Duration = Duration::from_secs(30);
 /// It is also over after so many times as many answers in a row as there were attempts for each failure. Failures are known late,
@@ -119,10 +119,5 @@ impl Harm {
     pub fn window(&self) -> Duration {
         let ends = self.readings.front().zip(self.readings.back());
         ends.map(|(first, last)| last.at - first.at).unwrap_or_default() + Duration::from_secs(1)
-    }
-
-    /// Whether at least every other attempt fails.
-    pub(super) fn is_grave(&self) -> bool {
-        2 * (self.failed() - self.late()) >= self.attempts()
     }
 }

@@ -1,26 +1,21 @@
 //! Takes the data path's readings, and keeps the figures and the record of each target.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::Outcomes;
 use overlay_api::model::{Attachment, EndpointId, Protocol};
 
-use super::ejection::Ejection;
-use super::harm::MEMORY;
-use super::{Answers, Attempt, Fate, Harm, Reading, Spot, Streaks, Subject, Target, Way};
+use super::clients::KnownClients;
+use super::{Answers, Attempt, Fate, Harm, Outsiders, Reading, Sample, Spot, Streaks, Subject, Target, Way};
 use crate::cluster::intent::Intent;
 use crate::datapath::flows::Backend;
 use crate::datapath::traffic::Traffic;
 
-/// The number of targets that are remembered of one subject, and of the clients outside that are known to hear answers.
+/// The number of targets that are remembered of one subject.
 const MAX_TARGETS: usize = 128;
-const MAX_HEARING: usize = 4096;
 /// An endpoint that fails at more targets which have never answered is a scanner.
 const SCANNER: usize = 20;
-/// Fewer clients outside that never hear an answer may have a fault of their own.
-const WITNESSES: usize = 3;
 /// How long it is remembered that a target has answered.
 const ANSWER_MEMORY: Duration = Duration::from_hours(1);
 
@@ -35,14 +30,14 @@ type Attachments = BTreeMap<EndpointId, Attachment>;
 pub struct Ledger {
     figures: BTreeMap<(Subject, Way), Outcomes>,
     drops: BTreeMap<(EndpointId, &'static str), u64>,
-    /// The drops of broadcasts and multicasts.
+    /// The drops that last.
     pub streaks: Streaks,
+    /// The clients outside that have an address of a network.
+    pub outsiders: Outsiders,
     records: BTreeMap<Subject, BTreeMap<Target, Record>>,
-    /// When each client outside has last completed a handshake.
-    hearing: BTreeMap<IpAddr, Duration>,
+    clients: KnownClients,
     /// When anything outside has last answered an endpoint.
     outside_answered: Option<Duration>,
-    ejections: BTreeMap<EndpointId, Ejection>,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +57,7 @@ pub struct Suffering {
     pub target: Target,
     /// How.
     pub harm: Harm,
-    /// Whether the subject is a backend that is ejected for it.
+    /// Whether the subject is a backend that is ejected on this port. Only [`super::Detector`] knows that.
     pub is_ejected: bool,
     /// Whether other targets outside have answered meanwhile.
     pub outside_answers: bool,
@@ -71,8 +66,14 @@ pub struct Suffering {
 }
 
 impl Ledger {
-    /// Takes a reading of the node with these endpoints.
-    pub fn record(&mut self, reading: &Reading, intent: &Intent, attachments: &Attachments, now: Duration) {
+    /// Takes a reading of the node with these endpoints. Returns the attempts of real clients that have entered one of them.
+    pub fn record(
+        &mut self,
+        reading: &Reading,
+        intent: &Intent,
+        attachments: &Attachments,
+        now: Duration,
+    ) -> Vec<Sample> {
         let subjects = subjects(reading, intent, attachments);
         let drops = reading.drops.iter().filter(|(_, reason, _)| !ROUTINE_DROPS.contains(reason));
         let drops = drops.filter_map(|(spot, reason, packets)| match subjects.get(spot)? {
@@ -93,8 +94,12 @@ impl Ledger {
         for attempt in reading.attempts.iter().filter(|it| it.fate != Fate::Unanswered) {
             weights.entry((attempt.spot, attempt.way)).and_modify(|(_, samples)| *samples += 1);
         }
+        let mut served = Vec::new();
         for attempt in &reading.attempts {
             let Some(subject) = subjects.get(&attempt.spot).copied() else { continue };
+            if let Subject::Service(id) = subject {
+                self.outsiders.record(attempt, intent.services.get(&id), intent);
+            }
             let mut weight = 1;
             if attempt.fate == Fate::Unanswered {
                 let figures = self.figures.entry((subject, attempt.way)).or_default();
@@ -103,11 +108,17 @@ impl Ledger {
             } else if let Some((all, samples)) = weights.get(&(attempt.spot, attempt.way)) {
                 weight = (all / samples).max(1);
             }
-            if is_of_real_client(attempt, intent) {
+            if self.clients.admit(attempt, intent) {
                 self.add(subject, attempt, weight, now);
+                if let Subject::Endpoint(endpoint) = subject
+                    && attempt.way.is_served()
+                {
+                    served.push(Sample { endpoint, attempt: *attempt, weight });
+                }
             }
         }
         self.judge(intent, attachments, now);
+        served
     }
 
     fn add(&mut self, subject: Subject, attempt: &Attempt, weight: u64, now: Duration) {
@@ -122,22 +133,12 @@ impl Ledger {
             record.harm.get_or_insert_with(|| Harm::new(*attempt));
         }
         record.harm.iter_mut().for_each(|harm| harm.add(attempt, weight, now));
-        if let Subject::Endpoint(id) = subject
-            && let Some(ejection) = self.ejections.get_mut(&id).filter(|it| it.target == target)
-        {
-            ejection.add(attempt.is_good(), now);
-        }
         if attempt.fate != Fate::Answered {
             return;
         }
         record.answered = Some(now);
         if attempt.way == Way::Outside {
             self.outside_answered = Some(now);
-        } else if attempt.way == Way::Ingress {
-            if self.hearing.len() >= MAX_HEARING {
-                self.hearing.pop_last();
-            }
-            self.hearing.insert(attempt.client, now);
         }
     }
 
@@ -149,22 +150,8 @@ impl Ledger {
         self.figures.retain(|(subject, _), _| exists(subject));
         self.drops.retain(|(id, _), _| attachments.contains_key(id));
         self.records.retain(|subject, records| exists(subject) && !records.is_empty());
-        self.hearing.retain(|_, at| now.saturating_sub(*at) < MEMORY);
-        let over = self.ejections.extract_if(.., |id, it| it.is_over(now) || !attachments.contains_key(id));
-        for (id, target) in over.map(|(id, ejection)| (id, ejection.target)).collect::<Vec<_>>() {
-            self.forget(Subject::Endpoint(id), target);
-        }
-        for (subject, records) in &mut self.records {
+        for records in self.records.values_mut() {
             records.retain(|_, record| record.judge(now));
-            let Subject::Endpoint(id) = subject else { continue };
-            let is_backend = attachments.get(id).is_some_and(|it| it.endpoint.service.is_some());
-            let served =
-                records.iter().filter(|(target, it)| is_backend && target.way.is_served() && it.is_served());
-            for (target, harm) in served.filter_map(|(target, it)| Some((*target, it.lasting()?))) {
-                if harm.is_grave() {
-                    self.ejections.entry(*id).or_insert_with(|| Ejection::new(target, harm.clone(), now));
-                }
-            }
         }
     }
 
@@ -173,7 +160,6 @@ impl Ledger {
         if let Some(record) = self.records.get_mut(&subject).and_then(|records| records.get_mut(&target)) {
             record.harm = None;
         }
-        self.ejections.retain(|id, it| Subject::Endpoint(*id) != subject || it.target != target);
     }
 
     /// The endpoints whose failures count only if they listen on the port. [`Ledger::set_listeners`] takes the answer.
@@ -197,17 +183,9 @@ impl Ledger {
         }
     }
 
-    /// The endpoints that should get no new clients now.
-    pub fn ejected(&self, now: Duration) -> impl Iterator<Item = EndpointId> {
-        self.ejections.iter().filter(move |(_, ejection)| ejection.is_in_force(now)).map(|(id, _)| *id)
-    }
-
     /// All lasting harm.
-    pub fn sufferings(&self, now: Duration) -> Vec<Suffering> {
+    pub fn sufferings(&self) -> Vec<Suffering> {
         let mut all = BTreeMap::new();
-        for (id, Ejection { target, harm, .. }) in &self.ejections {
-            all.insert((Subject::Endpoint(*id), *target), harm);
-        }
         for (subject, records) in &self.records {
             let unknown =
                 records.iter().filter(|(target, it)| target.way.is_of_client() && it.answered.is_none());
@@ -224,7 +202,7 @@ impl Ledger {
                 subject,
                 target,
                 harm: harm.clone(),
-                is_ejected: target.way.is_served() && self.ejected(now).any(|id| is_its(&id)),
+                is_ejected: false,
                 outside_answers: self.outside_answered > harm.since,
                 drops: drops.map(|((_, reason), packets)| (*reason, *packets)).collect(),
             }
@@ -237,11 +215,7 @@ impl Ledger {
         let fate = harm.latest.fate;
         match target.way {
             Way::Served | Way::Published => record.is_served(),
-            Way::Ingress => {
-                fate == Fate::Refused
-                    || harm.clients.len() >= WITNESSES
-                    || harm.clients.iter().any(|client| self.hearing.contains_key(client))
-            }
+            Way::Ingress => true,
             _ if record.answered.is_some() => true,
             _ if scans => false,
             Way::Inside => fate != Fate::Refused,
@@ -297,22 +271,6 @@ impl Record {
         self.listens.take_if(|listens| self.harm.is_none() || !*listens && now.as_secs().is_multiple_of(10));
         self.harm.is_some() || self.answered.is_some()
     }
-}
-
-/// Whether the attempt shows what a real client has seen. Anybody can send any SYN to a published port, and a backend has no way
-/// to answer some of them.
-fn is_of_real_client(attempt: &Attempt, intent: &Intent) -> bool {
-    let client = attempt.client;
-    let is_impossible = || {
-        let is_special = match client {
-            IpAddr::V4(address) => matches!(address.octets()[0], 0 | 127 | 224..),
-            IpAddr::V6(address) => !matches!(address.segments()[0], 0x2000..0x4000 | 0xfc00..0xfe00),
-        };
-        is_special || intent.networks.values().any(|network| network.subnet_of(client).is_some())
-    };
-    let is_forged =
-        attempt.way == Way::Published && !attempt.is_good() && !attempt.is_repeated && is_impossible();
-    !(attempt.is_crafted || attempt.is_abandoned() || is_forged)
 }
 
 fn subjects(reading: &Reading, intent: &Intent, attachments: &Attachments) -> BTreeMap<Spot, Subject> {

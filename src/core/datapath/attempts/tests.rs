@@ -44,8 +44,9 @@ impl Node {
         }
     }
 
-    /// Lets so many seconds pass, each with these attempts.
-    fn run(&mut self, seconds: u64, attempts: &[Attempt]) {
+    /// Lets so many seconds pass, each with these attempts. Returns how many of them could eject a backend.
+    fn run(&mut self, seconds: u64, attempts: &[Attempt]) -> usize {
+        let mut failed = 0;
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
             let count = |it: &Attempt| {
@@ -58,32 +59,33 @@ impl Node {
                 answers: attempts.iter().map(count).collect(),
                 drops: Vec::new(),
             };
-            self.ledger.record(&reading, &self.world.intent, &self.world.attachments, self.now);
+            let samples = self.ledger.record(&reading, &self.world.intent, &self.world.attachments, self.now);
+            failed += samples.iter().filter(|it| !it.attempt.is_good()).count();
         }
+        failed
     }
 
-    /// Whether there is lasting harm, and whether the backend is ejected.
-    fn verdict(&self) -> (bool, bool) {
-        (!self.ledger.sufferings(self.now).is_empty(), self.ledger.ejected(self.now).next().is_some())
+    fn has_harm(&self) -> bool {
+        !self.ledger.sufferings().is_empty()
     }
 }
 
 #[test]
-fn a_backend_that_leaves_clients_unanswered_is_ejected_for_ever_longer_until_it_answers() {
+fn a_backend_that_leaves_clients_unanswered_does_harm_until_it_answers() {
     let mut node = Node::new();
     let [good, bad] = [Fate::Answered, Fate::Unanswered].map(|fate| node.attempt(Way::Published, fate));
     node.run(3, &[good]);
     node.run(4, &[bad, bad]);
-    assert_eq!(node.verdict(), (false, false));
+    assert!(!node.has_harm());
     node.run(2, &[bad]);
-    assert_eq!(node.verdict(), (true, true));
+    assert!(node.has_harm());
     node.run(15, &[]);
-    assert_eq!(node.verdict(), (true, false));
+    assert!(node.has_harm());
     node.run(2, &[bad]);
     node.run(29, &[]);
-    assert_eq!(node.verdict(), (true, true));
+    assert!(node.has_harm());
     node.run(5, &[good]);
-    assert_eq!(node.verdict(), (false, false));
+    assert!(!node.has_harm());
     let mut traffic = Traffic::default();
     node.ledger.add_figures(&mut traffic, &node.world.intent, &node.world.attachments);
     let figures = traffic.served.values().next().unwrap();
@@ -98,23 +100,23 @@ fn failures_on_a_port_that_has_never_answered_count_only_if_a_program_listens() 
     for listens in [false, true] {
         let mut node = Node::new();
         node.run(7, &[node.attempt(Way::Served, Fate::Unanswered)]);
-        assert_eq!((node.verdict(), node.ledger.unexamined().len()), ((false, false), 1));
+        assert_eq!((node.has_harm(), node.ledger.unexamined().len()), (false, 1));
         node.ledger.set_listeners(BACKEND, &[if listens { 80 } else { 81 }].into());
         node.run(1, &[]);
-        assert_eq!(node.verdict(), (listens, listens));
+        assert_eq!(node.has_harm(), listens);
     }
 }
 
 #[test]
-fn some_failures_are_harm_without_an_ejection_and_rare_ones_are_none() {
+fn some_failures_are_harm_and_rare_ones_are_none() {
     for (good_ones, is_harm) in [(3, true), (12, false)] {
         let mut node = Node::new();
         let mut attempts = vec![node.attempt(Way::Served, Fate::Answered); good_ones];
         attempts.insert(0, node.attempt(Way::Served, Fate::Refused));
         node.run(20, &attempts);
-        assert_eq!(node.verdict(), (is_harm, false));
+        assert_eq!(node.has_harm(), is_harm);
         node.run(31, &[]);
-        assert_eq!(node.verdict(), (false, false));
+        assert!(!node.has_harm());
     }
 }
 
@@ -134,9 +136,9 @@ fn scanners_floods_and_clients_that_vanish_do_no_harm() {
     attempts.extend((1..200).map(|port| Attempt { server: (scan.server.ip(), port).into(), ..scan }));
     node.run(1, &[Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Answered)));
     node.run(20, &attempts);
-    assert_eq!(node.verdict(), (false, false));
-    node.run(1, &[asked]);
-    assert_eq!(node.verdict(), (true, false), "this client has heard answers before");
+    assert!(!node.has_harm());
+    node.run(7, &[asked]);
+    assert!(node.has_harm(), "this client has heard answers before");
 }
 
 #[test]
@@ -144,9 +146,62 @@ fn an_address_outside_that_has_never_answered_counts_only_if_no_other_does() {
     let mut node = Node::new();
     let dead = node.attempt(Way::Outside, Fate::Unanswered);
     node.run(7, &[dead]);
-    assert_eq!(node.verdict(), (true, false));
+    assert!(node.has_harm());
     let other =
         Attempt { server: ([203, 0, 113, 2], 80).into(), ..node.attempt(Way::Outside, Fate::Answered) };
     node.run(1, &[dead, other]);
-    assert_eq!(node.verdict(), (false, false));
+    assert!(!node.has_harm());
+}
+
+#[test]
+fn forged_syns_do_no_harm_however_like_those_of_real_clients_they_are() {
+    for has_real_clients in [false, true] {
+        let mut node = Node::new();
+        let real = [Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Answered));
+        let [served, asked] = [Way::Published, Way::Ingress].map(|way| node.attempt(way, Fate::Unanswered));
+        for number in 0..100 {
+            let mut attempts = vec![Attempt { client: [100, 64, 0, number].into(), ..asked }];
+            for client in ["127.0.0.9", "0.1.2.3", "224.0.0.9", "10.1.0.99", "fe80::9", "::1"] {
+                attempts.push(Attempt { client: client.parse().unwrap(), ..served });
+            }
+            attempts.extend(real.iter().filter(|_| has_real_clients && number < 50));
+            assert_eq!((node.run(1, &attempts), node.has_harm()), (0, false));
+        }
+    }
+}
+
+#[test]
+fn a_client_that_was_answered_once_counts_for_as_long_as_it_fails_and_among_many_others() {
+    let mut node = Node::new();
+    let [good, bad] = [Fate::Answered, Fate::Unanswered].map(|fate| node.attempt(Way::Ingress, fate));
+    for round in 0..50 {
+        let others = (0..200).map(|n| Attempt { client: [100, 64, round, n].into(), ..good });
+        node.run(1, &Vec::from_iter(others));
+    }
+    node.run(1, &[good]);
+    node.run(600, &[]);
+    node.run(4000, &[bad]);
+    assert!(node.has_harm());
+}
+
+#[test]
+fn held_resets_of_a_port_that_was_never_served_do_no_harm() {
+    let mut node = Node::new();
+    let own = node.world.intent.nodes.values().next().unwrap().addr;
+    let service = node.world.intent.services.values().next().unwrap().clone();
+    let ports = vec![publish("8080", 80), publish("8081", 81)];
+    node.world.intent.services.insert(service.id, overlay_api::model::Service { publish: ports, ..service });
+    let from_container =
+        |port, fate| Attempt { server: (own, port).into(), ..node.attempt(Way::Outside, fate) };
+    let from_outside =
+        |port, fate| Attempt { spot: Spot::Port(port), way: Way::Ingress, ..from_container(port, fate) };
+    let both = |port, fate| [from_container(port, fate), from_outside(port, fate)];
+    let (open, closed, broken) =
+        (both(8080, Fate::Answered), both(8081, Fate::Unanswered), both(8080, Fate::Unanswered));
+    let at_vip = node.attempt(Way::Inside, Fate::Refused);
+    node.run(1, &open);
+    node.run(20, &[closed[0], closed[1], at_vip]);
+    assert!(!node.has_harm());
+    node.run(7, &broken);
+    assert_eq!(node.ledger.sufferings().len(), 2);
 }

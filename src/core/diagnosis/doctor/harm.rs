@@ -11,7 +11,7 @@ use super::symptoms::symptom;
 use super::text::list;
 use crate::cluster::facts::{Symptom, View};
 use crate::cluster::intent::Intent;
-use crate::datapath::attempts::{Fate, Harm, Subject, Suffering, Way};
+use crate::datapath::attempts::{Fate, Harm, Subject, Suffering, Way, publisher};
 
 /// What gives names to harm.
 #[derive(Clone, Copy)]
@@ -101,12 +101,14 @@ impl<'a> Scene<'a> {
             symptom(FindingKind::ClientsUnanswered, [&text, &format!("{clients} that get there"), hint]);
         let victims = list(&Vec::from_iter(harm.clients.iter().map(name)));
         symptom.evidence = vec![format!("at {}, {}; they came from {victims}", endpoint.name, figures(harm))];
-        if *is_ejected {
-            symptom.evidence.push(format!(
-                "{} is ejected: for a while, it gets new clients only if no other backend can",
-                endpoint.name
-            ));
-        }
+        let name = &endpoint.name;
+        symptom.evidence.extend(service.map(|_| match is_ejected {
+            true => format!("{name} is ejected on port {port}: for a while, new clients go to its siblings"),
+            false => format!(
+                "{name} is not ejected: that needs half of its attempts to fail, not only those of some clients, and siblings \
+                 that fare better"
+            ),
+        }));
         symptom.service = service.map(|it| it.name.to_string());
         let client = harm.latest.client;
         let trace = if is_published {
@@ -150,7 +152,7 @@ impl<'a> Scene<'a> {
             symptom.severity = kind.severity_unless(*outside_answers || harm.latest.fate == Fate::Refused);
         }
         symptom.evidence = vec![format!("from {} to {to}, {}", client.name, figures(harm))];
-        symptom.service = vip.or_else(|| self.publisher(asked)).map(|it| it.name.to_string());
+        symptom.service = vip.or_else(|| publisher(self.intent, asked)).map(|it| it.name.to_string());
         (symptom.towards, symptom.servers) =
             server.iter().map(|(node, it)| (*node, it.name.to_string())).unzip();
         let address = server.and_then(|(_, it)| it.addresses().find(|it| it.is_ipv4() == asked.is_ipv4()));
@@ -199,13 +201,6 @@ impl<'a> Scene<'a> {
     fn endpoint_at(&self, beside: &Endpoint, address: IpAddr) -> Option<(NodeId, &'a Endpoint)> {
         let mut all = self.view.endpoints_with(self.me, self.attachments);
         all.find(|(_, it)| it.network == beside.network && it.addresses().any(|own| own == address))
-    }
-
-    /// The service that a node's address and port lead to.
-    fn publisher(&self, asked: SocketAddr) -> Option<&'a Service> {
-        self.intent.nodes.values().find(|node| node.addr == asked.ip())?;
-        let has_port = |it: &&Service| it.publish.iter().any(|port| port.published().contains(asked.port()));
-        self.intent.services.values().find(has_port)
     }
 
     /// Where on this node a client asks for the backends' port.
