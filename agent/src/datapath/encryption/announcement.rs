@@ -27,13 +27,7 @@ pub(super) async fn run(port: u16, store: Store, mut state: watch::Receiver<Arc<
         else {
             continue;
         };
-        let announced = async {
-            if let Some(request) = request(port, &store, &member).await? {
-                member.log.propose(Command::SetTunnel(request)).await?;
-            }
-            Ok::<(), ApiError>(())
-        };
-        let error = announced.await.err().map(|error| error.error);
+        let error = announce(port, &store, &member).await.err().map(|error| error.error);
         drop(member);
         if let Some(error) = error.as_ref().filter(|_| error != last_error) {
             warn!(error, "the managers do not have this node's end of the tunnel yet");
@@ -43,11 +37,25 @@ pub(super) async fn run(port: u16, store: Store, mut state: watch::Receiver<Arc<
     }
 }
 
-/// What the managers should be told, unless they know it.
+/// Makes a new key, and tells the managers. The device gets it when the intent has it.
 ///
 /// # Errors
-/// The store cannot be read or written.
-pub async fn request(port: u16, store: &Store, member: &MemberHandle) -> Result<Option<SetTunnel>, ApiError> {
+/// The store cannot be written, or the managers have not taken the key yet. Then the agent goes on telling them.
+pub async fn replace_key(port: u16, store: &Store, member: &MemberHandle) -> Result<(), ApiError> {
+    let known = member.intent().nodes.get(&member.node).and_then(|own| Some(own.tunnel.as_ref()?.key));
+    keys::create(store, known)?;
+    announce(port, store, member).await
+}
+
+async fn announce(port: u16, store: &Store, member: &MemberHandle) -> Result<(), ApiError> {
+    if let Some(request) = request(port, store, member).await? {
+        member.log.propose(Command::SetTunnel(request)).await?;
+    }
+    Ok(())
+}
+
+/// What the managers should be told, unless they know it.
+async fn request(port: u16, store: &Store, member: &MemberHandle) -> Result<Option<SetTunnel>, ApiError> {
     let intent = member.intent();
     let Some(own) = intent.nodes.get(&member.node) else { return Ok(None) };
     let key = keys::newest(store, own.tunnel.as_ref().map(|tunnel| tunnel.key))?;

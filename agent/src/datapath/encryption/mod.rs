@@ -5,12 +5,14 @@
 //! | [`keys`] | keeps this node's private key |
 //! | `host` | finds out whether this host can have a tunnel |
 //! | `announcement` | tells the managers this node's public key |
+//! | `lockout` | replaces the key if the other nodes ignore this node's handshakes |
 //! | `readiness` | answers whether this node has reached a stage, and asks the others |
 //! | `steward` | on the leader: begins the next step of a change, and records where the nodes behind NAT are |
 
 mod announcement;
 mod host;
 pub mod keys;
+mod lockout;
 mod readiness;
 mod steward;
 
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use overlay_core::config::Config;
 use tokio::sync::watch;
 
-pub use self::announcement::request as announcement;
+pub use self::announcement::replace_key;
 pub use self::host::{check_host, first_tunnel};
 pub use self::readiness::{Readiness, laggards};
 use overlayd_cluster::store::Store;
@@ -29,6 +31,7 @@ use crate::node::state::AgentState;
 /// Starts the tasks. They do nothing while the cluster has no tunnel.
 pub fn start(config: &Config, store: &Store, state: watch::Receiver<Arc<AgentState>>) {
     tokio::spawn(announcement::run(config.tunnel_port, store.clone(), state.clone()));
+    tokio::spawn(lockout::run(config.tunnel_port, store.clone(), state.clone()));
     tokio::spawn(steward::advance(state.clone()));
     tokio::spawn(steward::locate(state));
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::cluster::intent::Command;
+use overlay_core::datapath::tunnel::is_of_use_elsewhere;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{debug, info};
@@ -40,16 +41,17 @@ pub(super) async fn locate(mut state: watch::Receiver<Arc<AgentState>>) {
     while state.changed().await.is_ok() {
         let now = Arc::clone(&state.borrow_and_update());
         let (Some(member), Some(tunnel)) = (leader(&now), &now.local.tunnel) else { continue };
-        for node in member.intent().nodes_behind_nat() {
+        let intent = member.intent();
+        let Some(own) = intent.nodes.get(&member.node) else { continue };
+        for node in intent.nodes_behind_nat() {
             let found = node.tunnel.as_ref().and_then(|theirs| tunnel.found.get(&theirs.key)).copied();
-            // An address of the node's own LAN is of no use to nodes elsewhere.
-            let found = found.filter(|found| !node.has_on_link(found.ip()));
+            let found = found.filter(|found| is_of_use_elsewhere(own, node, found.ip()));
             if let Some(public) = found.filter(|_| node.nat().is_some_and(|nat| nat.public != found)) {
                 let outcome = member.log.propose(Command::LocateNode { node: node.id, public }).await;
                 info!(node = node.hostname, %public, is_recorded = outcome.is_ok(), "found a node behind NAT");
             }
         }
-        drop((member, now));
+        drop((member, now, intent));
         sleep(RETRY_INTERVAL).await;
     }
 }

@@ -9,7 +9,7 @@ use overlay_core::datapath::tunnel::without_session;
 use overlayd_cluster::peers::wait_until_applied;
 use overlayd_kernel::clock;
 
-use crate::datapath::encryption::{announcement, keys, laggards};
+use crate::datapath::encryption::{laggards, replace_key};
 use crate::error::not_member;
 use crate::localapi::{Context, consistency};
 use crate::node::state::{MemberHandle, TunnelState};
@@ -76,11 +76,8 @@ pub(crate) async fn rotate_key(context: Context) -> Result<Tunnel, ApiError> {
     member.check_is_node()?;
     consistency::sync_replica(&member).await?;
     let own = |intent: &Intent| intent.nodes.get(&member.node).and_then(|own| own.tunnel.clone());
-    let known = own(&member.intent()).ok_or(IntentError::from(EncryptionError::NotEncrypted))?;
-    keys::create(&context.store, Some(known.key))?;
-    if let Some(request) = announcement(context.config.tunnel_port, &context.store, &member).await? {
-        member.log.propose(Command::SetTunnel(request)).await?;
-    }
+    own(&member.intent()).ok_or(IntentError::from(EncryptionError::NotEncrypted))?;
+    replace_key(context.config.tunnel_port, &context.store, &member).await?;
     let intent = member.intent();
     let tunnel = own(&intent).ok_or_else(not_member)?;
     wait_until_applied(&mut member.applied, intent.version, APPLY_TIMEOUT).await;

@@ -33,6 +33,23 @@ pub fn public_address(intent: &Intent, node: &Node) -> Option<IpAddr> {
     public.map(|public| public.ip()).or_else(|| Some(intent.managers().find(is_neighbour)?.addr))
 }
 
+/// Whether nodes elsewhere can use the address from which the leader gets the packets of a node behind NAT. That of a LAN which the
+/// two share is of no use to them. Any other address of the node's own has passed a router that translates nothing.
+pub fn is_of_use_elsewhere(leader: &Node, node: &Node, found: IpAddr) -> bool {
+    !(node.has_on_link(found) && leader.has_on_link(found))
+}
+
+/// Whether a host that joins counts as behind NAT if no connection from the manager arrives there. The manager sees it at `source`,
+/// an address of its own. Home routers do that with IPv6: they translate nothing, and let nothing in (RFC 6092).
+///
+/// On one link and between private addresses of IPv4, the firewall is rather the user's own, and `doctor` names the ports to open.
+pub fn may_be_behind_router(host: &Node, source: IpAddr, manager: IpAddr) -> bool {
+    // With IPv6, a host has several addresses in one subnet. Another subnet tells nothing about the advertised address.
+    let is_same_way = host.underlay.iter().any(|it| it.contains(&source) && it.contains(&host.addr));
+    let is_private = matches!(source, IpAddr::V4(address) if address.is_private());
+    is_same_way && !is_private && !host.has_on_link(manager)
+}
+
 /// Whether the tunnel's packets may be sent to an address.
 pub(super) fn is_fit(intent: &Intent, address: IpAddr) -> bool {
     ReservedAddress::of(address).is_none()

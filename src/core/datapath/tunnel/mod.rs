@@ -8,9 +8,11 @@
 //! | `peers` | which peers the device has, and where their packets go |
 //! | `endpoints` | at which addresses a peer may be |
 //! | `shortcuts` | whether a peer is reached through a private network |
+//! | `lockout` | when a node replaces its key, because its handshakes are taken for replays |
 //! | [`uapi`] | the text with which a WireGuard in user space is configured |
 
 mod endpoints;
+mod lockout;
 mod peers;
 mod shortcuts;
 #[cfg(test)]
@@ -23,7 +25,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-pub use self::endpoints::public_address;
+pub use self::endpoints::{is_of_use_elsewhere, may_be_behind_router, public_address};
+pub use self::lockout::{Access, Contacts, Lockout};
 pub use self::peers::Peers;
 pub use self::shortcuts::{Shortcuts, TRIAL, shortcuts};
 use overlay_api::model::{Node, NodeId, TunnelKey, UnderlayFamily};

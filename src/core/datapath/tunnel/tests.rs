@@ -2,7 +2,7 @@ use overlay_api::model::TunnelStage;
 
 use super::*;
 use crate::cluster::intent::Command;
-use crate::fixtures::{apply, create, encrypted, joins, network, node_id};
+use crate::fixtures::{apply, create, encrypted, joins, network, node, node_id};
 
 /// A node's device, and the agent that plans for it.
 struct Agent {
@@ -212,4 +212,32 @@ fn a_shortcut_leads_to_another_host_of_a_shared_subnet() {
     let theirs = [[10, 0, 0, 2], [172, 17, 0, 1], [10, 9, 0, 2]].map(IpAddr::from);
     let [me, peer] = [1, 2].map(|n| &intent.nodes[&node_id(n)]);
     assert_eq!(shortcuts(&intent, (me, &own), (peer, &theirs)), ["10.0.0.2:7945".parse().unwrap()]);
+}
+
+/// A host with this address and subnet.
+fn host(own: &str) -> Node {
+    let own: IpNet = own.parse().unwrap();
+    Node { addr: own.addr(), underlay: vec![own.trunc()], ..node(2) }
+}
+
+#[test]
+fn only_a_router_towards_the_internet_makes_a_host_with_its_own_address_one_behind_nat() {
+    for (own, source, manager, expected) in [
+        ("2001:db8:7::2/64", "2001:db8:7::2", "2001:db8::1", true),
+        ("2001:db8:7::2/64", "2001:db8:7::abcd", "2001:db8::1", true),
+        ("203.0.113.2/32", "203.0.113.2", "192.0.2.1", true),
+        ("2001:db8:7::2/64", "2001:db8:8::2", "2001:db8::1", false),
+        ("2001:db8::2/64", "2001:db8::2", "2001:db8::1", false),
+        ("10.0.2.2/24", "10.0.2.2", "10.0.1.1", false),
+    ] {
+        let may_be = may_be_behind_router(&host(own), source.parse().unwrap(), manager.parse().unwrap());
+        assert_eq!(may_be, expected, "{own} as {source}");
+    }
+}
+
+#[test]
+fn the_leader_records_a_nodes_own_address_unless_they_share_its_lan() {
+    let at_home = host("2001:db8:7::2/64");
+    let is_recorded = |leader| is_of_use_elsewhere(&host(leader), &at_home, at_home.addr);
+    assert_eq!(["2001:db8::1/64", "2001:db8:7::1/64"].map(is_recorded), [true, false]);
 }

@@ -11,6 +11,10 @@ use super::text::list;
 use crate::cluster::facts::{Knock, Path};
 use crate::datapath::tunnel::public_address;
 
+/// The cure for a node whose handshakes WireGuard takes for replays, unless the node has found it by itself.
+pub(super) const AFTER_CLOCK_STEP: &str =
+    "if the port is open and a node's clock was set back, run `overlayctl node rotate-key` on that node";
+
 /// Why a node does not answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Absence {
@@ -135,7 +139,7 @@ fn never_arrived(examination: &Examination<'_>, nodes: &[NodeId]) -> Finding {
 fn allow_tunnel(Examination { intent, .. }: &Examination<'_>) -> String {
     let port = intent.managers().next().map_or(0, |manager| intent.traffic_port(manager));
     format!(
-        "allow UDP {port} from any address at the managers, in their firewalls and the cloud's security rules"
+        "allow UDP {port} from any address at the managers, in their firewalls and the cloud's security rules; {AFTER_CLOCK_STEP}"
     )
 }
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_api::Finding;
 use overlay_api::model::{Node, NodeId, Seconds};
 
-use super::absent::Absent;
+use super::absent::{AFTER_CLOCK_STEP, Absent};
 use super::blame::{Blamed, Spot, blame};
 use super::examination::{Examination, Paths};
 use super::kinds::FindingKind;
@@ -173,7 +173,8 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
             ),
         ),
         Fault::DataPort if kind == FindingKind::TunnelBlocked => {
-            (format!("The tunnel carries no packets {at}"), traffic, allow(format!("UDP {data_port}")))
+            let hint = format!("{}; {AFTER_CLOCK_STEP}", allow(format!("UDP {data_port}")));
+            (format!("The tunnel carries no packets {at}"), traffic, hint)
         }
         Fault::DataPort => (
             format!("UDP {data_port} {closed} {}", one_way(examination, blamed, paths).unwrap_or(at)),
@@ -236,6 +237,14 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         seconds: examination.age(affected().map(|path| path.since)),
         affected: affected_ones,
         hint: match fault {
+            Fault::GossipPort | Fault::ApiPort if lets_nothing_in(target, blamed, paths) => {
+                let encrypt =
+                    if examination.intent.encryption().wanted { "" } else { "turn encryption on, and " };
+                format!(
+                    "{hint}; if {} is behind a home router, {encrypt}let it leave and join again: it then counts as behind NAT",
+                    target.hostname
+                )
+            }
             Fault::Cut | Fault::DataPort | Fault::GossipPort | Fault::ApiPort if !is_blocked => {
                 format!(
                     "{hint}; other causes look the same: a wrong route, or a second machine with a node's address"
@@ -245,6 +254,12 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
         },
         ..kind.finding(place)
     }
+}
+
+/// Whether only this worker is blamed, and no connection reaches its agent. It is found to be behind a router only when it joins.
+fn lets_nothing_in(worker: &Node, blamed: &Blamed, paths: &Paths) -> bool {
+    let is_closed = |path: &Path| path.to == worker.id && path.api.is_closed() && path.gossip_tcp.is_closed();
+    !worker.manager && worker.nat().is_none() && blamed.pairs.iter().all(|pair| is_closed(&paths[pair]))
 }
 
 /// The direction in which the data port is blocked, as words, if it is open in the other one.

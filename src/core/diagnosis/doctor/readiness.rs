@@ -7,6 +7,7 @@ use overlay_api::DataPortStatus;
 use overlay_api::model::{Node, NodeId};
 use overlay_api::text::Hinted;
 
+use super::absent::AFTER_CLOCK_STEP;
 use super::text::list;
 use super::{AgentObservation, ManagerContact};
 use crate::cluster::intent::Intent;
@@ -100,7 +101,7 @@ impl Progress<'_> {
             (self.intent.managers().next()?, self.intent.managers().map(|it| &it.hostname));
         Some(format!(
             "the tunnel: there is no handshake with {}; allow UDP {} there from any address, in the host's firewall and the \
-             cloud's security rules",
+             cloud's security rules; {AFTER_CLOCK_STEP}",
             sorted_list(names)?,
             self.intent.traffic_port(manager)
         ))

@@ -7,6 +7,7 @@ use overlay_api::FailedAction;
 
 use super::{Cluster, NOW, of_agent};
 use crate::cluster::facts::{Knock, Path, Presence};
+use crate::cluster::intent::Command;
 use crate::diagnosis::doctor::{
     AgentObservation, BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe,
 };
@@ -169,6 +170,36 @@ fn without_the_tunnel_no_port_of_a_node_behind_nat_is_blamed() {
     };
     assert_eq!(sites().with_paths(between(3, 4), cut).named(), ["nat_between_nodes 3,4"]);
     assert_eq!(sites().with_paths(between(2, 4), cut).named(), ["tunnel_blocked 2,4"]);
+}
+
+#[test]
+fn a_silent_tunnel_names_the_cure_for_a_clock_that_was_set_back() {
+    let at_home = || {
+        let mut intent = encrypted(2);
+        apply(&mut intent, &joins(3, Some(10))).unwrap();
+        let public = "203.0.113.1:7945".parse().unwrap();
+        apply(&mut intent, &Command::LocateNode { node: node_id(3), public }).unwrap();
+        Cluster { intent, ..Cluster::healthy(3) }
+    };
+    for (cluster, named) in [
+        (at_home().without_report(3).with_paths(at(3), cut), "node_down 3"),
+        (at_home().with_paths(at(3), silent), "tunnel_blocked 3"),
+    ] {
+        assert_eq!(cluster.named(), [named]);
+        assert!(cluster.findings()[0].hint.contains("run `overlayctl node rotate-key`"), "{named}");
+    }
+}
+
+#[test]
+fn only_a_worker_that_lets_nothing_in_is_told_to_join_from_behind_nat() {
+    let told = |node: u8, close: fn(&mut Path)| {
+        let cluster = Cluster { intent: encrypted(3), ..Cluster::healthy(3) };
+        let findings = cluster.with_paths(|_, to| to == node, close).findings();
+        Vec::from_iter(findings.iter().map(|it| it.hint.contains("behind NAT")))
+    };
+    let both: fn(&mut Path) = |path| (path.api, path.gossip_tcp) = (Knock::Silent, Knock::Silent);
+    assert_eq!([told(3, both), told(1, both)], [[true; 2], [false; 2]]);
+    assert_eq!(told(3, |path| path.api = Knock::Silent), [false]);
 }
 
 #[test]
