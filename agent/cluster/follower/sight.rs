@@ -54,6 +54,11 @@ pub async fn is_called_back(token: &Token, manager: SocketAddr, own: IpAddr, por
     ask(token, manager, Some((port, expected))).await.is_ok() && timeout(LATE_CALL, hear).await == Ok(true)
 }
 
+/// Lets the manager connect to this port, at the address from which the host's requests come. Returns whether it has tried.
+pub async fn request_call(token: &Token, manager: SocketAddr, port: u16) -> bool {
+    matches!(ask(token, manager, Some((port, [0; 16]))).await, Ok(Some(_)))
+}
+
 async fn ask(
     token: &Token,
     manager: SocketAddr,

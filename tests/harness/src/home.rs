@@ -1,13 +1,15 @@
-//! A home network: nodes with private addresses behind a router that has one public address.
+//! Home networks: nodes with private addresses behind a router that has one public address, or with IPv6 addresses of their own.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 
 use anyhow::Result;
 use overlay_api::model::Protocol;
 
+use crate::external::ExternalNetwork;
 use crate::lab::Lab;
 use crate::netns::Netns;
+use crate::node::Node;
 use crate::underlay;
 
 /// The router's ports are the inner ones, or random ones if `MAPPING` is `random`. It answers nobody outside.
@@ -113,6 +115,29 @@ impl Home {
     fn add_default_route(&self) -> Result<()> {
         self.router.ip(&format!("route replace default via {}", underlay::router_address(false))).map(drop)
     }
+}
+
+/// Moves a node behind a router that translates nothing, into an IPv6 subnet of its own. Returns the router, whose device `eth0`
+/// faces the outside. It lets everything pass.
+///
+/// # Errors
+/// A command fails.
+pub fn move_behind_ipv6_router(lab: &Lab, external: &ExternalNetwork, node: &Node) -> Result<Netns> {
+    let (number, port, host) = (100 + node.number(), node.name(), node.netns());
+    let inside = |last| IpAddr::from(Ipv6Addr::new(0x2001, 0xdb8, number.into(), 0, 0, 0, 0, last));
+    let (name, outside) = (format!("home{number}"), underlay::address(number, true));
+    let router = lab.namespace(&name)?;
+    underlay::connect_to_bridge(lab.switch()?, &router, &name, lab.mtu())?;
+    underlay::bring_up(&router, &[outside])?;
+    router.sysctl("net.ipv6.conf.all.forwarding", "1")?;
+    router.ip(&format!("route add default via {}", underlay::router_address(true)))?;
+    external.router().ip(&format!("route add {}/64 via {outside}", inside(0)))?;
+    lab.switch()?.ip(&format!("link set {port} netns {router}"))?;
+    underlay::set_up(&router, port, &[inside(1)])?;
+    host.ip(&format!("address flush dev {} scope global", underlay::DEVICE))?;
+    underlay::add_address(host, underlay::DEVICE, inside(10))?;
+    host.ip(&format!("route replace default via {}", inside(1)))?;
+    Ok(router)
 }
 
 fn private(number: u8) -> IpAddr {

@@ -4,14 +4,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use overlay_api::http::Extended;
-use overlay_api::model::{ClusterOptions, Node, NodeId, Role, Tunnel};
+use overlay_api::model::{ClusterOptions, Nat, Node, NodeId, Role, Tunnel};
 use overlay_api::{
     ApiError, ClusterInit, ClusterInitialized, ClusterJoin, ClusterJoined, ClusterLeave, ClusterLeft,
     ErrorCode,
 };
 use overlay_core::cluster::address::Standing;
 use overlay_core::cluster::intent::{Cluster, Command, EncryptionError, IntentError};
-use overlayd_cluster::follower::{self, JoinError, ProposeError};
+use overlayd_cluster::follower::{self, JoinError, NewMembership, ProposeError};
+use overlayd_cluster::identity::Token;
 use overlayd_cluster::managers::init_cluster;
 use overlayd_cluster::peers::Exclusion;
 
@@ -71,7 +72,8 @@ pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result
         return Err(not_for_members(&member));
     }
     let token = request.token.parse()?;
-    let Approach { manager, addresses, nat } = approach::find(context, &token, &request).await?;
+    let approach = approach::find(context, &token, &request).await?;
+    let Approach { manager, addresses, .. } = approach;
     let addr = store_listen_addr(context, addresses)?;
     let node = describe_this_node(context, NodeId::default(), addr, false).await?;
     let joined = match follower::join(&token, manager, node.clone()).await {
@@ -80,7 +82,7 @@ pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result
                 error: format!("the cluster encrypts, but {}", error.error),
                 ..error
             })?;
-            follower::join(&token, manager, Node { tunnel: Some(Tunnel { nat, ..tunnel }), ..node }).await?
+            join_encrypted(&token, &approach, node, tunnel).await?
         }
         joined => joined?,
     };
@@ -93,6 +95,28 @@ pub(crate) async fn join_with(context: &Context, request: ClusterJoin) -> Result
     drop(tokio::time::timeout(GOSSIP_SYNC_TIMEOUT, facts.wait_for(|snapshot| snapshot.synced)).await);
     let manager = context.member()?.intent().is_manager(id);
     Ok(ClusterJoined { node: id, role: if manager { Role::Manager } else { Role::Worker } })
+}
+
+async fn join_encrypted(
+    token: &Token,
+    approach: &Approach,
+    node: Node,
+    tunnel: Tunnel,
+) -> Result<NewMembership, JoinError> {
+    let join = |nat| {
+        let tunnel = Some(Tunnel { nat, ..tunnel.clone() });
+        follower::join(token, approach.manager, Node { tunnel, ..node.clone() })
+    };
+    if approach.is_behind_router(token, &node).await {
+        match join(Some(Nat { private: Some(node.addr), public: None })).await {
+            // The token is a manager's. Such a host has its own address, and `doctor` names the ports to open.
+            Err(JoinError::Refused(IntentError::Encryption(EncryptionError::ManagerBehindNat {
+                ..
+            }))) => {}
+            joined => return joined,
+        }
+    }
+    join(approach.nat.clone()).await
 }
 
 pub(crate) async fn leave(

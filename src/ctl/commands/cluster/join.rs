@@ -94,8 +94,8 @@ fn remark(status: &Status, request: &ClusterJoin, progress: &mut dyn Write) -> R
     if let Some(Nat { private: Some(private), .. }) = announced.and_then(|tunnel| tunnel.nat.as_ref()) {
         let cause = "this node is behind NAT, so it cannot become a manager";
         let hint = format!(
-            "nothing is to be done at home; if this host has a public address of its own, run `overlayctl cluster leave`, and \
-             join again with `--advertise-addr PUBLIC --listen-addr {private}`"
+            "nothing is to be done at home; if this host has a public address of its own, open Overlay's ports to it, run \
+             `overlayctl cluster leave`, and join again with `--advertise-addr PUBLIC --listen-addr {private}`"
         );
         writeln!(progress, "note: {:#}", Hinted::new(cause, hint))?;
     }

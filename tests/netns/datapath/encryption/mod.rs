@@ -5,7 +5,11 @@ pub(crate) mod joining;
 #[cfg(any(feature = "long", feature = "kernels"))]
 mod long;
 #[cfg(feature = "long")]
+mod long_clock;
+#[cfg(feature = "long")]
 mod long_cures;
+#[cfg(feature = "long")]
+mod long_ipv6_homes;
 #[cfg(feature = "long")]
 mod long_nat;
 #[cfg(feature = "long")]
