@@ -1,10 +1,11 @@
-//! Lists the devices, addresses, routes and rules of a namespace.
+//! Lists the devices, addresses, routes, rules and neighbours of a namespace.
 
 use std::io;
 
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::LinkMessage;
-use netlink_packet_route::route::{RouteAttribute, RouteMessage};
+use netlink_packet_route::neighbour::NeighbourMessage;
+use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 
@@ -41,6 +42,23 @@ impl Netlink {
         query.attributes.push(RouteAttribute::Table(table));
         let request = Message::GetRoute(query);
         self.dump(request, |message| if let Message::NewRoute(route) = message { Some(route) } else { None })
+    }
+
+    /// The routes of one type in all tables.
+    pub(super) fn dump_routes_of_type(
+        &self,
+        family: AddressFamily,
+        kind: RouteType,
+    ) -> io::Result<Vec<RouteMessage>> {
+        let mut query = RouteMessage::default();
+        (query.header.address_family, query.header.kind) = (family, kind);
+        let request = Message::GetRoute(query);
+        self.dump(request, |message| if let Message::NewRoute(route) = message { Some(route) } else { None })
+    }
+
+    pub(super) fn dump_neighbours(&self) -> io::Result<Vec<NeighbourMessage>> {
+        let request = Message::GetNeighbour(NeighbourMessage::default());
+        self.dump(request, |message| if let Message::NewNeighbour(it) = message { Some(it) } else { None })
     }
 
     pub(super) fn dump_rules(&self, family: AddressFamily) -> io::Result<Vec<RuleMessage>> {

@@ -22,6 +22,9 @@ const PART: usize = 1 << 16;
 /// How often a dump is tried.
 const MAX_ATTEMPTS: usize = 32;
 
+/// Selects messages by their bodies.
+type Filter<'a> = &'a dyn Fn(&[u8]) -> bool;
+
 /// A netlink socket. It stays in the network namespace where it was opened.
 pub(crate) struct Exchange(Socket);
 
@@ -48,19 +51,24 @@ impl Exchange {
     /// Asks for one thing.
     pub(crate) fn get(&self, kind: u16, body: &[u8]) -> io::Result<Message> {
         self.send(kind, 0, body)?;
-        let answer = self.receive(false)?.and_then(|mut messages| messages.pop());
+        let answer = self.receive(false, &|_| true)?.and_then(|mut messages| messages.pop());
         answer.ok_or_else(|| ErrorKind::InvalidData.into())
     }
 
     /// Asks for a change.
     pub(crate) fn command(&self, kind: u16, body: &[u8]) -> io::Result<()> {
         self.send(kind, NLM_F_ACK, body)?;
-        self.receive(false).map(drop)
+        self.receive(false, &|_| true).map(drop)
     }
 
     /// Asks for a list.
     pub(crate) fn dump(&self, kind: u16, body: &[u8]) -> io::Result<Vec<Message>> {
-        self.repeat(|| self.send(kind, NLM_F_DUMP, body))
+        self.dump_where(kind, body, &|_| true)
+    }
+
+    /// Asks for a list, and keeps only the messages whose bodies are `wanted`.
+    pub(super) fn dump_where(&self, kind: u16, body: &[u8], wanted: Filter<'_>) -> io::Result<Vec<Message>> {
+        self.repeat(wanted, || self.send(kind, NLM_F_DUMP, body))
     }
 
     /// Asks rtnetlink for a list.
@@ -81,10 +89,14 @@ impl Exchange {
         Ok(self.dump(request.header.message_type, &bytes[HEADER..])?.into_iter().filter_map(decode).collect())
     }
 
-    fn repeat(&self, mut send: impl FnMut() -> io::Result<()>) -> io::Result<Vec<Message>> {
+    fn repeat(
+        &self,
+        wanted: Filter<'_>,
+        mut send: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<Vec<Message>> {
         for _ in 0..MAX_ATTEMPTS {
             send()?;
-            if let Some(messages) = self.receive(true)? {
+            if let Some(messages) = self.receive(true, wanted)? {
                 return Ok(messages);
             }
         }
@@ -99,7 +111,7 @@ impl Exchange {
     }
 
     /// Reads an answer to its end. `None` if it was interrupted.
-    fn receive(&self, is_dump: bool) -> io::Result<Option<Vec<Message>>> {
+    fn receive(&self, is_dump: bool, wanted: Filter<'_>) -> io::Result<Option<Vec<Message>>> {
         let (mut messages, mut interrupted) = (Vec::new(), false);
         let mut part = Vec::with_capacity(PART);
         loop {
@@ -123,7 +135,9 @@ impl Exchange {
                     }
                     return Ok((!interrupted).then_some(messages));
                 }
-                messages.push(Message(rest[..length].to_vec()));
+                if wanted(body) {
+                    messages.push(Message(rest[..length].to_vec()));
+                }
                 if !is_dump {
                     return Ok(Some(messages));
                 }
@@ -169,7 +183,7 @@ mod tests {
             let add = "for n in $(seq 250); do echo address add 192.0.2.$n/32 dev lo; done | ip -batch -";
             assert!(Command::new("sh").args(["-c", add]).status().unwrap().success());
             let (exchange, mut attempts) = (Exchange::open(NETLINK_ROUTE).unwrap(), 0);
-            let messages = exchange.repeat(|| {
+            let messages = exchange.repeat(&|_| true, || {
                 exchange.send(libc::RTM_GETADDR, NLM_F_DUMP, &[libc::AF_INET as u8, 0, 0, 0, 0, 0, 0, 0])?;
                 attempts += 1;
                 if attempts == 1 {

@@ -55,6 +55,7 @@ impl Netlink {
             .collect();
         Ok(Some(Interface {
             is_up: far.up,
+            mac: far.mac.as_slice().try_into().ok().and_then(|bytes| MacAddr::new(bytes).ok()),
             addresses: addresses.map(|address| address.net.addr()).collect(),
             routes: through_it.filter_map(destination).collect(),
             has_default_route: routes().any(|route| route.header.destination_prefix_length == 0),

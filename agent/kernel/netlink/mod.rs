@@ -6,7 +6,7 @@
 //! | module | does |
 //! |---|---|
 //! | `device` | reads the kernel's description of a device |
-//! | `dumps` | lists devices, addresses, routes and rules |
+//! | `dumps` | lists devices, addresses, routes, rules and neighbours |
 //! | `exchange` | reads a dump, and repeats one that was interrupted |
 //! | `vxlan` | creates the VXLAN device |
 //! | `veth` | creates and configures endpoints' veth pairs |
@@ -18,7 +18,8 @@
 //! | `subnet_markers` | the routes that keep Docker's bridges off the networks' subnets |
 //! | `default_routes` | adds endpoints' default routes |
 //! | `routes` | asks for routes, source addresses and local addresses |
-//! | `neighbours` | finds out whether a router answers, and whether several machines answer for an address |
+//! | `overlaps` | finds the routes within the networks' subnets |
+//! | `neighbours` | finds out whether a router answers, and which machines answer for an address |
 //! | `interfaces` | keeps the devices and addresses that were last read, and finds the underlay |
 //! | `monitor` | reports changes of devices and addresses |
 
@@ -33,6 +34,7 @@ mod host_routes;
 mod interfaces;
 mod monitor;
 mod neighbours;
+mod overlaps;
 mod routes;
 mod rules;
 mod subnet_markers;
@@ -62,6 +64,7 @@ pub(super) use device::Device;
 use exchange::Exchange;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
+pub use neighbours::NeighbourEntry;
 pub use routes::{OUTSIDE, RoutedDevices};
 pub use tunnel_routes::TunnelRoutes;
 

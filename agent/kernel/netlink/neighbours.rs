@@ -1,14 +1,19 @@
-//! Finds out who answers for an address on the host's links: whether a router does, and whether more than one machine does.
+//! Finds out who answers for an address on the host's links: whether a router does, whether more than one machine does, and
+//! whether it is the one in a permanent entry.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use anyhow::Result;
+use netlink_packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
+};
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 use netlink_sys::protocols::NETLINK_ROUTE;
-use overlay_api::model::MacAddr;
-use overlay_core::diagnosis::doctor::DeadEnd;
+use nix::net::if_::if_indextoname;
+use overlay_api::model::{MacAddr, NodeId};
+use overlay_core::diagnosis::doctor::{DeadEnd, PermanentNeighbour};
 use tokio::task::spawn_blocking;
 
 use super::Netlink;
@@ -18,6 +23,16 @@ use crate::solicitation::{PAUSE, Solicitation, own_macs};
 
 /// The pause between the questions while a floating address fails over.
 const QUICK_PAUSE: Duration = Duration::from_millis(70);
+
+/// An entry of the kernel's table of neighbours.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NeighbourEntry {
+    /// The index of its device.
+    pub device: u32,
+    /// The neighbour's address.
+    pub address: IpAddr,
+    mac: [u8; 6],
+}
 
 /// The first hop of a route.
 struct Hop {
@@ -49,6 +64,48 @@ impl Netlink {
         let hop = Hop::of(&self.route_to(address).await.ok()??).filter(|hop| hop.router.is_none())?;
         let answers = holders(hop.device, hop.source, address, 2).await.ok()?;
         (answers.len() > 1).then(|| answers.into_iter().collect())
+    }
+
+    /// The entries that the kernel never checks.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn permanent_neighbours(&self) -> Result<BTreeSet<NeighbourEntry>> {
+        let all = self.dump_neighbours()?;
+        Ok(all
+            .iter()
+            .filter(|it| it.header.state == NeighbourState::Permanent)
+            .filter_map(NeighbourEntry::of)
+            .collect())
+    }
+
+    /// The device and the address of the neighbour that gets the host's packets for `target`.
+    pub async fn neighbour_towards(&self, target: IpAddr) -> Option<(u32, IpAddr)> {
+        let hop = Hop::of(&self.route_to(target).await.ok()??)?;
+        Some((hop.device, hop.router.unwrap_or(target)))
+    }
+
+    /// Asks the link who has the address of an entry, behind which the host has these nodes.
+    pub async fn check_neighbour(
+        &self,
+        entry: NeighbourEntry,
+        nodes: Vec<NodeId>,
+    ) -> Option<PermanentNeighbour> {
+        let NeighbourEntry { device, address, mac } = entry;
+        let source = self.route_to(address).await.ok().flatten().and_then(|route| Hop::of(&route)?.source);
+        let mut answers =
+            ask(Solicitation { device, source, target: address, enough: 1, pause: PAUSE }).await.ok()?;
+        // The first answer may be that of a second card, or of a router that answers for everybody.
+        if answers.iter().any(|it| it.bytes() != mac) {
+            let all = ask(Solicitation { device, source, target: address, enough: usize::MAX, pause: PAUSE })
+                .await
+                .ok()?;
+            let is_right = all.iter().any(|it| it.bytes() == mac);
+            answers =
+                if is_right { all } else { without_proxies(device, source, address, &all).await.ok()? };
+        }
+        let device = if_indextoname(device).ok()?.into_string().ok()?;
+        Some(PermanentNeighbour { address, device, mac, answers: answers.into_iter().collect(), nodes })
     }
 
     /// Whether the default router answers on a device. `None` if the device has none in the family of `address`.
@@ -88,13 +145,28 @@ impl Netlink {
     }
 }
 
-/// Who answers for an address. If these are `suspicious` many, it leaves out those that also answer for two addresses beside it,
-/// as the routers of many clouds do.
+/// Who answers for an address. If these are `suspicious` many, it leaves out the proxies.
 async fn holders(
     device: u32,
     source: Option<IpAddr>,
     address: IpAddr,
     suspicious: usize,
+) -> Result<BTreeSet<MacAddr>> {
+    let answers =
+        ask(Solicitation { device, source, target: address, enough: usize::MAX, pause: PAUSE }).await?;
+    if answers.len() < suspicious {
+        Ok(answers)
+    } else {
+        without_proxies(device, source, address, &answers).await
+    }
+}
+
+/// The `answers` for an address, without the machines that also answer for two addresses beside it, as the routers of many clouds do.
+async fn without_proxies(
+    device: u32,
+    source: Option<IpAddr>,
+    address: IpAddr,
+    answers: &BTreeSet<MacAddr>,
 ) -> Result<BTreeSet<MacAddr>> {
     let ask_for = |flipped_bits: u8| {
         let target = match address {
@@ -103,12 +175,23 @@ async fn holders(
         };
         ask(Solicitation { device, source, target, enough: usize::MAX, pause: PAUSE })
     };
-    let answers = ask_for(0).await?;
-    if answers.len() < suspicious {
-        return Ok(answers);
-    }
     let (one, other) = tokio::try_join!(ask_for(3), ask_for(5))?;
-    Ok(&answers - &(&one & &other))
+    Ok(answers - &(&one & &other))
+}
+
+impl NeighbourEntry {
+    fn of(message: &NeighbourMessage) -> Option<Self> {
+        let address = message.attributes.iter().find_map(|attribute| match attribute {
+            NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some(IpAddr::from(*address)),
+            NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => Some(IpAddr::from(*address)),
+            _ => None,
+        })?;
+        let mac = message.attributes.iter().find_map(|attribute| match attribute {
+            NeighbourAttribute::LinkLayerAddress(bytes) => <[u8; 6]>::try_from(bytes.as_slice()).ok(),
+            _ => None,
+        })?;
+        Some(Self { device: message.header.ifindex, address, mac })
+    }
 }
 
 impl Hop {

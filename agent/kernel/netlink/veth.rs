@@ -92,12 +92,20 @@ impl Netlink {
         inside.route_replies(spec, far.index).await
     }
 
-    /// Sets a far end up, and gives it its addresses and routes again.
+    /// Sets a far end up, and gives it its MAC address, its addresses and its routes again.
     ///
     /// # Errors
     /// The namespace is gone, or the kernel refuses.
     pub async fn restore_veth(&self, spec: &VethSpec) -> Result<()> {
         let (inside, _, far) = self.both_ends(spec).await?;
+        // A far end without its addresses may be the port of a bridge, behind which another device has the MAC address.
+        let is_own = |net: IpNet| spec.addresses.iter().any(|own| own.addr() == net.addr());
+        if far.mac != spec.mac.bytes()
+            && inside.addresses().await?.iter().any(|it| it.index == far.index && is_own(it.net))
+        {
+            let link = LinkUnspec::new_with_index(far.index).address(spec.mac.bytes().to_vec()).build();
+            inside.set(link).await.with_context(|| format!("setting the MAC address of {}", far.name))?;
+        }
         // The route to the subnet comes back only with the link.
         for link in [LinkUnspec::new_with_index(far.index).down(), LinkUnspec::new_with_index(far.index).up()]
         {

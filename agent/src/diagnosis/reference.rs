@@ -129,8 +129,8 @@ fn drop_reasons() -> String {
     format!(
         "# Drop reasons
 
-A node counts each packet that it drops under one reason. Many drops are harmless, so a drop is no [finding](findings.md). The names
-never change, and later versions add reasons.
+A node counts each packet that it drops under one reason. Many drops are harmless. Only those that a container keeps
+causing, and that cost it traffic, become a [finding](findings.md). The names never change, and later versions add reasons.
 
 ## Packets of containers and clients
 

@@ -10,24 +10,28 @@ use serde_json::Value;
 /// What stands in the place of a secret.
 pub const REDACTED: &str = "REDACTED";
 
+/// What stands before the names that containers have looked up. A name may carry a token.
+pub(super) const LOOKED_UP: &str = "among the failed names: ";
+
 /// The journal cuts longer lines into several (`LineMax` in journald.conf(5)), and Docker's logs those of 16 KiB.
 const LONG_LINE: usize = 16_000;
 
 /// A text that each match has, the pattern, and its replacement.
-static PATTERNS: LazyLock<[(&str, Regex, &str); 4]> = LazyLock::new(|| {
+static PATTERNS: LazyLock<[(&str, Regex, &str); 5]> = LazyLock::new(|| {
     [
         ("OVL", r"OVL\d+-[0-9A-Za-z-]+", "REDACTED"),
         ("PRIVATE KEY", r"(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|$)", "REDACTED"),
         ("://", r"://[^/\s]*@", "://REDACTED@"),
         // The query of a health check, which messages also quote without the scheme.
         ("?", r"(/[^\s?]*\?)\S+", "${1}REDACTED"),
+        (LOOKED_UP, r"(among the failed names: ).*", "${1}REDACTED"),
     ]
     .map(|(mark, pattern, replacement)| (mark, Regex::new(pattern).expect("it is valid"), replacement))
 });
 
 static COLOURS: LazyLock<Regex> = LazyLock::new(|| Regex::new("\x1b\\[[0-9;]*m").expect("it is valid"));
 
-/// Removes join tokens, private keys, and the passwords and queries of URLs.
+/// Removes join tokens, private keys, the passwords and queries of URLs, and the names that containers have looked up.
 pub fn text(text: &str) -> String {
     let mut text = text.to_owned();
     for (mark, pattern, replacement) in PATTERNS.iter() {

@@ -22,7 +22,7 @@ use super::clients::{Client, ClientId, Clients, Permit};
 use super::counters::Outcome;
 use super::dns::{Response, Transport, Zone};
 use super::policy::Lookup;
-use super::{report, upstream};
+use super::{lookups, report, upstream};
 use crate::datapath::events::Events;
 use crate::node::resolv_conf;
 use crate::node::state::AgentState;
@@ -244,13 +244,20 @@ impl Resolver {
                 (Step::Wait(_), Source::Copy(_)) => return None,
             }
         };
+        let start = Instant::now();
         let mut reply = None;
+        let mut search = Vec::new();
         if let Some(netns) = &draft.docker {
             reply = upstream::ask_docker(netns, query).await;
         }
         // Docker forwards to the host's resolvers only for a container to which it has given a default route itself.
         if draft.asks_host && reply.as_ref().is_none_or(upstream::Reply::is_failure) {
-            reply = upstream::ask_host(&resolv_conf::of_host(&self.resolv_conf), query).await;
+            let conf = resolv_conf::of_host(&self.resolv_conf);
+            reply = upstream::ask_host(&conf, query).await;
+            search = conf.search;
+        }
+        if draft.asks_host {
+            lookups::note(query, reply.as_ref(), start.elapsed(), &search);
         }
         self.finish(draft, reply, origin, query)
     }

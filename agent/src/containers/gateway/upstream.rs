@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::StreamExt as _;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::{Header, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
@@ -17,10 +16,11 @@ use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 use nix::net::if_::if_nametoindex;
 use overlay_api::model::NetnsRef;
 use overlay_core::containers::names::{NameServer, ResolvConf};
+use overlay_core::diagnosis::doctor::LookupFailure;
 use overlayd_kernel::{docker_dns, netns};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpSocket, UdpSocket};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::dns::{read_message, write_message};
 
@@ -101,13 +101,14 @@ pub(super) fn root_query() -> Message {
     query
 }
 
-/// Asks each of the host's resolvers for the root's name servers, and returns whether it replies.
-pub async fn try_resolvers(conf: &ResolvConf) -> Vec<(IpAddr, bool)> {
-    let query = root_query().to_vec().unwrap_or_default();
-    let replies = async |server: &NameServer| {
-        (server.address, Server::of_host(server, conf.use_tcp).ask(&query, TRIAL_TIMEOUT).await.is_some())
-    };
-    join_all(conf.servers.iter().map(replies)).await
+/// Asks one of the host's resolvers, for an examination.
+pub(super) async fn try_host(conf: &ResolvConf, server: &NameServer, query: &[u8]) -> Option<Reply> {
+    Server::of_host(server, conf.use_tcp).ask(query, TRIAL_TIMEOUT).await
+}
+
+/// What a query asks for.
+pub(super) fn question(query: &[u8]) -> Option<Query> {
+    read_start(query)?.1.pop()
 }
 
 impl Server<'_> {
@@ -128,18 +129,14 @@ impl Server<'_> {
         // With a random id and a new port, replies are hard to forge, whatever id the client has chosen (RFC 5452).
         let (id, rest) = query.split_first_chunk::<2>()?;
         let query = [&rand::random::<[u8; 2]>(), rest].concat();
-        let exchange = async {
-            if self.use_tcp {
-                return self.over_tcp(&query).await;
-            }
-            let reply = self.over_udp(&query).await?;
-            if reply.header.metadata.truncation {
-                self.over_tcp(&query).await.or(Ok(reply))
-            } else {
-                Ok(reply)
-            }
+        let deadline = Instant::now() + limit;
+        let over_tcp = || async { timeout_at(deadline, self.over_tcp(&query)).await.ok()?.ok() };
+        let mut reply = if self.use_tcp {
+            over_tcp().await?
+        } else {
+            let reply = timeout_at(deadline, self.over_udp(&query)).await.ok()?.ok()?;
+            if reply.header.metadata.truncation { over_tcp().await.unwrap_or(reply) } else { reply }
         };
-        let mut reply = timeout(limit, exchange).await.ok()?.ok()?;
         reply.bytes[..id.len()].copy_from_slice(id);
         Some(reply)
     }
@@ -197,6 +194,16 @@ impl Reply {
 
     pub(super) const fn code(&self) -> ResponseCode {
         self.header.metadata.response_code
+    }
+
+    /// Why the reply is no answer. A type of query that the resolver does not implement is no fault of its.
+    pub(super) fn lookup_failure(&self) -> Option<LookupFailure> {
+        match self.code() {
+            ResponseCode::ServFail => Some(LookupFailure::ServFail),
+            ResponseCode::NotImp => None,
+            _ if self.header.metadata.truncation => Some(LookupFailure::Truncated),
+            _ => self.is_failure().then_some(LookupFailure::Refused),
+        }
     }
 
     /// Whether glibc would ask the next resolver: this one has failed, or only refers to others.

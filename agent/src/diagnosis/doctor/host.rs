@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use overlay_api::model::{Name, Network, Publish, PublishMode, Service};
 use overlay_api::text::Hinted;
-use overlay_core::cluster::facts::Report;
+use overlay_core::cluster::facts::{Report, Symptom};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
@@ -56,7 +56,7 @@ impl Host {
             let held_ports = shared.member.as_ref().map(|member| held_ports(&member.intent(), &shared));
             (disk(&state_dir), conntrack(), held_ports.unwrap_or_default(), lost_flows(&observer))
         });
-        let (of_kernel, resolvers, docker) =
+        let (of_kernel, (resolvers, failed_lookups), docker) =
             tokio::join!(of_kernel, self.resolvers(before, depth), overlayd_docker::status());
         let (disk, conntrack, held_ports, lost) = of_kernel.unwrap_or_default();
         let is_asked_alone = state.member.is_none() && depth == Depth::Thorough;
@@ -69,6 +69,7 @@ impl Host {
             closed_ports: closed_ports.unwrap_or_default(),
             overlaps: self.overlaps(state, before, depth).await.unwrap_or_default(),
             resolvers,
+            failed_lookups,
             docker,
             lost_flows: lost.zip(lost_before).map_or(0, |(now, before)| now.saturating_sub(before)),
             ..HostObservation::default()
@@ -93,10 +94,12 @@ impl Host {
     }
 
     /// A host whose file names no resolver is meant to have none.
-    async fn resolvers(&mut self, before: &Report, depth: Depth) -> Vec<(IpAddr, bool)> {
+    async fn resolvers(&mut self, before: &Report, depth: Depth) -> (Vec<(IpAddr, bool)>, Option<Symptom>) {
         let was_dead = before.symptoms.iter().any(|symptom| FindingKind::ResolverDead.is(&symptom.kind));
-        if depth == Depth::Routine && !was_dead && self.resolvers_asked.elapsed() < RESOLVER_INTERVAL {
-            return Vec::new();
+        let suspects = gateway::suspect_lookups();
+        let is_calm = depth == Depth::Routine && !was_dead && suspects.is_empty();
+        if is_calm && self.resolvers_asked.elapsed() < RESOLVER_INTERVAL {
+            return (Vec::new(), None);
         }
         self.resolvers_asked = Instant::now();
         let text = files::read(&self.config.resolv_conf, SizeLimit::HOST_FILE).unwrap_or_default();
@@ -104,9 +107,9 @@ impl Host {
             .lines()
             .any(|line| line.contains("nameserver") && !line.starts_with(['#', ';']))
         {
-            return Vec::new();
+            return (Vec::new(), None);
         }
-        gateway::try_resolvers(&ResolvConf::parse(&text, "")).await
+        gateway::try_resolvers(&ResolvConf::parse(&text, ""), &suspects).await
     }
 }
 

@@ -1,14 +1,18 @@
 //! Observes what others do to the host. Questions to its links cost a broadcast each, so a routine asks only with a suspicion.
 
+use std::net::IpAddr;
+
 use futures_util::future::join_all;
-use overlay_api::model::{MacAddr, NodeId};
+use overlay_api::model::{MacAddr, NetworkId, NodeId};
 use overlay_core::cluster::facts::{Path, Report};
 use overlay_core::cluster::reachability::Liveness;
 use overlay_core::datapath::attempts::{Suffering, Way};
-use overlay_core::diagnosis::doctor::{DeadEnd, Depth, FindingKind, Surroundings};
+use overlay_core::diagnosis::doctor::{DeadEnd, Depth, FindingKind, SubnetUse, Surroundings};
 use overlayd_kernel::netlink::{Netlink, OUTSIDE};
 use overlayd_kernel::{bpf, repairs};
 
+use super::neighbours::Neighbours;
+use super::routes::Routes;
 use crate::node::state::AgentState;
 
 /// The number of peers whose addresses are checked in one examination.
@@ -19,6 +23,8 @@ const MAX_PEERS: usize = 4;
 pub(super) struct Lookout {
     /// Whether the host has had a default route, for IPv4 and for IPv6. One that never had any may be meant to have none.
     had_route: [bool; 2],
+    neighbours: Neighbours,
+    routes: Routes,
 }
 
 impl Lookout {
@@ -27,6 +33,7 @@ impl Lookout {
         state: &AgentState,
         before: &Report,
         harm: &[Suffering],
+        outsiders: Vec<(NetworkId, IpAddr)>,
         depth: Depth,
     ) -> Surroundings {
         let mut found = Surroundings { repairs: repairs::ages(), ..Surroundings::default() };
@@ -67,7 +74,14 @@ impl Lookout {
             join_all(suspects.iter().filter_map(|node| intent.nodes.get(node)).map(|node| async move {
                 Some(conflict(node.id, node.addr, netlink.rivals_for_neighbour(node.addr).await?, None))
             }));
-        let (dead_ends, own, peers) = tokio::join!(dead_ends, own, peers);
+        let failing = Vec::from_iter(harm.iter().filter_map(other_machine));
+        let neighbours = self.neighbours.observe(netlink, &intent, &suspects, &failing, depth);
+        let subnets =
+            SubnetUse::all(member.node, &intent, &member.snapshot().view, &state.attachments, &outsiders);
+        let routes = self.routes.observe(netlink, &subnets, depth);
+        let (dead_ends, own, peers, neighbours, routes) =
+            tokio::join!(dead_ends, own, peers, neighbours, routes);
+        (found.neighbours, found.routes) = (neighbours.unwrap_or_default(), routes);
 
         let is_open = |network| intent.networks.get(network).is_some_and(|it| !it.options.internal);
         let needs_way_out = state.attachments.values().any(|it| is_open(&it.endpoint.network))
@@ -82,5 +96,14 @@ impl Lookout {
             found.foreign_programs = bpf::foreign_programs(&underlay.device);
         }
         found
+    }
+}
+
+/// The machine outside the cluster with which connections fail.
+fn other_machine(Suffering { target, harm, .. }: &Suffering) -> Option<IpAddr> {
+    match target.way {
+        Way::Outside => Some(harm.latest.server.ip()),
+        Way::Ingress | Way::Published => Some(harm.latest.client),
+        Way::Served | Way::Inside => None,
     }
 }

@@ -25,6 +25,8 @@ pub struct HostObservation {
     pub disk: Option<Disk>,
     /// The host's resolvers, and whether each one has answered. None if they were not asked.
     pub resolvers: Vec<(IpAddr, bool)>,
+    /// The symptom of the containers' look-ups that fail there.
+    pub failed_lookups: Option<Symptom>,
     /// The kernel's table of tracked connections.
     pub conntrack: Option<Usage>,
     /// How many flows a full table has evicted or refused since the last observation.
@@ -97,6 +99,8 @@ impl HostObservation {
             self.event_loop(),
             self.disk(agent),
             self.resolvers(),
+            // A resolver on the host or in its LAN may have lost the same way out.
+            self.failed_lookups.clone().filter(|_| self.surroundings.dead_ends[0].is_none()),
             self.conntrack(),
             self.flow_table(),
             self.docker(),
@@ -221,7 +225,10 @@ impl HostObservation {
     }
 
     fn overlaps(&self) -> impl Iterator<Item = Symptom> {
-        self.overlaps.iter().map(|(network, subnet)| {
+        let is_harmless =
+            |(_, subnet): &&(Name, IpNet)| self.surroundings.routes.iter().all(|(route, _)| route != subnet);
+        // Once such a subnet does harm, the symptom of its route says more.
+        self.overlaps.iter().filter(is_harmless).map(|(network, subnet)| {
             let text = format!("a device of the host has a part of the subnet of {network}");
             let affected = format!("containers in {network} neither reach that device's subnet, nor start if they are in both");
             let hint = "`ip address` there names the device; if it is a bridge of Docker, remove its network and create it again";

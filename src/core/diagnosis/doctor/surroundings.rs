@@ -1,13 +1,16 @@
-//! What others do to a host: its way out, its address, the programs on its devices, and what the agent has had to repair.
+//! What others do to a host: its way out, its address, its routes and neighbours, the programs on its devices, and what the
+//! agent has had to repair.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::kinds::FindingKind;
+use super::neighbours::PermanentNeighbour;
 use super::symptoms::{shown_by, symptom};
 use super::text::list;
 use crate::cluster::facts::Symptom;
@@ -33,6 +36,10 @@ pub struct Surroundings {
     pub dead_ends: [Option<DeadEnd>; 2],
     /// The nodes for whose address several machines answer, with that address and the MAC addresses.
     pub conflicts: Vec<(NodeId, IpAddr, Vec<String>)>,
+    /// The permanent neighbour entries that were checked.
+    pub neighbours: Vec<PermanentNeighbour>,
+    /// The destinations of the routes that overlap a network, with their symptoms.
+    pub routes: Vec<(IpNet, Symptom)>,
     /// The programs of others that get packets first, if a path is silent. Each is described with its device.
     pub foreign_programs: Vec<String>,
     /// What the agent has put back, each with the ages of the latest repairs, the oldest first.
@@ -57,7 +64,12 @@ impl DeadEnd {
 
 impl Surroundings {
     pub(super) fn symptoms(&self) -> impl Iterator<Item = Symptom> {
-        self.dead_ends().chain(self.conflicts()).chain(self.foreign_programs()).chain(self.repairs())
+        self.dead_ends()
+            .chain(self.conflicts())
+            .chain(self.neighbours.iter().filter_map(PermanentNeighbour::symptom))
+            .chain(self.routes.iter().map(|(_, symptom)| symptom.clone()))
+            .chain(self.foreign_programs())
+            .chain(self.repairs())
     }
 
     fn dead_ends(&self) -> impl Iterator<Item = Symptom> {
