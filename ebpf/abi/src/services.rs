@@ -20,6 +20,8 @@ pub mod map {
         CLIENTS;
         /// [`crate::NeighbourKey`] to [`super::Vip`].
         VIPS.grows(Group::Services, VIPS_SIZE).counted(VIPS_SIZE);
+        /// [`super::DetourKey`] to [`super::Detour`].
+        DETOURS.grows(Group::Services, DETOURS_SIZE);
         /// Array of [`super::Service`], indexed by a service's slot.
         SERVICES.grows(Group::Services, SERVICES_SIZE);
         /// Array of [`super::Backend`], indexed by a backend's slot.
@@ -63,6 +65,8 @@ pub mod map {
     pub const CLIENTS_SIZE: u32 = 131_072;
     /// Virtual addresses in the networks that have an endpoint on this node.
     pub const VIPS_SIZE: u32 = 65_536;
+    /// Pairs of a backend and a port on which it is out.
+    pub const DETOURS_SIZE: u32 = 8192;
     /// Services. Slot 0 is never used.
     pub const SERVICES_SIZE: u32 = 16_384;
     /// Backends. Slot 0 is never used.
@@ -111,6 +115,8 @@ pub mod node_flag {
     pub const VPN_ONLY: u16 = 64;
     /// The cluster has a floating address.
     pub const FLOATING: u16 = 128;
+    /// A backend is out on one port.
+    pub const DETOURS: u16 = 256;
     /// All VXLAN goes into the tunnel. If there is none, it does not leave.
     pub const TUNNEL_SENDS: u16 = 16;
     /// VXLAN is accepted only from the tunnel.
@@ -161,11 +167,12 @@ pub mod scope {
     pub const REPLY: u8 = 2;
     /// Endpoint's node: from the endpoint to a virtual address.
     pub const VIP: u8 = 3;
-    /// Endpoint's node: from a backend to the endpoint, which asked a virtual address.
+    /// Endpoint's node: from a backend to the endpoint, which asked a virtual address, or whose port was changed.
     pub const VIP_REPLY: u8 = 4;
     /// Ingress node: from a backend to the address that SNAT put in the client's place.
     pub const SNAT_REPLY: u8 = 5;
-    /// Backend's node: from a client whose port the backend already knows from another connection.
+    /// From a client whose port the backend already knows from another connection. On the backend's node, or on that of an endpoint
+    /// that is the client.
     pub const SAME_PORT: u8 = 6;
     /// A container that a policy selects: from it to the other end. One flow stands for both directions.
     pub const GUARDED: u8 = 7;
@@ -205,18 +212,42 @@ pub mod share {
     }
 }
 
-/// States of a flow.
+/// States of a flow. The programs of 0.2.0 share the maps, and read only the lowest three bits. So a state with higher bits counts
+/// there as the one that it is made from.
 pub mod state {
-    /// Not TCP.
+    /// Not TCP, after one packet.
     pub const NONE: u8 = 0;
+    /// Not TCP, after several packets within one second, such as a question and its answer.
+    pub const EXCHANGE: u8 = ESTABLISHED | REFINED;
     /// TCP after a SYN.
     pub const SYN: u8 = 1;
-    /// TCP, established.
+    /// TCP, established. Not TCP: a stream, whose packets have come for more than a second.
     pub const ESTABLISHED: u8 = 2;
-    /// TCP after a FIN from either end.
+    /// TCP, half-closed: the client has sent its FIN.
+    pub const CLIENT_CLOSED: u8 = ESTABLISHED | REFINED;
+    /// TCP, half-closed: the server has sent its FIN, and the client nothing since. It may have vanished.
+    pub const SERVER_FIN: u8 = 5;
+    /// TCP, half-closed: the client has answered the server's FIN.
+    pub const SERVER_CLOSED: u8 = FIN | REFINED;
+    /// TCP after the FINs of both ends, or after the client's where the node never sees the server's.
     pub const FIN: u8 = 3;
     /// TCP after a reset.
     pub const RST: u8 = 4;
+
+    /// The higher bits.
+    pub const REFINED: u8 = 0b11 << 3;
+
+    /// Whether a TCP connection is over.
+    #[inline(always)]
+    pub const fn has_ended(state: u8) -> bool {
+        matches!(state, FIN | RST)
+    }
+
+    /// Whether a flow is more than an attempt, and has not ended.
+    #[inline(always)]
+    pub const fn is_living(state: u8) -> bool {
+        state == ESTABLISHED || state >= SERVER_FIN
+    }
 }
 
 shared! {
@@ -264,6 +295,26 @@ shared! {
         service: u32 = 16,
         /// Zero.
         padding: u32 = 20,
+    }
+
+    /// A backend, and a port on which it is out.
+    DetourKey: 8 {
+        /// The slot of the backend.
+        backend: u32 = 0,
+        /// The port that clients ask.
+        port: u16 = 4,
+        /// IP protocol number.
+        protocol: u8 = 6,
+        /// [`scope::INGRESS`] for a published port, or [`scope::VIP`].
+        scope: u8 = 7,
+    }
+
+    /// The tables of the backends that take its clients.
+    Detour: 32 {
+        /// For IPv4 clients.
+        v4: Table = 0,
+        /// For IPv6 clients.
+        v6: Table = 16,
     }
 
     /// A service.
