@@ -58,7 +58,8 @@ fn faults_of_services_containers_and_agents_are_named() {
         let nodes @ [n1, n2] = lab.nodes();
         lab.form_cluster()?;
         create_network(n1, "blue", &[], &nodes)?;
-        n1.ctl(&["service", "create", "web", "--network", "blue", "--publish", "8080:80"])?;
+        let options = ["--network", "blue", "--publish", "8080:80", "--health-start-period", "0s"];
+        n1.ctl(&[&["service", "create", "web"], &options[..]].concat())?;
         let client = lab.attach(n1, "blue", "client", &[])?;
         let web = lab.attach(n2, "blue", "web1", &["--service", "web"])?;
 
