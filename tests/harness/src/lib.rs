@@ -71,7 +71,7 @@ pub use capture::Capture;
 pub use external::ExternalNetwork;
 pub use foreign_program::ForeignProgram;
 pub use goodput::goodput;
-pub use home::Home;
+pub use home::{Home, move_behind_ipv6_router};
 pub use lab::{Lab, LabEndpoint, Topology};
 pub use machine::{Disk, Machine, System};
 pub use netns::Netns;
