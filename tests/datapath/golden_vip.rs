@@ -2,6 +2,7 @@
 //! service's backends. Each program that delivers a reply to the client replaces the backend's address by the virtual
 //! one.
 
+mod collisions;
 mod flows;
 mod idle_timeouts;
 

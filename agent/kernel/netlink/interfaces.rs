@@ -213,6 +213,13 @@ impl Interfaces {
         beside.filter(|it| !is_overlays(&it.name, config)).filter_map(port).collect()
     }
 
+    /// The ids of the namespaces that the endpoints' veth pairs lead into, by the indexes of their host ends. The host's own has none.
+    pub fn endpoint_namespaces(&self, config: &Config) -> BTreeMap<u32, u32> {
+        let veths =
+            self.devices.values().filter(|it| Attachment::is_host_ifname(&it.name, &config.veth_prefix));
+        veths.filter_map(|it| Some((it.index, it.peer_netns?.try_into().ok()?))).collect()
+    }
+
     /// The index of the other end of a veth pair, in that end's namespace.
     pub fn far_index(&self, index: u32) -> Option<u32> {
         self.devices.get(&index)?.peer

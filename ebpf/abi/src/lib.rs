@@ -131,6 +131,9 @@ pub mod map {
     pub const PROBES: &str = "PROBES";
     /// [`crate::FdbKey`] to the time (`u64`) until which SYNs for this local endpoint are dropped. It is not pinned.
     pub const HOLDS: &str = "HOLDS";
+    /// Trie from the index of an endpoint's host device to the id (`u32`) of its network namespace, unless that is the host's. It is
+    /// not pinned.
+    pub const NAMESPACES: &str = "NAMESPACES";
     /// Array of one [`crate::Tunnel`]. It is not pinned.
     pub const TUNNEL: &str = "TUNNEL";
     /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
@@ -280,9 +283,9 @@ shared! {
     Idle: 24 {
         /// TCP after a SYN.
         syn: u32 = 0,
-        /// TCP, established.
+        /// TCP, established or half-closed.
         established: u32 = 4,
-        /// TCP after a FIN from either end.
+        /// TCP after the FINs of both ends, or after one without an answer.
         fin: u32 = 8,
         /// TCP after a reset.
         rst: u32 = 12,

@@ -90,6 +90,12 @@ pub fn node() -> Option<&'static Node> {
     NODE.get(0).filter(|node| node.underlay_ifindex != 0)
 }
 
+/// Whether any network of this node has a virtual address.
+#[inline(always)]
+pub fn has_vips() -> bool {
+    node().is_some_and(|node| node.flags & node_flag::VIPS != 0)
+}
+
 /// The idle timeout at an offset in [`Idle`], if this node is configured.
 #[inline(always)]
 pub fn idle_timeout(mut offset: usize) -> Option<u32> {

@@ -113,12 +113,12 @@ pub enum FlowScope {
     Reply,
     /// Packets from a local endpoint to a service's virtual address.
     Vip,
-    /// Replies from a backend to a local endpoint that used the virtual address.
+    /// Replies from a backend to a local endpoint that used the virtual address, or whose port was changed.
     VipReply,
     /// Replies from a backend to this ingress node, which applied SNAT to a client's packets.
     SnatReply,
-    /// Packets from an outside client to a local backend that sees another port of the client, because the client has
-    /// another connection to it from the same port.
+    /// Packets from an outside client to a local backend, or from a local endpoint to any backend. The backend sees
+    /// another port of the client, because the client has another connection to it from the same port.
     SamePort,
 }
 
@@ -138,9 +138,9 @@ pub enum FlowProtocol {
 pub enum FlowState {
     /// TCP: a SYN was sent, and there was no reply yet.
     Syn,
-    /// TCP: the connection is established.
+    /// TCP: the connection is established, or half-closed.
     Established,
-    /// TCP: one side has sent a FIN.
+    /// TCP: the connection is closing, or closed.
     Fin,
     /// TCP: one side has sent a RST.
     Rst,

@@ -195,18 +195,21 @@ fn an_endpoint_can_connect_to_the_backend_directly_once_the_connection_has_ended
         let syn_ack: SetFlags = |header| (header.syn, header.ack) = (true, true);
         let ack: SetFlags = |header| header.ack = true;
         let (vip, backend) = (vip(SERVICE, v6), address(1, v6));
-        for last_segment in
-            [|header: &mut TcpHeader| header.fin = true, |header: &mut TcpHeader| header.rst = true]
-        {
+        let last_segments: [SetFlags; 2] = [|header| header.fin = true, |header| header.rst = true];
+        for last_segment in last_segments {
             send(&mut services, &segment(v6, |header| header.syn = true));
             check_reply(&mut services, "SYN-ACK", vip, syn_ack);
             check_reply(&mut services, "repeated SYN-ACK", vip, syn_ack);
             send(&mut services, &segment(v6, ack));
             check_reply(&mut services, "continues", vip, ack);
             send(&mut services, &segment(v6, last_segment));
+            check_reply(&mut services, "the backend's end", vip, last_segment);
             check_reply(&mut services, "reply after the end", vip, ack);
             check_reply(&mut services, "SYN-ACK of the direct connection", backend, syn_ack);
             check_reply(&mut services, "reply of the direct connection", backend, ack);
         }
+        send(&mut services, &segment(v6, |header| header.syn = true));
+        send(&mut services, &segment(v6, |header| (header.ack, header.fin) = (true, true)));
+        check_reply(&mut services, "repeated SYN-ACK of a half-closed connection", vip, syn_ack);
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -71,6 +72,24 @@ impl Conversation {
                 let socket = connect_udp(target)?;
                 socket.set_read_timeout(Some(timeout))?;
                 (socket.local_addr()?, Socket::Udp(socket))
+            }
+        };
+        Ok(Self { local, target, expected_source: ExpectedSource::Client, socket })
+    }
+
+    /// A conversation over a socket that the caller has connected.
+    ///
+    /// # Errors
+    /// The socket is not connected.
+    pub fn over(protocol: Protocol, socket: OwnedFd) -> Result<Self> {
+        let (local, target, socket) = match protocol {
+            Protocol::Tcp => {
+                let stream = TcpStream::from(socket);
+                (stream.local_addr()?, stream.peer_addr()?, Socket::Tcp(stream))
+            }
+            Protocol::Udp => {
+                let socket = UdpSocket::from(socket);
+                (socket.local_addr()?, socket.peer_addr()?, Socket::Udp(socket))
             }
         };
         Ok(Self { local, target, expected_source: ExpectedSource::Client, socket })

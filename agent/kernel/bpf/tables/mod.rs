@@ -5,10 +5,12 @@
 
 mod backends;
 mod counters;
+mod detours;
 mod endpoints;
 mod floating;
 mod groups;
 mod holds;
+mod namespaces;
 mod node;
 mod policies;
 mod ports;

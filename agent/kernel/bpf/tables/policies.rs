@@ -61,7 +61,7 @@ impl DataPath {
         trie.iter().map(entry).collect::<Result<_>>().with_context(|| format!("reading the BPF map {name}"))
     }
 
-    fn trie<K: Pod, V: Pod>(&mut self, name: &str) -> Result<LpmTrie<&mut MapData, K, V>> {
+    pub(super) fn trie<K: Pod, V: Pod>(&mut self, name: &str) -> Result<LpmTrie<&mut MapData, K, V>> {
         Ok(LpmTrie::try_from(
             self.ebpf.map_mut(name).with_context(|| format!("the BPF object has no map {name}"))?,
         )?)

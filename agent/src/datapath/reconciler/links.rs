@@ -57,6 +57,17 @@ impl Reconciler {
         }
         interfaces.overlay_devices(&self.config)
     }
+
+    /// Tells the programs where the endpoints' sockets are.
+    pub(super) fn namespaces(&mut self, pass: &mut Pass) {
+        let Some(interfaces) = &self.interfaces else { return };
+        let ids = interfaces.endpoint_namespaces(&self.config);
+        if self.namespaces.as_ref() != Some(&ids) {
+            let result = self.data_path.set_namespaces(&ids);
+            self.namespaces = result.is_ok().then_some(ids);
+            pass.record(&"write the endpoints' namespaces", result);
+        }
+    }
 }
 
 /// Whether a step that nothing new calls for undoes somebody's change. A container runtime may change what it is handed.

@@ -127,6 +127,8 @@ pub struct Reconciler {
     floating: Option<DesiredFloating>,
     /// The multicast groups. Unless there are none, they are read again like the tables.
     groups: Option<GroupTables>,
+    /// The ids of the endpoints' namespaces, as the data path has them.
+    namespaces: Option<BTreeMap<u32, u32>>,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
     /// For each device, the cause of its first step that failed in the last pass.
@@ -183,6 +185,7 @@ impl Reconciler {
             policies: Policies::start(),
             floating: None,
             groups: None,
+            namespaces: None,
             left: Left::default(),
             failures,
             device_failures: BTreeMap::new(),
@@ -293,6 +296,7 @@ impl Reconciler {
         self.tunnel_firewall(input, pass);
         let observed = self.links(input, pass).await?;
         self.pins()?;
+        self.namespaces(pass);
         let (mut complete, usable) = self.policy_tables(input, &observed.ifindexes, pass).await?;
         complete &= self.tables(input, &usable, pass)?;
         // A full map of groups must not keep the node from serving.

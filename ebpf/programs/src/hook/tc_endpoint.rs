@@ -13,7 +13,7 @@ use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, global, mss};
 use crate::reply::{gateway, neighbour};
-use crate::service::{backend, exit, vip};
+use crate::service::{backend, collision, exit, vip};
 use crate::state::{attempts, groups};
 use crate::tunnel::{encap, host};
 use crate::{maps, multicast, policy};
@@ -57,13 +57,15 @@ pub fn run(ctx: &TcContext) -> Outcome {
             let Some(passage) = encap::passage(ctx, packet.ip(), mtu) else {
                 return gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu);
             };
+            collision::translate_direct(ctx, packet, endpoint.vni)?;
             mss::clamp(ctx, packet.ip(), mtu)?;
             encap::send(ctx, packet, endpoint.vni, &destination.vtep, passage)?;
             Ok(Verdict::Redirect)
         }
         // The kernel has already checked the size against the MTU of the host device, which is the network's.
         local => {
-            if vip::reverse(ctx, packet, endpoint.vni)? {
+            let has_other_port = collision::translate_direct(ctx, packet, endpoint.vni)?;
+            if vip::reverse(ctx, packet, endpoint.vni)? || has_other_port {
                 packet.headers.write(ctx)?;
             }
             packet.receiver = local;

@@ -6,7 +6,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason};
 use overlay_packet::{ip, transport};
 
-use super::context::{End, PacketContext};
+use super::context::{Change, End, PacketContext};
 use super::transport::Part;
 use super::{checksum, global, icmp_error, skb};
 
@@ -18,6 +18,19 @@ use super::{checksum, global, icmp_error, skb};
 #[inline(always)]
 pub fn apply(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
     global::from_number(apply_change(ctx.skb.skb, packet))
+}
+
+/// The same for the port of one end alone.
+#[inline(always)]
+pub fn change_port(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    end: End,
+    port: u16,
+) -> Result<(), DropReason> {
+    let (address, _) = if end == End::Source { packet.source() } else { packet.destination() };
+    packet.change = Change { end, address, port };
+    apply(ctx, packet)
 }
 
 /// See [`global`].

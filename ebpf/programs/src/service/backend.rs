@@ -78,7 +78,8 @@ pub fn translate(
     port: &Port,
     via: &Address,
 ) -> Result<(), DropReason> {
-    prepare(packet, backend, scope::REPLY, port.target, via)?;
+    packet.via = via.copy_by_words();
+    global::from_number(prepare_change(packet, backend, port.target))?;
     if packet.shares_port {
         return translate_both_ends(ctx, packet);
     }
@@ -90,65 +91,45 @@ pub fn translate(
 fn translate_both_ends(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
     global::from_number(find_port_for_client(packet))?;
     rewrite::apply(ctx, packet)?;
-    packet.change = Change { end: End::Source, address: packet.source().0, port: packet.snat_port };
-    rewrite::apply(ctx, packet)
+    rewrite::change_port(ctx, packet, End::Source, packet.snat_port)
 }
 
-/// Fills in the change of the destination to a port of the backend, and stores the flow of the replies in `scope`.
-#[inline(always)]
-pub fn prepare(
-    packet: &mut PacketContext,
-    backend: &Backend,
-    scope: u8,
-    port: u16,
-    via: &Address,
-) -> Result<(), DropReason> {
-    packet.via = via.copy_by_words();
-    global::from_number(prepare_change(packet, backend, scope, port))
-}
-
+/// Fills in the change of the destination to a port of the backend, and stores the flow of the replies.
+///
 /// See [`global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn prepare_change(
-    packet: *mut PacketContext,
-    backend: *const Backend,
-    scope: u8,
-    port: u16,
-) -> u32 {
+extern "C" fn prepare_change(packet: *mut PacketContext, backend: *const Backend, port: u16) -> u32 {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     match (context::of_caller(packet), unsafe { backend.as_ref() }) {
-        (Some(packet), Some(backend)) => global::to_number(find_flow(packet, backend, scope, port)),
+        (Some(packet), Some(backend)) => global::to_number(find_flow(packet, backend, port)),
         _ => 0,
     }
 }
 
 #[inline(always)]
-fn find_flow(packet: &mut PacketContext, backend: &Backend, scope: u8, port: u16) -> Result<(), DropReason> {
+fn find_flow(packet: &mut PacketContext, backend: &Backend, port: u16) -> Result<(), DropReason> {
     let own = if packet.ip().is_v4() { backend.ip4 } else { backend.ip6 };
     if own.is_none() {
         return Err(DropReason::NoBackend);
     }
     packet.change = Change { end: End::Destination, address: own, port };
     packet.shares_port = false;
-    packet.key = FlowKey::new(scope, backend.vni, packet.transport.protocol, (own, port), packet.source());
+    packet.key =
+        FlowKey::new(scope::REPLY, backend.vni, packet.transport.protocol, (own, port), packet.source());
     let asked = packet.destination();
     match flow_table::find(&packet.key, packet.transport.now) {
         Some(flow) if is_of_connection(flow, &asked, 0) && !flow::is_reopened(flow, &packet.transport) => {
             continue_flow(packet, flow, &packet.via);
         }
-        other
-            if scope == scope::REPLY
-                && (other.as_ref().is_some_and(|flow| is_open(flow)) || has_other_port(packet)) =>
-        {
+        other if other.as_ref().is_some_and(|flow| is_of_another(flow, &asked)) || has_other_port(packet) => {
             packet.shares_port = true;
         }
         _ if packet.is_icmp_error() => return Err(DropReason::UnknownError),
         _ => {
             packet.flow = flow::new(&packet.transport, (0, 0), asked);
             packet.flow.via = packet.via.copy_by_words();
-            packet.flow.endpoint = packet.endpoint;
-            packet.flow.resets_to_hold = resets_to_hold(backend, scope);
+            packet.flow.resets_to_hold = resets_to_hold(backend, scope::REPLY);
             packet.shares_port = !store_unless_taken(packet);
         }
     }
@@ -162,9 +143,7 @@ fn store_unless_taken(packet: &PacketContext) -> bool {
         return true;
     }
     let Some(taken) = flow_table::find(&packet.key, packet.transport.now) else { return true };
-    let is_of_another =
-        is_open(taken) && !is_of_connection(taken, &(packet.flow.address, packet.flow.port), 0);
-    if packet.key.scope == scope::REPLY && is_of_another {
+    if is_of_another(taken, &(packet.flow.address, packet.flow.port)) {
         return false;
     }
     flow_table::put(&packet.key, &packet.flow);
@@ -179,7 +158,7 @@ pub fn passage(ctx: &TcContext, packet: &PacketContext, backend: &Backend) -> Op
 
 /// None are held unless another backend can take the client.
 #[inline(never)]
-fn resets_to_hold(backend: &Backend, scope: u8) -> u8 {
+pub fn resets_to_hold(backend: &Backend, scope: u8) -> u8 {
     match maps::service(backend.service) {
         Some(service) if service.accepting() <= u32::from(backend.accepts != 0) => 0,
         Some(_) if scope == scope::REPLY => RESETS_HELD,
@@ -190,13 +169,14 @@ fn resets_to_hold(backend: &Backend, scope: u8) -> u8 {
 
 /// Whether the flow has the replies for a client that has asked this address and port. `client_port` is [`Flow::client_port`].
 #[inline(always)]
-fn is_of_connection(flow: &Flow, asked: &(Address, u16), client_port: u16) -> bool {
+pub fn is_of_connection(flow: &Flow, asked: &(Address, u16), client_port: u16) -> bool {
     flow.address == asked.0 && flow.port == asked.1 && flow.client_port == client_port
 }
 
+/// Whether the flow has the replies of another connection from the client's port, which has not ended.
 #[inline(always)]
-fn is_open(flow: &Flow) -> bool {
-    !matches!(flow.state, state::FIN | state::RST)
+fn is_of_another(flow: &Flow, asked: &(Address, u16)) -> bool {
+    !flow::has_ended(flow) && !is_of_connection(flow, asked, 0)
 }
 
 /// Whether the packet continues a connection that got another port, because the client had used its own for two.
@@ -217,7 +197,7 @@ fn find_same_port(packet: &PacketContext) -> Option<&'static mut Found> {
 
 /// The key of the port that a client got because it had used its own for two connections.
 #[inline(always)]
-fn same_port_key(packet: &PacketContext) -> FlowKey {
+pub fn same_port_key(packet: &PacketContext) -> FlowKey {
     let (vni, protocol) = (packet.key.vni, packet.key.protocol);
     FlowKey::new(scope::SAME_PORT, vni, protocol, packet.source(), packet.destination())
 }
@@ -250,13 +230,17 @@ fn find_other_port(packet: &mut PacketContext) -> Result<(), DropReason> {
 
 /// The port that the client has got for this connection, or 0.
 #[inline(always)]
-fn known_port(packet: &PacketContext) -> u16 {
+pub fn known_port(packet: &PacketContext) -> u16 {
     match find_same_port(packet) {
-        Some(flow) if !flow::is_reopened(flow, &packet.transport) => {
+        Some(flow) if flow::is_reopened(flow, &packet.transport) => {
+            flow.delete();
+            0
+        }
+        Some(flow) => {
             flow::track(flow, &packet.transport);
             flow.port
         }
-        _ => 0,
+        None => 0,
     }
 }
 
@@ -348,7 +332,7 @@ fn reverse(
     if flow::hold_reset(flow, &packet.transport) {
         return Err(DropReason::ResetHeld);
     }
-    flow::track(flow, &packet.transport);
+    flow::track_reply(flow, &packet.transport);
     fragment::store_ports(packet, endpoint.vni);
     packet.change = Change { end: End::Source, address: flow.address.copy_by_words(), port: flow.port };
     packet.flow.via = flow.via.copy_by_words();
@@ -377,9 +361,7 @@ fn change_source(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Resul
     if packet.flow.client_port == 0 {
         return Ok(());
     }
-    let (address, port) = (packet.destination().0, packet.flow.client_port);
-    packet.change = Change { end: End::Destination, address, port };
-    rewrite::apply(ctx, packet)
+    rewrite::change_port(ctx, packet, End::Destination, packet.flow.client_port)
 }
 
 /// Returns the reply to the ingress node. Its size is checked first: an ICMP error must quote it as the backend has sent it.

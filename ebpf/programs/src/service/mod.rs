@@ -11,6 +11,7 @@
 //! | module | does | runs on |
 //! |---|---|---|
 //! | `select` | finds or selects the backend of a flow, for tc and XDP | ingress node |
+//! | `detour` | leads past a backend that is out on one port | ingress node, endpoint's node |
 //! | `ingress` | sends a client's packet to its backend | ingress node |
 //! | `snat` | puts the node's address in the client's place, and back | ingress node |
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
@@ -18,8 +19,11 @@
 //! | `floating` | answers for the addresses that belong to the cluster | ingress node |
 //! | `exit` | lets containers leave from such an address | endpoint's node, holder |
 //! | `vip` | sends an endpoint's packet for a virtual address to a backend | endpoint's node |
+//! | `collision` | keeps an endpoint's connections to one backend apart | endpoint's node |
 
 pub mod backend;
+pub mod collision;
+mod detour;
 pub mod exit;
 pub mod floating;
 pub mod ingress;

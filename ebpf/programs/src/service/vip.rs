@@ -1,16 +1,16 @@
 //! Virtual addresses of services. The endpoint's own node changes the destination to a backend's address, and changes it back in
 //! the replies. So the backend sees the endpoint's address, and no other node takes part.
 //!
-//! Ports stay as they are. If an endpoint asks a service whose selected backend is the endpoint itself, both of its sockets see
-//! the virtual address as the other end. Its network stack would drop packets from its own address.
+//! Ports stay as they are, but for a [`collision`]. If an endpoint asks a service whose selected backend is the endpoint itself, both
+//! of its sockets see the virtual address as the other end. Its network stack would drop packets from its own address.
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::Way;
-use overlay_abi::services::{AffinityKey, Backend, FlowKey, Vip, node_flag, scope};
-use overlay_abi::{Address, DropReason, LocalEndpoint};
+use overlay_abi::services::{AffinityKey, Backend, FlowKey, Vip, scope};
+use overlay_abi::{DropReason, LocalEndpoint};
 use overlay_packet::ip;
 
-use super::{backend, ingress, select};
+use super::{backend, collision, detour, ingress, select};
 use crate::packet::context::{Change, End, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{icmp_error, mss, rewrite};
@@ -18,12 +18,6 @@ use crate::reply::gateway;
 use crate::state::{affinity, attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
 use crate::{maps, policy};
-
-/// Whether any network of this node has a virtual address.
-#[inline(always)]
-fn any_exists() -> bool {
-    maps::node().is_some_and(|node| node.flags & node_flag::VIPS != 0)
-}
 
 /// Handles a packet that an endpoint sends to its gateway. If it is for a virtual address, it goes to a backend. Otherwise it
 /// passes.
@@ -73,7 +67,7 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
 /// The virtual address that the packet is for.
 #[inline(never)]
 fn find(vni: u32, header: &ip::Header) -> Option<&'static Vip> {
-    if any_exists() { maps::vip(vni, header.destination()) } else { None }
+    if maps::has_vips() { maps::vip(vni, header.destination()) } else { None }
 }
 
 /// The slot of the packet's backend; 0 if there is none, or [`select::BACKEND_GONE`]. For a new flow, one is selected.
@@ -88,15 +82,17 @@ fn find_backend(packet: &mut PacketContext, vni: u32, vip: &Vip) -> u32 {
     }
     let Some(service) = maps::service(vip.service) else { return 0 };
     let client = AffinityKey { client: packet.key.source, service: vip.service, vni, local: 0 };
-    let slot = match affinity::backend(&client) {
-        0 => maps::maglev_slot(&vip.table, flow::hash(&packet.key, service)),
+    let hash = flow::hash(&packet.key, service);
+    let usual = match affinity::backend(&client) {
+        0 => maps::maglev_slot(&vip.table, hash),
         slot => slot,
     };
+    let slot = detour::follow(usual, &packet.key, hash);
     let Some(backend) = backend_of_service(slot, vip) else { return 0 };
     packet.flow = flow::new(&packet.transport, (slot, backend.generation), packet.destination());
     packet.flow.endpoint = packet.endpoint;
     flow_table::put(&packet.key, &packet.flow);
-    affinity::store(&client, slot, backend.generation);
+    detour::store_affinity(&client, &packet.key, slot);
     maps::count_flow(slot);
     slot
 }
@@ -112,7 +108,8 @@ fn known_backend(packet: &mut PacketContext, vip: &Vip) -> u32 {
     match backend_of_service(packet.flow.backend, vip) {
         Some(backend)
             if backend.generation == packet.flow.generation
-                && !flow::is_retry_for_another(backend, &packet.transport) =>
+                && !flow::is_retry_for_another(backend, &packet.transport)
+                && !detour::moves(packet.flow.backend, &packet.key, &packet.transport) =>
         {
             flow::track(flow, &packet.transport);
             packet.flow.backend
@@ -135,9 +132,7 @@ fn send_to_backend(
     backend: &Backend,
     passage: Passage,
 ) -> Result<(), DropReason> {
-    let port = packet.transport.destination_port;
-    backend::prepare(packet, backend, scope::VIP_REPLY, port, &Address::NONE)?;
-    rewrite::apply(ctx, packet)?;
+    collision::translate_to_backend(ctx, packet, backend)?;
     packet.headers.ethernet.destination = backend.mac;
     if backend.ifindex == 0 {
         mss::clamp(ctx, packet.ip(), backend.mtu)?;
@@ -157,7 +152,7 @@ fn store_reply_to_itself(packet: &mut PacketContext, vni: u32) {
     packet.key = FlowKey::new(scope::VIP, vni, packet.transport.protocol, (own, to), (vip, from));
     match flow_table::find(&packet.key, packet.transport.now) {
         Some(flow) if flow.backend == packet.flow.backend && flow.generation == packet.flow.generation => {
-            flow::track(flow, &packet.transport);
+            flow::track_reply(flow, &packet.transport);
         }
         _ => {
             let backend = (packet.flow.backend, packet.flow.generation);
@@ -169,14 +164,26 @@ fn store_reply_to_itself(packet: &mut PacketContext, vni: u32) {
 }
 
 /// Handles a packet for an endpoint on this node whose IP header has been read. If it is a reply to what the endpoint sent to a
-/// virtual address, that address becomes its source again. Returns whether it is one; the headers must be written then.
+/// virtual address, that address becomes its source again. A reply to a port that has replaced the endpoint's own gets that one back.
+/// Returns whether it has changed the packet; the headers must be written then.
 #[inline(always)]
 pub fn reverse(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Result<bool, DropReason> {
-    if !any_exists() || !fragment::read_transport(ctx, packet, vni) || !prepare_reverse(packet, vni)? {
+    if !collision::has_translations()
+        || !fragment::read_transport(ctx, packet, vni)
+        || !prepare_reverse(packet, vni)?
+    {
         return Ok(false);
     }
     rewrite::apply(ctx, packet)?;
+    if packet.flow.client_port != 0 {
+        restore_port(ctx, packet)?;
+    }
     Ok(true)
+}
+
+#[inline(never)]
+fn restore_port(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
+    rewrite::change_port(ctx, packet, End::Destination, packet.flow.client_port)
 }
 
 /// Fills in the change of the source, if the endpoint waits for the packet.
@@ -186,15 +193,17 @@ fn prepare_reverse(packet: &mut PacketContext, vni: u32) -> Result<bool, DropRea
         FlowKey::new(scope::VIP_REPLY, vni, packet.transport.protocol, packet.source(), packet.destination());
     let Some(flow) = flow_table::find(&packet.key, packet.transport.now) else { return Ok(false) };
     // The endpoint now talks to the backend directly, from the port of a connection that has ended.
-    if flow::is_reopened(flow, &packet.transport) {
+    if flow::is_reopened(flow, &packet.transport) && flow::has_ended(flow) && flow.client_port == 0 {
         flow.delete();
         return Ok(false);
     }
     if flow::hold_reset(flow, &packet.transport) {
+        attempts::reset_is_held(&raw const packet.key, &raw const flow.flow);
         return Err(DropReason::ResetHeld);
     }
-    flow::track(flow, &packet.transport);
+    flow::track_reply(flow, &packet.transport);
     fragment::store_ports(packet, vni);
     packet.change = Change { end: End::Source, address: flow.address.copy_by_words(), port: flow.port };
+    packet.flow.client_port = flow.client_port;
     Ok(true)
 }

@@ -6,7 +6,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, PerCpuArray, RingBuf};
 use overlay_abi::DropReason;
 use overlay_abi::events::map::EVENTS_SIZE;
-use overlay_abi::events::{PacketEvent, PacketSummary, Watch, kind};
+use overlay_abi::events::{FIRST_PROBE_PORT, PacketEvent, PacketSummary, Watch, kind};
 use overlay_packet::transport::flow_hash;
 
 use crate::clock::{self, SECOND};
@@ -50,6 +50,12 @@ struct SeenFlow {
 pub fn wanted() -> u32 {
     // SAFETY: a number of this size is read and written at once.
     unsafe { (&raw const WATCH.kinds).read_volatile() }
+}
+
+/// Whether a packet from this port is the probe of a trace.
+#[inline(always)]
+pub fn is_probe(source_port: u16) -> bool {
+    wanted() & kind::PROBE != 0 && source_port >= FIRST_PROBE_PORT
 }
 
 /// The slot of the backend that the agent has chosen for the probe from this port, or 0.

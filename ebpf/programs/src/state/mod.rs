@@ -8,6 +8,8 @@
 //! | `handshake` | the backends of connections that have no flow yet |
 //! | `affinity` | the backend of each client with session affinity |
 //! | `nat` | the ports that NAT has given to flows |
+//! | `direct` | the ports of endpoints' direct connections |
+//! | `sockets` | the namespaces of endpoints, in which it finds their sockets |
 //! | `next_hop` | the MAC addresses of next hops |
 //! | `route` | the devices that the host's routes choose |
 //! | `groups` | the members of multicast groups, and shared addresses |
@@ -18,6 +20,7 @@
 
 pub mod affinity;
 pub mod attempts;
+pub mod direct;
 pub mod events;
 pub mod flow;
 pub mod flow_table;
@@ -29,4 +32,5 @@ pub mod nat;
 pub mod next_hop;
 pub mod pace;
 pub mod route;
+pub mod sockets;
 pub mod xdp_sent;

@@ -29,6 +29,17 @@ pub struct Ports {
     pub last: u16,
 }
 
+impl Ports {
+    /// The port of a flow's try with this number. The distance between tries depends on the flow, so that flows that start at the same
+    /// port separate.
+    #[inline(always)]
+    pub fn nth(self, hash: u32, n: u32) -> u16 {
+        let count = u32::from(self.last.saturating_sub(self.first)) + 1;
+        let step = hash >> 16 | 1;
+        self.first.wrapping_add((hash.wrapping_add(n.wrapping_mul(step)) % count) as u16)
+    }
+}
+
 /// How to translate a flow.
 pub struct Translation {
     /// The scope of the packets that are translated, see [`overlay_abi::services::scope`].
@@ -144,14 +155,11 @@ fn search(packet: &mut PacketContext, hash: u32, ports: Ports) -> u16 {
     search.found
 }
 
-/// Tries one port. The distance between tries depends on the flow, so that flows that start at the same port separate. Returns 1
-/// to end the search.
+/// Tries one port. Returns 1 to end the search.
 unsafe extern "C" fn try_port(n: u32, search: *mut Search<'_>) -> i64 {
     // SAFETY: `search` passes a valid pointer that nobody else uses.
     let Search { packet, hash, ports, found } = unsafe { &mut *search };
-    let count = u32::from(ports.last.saturating_sub(ports.first)) + 1;
-    let step = *hash >> 16 | 1;
-    let port = ports.first.wrapping_add((hash.wrapping_add(n.wrapping_mul(step)) % count) as u16);
+    let port = ports.nth(*hash, n);
     if !claim_port(*packet, port, n >= FIRST_EVICTING) {
         return 0;
     }

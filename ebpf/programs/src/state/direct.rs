@@ -1,0 +1,75 @@
+//! Tells whether an endpoint has a direct connection with another one. Such a connection has no flow, so the endpoint's own sockets
+//! tell. A UDP socket that is not connected cannot, so recent datagrams are noted as well.
+//!
+//! All keys are those of the connection's replies.
+
+use aya_ebpf::bindings::{BPF_TCP_ESTABLISHED, BPF_TCP_LISTEN, BPF_TCP_TIME_WAIT};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::Array;
+use aya_ebpf::programs::TcContext;
+use overlay_abi::services::FlowKey;
+use overlay_packet::ip;
+use overlay_packet::transport::flow_hash;
+
+use super::sockets;
+use crate::clock::SECOND;
+use crate::packet::skb;
+
+const INDEX_BITS: u32 = 12;
+/// For how many seconds a datagram keeps its port.
+const DATAGRAM_LIFETIME: u32 = 120;
+
+/// The hash of a key in the upper half, and the second of its latest datagram in the lower one. The hash selects the element, so
+/// a key may displace another.
+#[map]
+static DATAGRAMS: Array<u64> = Array::with_max_entries(1 << INDEX_BITS, 0);
+
+/// Whether the endpoint that has sent the packet has this connection.
+#[inline(always)]
+pub fn exists(ctx: &TcContext, key: &FlowKey, now: u64) -> bool {
+    if key.protocol != ip::protocol::TCP {
+        return has_recent_datagram(key, now) || socket_state::<false>(ctx, key) == BPF_TCP_ESTABLISHED;
+    }
+    !matches!(socket_state::<true>(ctx, key), sockets::NONE | BPF_TCP_TIME_WAIT | BPF_TCP_LISTEN)
+}
+
+/// Notes a datagram. False if one with this key was already noted in this second.
+#[inline(never)]
+pub fn note_datagram(key: &FlowKey, now: u64) -> bool {
+    let hash = hash(key);
+    let Some(element) = DATAGRAMS.get_ptr_mut(hash >> (u32::BITS - INDEX_BITS)) else { return true };
+    let note = u64::from(hash) << u32::BITS | u64::from(second(now));
+    // SAFETY: the memory is the map's, and a number of this size is read and written at once.
+    unsafe {
+        if element.read_volatile() == note {
+            return false;
+        }
+        element.write_volatile(note);
+    }
+    true
+}
+
+#[inline(never)]
+fn has_recent_datagram(key: &FlowKey, now: u64) -> bool {
+    let hash = hash(key);
+    DATAGRAMS.get(hash >> (u32::BITS - INDEX_BITS)).copied().is_some_and(|note| {
+        note >> u32::BITS == u64::from(hash) && second(now).saturating_sub(note as u32) < DATAGRAM_LIFETIME
+    })
+}
+
+#[inline(always)]
+fn hash(key: &FlowKey) -> u32 {
+    let ports = u32::from(key.source_port) << 16 | u32::from(key.destination_port);
+    flow_hash(&key.source, &key.destination, ports, key.protocol) ^ key.vni
+}
+
+#[inline(always)]
+const fn second(now: u64) -> u32 {
+    (now / SECOND) as u32
+}
+
+#[inline(never)]
+fn socket_state<const TCP: bool>(ctx: &TcContext, key: &FlowKey) -> u32 {
+    let (from, to) = ((&key.source, key.source_port), (&key.destination, key.destination_port));
+    sockets::state::<TCP>(ctx.skb.skb, skb::metadata(ctx).ifindex, from, to)
+}

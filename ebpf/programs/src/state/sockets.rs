@@ -1,0 +1,52 @@
+//! Looks for a socket in the network namespace of an endpoint.
+
+use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC, bpf_sock};
+use aya_ebpf::helpers::{bpf_sk_lookup_udp, bpf_sk_release, bpf_skc_lookup_tcp};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
+use overlay_abi::Address;
+use overlay_abi::map::ENDPOINTS_SIZE;
+
+/// In place of a socket's state.
+pub const NONE: u32 = 0;
+/// In place of a namespace's id: the host's own (`BPF_F_CURRENT_NETNS`).
+const HOST_NAMESPACE: u64 = u64::MAX;
+
+/// Unlike a hash map, a trie takes memory only for the entries that it has.
+#[map]
+static NAMESPACES: LpmTrie<u32, u32> = LpmTrie::with_max_entries(ENDPOINTS_SIZE, BPF_F_NO_PREALLOC);
+
+/// The state (`BPF_TCP_*`) of the socket that would get a packet from one address and port to another, or [`NONE`]. `endpoint` is the
+/// index of the host device. A UDP socket is established if it is connected.
+///
+/// No function may call this for both protocols: the verifier lets no instruction read both kinds of sockets.
+#[inline(always)]
+pub fn state<const TCP: bool>(
+    skb: *mut __sk_buff,
+    endpoint: u32,
+    (source, source_port): (&Address, u16),
+    (destination, destination_port): (&Address, u16),
+) -> u32 {
+    let namespace = NAMESPACES.get(Key::new(u32::BITS, endpoint)).map_or(HOST_NAMESPACE, |id| u64::from(*id));
+    let ([a, b, c, d], [e, f, g, h]) = (*source.as_words(), *destination.as_words());
+    let ports = (u32::from(source_port) << 16 | u32::from(destination_port)).to_be();
+    // This is a `struct bpf_sock_tuple`, whose length tells the address family.
+    let mut tuple = [a, b, c, d, e, f, g, h, ports];
+    let length = if source.is_v4() {
+        (tuple[0], tuple[1], tuple[2]) = (d, h, ports);
+        12
+    } else {
+        36
+    };
+    // SAFETY: the context is valid, and the tuple has this length. The lookup takes a reference to the socket.
+    unsafe {
+        let look_up = if TCP { bpf_skc_lookup_tcp } else { bpf_sk_lookup_udp };
+        let socket: *mut bpf_sock = look_up(skb.cast(), tuple.as_mut_ptr().cast(), length, namespace, 0);
+        if socket.is_null() {
+            return NONE;
+        }
+        let state = (&raw const (*socket).state).read_volatile();
+        bpf_sk_release(socket.cast());
+        state
+    }
+}
