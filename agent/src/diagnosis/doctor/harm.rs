@@ -11,7 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Duration, timeout};
 
 use crate::datapath::events::Events;
-use crate::diagnosis::connections::Connections;
+use crate::datapath::connections::Connections;
 use crate::diagnosis::trace;
 use crate::node::state::AgentState;
 
