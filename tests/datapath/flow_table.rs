@@ -5,16 +5,20 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Barrier;
 
 use overlay_abi::Address;
+use overlay_abi::flow_table::{PROBES, Stamp, WAYS};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlayd_kernel::bpf::DataPath;
 use overlayd_kernel::clock;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::netns::FLOWS;
 use crate::node::TestNode;
 
 const TCP: u8 = 6;
+const UDP: u8 = 17;
+const SECOND: u64 = 1_000_000_000;
 const THREADS: u32 = 4;
 
 fn key(n: u32) -> FlowKey {
@@ -79,6 +83,71 @@ fn connections_are_found_as_in_a_plain_map() {
     let mut listed = listed(data_path);
     listed.retain(|n, _| *n < connections);
     assert_eq!(listed, model);
+}
+
+/// The model's kinds of flows, in the order in which they go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    Spent,
+    QuietStream,
+    Stream,
+    Connection,
+}
+
+/// The kind of a flow that has been idle for at least a second, and the time of its last packet.
+fn rank((key, flow): &(FlowKey, Flow), now: u64) -> (Kind, i64) {
+    let kind = match (key.protocol, flow.state) {
+        (TCP, state::SYN | state::FIN | state::RST) | (UDP, state::NONE | state::EXCHANGE) => Kind::Spent,
+        (TCP, _) => Kind::Connection,
+        _ if now.wrapping_sub(flow.seen) >= 5 * SECOND => Kind::QuietStream,
+        _ => Kind::Stream,
+    };
+    (kind, flow.seen.cast_signed())
+}
+
+/// A new flow's time is the programs' clock here, and it stands still.
+#[test]
+fn a_new_flow_evicts_the_longest_idle_one_of_the_first_kind() {
+    let node = TestNode::new(false);
+    let (data_path, mut random) = (&node.data_path, StdRng::seed_from_u64(1));
+    let (observer, now) = (data_path.observer(), Stamp::round(100 * SECOND));
+    let table = observer.flow_table().unwrap();
+    let store = |key, state, seen| {
+        assert!(data_path.store_flow(key, Flow { seen, state, ..Flow::default() }).unwrap());
+    };
+    let mut numbers = 0..;
+    // In a table without an unused place, a flow's index in the list is its place.
+    while data_path.flows().unwrap().len() < (table.buckets * WAYS) as usize {
+        for n in numbers.by_ref().take(100) {
+            store(
+                FlowKey { protocol: if n % 4 == 0 { UDP } else { TCP }, ..key(n) },
+                state::ESTABLISHED,
+                now,
+            );
+        }
+    }
+    let living = [state::ESTABLISHED, state::CLIENT_CLOSED, state::SERVER_FIN, state::SERVER_CLOSED];
+    let of_tcp = [&living.repeat(6)[..], &[state::SYN, state::FIN, state::RST]].concat();
+    let of_udp = [state::NONE, state::EXCHANGE, state::ESTABLISHED, state::ESTABLISHED];
+    for (key, _) in data_path.flows().unwrap() {
+        let states = if key.protocol == TCP { &of_tcp[..] } else { &of_udp };
+        store(key, *states.choose(&mut random).unwrap(), now - random.random_range(SECOND..9 * SECOND));
+    }
+    let (mut flows, mut kinds) = (data_path.flows().unwrap(), BTreeSet::new());
+    for new in numbers.take(600).map(key) {
+        let buckets = (0..PROBES).map(|probe| table.bucket(table.hash(&new), probe));
+        let places = buckets.flat_map(|bucket| bucket * WAYS..(bucket + 1) * WAYS);
+        let expected = places.map(|place| rank(&flows[place as usize], now)).min().unwrap();
+        let counted = observer.evicted_total().unwrap();
+        store(new, state::ESTABLISHED, now);
+        let before = std::mem::replace(&mut flows, data_path.flows().unwrap());
+        let victim = rank(&before[flows.iter().position(|(key, _)| *key == new).unwrap()], now);
+        // Among spent flows, the table goes by its own clock, which counts new flows.
+        assert!(victim == expected || victim.0 == Kind::Spent, "{victim:?} went before {expected:?}");
+        assert_eq!(observer.evicted_total().unwrap() - counted, u64::from(victim.0 >= Kind::Stream));
+        kinds.insert(victim.0);
+    }
+    assert_eq!(kinds.len(), 4, "{kinds:?}");
 }
 
 /// All threads store the same new keys at the same time, so that they meet at the same locks and places.

@@ -9,11 +9,11 @@ use overlay_api::model::Affinity;
 use overlay_core::datapath::flows::FlowUser;
 use overlay_core::datapath::reconcile::tables::Program;
 
-use crate::frames::{IpPacket, frame};
+use crate::frames::{IpPacket, frame, vxlan};
 use crate::golden_mesh::{FIRST_PORT, TARGET_PORT, VNI, client, from_router, node_ip, services};
-use crate::lab::{self, address};
+use crate::lab::{self, DATA_PORT, address};
 use crate::netns::FLOWS;
-use crate::node::{Case, Expect, REDIRECT, mac};
+use crate::node::{Case, Expect, REDIRECT, mac, vtep};
 use crate::services::{TestServices, vip};
 
 /// A service with a virtual address. Its backends are on peers.
@@ -27,10 +27,10 @@ pub(crate) type SetFlags = fn(&mut TcpHeader);
 pub(crate) const SYN: SetFlags = |header| header.syn = true;
 pub(crate) const SYN_ACK: SetFlags = |header| (header.syn, header.ack) = (true, true);
 pub(crate) const ACK: SetFlags = |header| header.ack = true;
-const FIN: SetFlags = |header| (header.fin, header.ack) = (true, true);
+pub(crate) const FIN: SetFlags = |header| (header.fin, header.ack) = (true, true);
 
 /// Sends a packet into a device, and returns what the program sends on. `None` if it sends nothing.
-fn send(
+pub(crate) fn send(
     services: &mut TestServices,
     program: Program,
     device: &'static str,
@@ -61,6 +61,41 @@ fn ask(services: &mut TestServices, endpoint: usize, port: u16, flags: SetFlags)
     let frame = frame(mac(endpoint), gateway_mac(VNI), &packet);
     let sent = send(services, Program::TcEndpoint, device, &frame).expect("a backend gets it");
     BACKENDS.into_iter().find(|backend| sent[50..56] == mac(*backend)).expect("one of the backends")
+}
+
+/// Sends a backend's packet to an endpoint, and returns whether the endpoint gets it from the virtual address.
+fn answer(services: &mut TestServices, backend: usize, endpoint: usize, packet: &IpPacket) -> bool {
+    let inner = vxlan(8, VNI, &frame(mac(backend), mac(endpoint), packet));
+    let outer = IpPacket::udp(vtep(2, false), vtep(1, false), DATA_PORT, &inner);
+    let sent = send(services, Program::TcUnderlay, "under0", &from_router(&outer)).expect("it is delivered");
+    IpAddr::from(<[u8; 4]>::try_from(&sent[26..30]).unwrap()) == vip(SERVICE, false)
+}
+
+/// The same for a segment.
+fn answer_with(services: &mut TestServices, backend: usize, to: (usize, u16), flags: SetFlags) -> bool {
+    let ends = ((address(backend, false), TARGET_PORT), (address(to.0, false), to.1));
+    answer(services, backend, to.0, &IpPacket::segment(ends.0, ends.1, b"", flags))
+}
+
+/// Makes a connection that both ends close.
+fn connect_briefly(services: &mut TestServices, endpoint: usize, port: u16) {
+    let [.., backend] = [SYN, ACK, FIN].map(|flags| ask(services, endpoint, port, flags));
+    assert!(answer_with(services, backend, (endpoint, port), FIN));
+}
+
+/// Sends a datagram of the first backend to an endpoint's port, as [`answer`] does.
+fn push(services: &mut TestServices, endpoint: usize, port: u16) -> bool {
+    let (from, to) = ((address(BACKENDS[0], false), TARGET_PORT), (address(endpoint, false), port));
+    answer(services, BACKENDS[0], endpoint, &IpPacket::datagram(from, to, b"!"))
+}
+
+/// Sends a datagram to the virtual address, which the first backend answers.
+fn exchange(services: &mut TestServices, endpoint: usize, port: u16) {
+    let packet =
+        IpPacket::datagram((address(endpoint, false), port), (vip(SERVICE, false), TARGET_PORT), b"?");
+    let frame = frame(mac(endpoint), gateway_mac(VNI), &packet);
+    send(services, Program::TcEndpoint, ["ep0", "ep1"][endpoint], &frame).expect("a backend gets it");
+    assert!(push(services, endpoint, port));
 }
 
 fn evicted(services: &TestServices) -> BTreeMap<FlowUser, u64> {
@@ -108,17 +143,52 @@ fn an_endpoint_with_many_connections_ends_only_its_own() {
 fn short_connections_end_none_of_a_pool() {
     let mut services = services(false);
     services.add_service(SERVICE, &BACKENDS, Affinity::None);
-    let mut connect = |port, segments: &[SetFlags]| {
-        for flags in segments {
-            ask(&mut services, 0, port, *flags);
-        }
-    };
     for port in 40_000..40_000 + FLOWS as u16 / 8 {
-        connect(port, &[SYN, ACK]);
+        for flags in [SYN, ACK] {
+            ask(&mut services, 0, port, flags);
+        }
     }
-    for port in 1024..1024 + MANY as u16 {
-        connect(port, &[SYN, ACK, FIN]);
+    (1024..1024 + MANY as u16).for_each(|port| connect_briefly(&mut services, 0, port));
+    assert_eq!(evicted(&services), BTreeMap::new());
+}
+
+/// The connections that both ends have closed are the control: they lose their places.
+#[test]
+fn short_connections_end_none_that_is_half_closed() {
+    let mut services = services(false);
+    services.add_service(SERVICE, &BACKENDS[..1], Affinity::None);
+    let (half_closed, closed) = (40_000..40_080, 41_000..41_080);
+    for port in half_closed.clone() {
+        for flags in [SYN, ACK, FIN] {
+            ask(&mut services, 0, port, flags);
+        }
     }
+    closed.clone().for_each(|port| connect_briefly(&mut services, 0, port));
+    (1024..1024 + MANY as u16).for_each(|port| connect_briefly(&mut services, 1, port));
+    let mut is_answered = |port: &u16| answer_with(&mut services, BACKENDS[0], (0, *port), ACK);
+    assert_eq!(half_closed.filter(&mut is_answered).count(), 80);
+    assert!(closed.filter(is_answered).count() < 8);
+    assert_eq!(evicted(&services), BTreeMap::new());
+}
+
+#[test]
+fn exchanges_end_no_idle_connection_and_no_flow_of_another_endpoint() {
+    let mut services = services(false);
+    services.add_service(SERVICE, &BACKENDS[..1], Affinity::None);
+    let mut ports = 40_000..40_100;
+    for port in ports.clone() {
+        for flags in [SYN, ACK] {
+            ask(&mut services, 0, port, flags);
+        }
+        exchange(&mut services, 1, port);
+    }
+    services.node.age_flows(20);
+    // Half of these become streams.
+    assert!(ports.clone().step_by(2).all(|port| push(&mut services, 1, port)));
+    (1024..1024 + MANY as u16).for_each(|port| exchange(&mut services, 0, port));
+    assert!(ports.clone().all(|port| answer_with(&mut services, BACKENDS[0], (0, port), ACK)));
+    assert!(ports.all(|port| push(&mut services, 1, port)));
+    assert!(!(1024..1034).all(|port| push(&mut services, 0, port)), "the table was not full");
     assert_eq!(evicted(&services), BTreeMap::new());
 }
 

@@ -4,7 +4,7 @@
 //! byte of each flow's hash. A flow's hash gives a sequence of buckets, its *probes*, and most flows are in the first one. So a
 //! lookup reads one bucket, and then one entry or none.
 
-use crate::services::{Flow, FlowKey};
+use crate::services::{Flow, FlowKey, state};
 
 /// The places of a bucket.
 pub const WAYS: u32 = 8;
@@ -38,7 +38,8 @@ shared! {
         size: u32 = 52,
         /// An epoch lasts for 2 to the power of this many new flows.
         epoch_bits: u32 = 56,
-        /// Zero.
+        /// 1 once a connection of an endpoint has got another source port. Agents of other releases know the table by the names of
+        /// its fields, so this one keeps its name.
         padding: u32 = 60,
         /// How many flows were stored so far.
         stored: u64 = 64,
@@ -96,7 +97,7 @@ const _: () =
 /// | bits | hold |
 /// |---|---|
 /// | 0 to 2 | [`Flow::state`] plus 1, or 0 if there is no flow |
-/// | 3 and 4 | [`Flow::resets_to_hold`] |
+/// | 3 and 4 | [`Flow::resets_to_hold`], which is at most 2, or [`state::REFINED`] |
 /// | 5 to 27 | the version, which is odd while a program writes the entry |
 /// | 28 to 63 | [`Flow::seen`], in steps of 17 ms, so that most packets of a busy flow write nothing |
 #[repr(transparent)]
@@ -107,6 +108,7 @@ impl Stamp {
     const STATE: u64 = 0b111;
     const RESETS_SHIFT: u32 = 3;
     const RESETS: u64 = 0b11;
+    const WHOLE_STATE: u64 = Self::STATE | state::REFINED as u64;
     const BUSY: u64 = 1 << 5;
     const SEEN_SHIFT: u32 = 28;
     const VERSION: u64 = (1 << Self::SEEN_SHIFT) - Self::BUSY;
@@ -145,6 +147,15 @@ impl Stamp {
     /// The flow's [`Flow::state`].
     #[inline(always)]
     pub const fn state(self) -> u8 {
+        match ((self.0 & Self::WHOLE_STATE) as u8).wrapping_sub(1) {
+            refined @ (state::CLIENT_CLOSED | state::SERVER_CLOSED) => refined,
+            _ => self.plain_state(),
+        }
+    }
+
+    /// The same without [`state::REFINED`].
+    #[inline(always)]
+    pub const fn plain_state(self) -> u8 {
         ((self.0 & Self::STATE) as u8).wrapping_sub(1)
     }
 
@@ -157,15 +168,18 @@ impl Stamp {
     /// Brings a copy of the entry's flow up to date.
     #[inline(always)]
     pub const fn apply(self, flow: &mut Flow) {
-        (flow.seen, flow.state) = (self.seen(), self.state());
+        (flow.seen, flow.state) = (self.seen(), self.plain_state());
         flow.resets_to_hold = (self.0 >> Self::RESETS_SHIFT & Self::RESETS) as u8;
+        if flow.resets_to_hold as u64 == Self::RESETS {
+            (flow.state, flow.resets_to_hold) = (self.state(), 0);
+        }
     }
 
     /// The stamp of this version for a flow.
     #[inline(always)]
     #[must_use]
     pub const fn with(self, flow: &Flow) -> Self {
-        let state = (flow.state as u64 + 1) & Self::STATE;
+        let state = (flow.state as u64 + 1) & Self::WHOLE_STATE;
         let resets = (flow.resets_to_hold as u64 & Self::RESETS) << Self::RESETS_SHIFT;
         Self(flow.seen >> Self::STEP_BITS << Self::SEEN_SHIFT | self.0 & Self::VERSION | resets | state)
     }
@@ -234,7 +248,6 @@ pub const fn tag(hash: u64) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::services::state;
 
     #[test]
     fn the_size_of_a_table_follows_from_its_entries() {
@@ -252,6 +265,23 @@ mod tests {
             let mut copy = Flow::default();
             stamp.apply(&mut copy);
             assert_eq!(copy, flow);
+        }
+    }
+
+    /// 0.2.0 reads the plain state, and leaves the held resets in the stamp of an established flow.
+    #[test]
+    fn a_stamp_means_the_same_to_the_former_release() {
+        use state::{CLIENT_CLOSED, ESTABLISHED, FIN, SERVER_CLOSED};
+        let states =
+            [(ESTABLISHED, ESTABLISHED), (FIN, FIN), (CLIENT_CLOSED, ESTABLISHED), (SERVER_CLOSED, FIN)];
+        for (state, plain) in states {
+            for resets_to_hold in 0..=2 {
+                let stamp = Stamp(0).with(&Flow { state, resets_to_hold, ..Flow::default() });
+                let mut copy = Flow::default();
+                stamp.apply(&mut copy);
+                assert_eq!((copy.state, stamp.state(), stamp.plain_state()), (state, state, plain));
+                assert_eq!(stamp.with(&copy), stamp);
+            }
         }
     }
 }

@@ -124,10 +124,10 @@ settings! {
         /// TCP, after a SYN without a reply.
         #[serde(deserialize_with = "time::seconds")]
         tcp_syn: u32 = 60;
-        /// TCP, after the connection is established.
+        /// TCP, after the connection is established, also if one side has closed it.
         #[serde(deserialize_with = "time::seconds")]
         tcp_established: u32 = 5 * 24 * 3600;
-        /// TCP, after one side has closed the connection with a FIN.
+        /// TCP, after both sides have closed the connection, or after a FIN to a client that does not answer.
         #[serde(deserialize_with = "time::seconds")]
         tcp_fin: u32 = 120;
         /// TCP, after a reset.

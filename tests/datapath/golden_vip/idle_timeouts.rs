@@ -38,10 +38,11 @@ enum History {
     Datagrams(usize, u32),
 }
 
-const CASES: [(&str, History); 6] = [
+const CASES: [(&str, History); 7] = [
     ("SYN", History::Segments(&[SYN], TIMEOUTS.tcp_syn)),
     ("established", History::Segments(&[SYN, ACK], TIMEOUTS.tcp_established)),
-    ("FIN", History::Segments(&[SYN, ACK, FIN, ACK], TIMEOUTS.tcp_fin)),
+    ("half-closed", History::Segments(&[SYN, ACK, FIN, ACK], TIMEOUTS.tcp_established)),
+    ("FIN of a forgotten connection", History::Segments(&[FIN, ACK], TIMEOUTS.tcp_fin)),
     ("RST", History::Segments(&[SYN, ACK, RST], TIMEOUTS.tcp_rst)),
     ("one datagram", History::Datagrams(1, TIMEOUTS.udp)),
     ("two datagrams", History::Datagrams(2, TIMEOUTS.udp_stream)),

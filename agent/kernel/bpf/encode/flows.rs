@@ -78,11 +78,11 @@ fn decode_state(protocol: u8, number: u8) -> Result<FlowState> {
     let tcp = i32::from(protocol) == libc::IPPROTO_TCP;
     Ok(match (tcp, number) {
         (true, state::SYN) => FlowState::Syn,
-        (true, state::ESTABLISHED) => FlowState::Established,
-        (true, state::FIN) => FlowState::Fin,
+        (true, state::ESTABLISHED | state::CLIENT_CLOSED | state::SERVER_CLOSED) => FlowState::Established,
+        (true, state::FIN | state::SERVER_FIN) => FlowState::Fin,
         // The BPF programs treat all other numbers as this state, too.
         (true, _) => FlowState::Rst,
-        (false, state::ESTABLISHED) => FlowState::Stream,
+        (false, state::ESTABLISHED | state::EXCHANGE) => FlowState::Stream,
         (false, _) => FlowState::New,
     })
 }

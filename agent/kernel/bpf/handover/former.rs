@@ -12,8 +12,9 @@ use overlay_abi::layout::Described;
 use overlay_abi::map::{AFFINITY, BACKENDS, FLOW_ENTRIES, FLOWS, FRAGMENTS, LAYOUT};
 use overlay_abi::policies::map::NAMED;
 use overlay_abi::services::{
-    Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, state,
+    Affinity, AffinityKey, Backend, Flow, FlowKey, FragmentKey, FragmentPorts, scope, state,
 };
+use overlay_api::FlowState;
 use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::flows::is_live;
 use tracing::{info, warn};
@@ -91,7 +92,7 @@ impl FormerMaps {
     pub(super) fn copy_flows(&mut self, ebpf: &Ebpf, idle: &FlowTimeouts) -> Result<()> {
         let mut flows = self.changed_flows(idle)?;
         // In a table that is too small, later flows take the places of earlier ones.
-        flows.sort_unstable_by_key(|(_, flow)| (flow.state == state::ESTABLISHED, flow.seen));
+        flows.sort_unstable_by_key(|(_, flow)| (state::is_living(flow.state), flow.seen));
         let mut without_place = 0;
         for &(key, flow) in &flows {
             // What the present programs have made of the flow since then stays.
@@ -125,8 +126,11 @@ impl FormerMaps {
             if let Some((slot, backend)) = self.backends.get(&(flow.backend, flow.generation)) {
                 (flow.backend, flow.generation) = (*slot, backend.generation);
             }
-            let lives =
-                liveness(&key, &flow, now).is_ok_and(|(state, idle_for)| is_live(state, idle_for, idle));
+            // An ingress node may not know whether the server has closed, too.
+            let is_unsure = key.scope == scope::INGRESS && flow.state == state::FIN;
+            let lives = liveness(&key, &flow, now).is_ok_and(|(state, idle_for)| {
+                is_live(if is_unsure { FlowState::Established } else { state }, idle_for, idle)
+            });
             if lives
                 && self.copied.get(&digest(&key, &flow)).is_none_or(|seen| flow.seen > seen + SEEN_TOLERANCE)
             {

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use aya::maps::{Array, HashMap, Map, MapData, MapInfo};
 use overlay_abi::ABI_VERSION;
 use overlay_abi::map::{FLOW_ENTRIES, FLOW_TABLE, FLOWS};
-use overlay_abi::services::{Flow, FlowKey, scope};
+use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_core::config::FlowTimeouts;
 
 use crate::bpf::encode::decode_flow;
@@ -55,7 +55,7 @@ pub fn leave_flows_for_earlier_release(dir: &Path, idle: &FlowTimeouts) -> Resul
             && key.scope != scope::GUARDED
             && decode_flow(&key, &flow, now)?.is_live(idle)
         {
-            copy.insert(key, flow, 0)?;
+            copy.insert(key, Flow { state: flow.state & !state::REFINED, ..flow }, 0)?;
             count += 1;
         }
         Ok(())

@@ -73,7 +73,7 @@ fn forward<const V4: bool>(ctx: &XdpContext) -> Option<xdp_action::Type> {
     if !xdp::rewrite(ctx, at, (reply.header.v4, udp), own, &client, port) {
         return None;
     }
-    flow::track(flow, &reply.transport);
+    flow::track_reply(flow, &reply.transport);
     if !xdp::decrement_hop_limit(ctx, at, &reply.header) || !decap(ctx, room, next_hop) {
         events::count_drop(DropReason::DecapFailed);
         return Some(xdp_action::XDP_DROP);

@@ -112,5 +112,5 @@ fn find_flow(packet: &mut PacketContext) -> Option<&'static mut Found> {
 #[inline(always)]
 fn reverse(packet: &mut PacketContext, flow: &mut Found) {
     packet.change = Change { end: End::Destination, address: flow.address.copy_by_words(), port: flow.port };
-    flow::track(flow, &packet.transport);
+    flow::track_reply(flow, &packet.transport);
 }

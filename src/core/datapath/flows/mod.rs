@@ -156,6 +156,10 @@ impl BackendIndex {
     /// is the backend.
     pub fn owner(&self, flow: &FlowEntry) -> FlowOwner {
         let found = match (flow.backend, flow.scope, flow.vni) {
+            // The replies of a direct connection whose port was changed.
+            (None, FlowScope::VipReply, _) if flow.translated == Some(flow.from) => {
+                return FlowOwner::NoService;
+            }
             (Some((slot, generation)), ..) => self
                 .by_slot
                 .get(&slot)

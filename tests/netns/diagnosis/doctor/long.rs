@@ -15,6 +15,8 @@ use overlay_harness::{Lab, Node, Topology, binaries, command, eventually, firewa
 use super::{examine, expect_finding, expect_in_status, expect_quiet};
 use crate::datapath::handover::set_max_flows;
 use crate::hints::{command_in, follow};
+use crate::services::commands::inspect_service;
+use crate::services::full_table::{connect, listen};
 use crate::services::mesh::{
     attach_backend, cluster_with_client, create_service, targets, wait_for_backends,
 };
@@ -180,7 +182,7 @@ fn a_lost_majority_is_cured_as_status_says() {
     });
 }
 
-/// UDP clients from outside evict nobody. When their flows fill the table, further ones get no reply.
+/// A container keeps more connections open than the table holds.
 #[test]
 fn a_full_flow_table_is_named() {
     Lab::run(Topology::of(2), |lab| {
@@ -188,17 +190,14 @@ fn a_full_flow_table_is_named() {
         set_max_flows(n2, 1024)?;
         let external = cluster_with_client(lab)?;
         create_service(n1, "web", 8080)?;
-        let _backend = attach_backend(lab, n2, "web", "web1", "1")?;
+        let backend = attach_backend(lab, n2, "web", "web1", "1")?;
         wait_for_backends(&external, &targets(&[n2], 8080), &["web1"])?;
+        let (client, listener) = (lab.attach(n2, "blue", "pool", &[])?, listen(&backend.endpoint.netns, 81)?);
+        let vip = (inspect_service(n1, "web")?.service.vips[0].address, 81).into();
         expect_quiet(n1)?;
-        let new_clients = || {
-            (0..200).try_for_each(|_| {
-                let socket = UdpSocket::bind("0.0.0.0:0")?;
-                (0..2).try_for_each(|_| socket.send_to(b"?", (n2.addr(), 8080)).map(drop))
-            })
-        };
+        let mut pool = Vec::new();
         eventually("doctor finds the full table", TIMEOUT * 4, || {
-            external.client().run(|| Ok(new_clients()?))?;
+            pool.extend(connect(&client.netns, vip, &listener, 200)?);
             let findings = examine(n1)?.1.findings;
             let [finding] = &findings[..] else { anyhow::bail!("{findings:#?}") };
             ensure!(

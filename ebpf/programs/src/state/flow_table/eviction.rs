@@ -1,21 +1,46 @@
-//! Chooses the place of a new flow among those of its probes. A flow is *needed* if it has neither ended nor expired, and is more than
-//! an attempt. The new flow takes
+//! Chooses the place of a new flow among those of its probes. The new flow takes
 //!
-//! 1. an unused place, or one whose flow is not needed and has had its time;
-//! 2. any place whose flow is not needed;
-//! 3. a place of a user with more than its share, if its own user has less; otherwise one of its own user.
+//! 1. an unused place, or one whose flow has expired, has ended or was only attempted, and has had its time. The buckets' epochs show
+//!    the oldest of these, so few entries are read;
+//! 2. otherwise the flow of the first [`Kind`] that has been idle longest, as far as the users' shares allow.
 //!
 //! A new flow that finds no place is not stored. So neither a container with many connections nor a flood of packets ends the
 //! connections of others.
 
 use core::arch::asm;
 
-use overlay_abi::flow_table::{FlowBucket, FlowPlace, FlowTable, PROBES, Stamp, WAYS, preferred_way};
-use overlay_abi::services::{Flow, FlowKey, share, state};
+use overlay_abi::flow_table::{FlowBucket, FlowPlace, Stamp, WAYS, preferred_way};
+use overlay_abi::services::{Flow, FlowKey, scope, share, state};
+use overlay_packet::ip;
 
 use super::arrays;
 use super::lookup::{self, Found};
+use crate::clock::{SECOND, since};
 use crate::{atomic, maps};
+
+/// Flows, in the order in which they go. The first has the highest number.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// It has ended, was only attempted, or was a short exchange.
+    Spent = 6,
+    /// A stream of UDP that pauses, or is over.
+    Quiet = 5,
+    /// Like a spent one, but its answer or its last ACK may be on the way.
+    Recent = 4,
+    /// A stream of UDP that has just had a packet.
+    Stream = 3,
+    /// The verdict of a policy on a living TCP connection. The container's socket can restore it.
+    Verdict = 2,
+    /// A living TCP connection of a service.
+    Connection = 1,
+}
+
+/// The place of the kind in [`lookup::Victim::order`]. The idle time is below it.
+const KIND_SHIFT: u32 = 60;
+/// How long a flow is [`Kind::Recent`].
+const ANSWER_TIME: u64 = SECOND;
+/// The pause after which a stream is [`Kind::Quiet`].
+const QUIET_TIME: u64 = 5 * SECOND;
 
 /// The age in epochs from which a flow has had its time. Before, fewer new flows than a sixteenth of the table may have come, and an
 /// attempt may still get its answer.
@@ -37,10 +62,10 @@ pub extern "C" fn take_oldest(search: *mut Found, now: u64) -> bool {
         return false;
     };
     let Some(place) = search.visit(index * WAYS + way) else { return false };
-    let has_room = table.stored < u64::from(table.size);
-    if lookup::is_live(place.key.protocol, search.stamp, now) && (has_room || is_in_use(place, search.stamp))
-    {
-        bucket.epochs[(search.place % WAYS) as usize] = table.epoch();
+    let has_room = || arrays::table().is_some_and(|table| table.stored < u64::from(table.size));
+    let is_needed = || state::is_living(search.stamp.state()) && has_user(place);
+    if lookup::is_live(&place.key, search.stamp, now) && (has_room() || is_needed()) {
+        keep_young(search);
         return false;
     }
     search.lock(place)
@@ -71,45 +96,129 @@ fn larger(one: u64, other: u64) -> u64 {
     one.wrapping_sub(difference & is_less)
 }
 
-/// Locks place `n` of all that a new flow may have. The numbers go round twice, and only the second round evicts.
+/// Lets a flow count as new. The time of one that has ended begins with its last packet.
+#[inline(always)]
+pub fn keep_young(found: &Found) {
+    if let (Some(bucket), Some(table)) = (arrays::bucket(found.place / WAYS), arrays::table()) {
+        bucket.epochs[(found.place % WAYS) as usize] = table.epoch();
+    }
+}
+
+/// Moves the search to place `n` of all that a new flow may have, and locks it if it is free. The first one begins without a victim.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut Found, n: u32) -> bool {
+pub extern "C" fn take_if_free(search: *mut Found, now: u64, n: u32) -> bool {
+    // SAFETY: as in `take_oldest`.
+    let (Some(search), Some(table)) = (unsafe { search.as_mut() }, arrays::table()) else { return false };
+    if n == 0 {
+        search.victim.order = 0;
+    }
+    search.probe = n / WAYS;
+    let Some(place) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
+        return false;
+    };
+    (!lookup::is_live(&place.key, search.stamp, now) || !has_user(place)) && search.lock(place)
+}
+
+/// The [order](lookup::Victim::order) of the flow at the search's place.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn order_of_victim(search: *const Found, now: u64) -> u64 {
+    // SAFETY: as in `take_oldest`.
+    let Some(search) = (unsafe { search.as_ref() }) else { return 0 };
+    let Some(place) = arrays::place(search.place).filter(|_| search.stamp.has_flow()) else { return 0 };
+    let idle = since(search.stamp.seen(), now);
+    (kind(&place.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1)
+}
+
+/// Makes that flow the search's victim, if the new flow may evict it. A connection that a client outside has only attempted
+/// evicts no flow in use.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn choose_victim(
+    key: *const FlowKey,
+    flow: *const Flow,
+    search: *mut Found,
+    order: u64,
+) -> bool {
     // SAFETY: as in `take_oldest`.
     let (Some(key), Some(flow), Some(search)) = (unsafe { (key.as_ref(), flow.as_ref(), search.as_mut()) })
     else {
         return false;
     };
-    let Some(table) = arrays::table() else { return false };
-    search.probe = n / WAYS % PROBES;
-    let Some(place) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
-        return false;
-    };
-    if !lookup::is_live(place.key.protocol, search.stamp, flow.seen) || !is_in_use(place, search.stamp) {
-        return search.lock(place);
+    if state::is_living(search.stamp.state()) {
+        let is_attempt = flow.endpoint == 0 && !state::is_living(flow.state);
+        if is_attempt && is_in_use(order) || !may_evict(share::of_flow(key, flow.endpoint), search, order) {
+            return false;
+        }
     }
-    let evicts = n >= PROBES * WAYS && may_evict(table, key, flow, place) && search.lock(place);
-    if evicts && let Some(share) = arrays::share(user_of(place)) {
+    let victim = &mut search.victim;
+    (victim.order, victim.stamp) = (order, search.stamp);
+    (victim.probe, victim.place) = (search.probe, search.place);
+    true
+}
+
+/// Locks the place of the search's victim, and counts the loss if that was in use.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn take_victim(search: *mut Found) -> bool {
+    // SAFETY: as in `take_oldest`.
+    let Some(search) = (unsafe { search.as_mut() }) else { return false };
+    search.probe = search.victim.probe;
+    let Some(place) = search.visit(search.victim.place) else { return false };
+    if !search.stamp.differs_only_in_time(search.victim.stamp) || !search.lock(place) {
+        return false;
+    }
+    if is_in_use(search.victim.order)
+        && let Some(share) = arrays::share(user_of(place))
+    {
         atomic::add(&mut share.evicted, 1);
     }
-    evicts
+    true
 }
 
-/// Whether a live flow is needed.
 #[inline(always)]
-fn is_in_use(place: &FlowPlace, stamp: Stamp) -> bool {
-    let endpoint = place.flow.endpoint;
-    stamp.state() == state::ESTABLISHED && (endpoint == 0 || maps::endpoint(endpoint).is_some())
-}
-
-/// Whether a new flow may take a place whose flow is needed. A connection that a client outside has only attempted takes none.
-#[inline(always)]
-fn may_evict(table: &FlowTable, key: &FlowKey, flow: &Flow, place: &FlowPlace) -> bool {
-    if flow.endpoint == 0 && flow.state != state::ESTABLISHED {
-        return false;
+const fn kind(key: &FlowKey, stamp: Stamp, idle: u64) -> Kind {
+    match (key.protocol, stamp.state()) {
+        (ip::protocol::TCP, state) if state::is_living(state) => {
+            if key.scope == scope::GUARDED {
+                Kind::Verdict
+            } else {
+                Kind::Connection
+            }
+        }
+        (_, state::ESTABLISHED) if idle < QUIET_TIME => Kind::Stream,
+        (_, state::ESTABLISHED) => Kind::Quiet,
+        _ if idle < ANSWER_TIME => Kind::Recent,
+        _ => Kind::Spent,
     }
-    let user = share::of_flow(key, flow.endpoint);
-    if has_share(table, user) { user == user_of(place) } else { has_share(table, user_of(place)) }
+}
+
+/// Whether somebody would miss the flow with this [order](lookup::Victim::order).
+#[inline(always)]
+const fn is_in_use(order: u64) -> bool {
+    order >> KIND_SHIFT <= Kind::Stream as u64
+}
+
+/// False if the flow's endpoint is gone.
+#[inline(always)]
+fn has_user(place: &FlowPlace) -> bool {
+    let endpoint = place.flow.endpoint;
+    endpoint == 0 || maps::endpoint(endpoint).is_some()
+}
+
+/// Whether a user may take the place of the living flow that the search has reached. What its owner has within its share stays. A flow
+/// in use goes only for its owner, or for a user with less than its share.
+#[inline(always)]
+fn may_evict(user: u32, search: &Found, order: u64) -> bool {
+    let Some(owner) = arrays::place(search.place).map(|place| user_of(place)) else { return false };
+    has_share(owner) && (!is_in_use(order) || user == owner || !has_share(user))
+}
+
+/// Whether the endpoint behind a host device may have flows.
+#[inline(always)]
+pub fn has_flows(ifindex: u32) -> bool {
+    arrays::share(share::of_endpoint(ifindex)).is_some_and(|share| share.places != 0)
 }
 
 #[inline(always)]
@@ -119,10 +228,12 @@ const fn user_of(place: &FlowPlace) -> u32 {
 
 /// Whether a user has all places of its share, or more.
 #[inline(always)]
-fn has_share(table: &FlowTable, user: u32) -> bool {
+fn has_share(user: u32) -> bool {
+    let Some(places) = arrays::share(user).map(|share| share.places) else { return false };
+    let Some(table) = arrays::table() else { return false };
     let size = u64::from(table.size);
     let allowed = if user < share::ENDPOINTS { size / 4 } else { size / 2 / table.endpoints.max(1) };
-    arrays::share(user).is_some_and(|share| share.places >= allowed)
+    places >= allowed
 }
 
 /// Counts that a new flow takes the place, which the caller has locked.

@@ -8,7 +8,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
 use overlay_abi::Idle;
 use overlay_abi::flow_table::{FlowPlace, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
-use overlay_abi::services::{Flow, FlowKey, state};
+use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_packet::ip;
 
 use super::arrays;
@@ -36,13 +36,26 @@ pub struct Found {
     others: u64,
     pub(super) probe: u32,
     pub(super) place: u32,
+    /// The best place so far, if a new flow must evict another.
+    pub(super) victim: Victim,
     /// Room for [`keep`].
     key: FlowKey,
 }
 
-/// For each CPU, since the stack has no room: the result of [`find`], and the search of a program that stores a flow.
+/// A place that a new flow may take from another.
+#[repr(C)]
+pub(super) struct Victim {
+    /// The flow with the highest number goes. It is 0 while there is none.
+    pub order: u64,
+    pub stamp: Stamp,
+    pub probe: u32,
+    pub place: u32,
+}
+
+/// For each CPU, since the stack has no room: the result of [`find`], the search of a program that stores a flow, and that for a
+/// partner.
 #[map]
-static FOUND: PerCpuArray<Found> = PerCpuArray::with_max_entries(2, 0);
+static FOUND: PerCpuArray<Found> = PerCpuArray::with_max_entries(3, 0);
 
 #[inline(always)]
 fn of_this_cpu(index: u32) -> Option<&'static mut Found> {
@@ -54,6 +67,12 @@ fn of_this_cpu(index: u32) -> Option<&'static mut Found> {
 #[inline(always)]
 pub fn second_search() -> Option<&'static mut Found> {
     of_this_cpu(1)
+}
+
+/// Room for a key and its search, which also leave the result of [`keep`] as it is.
+#[inline(always)]
+pub fn third_search() -> Option<(&'static mut FlowKey, &'static mut Found)> {
+    Some((&mut of_this_cpu(0)?.key, of_this_cpu(2)?))
 }
 
 /// Room for a flow that is about to be stored. It is that of the result of [`find`].
@@ -83,8 +102,7 @@ pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Found> {
 #[inline(always)]
 pub fn find_expecting(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'static mut Found> {
     let found = of_this_cpu(0)?;
-    (look_up_flow(key, found, is_likely) == PRESENT && is_live(key.protocol, found.stamp, now))
-        .then_some(found)
+    (look_up_flow(key, found, is_likely) == PRESENT && is_live(key, found.stamp, now)).then_some(found)
 }
 
 #[inline(always)]
@@ -124,6 +142,37 @@ impl Found {
         }
     }
 
+    /// Changes the flow's time or state, and starts again if another CPU has been faster. So both FINs count, also if they come at
+    /// the same moment. Returns whether the table has changed.
+    #[inline(always)]
+    pub fn update(&mut self, change: impl Fn(&mut Flow)) -> bool {
+        let Some(place) = arrays::place(self.place) else { return false };
+        for _ in 0..MAX_ATTEMPTS {
+            change(&mut self.flow);
+            let stamp = self.stamp.with(&self.flow);
+            if stamp == self.stamp {
+                break;
+            }
+            let present = Stamp(atomic::compare_exchange(&mut place.stamp.0, self.stamp.0, stamp.0));
+            if present == self.stamp {
+                self.stamp = stamp;
+                return true;
+            }
+            if !self.stamp.is_unchanged_in(present) || !present.has_flow() {
+                break;
+            }
+            self.stamp = present;
+            present.apply(&mut self.flow);
+        }
+        false
+    }
+
+    /// The flow's [scope](FlowKey::scope), if it still has its place.
+    #[inline(always)]
+    pub fn scope(&self) -> u8 {
+        arrays::place(self.place).map_or(0, |place| place.key.scope)
+    }
+
     #[inline(always)]
     pub fn delete(&mut self) {
         change_stamp(self, self.stamp.without_flow().0);
@@ -141,17 +190,23 @@ impl Deref for Found {
 
 /// Whether a place with this stamp has a flow that has not expired.
 #[inline(always)]
-pub fn is_live(protocol: u8, stamp: Stamp, now: u64) -> bool {
-    stamp.has_flow() && since(stamp.seen(), now) < idle_timeout(protocol, stamp.state())
+pub fn is_live(key: &FlowKey, stamp: Stamp, now: u64) -> bool {
+    stamp.has_flow() && since(stamp.seen(), now) < idle_timeout(key, stamp)
 }
 
-/// How long a flow in this state lives without a packet.
+/// How long a flow in this state lives without a packet. An ingress node may not know whether the server has closed, too. So its flow
+/// names the backend until a new flow needs the place.
 #[inline(always)]
-fn idle_timeout(protocol: u8, state: u8) -> u64 {
-    let field = match (protocol, state) {
+fn idle_timeout(key: &FlowKey, stamp: Stamp) -> u64 {
+    let field = match (key.protocol, stamp.plain_state()) {
         (ip::protocol::TCP, state::SYN) => offset_of!(Idle, syn),
         (ip::protocol::TCP, state::ESTABLISHED) => offset_of!(Idle, established),
-        (ip::protocol::TCP, state::FIN) => offset_of!(Idle, fin),
+        (ip::protocol::TCP, state::FIN)
+            if stamp.state() == state::SERVER_CLOSED || key.scope == scope::INGRESS =>
+        {
+            offset_of!(Idle, established)
+        }
+        (ip::protocol::TCP, state::FIN | state::SERVER_FIN) => offset_of!(Idle, fin),
         (ip::protocol::TCP, _) => offset_of!(Idle, rst),
         (_, state::ESTABLISHED) => offset_of!(Idle, stream),
         _ => offset_of!(Idle, single),
@@ -163,6 +218,13 @@ fn idle_timeout(protocol: u8, state: u8) -> u64 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
+    search(key, found, prefetches)
+}
+
+/// The same for a caller whose stack has no room for another function. With references as arguments, the compiler would keep the
+/// search's fields on the stack.
+#[inline(always)]
+pub fn search(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
     let Some(table) = arrays::table() else { return UNDECIDED };
@@ -215,7 +277,7 @@ fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn change_stamp(found: *mut Found, stamp: u64) -> bool {
-    // SAFETY: as in `look_up_flow`.
+    // SAFETY: as in `search`.
     let Some(found) = (unsafe { found.as_mut() }) else { return false };
     let Some(place) = arrays::place(found.place) else { return false };
     let (stamp, mut expected) = (Stamp(stamp), found.stamp);

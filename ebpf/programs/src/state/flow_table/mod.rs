@@ -5,6 +5,7 @@
 //! | `lookup` | finds a flow, and gives the caller a copy |
 //! | `store` | stores a flow |
 //! | `eviction` | chooses the place of a new flow, and knows who may keep how many |
+//! | `partner` | ends the flow of a client's packets together with that of its replies |
 //! | `arrays` | owns the maps |
 //!
 //! Lookups take no lock. The functions that the verifier would otherwise follow for each call are [global](crate::packet::global).
@@ -12,7 +13,10 @@
 mod arrays;
 mod eviction;
 mod lookup;
+mod partner;
 mod store;
 
+pub use eviction::{has_flows, keep_young};
 pub use lookup::{Found, delete, draft, find, find_expecting, keep};
-pub use store::{claim, put};
+pub use partner::end_partners;
+pub use store::{claim, has_moved_ports, put};

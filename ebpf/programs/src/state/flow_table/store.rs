@@ -5,7 +5,7 @@ use core::ffi::c_void;
 
 use aya_ebpf::helpers::bpf_loop;
 use overlay_abi::flow_table::{FlowTable, PROBES, WAYS, tag};
-use overlay_abi::services::{Flow, FlowKey};
+use overlay_abi::services::{Flow, FlowKey, scope};
 
 use super::arrays;
 use super::eviction;
@@ -14,6 +14,8 @@ use crate::atomic;
 
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
 const MAX_SPINS: u32 = 1 << 16;
+/// The places that a flow may have.
+const PLACES: u32 = PROBES * WAYS;
 
 /// Stores a flow, also in the place of a live one with its key. False if there is no place for it.
 #[inline(always)]
@@ -25,6 +27,12 @@ pub fn put(key: &FlowKey, flow: &Flow) -> bool {
 #[inline(always)]
 pub fn claim(key: &FlowKey, flow: &Flow) -> bool {
     store_flow(key, flow, false)
+}
+
+/// Whether any connection of an endpoint has got another source port since the table was made.
+#[inline(always)]
+pub fn has_moved_ports() -> bool {
+    arrays::table().is_some_and(|table| table.padding != 0)
 }
 
 /// The steps are functions of their own, because the stack has no room for all of their data at once.
@@ -73,7 +81,7 @@ fn take_place(key: &FlowKey, flow: &Flow, search: &mut Found, overwrites: bool) 
     for _ in 0..MAX_ATTEMPTS {
         match lookup::look_up_flow(key, search, false) {
             MISSING => return admits() && take_new_place(key, flow, search),
-            PRESENT if !overwrites && lookup::is_live(key.protocol, search.stamp, flow.seen) => break,
+            PRESENT if !overwrites && lookup::is_live(key, search.stamp, flow.seen) => break,
             PRESENT if !search.stamp.has_flow() && !admits() => break,
             PRESENT if arrays::place(search.place).is_some_and(|place| search.lock(place)) => return true,
             _ => {}
@@ -99,11 +107,27 @@ fn take_new_place(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
             break;
         }
     }
-    let is_taken = (0..2 * PROBES * WAYS).any(|n| eviction::take_any(key, flow, search, n));
-    if !is_taken && let Some(refused) = arrays::refused() {
+    // Another CPU may take the victim first. Then the numbers go round again.
+    for n in 0..MAX_ATTEMPTS * PLACES {
+        if eviction::take_if_free(search, flow.seen, n % PLACES) {
+            return true;
+        }
+        let order = eviction::order_of_victim(search, flow.seen);
+        if order > search.victim.order {
+            eviction::choose_victim(key, flow, search, order);
+        }
+        if n % PLACES == PLACES - 1 {
+            if search.victim.order == 0 {
+                break;
+            } else if eviction::take_victim(search) {
+                return true;
+            }
+        }
+    }
+    if let Some(refused) = arrays::refused() {
         atomic::add(refused, 1);
     }
-    is_taken
+    false
 }
 
 /// Writes the flow to the place that the search has locked, and unlocks it.
@@ -123,6 +147,9 @@ extern "C" fn write_place(key: *const FlowKey, flow: *const Flow, search: *const
         core::ptr::copy_nonoverlapping(flow, &raw mut place.flow, 1);
     }
     let Some(table) = arrays::table() else { return false };
+    if place.key.scope == scope::SAME_PORT && place.flow.endpoint != 0 {
+        table.padding = 1;
+    }
     // If the key stays the same, lookups must reach it all the time.
     count_overflow(table, search.hash, search.probe, 1);
     count_overflow(table, place.hash, place.probe, -1);

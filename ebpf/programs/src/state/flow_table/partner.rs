@@ -1,0 +1,70 @@
+//! The flow of a client's packets sees no reply, and so cannot tell a half-closed connection from one that has ended. The flow of the
+//! replies sees both directions, and tells its *partners* on the same node. So only a connection's last packet pays for that.
+
+use overlay_abi::flow_table::Stamp;
+use overlay_abi::services::{FlowKey, scope, state};
+
+use super::lookup::{self, Found, PRESENT};
+use super::{arrays, eviction};
+use crate::atomic;
+
+/// Gives the partners of a flow that has just ended the same state.
+#[inline(always)]
+pub fn end_partners(ended: &Found) {
+    if end_partner(ended, false) {
+        end_partner(ended, true);
+    }
+}
+
+/// Ends the flow that has the backend, or else the one that has the client's changed port. Returns whether there is such a port.
+///
+/// See [`crate::packet::global`]. It calls no function, because XDP has no stack left for one.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn end_partner(ended: *const Found, is_same_port: bool) -> bool {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let (Some(ended), Some((key, partner))) = (unsafe { ended.as_ref() }, lookup::third_search()) else {
+        return false;
+    };
+    let Some(port) = write_key(ended, is_same_port, key) else { return false };
+    atomic::barrier();
+    // A partner with another port, or without the client's FIN, is of a later connection.
+    if lookup::search(key, partner, false) == PRESENT
+        && partner.stamp.has_flow()
+        && partner.port == port
+        && (partner.state == state::CLIENT_CLOSED || ended.state == state::RST)
+        && partner.update(|flow| (flow.state, flow.seen) = (ended.state, ended.seen))
+    {
+        eviction::keep_young(partner);
+    }
+    ended.client_port != 0
+}
+
+/// Writes the partner's key, and returns the port that its flow has.
+#[inline(always)]
+fn write_key(ended: &Found, is_same_port: bool, key: &mut FlowKey) -> Option<u16> {
+    let place = arrays::place(ended.place)?;
+    let own = &place.key;
+    let port;
+    (key.scope, key.vni, port) = match own.scope {
+        _ if is_same_port => (scope::SAME_PORT, own.vni, own.destination_port),
+        scope::VIP_REPLY => (scope::VIP, own.vni, ended.port),
+        scope::REPLY => (scope::INGRESS, 0, 0),
+        scope::SNAT_REPLY => (scope::INGRESS, 0, own.destination_port),
+        _ => return None,
+    };
+    key.protocol = own.protocol;
+    if own.scope == scope::SNAT_REPLY {
+        (key.source, key.source_port) = (ended.address.copy_by_words(), ended.port);
+        atomic::barrier();
+        (key.destination, key.destination_port) = (own.source.copy_by_words(), own.source_port);
+    } else {
+        key.source = own.destination.copy_by_words();
+        key.source_port = if ended.client_port == 0 { own.destination_port } else { ended.client_port };
+        atomic::barrier();
+        (key.destination, key.destination_port) = (ended.address.copy_by_words(), ended.port);
+    }
+    atomic::fence();
+    // Otherwise the key was that of a new flow in the same place.
+    ended.stamp.is_unchanged_in(Stamp(atomic::load(&place.stamp.0))).then_some(port)
+}
