@@ -6,6 +6,7 @@ mod connections;
 #[cfg(feature = "long")]
 mod cyclonus;
 mod explanations;
+mod forgotten;
 mod learning;
 mod names;
 mod paths;

@@ -1,8 +1,8 @@
 //! The connections of guarded devices. Each is judged by who opens it, and its flow keeps the verdict until the policies have another
-//! generation. A new connection that is denied stores no flow.
+//! generation. A new connection that is denied stores no flow. A TCP connection that has lost its flow is judged again, and the
+//! container's [`socket`] tells who has opened it.
 
 use aya_ebpf::programs::TcContext;
-use overlay_abi::events::{FIRST_PROBE_PORT, kind};
 use overlay_abi::multicast::EVERYBODY;
 use overlay_abi::policies::{Guard, direction, judged, mode};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
@@ -10,6 +10,7 @@ use overlay_abi::{DropReason, gateway_mac};
 use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip};
 
+use super::socket::{self, Socket};
 use super::{OWN, ends, rules};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
@@ -41,7 +42,7 @@ pub(super) fn check(
     set_key(packet, device, way as u8 & judged::DIRECTION);
     let judged = match follow_connection(device, way) {
         0 if packet.is_icmp_error() => return unless_enforced(DropReason::UnknownError),
-        0 => open_connection(device, way, backend),
+        0 => open_connection(device, way, backend, find_socket(ctx, packet, guard, way)),
         judged => judged,
     };
     if judged as u8 & judged::VERDICT == judged::DENIED {
@@ -51,6 +52,13 @@ pub(super) fn check(
     } else {
         Ok(())
     }
+}
+
+/// The [`Socket`] of a segment that opens no connection.
+#[inline(always)]
+fn find_socket(ctx: &TcContext, packet: &PacketContext, guard: &Guard, way: u32) -> u32 {
+    let continues = packet.transport.protocol == ip::protocol::TCP && !packet.transport.opens();
+    if continues && way & OWN == 0 { socket::find_socket(ctx.skb.skb, guard.endpoint) } else { 0 }
 }
 
 /// Whether a container that has an exit uses a bridge in this direction to go out.
@@ -78,7 +86,7 @@ fn set_key(packet: &mut PacketContext, device: u32, direction: u8) {
 extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
     let Some(packet) = context::spare() else { return 0 };
     let transport = &packet.transport;
-    let Some(found) = flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) else {
+    let Some(mut found) = flow_table::find_expecting(&packet.key, transport.now, !transport.opens()) else {
         return 0;
     };
     if starts_anew(found, transport, way as u8 & judged::DIRECTION) {
@@ -89,10 +97,16 @@ extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
         unsafe { core::ptr::copy_nonoverlapping(&raw const found.flow, &raw mut packet.flow, 1) };
         rules::judge_connection(device);
         flow_table::put(&packet.key, &packet.flow);
+        // The entry has another version now, and the former copy could not record this packet's FIN.
+        let Some(stored) = flow_table::find(&packet.key, packet.transport.now) else {
+            return packet.flow.judged.into();
+        };
+        found = stored;
         found.flow.judged = packet.flow.judged;
     }
     if found.judged & judged::VERDICT != judged::DENIED {
-        flow::track(found, &packet.transport);
+        // The container counts as the server, whoever has opened the connection: it is the other end that may vanish.
+        flow::track_either(found, &packet.transport, way as u8 & judged::DIRECTION == direction::OUT);
     } else if found.judged & judged::GUESSED != 0 {
         return 0;
     }
@@ -106,10 +120,10 @@ fn starts_anew(flow: &Flow, transport: &Transport, direction: u8) -> bool {
     transport.opens() && !(is_repeated && flow.judged & judged::DIRECTION == direction)
 }
 
-/// Judges the connection that the packet opens, and returns [`Flow::judged`].
+/// Judges the connection that the packet opens, or that its [`Socket`] has, and returns [`Flow::judged`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn open_connection(device: u32, way: u32, backend: u32) -> u32 {
+extern "C" fn open_connection(device: u32, way: u32, backend: u32, socket: u32) -> u32 {
     let (Some(packet), Some(guard)) = (context::spare(), super::guard(device)) else {
         return judged::DENIED.into();
     };
@@ -118,8 +132,12 @@ extern "C" fn open_connection(device: u32, way: u32, backend: u32) -> u32 {
     let is_guessed =
         is_later || !transport.opens() && (transport.flags != 0 || transport.protocol == ip::protocol::TCP);
     let is_kept = !is_later && transport.flags & tcp::RST == 0;
-    draft_flow(packet, guard, direction, backend);
-    if is_guessed || is_probe(&packet.transport) {
+    match Socket(socket).opener() {
+        Some(_) => restore_flow(packet, guard, direction, backend, Socket(socket)),
+        None => draft_flow(packet, guard, direction, direction, backend),
+    }
+    // Nobody learns from the packet of a trace.
+    if is_guessed || events::is_probe(packet.transport.source_port) {
         packet.flow.judged |= judged::GUESSED;
     }
     if way & OWN != 0 {
@@ -132,16 +150,26 @@ extern "C" fn open_connection(device: u32, way: u32, backend: u32) -> u32 {
     packet.flow.judged.into()
 }
 
-/// Nobody learns from the packet of a trace.
+/// Fills in the flow of a connection that has lost it. It has been allowed once, so the DNS name of its other end may have expired.
 #[inline(always)]
-fn is_probe(transport: &Transport) -> bool {
-    events::wanted() & kind::PROBE != 0 && transport.source_port >= FIRST_PROBE_PORT
+fn restore_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, backend: u32, socket: Socket) {
+    let backend = if backend == 0 { backend_of(packet, guard.vni) } else { backend };
+    let opener = socket.opener().unwrap_or(direction);
+    draft_flow(packet, guard, direction, opener, backend);
+    packet.flow.judged |= judged::ALLOWED;
+    if opener == direction::IN && maps::backend(backend).is_some_and(|it| it.ifindex == packet.key.vni) {
+        packet.flow.judged |= judged::OWN;
+    }
+    if packet.flow.state == state::ESTABLISHED {
+        packet.flow.state = socket.state();
+    }
 }
 
-/// Fills in the flow of a new connection, without a verdict. The other end counts as an endpoint only if the frame has that
-/// endpoint's MAC address. So no client of a published port does, and no packet that a router forwards.
+/// Fills in the flow of a new connection, without a verdict. `direction` is the packet's, and `opener` the connection's. The other end
+/// counts as an endpoint only if the frame has that endpoint's MAC address. So no client of a published port does, and no packet that
+/// a router forwards.
 #[inline(never)]
-fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, backend: u32) {
+fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, opener: u8, backend: u32) {
     let ethernet = &packet.headers.ethernet;
     let mac = if direction == direction::OUT { &ethernet.destination } else { &ethernet.source };
     let is_endpoint = backend != 0
@@ -162,7 +190,7 @@ fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, backend:
     } else {
         0
     };
-    set_flow(packet, guard, direction | kind, backend);
+    set_flow(packet, guard, opener | kind, backend);
 }
 
 #[inline(never)]
@@ -199,7 +227,11 @@ pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
 
 /// The slot of the connection's backend, if it leads to a virtual address; else 0.
 #[inline(never)]
-fn backend_of(packet: &PacketContext, vni: u32) -> u32 {
-    let key = flow_table::keep(FlowKey { scope: scope::VIP, vni, ..packet.key });
-    key.and_then(|key| flow_table::find(key, packet.transport.now)).map_or(0, |flow| flow.backend)
+fn backend_of(packet: &mut PacketContext, vni: u32) -> u32 {
+    // The stack has no room for a second key.
+    let device = core::mem::replace(&mut packet.key.vni, vni);
+    packet.key.scope = scope::VIP;
+    let slot = flow_table::find(&packet.key, packet.transport.now).map_or(0, |flow| flow.backend);
+    (packet.key.scope, packet.key.vni) = (scope::GUARDED, device);
+    slot
 }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `connection` | finds a packet's connection, and remembers its verdict |
 //! | `rules` | judges a connection, and counts it for the agent |
+//! | `socket` | asks the container's kernel about a connection without a flow |
 //! | `ends` | reads the ends of a connection from any packet |
 //! | `bandwidth` | drops what exceeds a container's limit |
 
@@ -12,6 +13,7 @@ mod bandwidth;
 pub mod connection;
 mod ends;
 mod rules;
+mod socket;
 
 use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
 use aya_ebpf::macros::map;
