@@ -80,7 +80,7 @@ impl DataPath {
         info!(flows, "the flow table grows");
         let (hooks, staging) = (self.own_hooks()?, Staging::new(&self.dir)?);
         let mut ebpf = self.open_beside(&staging, &sizes::of_flow_table(flows))?;
-        object::load(&mut ebpf, program::CARRY_FLOW)?;
+        object::load_apart(&mut ebpf, staging.path(), &[program::CARRY_FLOW])?;
         flow_table::admit_new_flows(&next_pins(&staging), true)?;
         self.switch_to(ebpf, &staging)?;
         self.handover = Handover::prepare(&self.dir, &self.ebpf)?;

@@ -52,7 +52,7 @@ use handover::Handover;
 pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
 pub use named::{NamedAddresses, Names};
 pub use next_hops::NextHops;
-use object::load;
+use object::{RUN_BY_AGENT, load, load_apart};
 pub use observer::{MapUsage, Observer};
 pub use openings::{Opening, OpeningPeer, Openings};
 pub use order::foreign_programs;
@@ -135,8 +135,7 @@ impl DataPath {
     /// The kernel refuses a program.
     pub fn load(mut self) -> Result<Self> {
         ALL_PROGRAMS.into_iter().try_for_each(|program| self.load_program(program))?;
-        load(&mut self.ebpf, program::CARRY_FLOW)?;
-        load(&mut self.ebpf, program::ADOPT_FLOW)?;
+        load_apart(&mut self.ebpf, &self.dir, &RUN_BY_AGENT)?;
         Ok(self)
     }
 
@@ -150,7 +149,7 @@ impl DataPath {
         let running = self.links()?.into_iter().map(|(program, _)| program);
         always.chain(running).try_for_each(|program| self.load_program(program))?;
         if self.needs_handover() {
-            load(&mut self.ebpf, program::CARRY_FLOW)?;
+            load_apart(&mut self.ebpf, &self.dir, &[program::CARRY_FLOW])?;
         }
         Ok(self)
     }

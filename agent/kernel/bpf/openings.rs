@@ -13,7 +13,7 @@ use overlay_api::Verdict;
 use overlay_api::model::{Direction, Ports};
 
 use super::encode::Encode as _;
-use super::object::load;
+use super::object::load_apart;
 use super::{DataPath, batch, pod, tables};
 use crate::ports::Connected;
 
@@ -112,7 +112,7 @@ impl DataPath {
         device: u32,
         Connected { protocol, own, other, direction }: &Connected,
     ) -> Result<()> {
-        load(&mut self.ebpf, ADOPT_FLOW)?;
+        load_apart(&mut self.ebpf, &self.dir, &[ADOPT_FLOW])?;
         let [own, other] = [own, other].map(|end| (end.ip().encode(), end.port()));
         let key = FlowKey::new(scope::GUARDED, device, *protocol, own, other);
         let frame = OpenConnection { header: [0; _], direction: direction.encode().into(), key };

@@ -3,6 +3,7 @@
 //! Verifying the programs is most of the work of an agent's start. So each program is bound to the map STAMP, which tells what it
 //! was made of. An agent that finds programs with its own stamp takes them over, with the maps that are not pinned.
 
+mod apart;
 #[cfg(test)]
 mod stack;
 
@@ -20,6 +21,7 @@ use aya_obj::programs::XdpAttachType;
 use overlay_abi::map::{self, STAMP};
 use overlay_api::text::Hinted;
 
+pub(super) use self::apart::{RUN_BY_AGENT, load_apart};
 use super::bpffs::Staging;
 use super::sizes::Sizes;
 use super::tables;
@@ -59,7 +61,12 @@ pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, form
     let unpinned = names.map(|name| Ok((name.to_owned(), tables::duplicate(former, name)?)));
     let mut ebpf = open_with(staging, map_pins, sizes, &unpinned.collect::<Result<_>>()?)?;
     for (name, program) in former.programs() {
-        if program.fd().is_ok() && matches!(program, Program::SchedClassifier(_) | Program::Xdp(_)) {
+        if program.fd().is_err() {
+            continue;
+        }
+        if RUN_BY_AGENT.contains(&name) {
+            load_apart(&mut ebpf, staging.path(), &[name])?;
+        } else if matches!(program, Program::SchedClassifier(_) | Program::Xdp(_)) {
             load(&mut ebpf, name)?;
         }
     }
@@ -116,7 +123,8 @@ fn find_loaded(map_pins: &Path) -> Option<(Vec<ProgramInfo>, Unpinned)> {
     let stamp_map = of_this_node.flat_map(|(maps, _)| maps).copied().find(|id| holds_stamp(*id, stamp))?;
     let (mut programs, mut unpinned) = (Vec::new(), Unpinned::new());
     for (maps, info) in all.into_iter().filter(|(maps, _)| maps.contains(&stamp_map)) {
-        for id in maps {
+        let has_own_scratch = RUN_BY_AGENT.contains(&info.name_as_str()?);
+        for id in maps.into_iter().filter(|_| !has_own_scratch) {
             let map = MapData::from_id(id).ok()?;
             let name = map.info().ok()?.name_as_str()?.to_owned();
             unpinned.extend(is_unpinned(&name).then_some((name, map)));
@@ -147,15 +155,18 @@ fn take_over(ebpf: &mut Ebpf, info: ProgramInfo) -> Option<()> {
     Some(())
 }
 
+fn is_loaded(ebpf: &Ebpf, name: &str) -> bool {
+    ebpf.program(name).is_some_and(|program| program.fd().is_ok())
+}
+
 /// Loads a program unless it is loaded, and tries again if the kernel interrupts the verification because the thread got a
 /// signal (`EAGAIN`, kernel/bpf/verifier.c).
 pub(super) fn load(ebpf: &mut Ebpf, name: &str) -> Result<()> {
-    let missing = || format!("the BPF object has no program {name}");
-    if ebpf.program(name).with_context(missing)?.fd().is_ok() {
+    if is_loaded(ebpf, name) {
         return Ok(());
     }
     let stamp = tables::duplicate(ebpf, STAMP)?;
-    let program = ebpf.program_mut(name).with_context(missing)?;
+    let program = ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))?;
     let mut attempts = 0;
     while program.fd().is_err() {
         attempts += 1;
