@@ -40,7 +40,7 @@ impl Site<'_> {
         words: &str,
     ) -> Result<()> {
         wait_until_served(clients)?;
-        self.ensure_no_stall()?;
+        expect_quiet(self.n1)?;
         let ([served, failed], start, mut runs) = (clients.counts(), Instant::now(), 0);
         fault()?;
         let text = eventually(&format!("doctor finds only {kind}: {words}"), TIMEOUT * 4, || {

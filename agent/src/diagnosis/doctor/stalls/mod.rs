@@ -23,7 +23,7 @@ use overlayd_kernel::clock;
 use overlayd_kernel::mtu::pings;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use self::look::Look;
 use crate::node::state::{AgentState, MemberHandle};
@@ -36,12 +36,15 @@ const TIME_TO_BEGIN: Duration = Duration::from_secs(3);
 const ROUND: Duration = Duration::from_millis(1400);
 const ROUNDS: usize = 2;
 
+/// When the last listing must be done, so that the node that asks gets its answer in time.
+const TIME_LIMIT: Duration = Duration::from_secs(8);
+
 /// How long backends are watched for an answer. The result must arrive within the rounds.
 const SIBLING_LOOK: Duration = Duration::from_millis(2500);
 
 /// The limits of one examination: containers that are watched for longer, ports that are compared, and addresses that get pings.
 const MAX_SUSPECTS: usize = 32;
-const MAX_COMPARED: usize = 4;
+const MAX_COMPARED: usize = 16;
 const MAX_PINGED: usize = 4;
 
 /// What this node remembers of its containers' sockets.
@@ -58,7 +61,9 @@ impl Watches {
         let Some(member) = &state.member else { return Vec::new() };
         let (intent, snapshot, start) = (member.intent(), member.snapshot(), Instant::now());
         let scene = scene(state, member, &intent, &snapshot.view);
-        let containers = Container::all(&scene);
+        let mut containers = Container::all(&scene);
+        // A crowded node may not get to all of them.
+        containers.sort_by_cached_key(|it| (!it.is_due(before, Depth::Routine), it.service.is_none()));
         let present = BTreeSet::from_iter(containers.iter().map(|it| it.netns.id));
         self.0.retain(|id, _| present.contains(id));
         let due = containers.into_iter().filter(|it| it.is_due(before, depth));
@@ -75,7 +80,7 @@ impl Watches {
         looks.retain(|look| !look.watch.lock().paths_to_measure(clock::since_boot()).is_empty());
         let comparison = compare(state, member, &scene, doubts(&suspects));
         looks.extend(tokio::select! {
-            suspects = watch_longer(suspects) => suspects,
+            suspects = watch_longer(suspects, start + TIME_LIMIT) => suspects,
             never = comparison => match never {},
         });
 
@@ -107,13 +112,13 @@ fn scene<'a>(state: &'a AgentState, member: &MemberHandle, intent: &'a Intent, v
     Scene { me: member.node, intent, view, attachments: &state.attachments, boot }
 }
 
-async fn watch_longer(mut suspects: Vec<Look>) -> Vec<Look> {
+async fn watch_longer(mut suspects: Vec<Look>, end: Instant) -> Vec<Look> {
     for _ in 0..ROUNDS {
         let is_cleared = || !suspects.iter().any(Look::is_suspect);
         Look::follow(&suspects, Instant::now() + ROUND, is_cleared).await;
-        let listings = Vec::from_iter(suspects.into_iter().map(Look::list_again));
-        suspects = join_all(listings).await.into_iter().flatten().collect();
-        if !suspects.iter().any(Look::is_suspect) {
+        let listings = Vec::from_iter(suspects.into_iter().map(|look| timeout_at(end, look.list_again())));
+        suspects = join_all(listings).await.into_iter().flatten().flatten().collect();
+        if Instant::now() + 2 * ROUND > end || !suspects.iter().any(Look::is_suspect) {
             break;
         }
     }

@@ -185,13 +185,15 @@ impl Container {
             (Loss::Large, Side::Inside) => (
                 FindingKind::LargePacketsLost,
                 "large packets between containers are lost",
-                "look for a smaller MTU or a firewall rule in the containers, at their veth devices, and between the nodes",
+                "look for a smaller MTU or a firewall rule in the containers, at their veth devices, and between the nodes; if small \
+                 requests hang too, a firewall passes only the handshake",
             ),
             (Loss::Large, _) => (
                 FindingKind::LargePacketsLost,
                 "large packets between containers and the outside are lost",
                 "a router, tunnel or firewall on the way drops them without an ICMP error: find it with `tracepath ADDRESS` on the \
-                 host, and raise its MTU, let it send ICMP errors, or let it clamp the MSS",
+                 host, and raise its MTU, let it send ICMP errors, or let it clamp the MSS; if small requests hang too, a firewall \
+                 passes only the handshake",
             ),
             (Loss::Any, Side::Inside) => (
                 FindingKind::ConnectionsStall,
@@ -218,7 +220,7 @@ impl Container {
         };
         let seen = match (loss, is_sender) {
             (Loss::Large, true) => {
-                "full-size segments are retransmitted in vain, while small ones have passed"
+                "full-size segments are retransmitted in vain, while the small ones of the handshake have passed"
             }
             (Loss::Large, false) => "small segments arrive, and no full-size one does",
             (Loss::Any, true) => "data is retransmitted in vain, although the other end is there",

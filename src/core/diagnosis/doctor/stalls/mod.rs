@@ -41,7 +41,7 @@ const MAX_PATIENCE: Duration = Duration::from_secs(12);
 
 /// What a node has seen of the TCP sockets of one container. All times are since the host's boot.
 ///
-/// A look consists of listings of all sockets, and of the sockets that end between them. A few facts about each port outlast it.
+/// A look consists of listings of all sockets, and of the sockets that end between them. A few facts outlast it.
 #[derive(Debug, Default)]
 pub struct Watch {
     gateways: Vec<IpAddr>,
@@ -54,13 +54,13 @@ impl Watch {
     pub fn begin(&mut self, container: &Container) {
         self.gateways = container.subnets.iter().map(|subnet| subnet.gateway).collect();
         self.serving.begin(container.service.is_some());
-        self.transfers = Transfers::new(container.subnets.iter().map(|subnet| subnet.net).collect());
+        self.transfers.begin(container.subnets.iter().map(|subnet| subnet.net).collect());
     }
 
     /// Begins a listing. [`Watch::see`] then gets all open connections.
     pub fn list(&mut self, queues: &[AcceptQueue], counters: TcpCounters, now: Duration) {
         self.serving.list(queues, counters, now);
-        self.transfers.list();
+        self.transfers.list(now);
     }
 
     /// Notes a connection that is open or has just ended.

@@ -68,7 +68,23 @@ pub(super) struct Sockets<'a> {
 
 impl Sockets<'_> {
     fn delivered_at(&self, loss: Loss) -> Option<Duration> {
-        self.all.iter().filter(|it| !is_troubled(it)).filter_map(|it| delivered_at(it, loss)).max()
+        self.latest(loss, false).map(|(at, _)| at)
+    }
+
+    /// The socket that has last delivered data of this kind, of those that have retransmitted or of those that are well.
+    fn latest(&self, loss: Loss, struggles: bool) -> Option<(Duration, &TcpSocket)> {
+        let chosen =
+            self.all.iter().filter(|it| if struggles { it.has_retransmitted } else { !is_troubled(it) });
+        chosen.filter_map(|it| Some((delivered_at(it, loss)?, *it))).max_by_key(|(at, _)| *at)
+    }
+
+    /// The sockets that best show that the path works, if others are in trouble.
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = u64> {
+        let has_trouble = self.all.iter().any(|it| is_troubled(it));
+        let kinds = [(Loss::Any, false), (Loss::Large, false), (Loss::Large, true)]
+            .into_iter()
+            .filter(move |_| has_trouble);
+        kinds.filter_map(|(loss, struggles)| Some(self.latest(loss, struggles)?.1.id))
     }
 
     /// Retransmissions become rare, so a socket notices late that its path works again. A stall counts the shorter, the more
@@ -97,12 +113,8 @@ impl Sockets<'_> {
     pub(super) fn stalled(&self, talk: Talk, reach: Option<Reach>, is_node: bool) -> Option<Stalled> {
         let (mut stalls, is_narrow) = (self.stalls(), matches!(reach, Some(Reach::Narrow(_))));
         // On a congested link, some connections starve while others make their way through the loss.
-        let struggles = |it: &&TcpSocket| {
-            it.has_retransmitted && delivered_at(it, Loss::Large).is_some_and(|at| self.now < at + RECENT / 4)
-        };
-        if !is_narrow && self.all.iter().any(struggles) {
-            return None;
-        }
+        let struggled_at = self.latest(Loss::Large, true).map(|(at, _)| at);
+        stalls.retain(|it| is_narrow || struggled_at.is_none_or(|at| at + RECENT / 4 < last_sign(it)));
         let is_first_large = |it: &TcpSocket| it.pending >= LARGE && it.acked < LARGE;
         let at_first_large = stalls.iter().filter(|it| is_first_large(it)).count();
         let cannot_have_vanished =
@@ -117,10 +129,18 @@ impl Sockets<'_> {
         });
         let began_at = stalls.iter().map(|it| it.at(it.stalled_for)).max()?;
         let is_large = |it: &&TcpSocket| it.pending >= LARGE || it.has_gap && it.segments_received > 0;
+        // A peer that keeps repeating its short request does not even get the acknowledgements.
+        let repeats = |it: &&&TcpSocket| {
+            it.acked <= 1 && it.received < LARGE && it.segments_received > u32::from(MIN_TIMEOUTS)
+        };
+        let acknowledgements_pass =
+            2 * stalls.iter().filter(repeats).filter(|it| !it.has_gap).count() <= stalls.len();
         let small_ones_pass = stalls.iter().any(|it| it.has_gap || is_first_large(it))
             || self.delivered_at(Loss::Any) > Some(began_at);
-        let only_large =
-            stalls.iter().all(is_large) && small_ones_pass && self.delivered_at(Loss::Large) < Some(began_at);
+        let only_large = stalls.iter().all(is_large)
+            && small_ones_pass
+            && acknowledgements_pass
+            && self.delivered_at(Loss::Large) < Some(began_at);
         Some(Stalled {
             talk,
             loss: if is_narrow || only_large { Loss::Large } else { Loss::Any },

@@ -1,6 +1,6 @@
 //! Finds data that the network does not deliver, although handshakes pass.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -27,13 +27,14 @@ pub(super) struct Transfers {
 }
 
 impl Transfers {
-    pub(super) fn new(subnets: Vec<IpNet>) -> Self {
-        Self { subnets, ..Self::default() }
+    pub(super) fn begin(&mut self, subnets: Vec<IpNet>) {
+        self.subnets = subnets;
     }
 
-    pub(super) fn list(&mut self) {
+    pub(super) fn list(&mut self, now: Duration) {
         for sockets in [&mut self.troubled, &mut self.well] {
-            sockets.retain(|_, (_, socket)| socket.phase == Phase::Ended);
+            sockets
+                .retain(|_, (_, socket)| socket.phase == Phase::Ended && now < socket.seen_at + 2 * RECENT);
         }
         self.left_out = 0;
     }
@@ -65,8 +66,12 @@ impl Transfers {
         kept.insert(socket.id, (Talk { side, peer, port }, *socket));
     }
 
+    /// Stalled sockets outlast their fault. The signs of the cure are kept, or the finding would return when the traffic pauses.
     pub(super) fn end(&mut self) {
-        (self.troubled, self.well) = Default::default();
+        let witnesses = BTreeSet::from_iter(self.talks(Duration::ZERO).values().flat_map(Sockets::witnesses));
+        self.troubled.clear();
+        self.well.retain(|id, _| witnesses.contains(id));
+        self.well.values_mut().for_each(|(_, socket)| socket.phase = Phase::Ended);
     }
 
     pub(super) fn is_suspect(&self, now: Duration) -> bool {

@@ -37,6 +37,16 @@ fn downloads_that_stall_at_their_first_large_segment_are_found_until_others_pass
     assert_eq!(case.found(), LARGE_OUTSIDE);
     case.see(1, case.finished_download());
     assert_eq!(case.found(), "");
+    case.look_again(ms(2000));
+    case.see(3, TcpSocket { since_sent: ms(7000), ..case.abandoned_download() });
+    assert_eq!(case.found(), "");
+}
+
+#[test]
+fn clients_that_repeat_their_request_miss_small_packets_too() {
+    let mut case = Case::new();
+    case.see(3, TcpSocket { segments_received: 5, ..case.abandoned_download() });
+    assert_eq!(case.found(), "Error: open connections between containers and the outside stall");
 }
 
 #[test]
