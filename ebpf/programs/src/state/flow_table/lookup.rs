@@ -1,6 +1,7 @@
 //! Finds flows. Another CPU may give a flow's place to a new one at any moment. So callers get a copy that is known to be whole, and
 //! their changes reach the table only while the place still has that flow.
 
+use core::arch::asm;
 use core::mem::offset_of;
 use core::ops::Deref;
 
@@ -218,13 +219,6 @@ fn idle_timeout(key: &FlowKey, stamp: Stamp) -> u64 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
-    search(key, found, prefetches)
-}
-
-/// The same for a caller whose stack has no room for another function. With references as arguments, the compiler would keep the
-/// search's fields on the stack.
-#[inline(always)]
-pub fn search(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
     let Some(table) = arrays::table() else { return UNDECIDED };
@@ -244,6 +238,26 @@ pub fn search(key: *const FlowKey, found: *mut Found, prefetches: bool) -> u32 {
         }
     }
     UNDECIDED
+}
+
+/// The same for a caller whose stack has no room for another function. With references as arguments, the compiler would keep the
+/// search's fields on the stack.
+#[inline(always)]
+pub fn look_up_inline(key: *const FlowKey, found: *mut Found) -> u32 {
+    // SAFETY: as in `look_up_flow`.
+    let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
+    let Some(table) = arrays::table() else { return UNDECIDED };
+    (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
+    let mut steps = 0;
+    loop {
+        let mut result = u64::from(step(table, key, found));
+        steps += 1;
+        // SAFETY: this does nothing. But all ways through a step meet here, so a jump closes the loop, as Linux 6.1 demands.
+        unsafe { asm!("{0} = {0}", inout(reg) result, options(nostack)) };
+        if result != u64::from(UNDECIDED) || steps == MAX_STEPS {
+            return result as u32;
+        }
+    }
 }
 
 /// Reads the next entry that may have the key, or moves on to the next probe.
@@ -277,7 +291,7 @@ fn step(table: &FlowTable, key: &FlowKey, found: &mut Found) -> u32 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn change_stamp(found: *mut Found, stamp: u64) -> bool {
-    // SAFETY: as in `search`.
+    // SAFETY: as in `look_up_flow`.
     let Some(found) = (unsafe { found.as_mut() }) else { return false };
     let Some(place) = arrays::place(found.place) else { return false };
     let (stamp, mut expected) = (Stamp(stamp), found.stamp);

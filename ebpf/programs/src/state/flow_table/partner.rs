@@ -29,7 +29,7 @@ extern "C" fn end_partner(ended: *const Found, is_same_port: bool) -> bool {
     let Some(port) = write_key(ended, is_same_port, key) else { return false };
     atomic::barrier();
     // A partner with another port, or without the client's FIN, is of a later connection.
-    if lookup::search(key, partner, false) == PRESENT
+    if lookup::look_up_inline(key, partner) == PRESENT
         && partner.stamp.has_flow()
         && partner.port == port
         && (partner.state == state::CLIENT_CLOSED || ended.state == state::RST)
