@@ -14,7 +14,7 @@ use overlay_packet::{ethernet, icmp, ip, transport};
 
 use super::context::{Change, End, PacketContext};
 use super::transport::{Part, Transport};
-use super::{checksum, skb};
+use super::{checksum, global, skb};
 
 /// Reads the IP header and the ports that an error quotes, and exchanges source and destination port. False if the packet is
 /// no error, if it quotes too little, or if its receiver did not send the quoted packet.
@@ -77,8 +77,31 @@ pub fn rewrite(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropRe
 
 /// Makes the address in `packet.change` replace the flow's address in the error's own header and in the quoted one, whatever the
 /// quoted packet carried. The context holds the new header afterwards. False if the packet is no such error.
-#[inline(never)]
+#[inline(always)]
 pub fn replace_address(ctx: &TcContext, packet: &mut PacketContext) -> Result<bool, DropReason> {
+    match replace_address_in_error(ctx.skb.skb, packet) {
+        NO_SUCH_ERROR => Ok(false),
+        number => global::from_number(number).map(|()| true),
+    }
+}
+
+/// A result of [`replace_address_in_error`] that is no drop reason.
+const NO_SUCH_ERROR: u32 = 1 << 8;
+
+/// See [`global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn replace_address_in_error(skb: *mut __sk_buff, packet: *mut PacketContext) -> u32 {
+    // SAFETY: `replace_address` passes a mutable reference. The verifier demands the check for null.
+    let Some(packet) = (unsafe { packet.as_mut() }) else { return NO_SUCH_ERROR };
+    match replace_both_addresses(&TcContext::new(skb), packet) {
+        Ok(false) => NO_SUCH_ERROR,
+        result => global::to_number(result.map(drop)),
+    }
+}
+
+#[inline(always)]
+fn replace_both_addresses(ctx: &TcContext, packet: &mut PacketContext) -> Result<bool, DropReason> {
     let PacketContext { headers, quoted, change, .. } = packet;
     let (header, v4) = (&headers.ip, headers.ip.is_v4());
     if header.is_fragment()

@@ -3,13 +3,14 @@
 
 use core::ffi::c_void;
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_loop;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
 use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip};
 
-use super::{checksum, skb};
+use super::{checksum, global, skb};
 
 /// The number of TCP options that are looked at. Network stacks put the MSS option first.
 const MAX_OPTIONS: u32 = 8;
@@ -20,18 +21,25 @@ pub fn clamp(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Result<(), DropR
     if header.protocol() != ip::protocol::TCP || header.is_fragment() {
         return Ok(());
     }
-    clamp_segment(ctx, header, mtu)
+    global::from_number(clamp_mss(ctx.skb.skb, header.length() as u32, mtu))
 }
 
+/// See [`global`].
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn clamp_segment(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Result<(), DropReason> {
-    let start = ethernet::LEN + header.length();
+extern "C" fn clamp_mss(skb: *mut __sk_buff, ip_length: u32, mtu: u16) -> u32 {
+    global::to_number(clamp_segment(&TcContext::new(skb), ip_length as usize, mtu))
+}
+
+#[inline(always)]
+fn clamp_segment(ctx: &TcContext, ip_length: usize, mtu: u16) -> Result<(), DropReason> {
+    let start = ethernet::LEN + ip_length;
     let Ok([offset, flags]) = skb::load(ctx, start + tcp::FLAGS_AT - 1) else { return Ok(()) };
     if flags & tcp::SYN == 0 {
         return Ok(());
     }
     let Some(at) = find(ctx, start + tcp::LEN, start + usize::from(offset >> 4) * 4) else { return Ok(()) };
-    let most = mtu.saturating_sub((header.length() + tcp::LEN) as u16);
+    let most = mtu.saturating_sub((ip_length + tcp::LEN) as u16);
     let old = u16::from_be_bytes(skb::load(ctx, at)?);
     if old <= most {
         return Ok(());
