@@ -124,7 +124,7 @@ fn starts_anew(flow: &Flow, transport: &Transport, direction: u8) -> bool {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn open_connection(device: u32, way: u32, backend: u32, socket: u32) -> u32 {
-    let (Some(packet), Some(guard)) = (context::spare(), super::guard(device)) else {
+    let (Some(packet), Some(_)) = (context::spare(), super::guard(device)) else {
         return judged::DENIED.into();
     };
     let (direction, transport) = (way as u8 & judged::DIRECTION, &packet.transport);
@@ -133,8 +133,8 @@ extern "C" fn open_connection(device: u32, way: u32, backend: u32, socket: u32) 
         is_later || !transport.opens() && (transport.flags != 0 || transport.protocol == ip::protocol::TCP);
     let is_kept = !is_later && transport.flags & tcp::RST == 0;
     match Socket(socket).opener() {
-        Some(_) => restore_flow(packet, guard, direction, backend, Socket(socket)),
-        None => draft_flow(packet, guard, direction, direction, backend),
+        Some(opener) => restore_flow(packet, direction, opener, backend, Socket(socket).state()),
+        None => _ = draft_connection(packet, direction, direction, backend),
     }
     // Nobody learns from the packet of a trace.
     if is_guessed || events::is_probe(packet.transport.source_port) {
@@ -152,24 +152,25 @@ extern "C" fn open_connection(device: u32, way: u32, backend: u32, socket: u32) 
 
 /// Fills in the flow of a connection that has lost it. It has been allowed once, so the DNS name of its other end may have expired.
 #[inline(always)]
-fn restore_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, backend: u32, socket: Socket) {
-    let backend = if backend == 0 { backend_of(packet, guard.vni) } else { backend };
-    let opener = socket.opener().unwrap_or(direction);
-    draft_flow(packet, guard, direction, opener, backend);
+fn restore_flow(packet: &mut PacketContext, direction: u8, opener: u8, backend: u32, state: u8) {
+    let backend = if backend == 0 { backend_of_connection(packet) } else { backend };
+    draft_connection(packet, direction, opener, backend);
     packet.flow.judged |= judged::ALLOWED;
     if opener == direction::IN && maps::backend(backend).is_some_and(|it| it.ifindex == packet.key.vni) {
         packet.flow.judged |= judged::OWN;
     }
     if packet.flow.state == state::ESTABLISHED {
-        packet.flow.state = socket.state();
+        packet.flow.state = state;
     }
 }
 
 /// Fills in the flow of a new connection, without a verdict. `direction` is the packet's, and `opener` the connection's. The other end
 /// counts as an endpoint only if the frame has that endpoint's MAC address. So no client of a published port does, and no packet that
 /// a router forwards.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, opener: u8, backend: u32) {
+extern "C" fn draft_connection(packet: *mut PacketContext, direction: u8, opener: u8, backend: u32) -> bool {
+    let Some((packet, guard)) = with_guard(packet) else { return false };
     let ethernet = &packet.headers.ethernet;
     let mac = if direction == direction::OUT { &ethernet.destination } else { &ethernet.source };
     let is_endpoint = backend != 0
@@ -191,6 +192,16 @@ fn draft_flow(packet: &mut PacketContext, guard: &Guard, direction: u8, opener: 
         0
     };
     set_flow(packet, guard, opener | kind, backend);
+    true
+}
+
+/// The spare context that a caller has passed, and the guard of its key's device. See [`context::of_caller`].
+#[inline(always)]
+fn with_guard(packet: *mut PacketContext) -> Option<(&'static mut PacketContext, &'static Guard)> {
+    core::hint::black_box(packet);
+    let packet = context::spare()?;
+    let guard = super::guard(packet.key.vni)?;
+    Some((packet, guard))
 }
 
 #[inline(never)]
@@ -214,7 +225,7 @@ pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
     let Some(guard) = super::guard(device) else { return false };
     packet.transport = Transport::unread(crate::clock::now());
     packet.transport.protocol = packet.key.protocol;
-    let backend = backend_of(packet, guard.vni);
+    let backend = backend_of_connection(packet);
     let mac = maps::neighbour(guard.vni, packet.key.destination);
     // The gateway needs no rule, and neither does a container that is its own backend.
     if backend == 0 && mac == Some(&gateway_mac(guard.vni)) {
@@ -226,10 +237,12 @@ pub fn adopt(packet: &mut PacketContext, direction: u8) -> bool {
 }
 
 /// The slot of the connection's backend, if it leads to a virtual address; else 0.
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn backend_of(packet: &mut PacketContext, vni: u32) -> u32 {
+extern "C" fn backend_of_connection(packet: *mut PacketContext) -> u32 {
+    let Some((packet, guard)) = with_guard(packet) else { return 0 };
     // The stack has no room for a second key.
-    let device = core::mem::replace(&mut packet.key.vni, vni);
+    let device = core::mem::replace(&mut packet.key.vni, guard.vni);
     packet.key.scope = scope::VIP;
     let slot = flow_table::find(&packet.key, packet.transport.now).map_or(0, |flow| flow.backend);
     (packet.key.scope, packet.key.vni) = (scope::GUARDED, device);

@@ -9,7 +9,7 @@
 
 use core::arch::asm;
 
-use overlay_abi::flow_table::{FlowBucket, FlowPlace, Stamp, WAYS, preferred_way};
+use overlay_abi::flow_table::{FlowBucket, FlowPlace, PROBES, Stamp, WAYS, preferred_way};
 use overlay_abi::services::{Flow, FlowKey, scope, share, state};
 use overlay_packet::ip;
 
@@ -34,6 +34,11 @@ enum Kind {
     /// A living TCP connection of a service.
     Connection = 1,
 }
+
+/// The places that a flow may have.
+const PLACES: u32 = PROBES * WAYS;
+/// The calls of [`take_any`]. They go round twice, since another CPU may take the victim first.
+pub const TURNS: u32 = 2 * PLACES;
 
 /// The place of the kind in [`lookup::Victim::order`]. The idle time is below it.
 const KIND_SHIFT: u32 = 60;
@@ -104,66 +109,61 @@ pub fn keep_young(found: &Found) {
     }
 }
 
-/// Moves the search to place `n` of all that a new flow may have, and locks it if it is free. The first one begins without a victim.
+/// Looks at place `n` of all that a new flow may have, and locks it if it is free. After the last one, it locks that of the best victim.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn take_if_free(search: *mut Found, now: u64, n: u32) -> bool {
-    // SAFETY: as in `take_oldest`.
-    let (Some(search), Some(table)) = (unsafe { search.as_mut() }, arrays::table()) else { return false };
-    if n == 0 {
-        search.victim.order = 0;
-    }
-    search.probe = n / WAYS;
-    let Some(place) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
-        return false;
-    };
-    (!lookup::is_live(&place.key, search.stamp, now) || !has_user(place)) && search.lock(place)
-}
-
-/// The [order](lookup::Victim::order) of the flow at the search's place.
-#[unsafe(no_mangle)]
-#[inline(never)]
-pub extern "C" fn order_of_victim(search: *const Found, now: u64) -> u64 {
-    // SAFETY: as in `take_oldest`.
-    let Some(search) = (unsafe { search.as_ref() }) else { return 0 };
-    let Some(place) = arrays::place(search.place).filter(|_| search.stamp.has_flow()) else { return 0 };
-    let idle = since(search.stamp.seen(), now);
-    (kind(&place.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1)
-}
-
-/// Makes that flow the search's victim, if the new flow may evict it. A connection that a client outside has only attempted
-/// evicts no flow in use.
-#[unsafe(no_mangle)]
-#[inline(never)]
-pub extern "C" fn choose_victim(
-    key: *const FlowKey,
-    flow: *const Flow,
-    search: *mut Found,
-    order: u64,
-) -> bool {
+pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut Found, n: u32) -> bool {
     // SAFETY: as in `take_oldest`.
     let (Some(key), Some(flow), Some(search)) = (unsafe { (key.as_ref(), flow.as_ref(), search.as_mut()) })
     else {
         return false;
     };
+    if n.is_multiple_of(PLACES) {
+        search.victim.order = 0;
+    }
+    search.probe = n / WAYS % PROBES;
+    let Some(table) = arrays::table() else { return false };
+    let Some(place) = search.visit(table.bucket(search.hash, search.probe) * WAYS + n % WAYS) else {
+        return false;
+    };
+    if lookup::is_live(&place.key, search.stamp, flow.seen) && has_user(place) {
+        // The barriers keep the compiler from holding one step's data on the stack for the next.
+        atomic::barrier();
+        compare_with_victim(key, flow, search, place);
+    } else if search.lock(place) {
+        return true;
+    }
+    atomic::barrier();
+    n % PLACES == PLACES - 1 && search.victim.order != 0 && take_victim(search)
+}
+
+/// Makes the flow that the search has reached its victim, if that is the best one so far. A connection that a client outside has only
+/// attempted evicts no flow in use.
+#[inline(always)]
+fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, place: &FlowPlace) {
+    let idle = since(search.stamp.seen(), flow.seen);
+    let order = (kind(&place.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1);
+    if order <= search.victim.order {
+        return;
+    }
+    atomic::barrier();
     if state::is_living(search.stamp.state()) {
         let is_attempt = flow.endpoint == 0 && !state::is_living(flow.state);
-        if is_attempt && is_in_use(order) || !may_evict(share::of_flow(key, flow.endpoint), search, order) {
-            return false;
+        if is_attempt && is_in_use(order)
+            || !may_evict(share::of_flow(key, flow.endpoint), user_of(place), order)
+        {
+            return;
         }
     }
+    atomic::barrier();
     let victim = &mut search.victim;
     (victim.order, victim.stamp) = (order, search.stamp);
     (victim.probe, victim.place) = (search.probe, search.place);
-    true
 }
 
 /// Locks the place of the search's victim, and counts the loss if that was in use.
-#[unsafe(no_mangle)]
-#[inline(never)]
-pub extern "C" fn take_victim(search: *mut Found) -> bool {
-    // SAFETY: as in `take_oldest`.
-    let Some(search) = (unsafe { search.as_mut() }) else { return false };
+#[inline(always)]
+fn take_victim(search: &mut Found) -> bool {
     search.probe = search.victim.probe;
     let Some(place) = search.visit(search.victim.place) else { return false };
     if !search.stamp.differs_only_in_time(search.victim.stamp) || !search.lock(place) {
@@ -207,11 +207,10 @@ fn has_user(place: &FlowPlace) -> bool {
     endpoint == 0 || maps::endpoint(endpoint).is_some()
 }
 
-/// Whether a user may take the place of the living flow that the search has reached. What its owner has within its share stays. A flow
-/// in use goes only for its owner, or for a user with less than its share.
+/// Whether a user may take the place of a living flow. What its owner has within its share stays. A flow in use goes only for its
+/// owner, or for a user with less than its share.
 #[inline(always)]
-fn may_evict(user: u32, search: &Found, order: u64) -> bool {
-    let Some(owner) = arrays::place(search.place).map(|place| user_of(place)) else { return false };
+fn may_evict(user: u32, owner: u32, order: u64) -> bool {
     has_share(owner) && (!is_in_use(order) || user == owner || !has_share(user))
 }
 

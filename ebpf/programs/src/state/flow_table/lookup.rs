@@ -1,7 +1,6 @@
 //! Finds flows. Another CPU may give a flow's place to a new one at any moment. So callers get a copy that is known to be whole, and
 //! their changes reach the table only while the place still has that flow.
 
-use core::arch::asm;
 use core::mem::offset_of;
 use core::ops::Deref;
 
@@ -240,24 +239,23 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
     UNDECIDED
 }
 
-/// The same for a caller whose stack has no room for another function. With references as arguments, the compiler would keep the
-/// search's fields on the stack.
+/// The same for a caller that has 32 bytes of stack left. It costs a call for each step.
 #[inline(always)]
-pub fn look_up_inline(key: *const FlowKey, found: *mut Found) -> u32 {
+pub fn look_up_in_steps(key: &FlowKey, found: &mut Found) -> u32 {
+    (0..MAX_STEPS).map(|n| take_step(key, found, n)).find(|result| *result != UNDECIDED).unwrap_or(UNDECIDED)
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn take_step(key: *const FlowKey, found: *mut Found, n: u32) -> u32 {
     // SAFETY: as in `look_up_flow`.
     let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
     let Some(table) = arrays::table() else { return UNDECIDED };
-    (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
-    let mut steps = 0;
-    loop {
-        let mut result = u64::from(step(table, key, found));
-        steps += 1;
-        // SAFETY: this does nothing. But all ways through a step meet here, so a jump closes the loop, as Linux 6.1 demands.
-        unsafe { asm!("{0} = {0}", inout(reg) result, options(nostack)) };
-        if result != u64::from(UNDECIDED) || steps == MAX_STEPS {
-            return result as u32;
-        }
+    if n == 0 {
+        (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
     }
+    atomic::barrier();
+    step(table, key, found)
 }
 
 /// Reads the next entry that may have the key, or moves on to the next probe.

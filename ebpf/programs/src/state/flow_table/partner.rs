@@ -18,7 +18,7 @@ pub fn end_partners(ended: &Found) {
 
 /// Ends the flow that has the backend, or else the one that has the client's changed port. Returns whether there is such a port.
 ///
-/// See [`crate::packet::global`]. It calls no function, because XDP has no stack left for one.
+/// See [`crate::packet::global`]. The steps are small functions of their own, because XDP has only 64 bytes of stack left.
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn end_partner(ended: *const Found, is_same_port: bool) -> bool {
@@ -26,18 +26,36 @@ extern "C" fn end_partner(ended: *const Found, is_same_port: bool) -> bool {
     let (Some(ended), Some((key, partner))) = (unsafe { ended.as_ref() }, lookup::third_search()) else {
         return false;
     };
-    let Some(port) = write_key(ended, is_same_port, key) else { return false };
-    atomic::barrier();
-    // A partner with another port, or without the client's FIN, is of a later connection.
-    if lookup::look_up_inline(key, partner) == PRESENT
-        && partner.stamp.has_flow()
-        && partner.port == port
-        && (partner.state == state::CLIENT_CLOSED || ended.state == state::RST)
-        && partner.update(|flow| (flow.state, flow.seen) = (ended.state, ended.seen))
-    {
-        eviction::keep_young(partner);
+    let Ok(port) = u16::try_from(write_partner_key(ended, is_same_port, key)) else { return false };
+    // A partner with another port is of a later connection.
+    if lookup::look_up_in_steps(key, partner) == PRESENT && partner.port == port {
+        copy_end(ended, partner);
     }
     ended.client_port != 0
+}
+
+/// Ends the partner, unless it has not seen the client's FIN, and so is of a later connection.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn copy_end(ended: *const Found, partner: *mut Found) -> bool {
+    // SAFETY: as in `end_partner`.
+    let (Some(ended), Some(partner)) = (unsafe { (ended.as_ref(), partner.as_mut()) }) else { return false };
+    let is_ended = partner.stamp.has_flow()
+        && (partner.state == state::CLIENT_CLOSED || ended.state == state::RST)
+        && partner.update(|flow| (flow.state, flow.seen) = (ended.state, ended.seen));
+    if is_ended {
+        eviction::keep_young(partner);
+    }
+    is_ended
+}
+
+/// The result of [`write_key`], or a number that is no port.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn write_partner_key(ended: *const Found, is_same_port: bool, key: *mut FlowKey) -> u32 {
+    // SAFETY: as in `end_partner`.
+    let (Some(ended), Some(key)) = (unsafe { (ended.as_ref(), key.as_mut()) }) else { return u32::MAX };
+    write_key(ended, is_same_port, key).map_or(u32::MAX, u32::from)
 }
 
 /// Writes the partner's key, and returns the port that its flow has.

@@ -14,8 +14,6 @@ use crate::atomic;
 
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
 const MAX_SPINS: u32 = 1 << 16;
-/// The places that a flow may have.
-const PLACES: u32 = PROBES * WAYS;
 
 /// Stores a flow, also in the place of a live one with its key. False if there is no place for it.
 #[inline(always)]
@@ -107,27 +105,11 @@ fn take_new_place(key: &FlowKey, flow: &Flow, search: &mut Found) -> bool {
             break;
         }
     }
-    // Another CPU may take the victim first. Then the numbers go round again.
-    for n in 0..MAX_ATTEMPTS * PLACES {
-        if eviction::take_if_free(search, flow.seen, n % PLACES) {
-            return true;
-        }
-        let order = eviction::order_of_victim(search, flow.seen);
-        if order > search.victim.order {
-            eviction::choose_victim(key, flow, search, order);
-        }
-        if n % PLACES == PLACES - 1 {
-            if search.victim.order == 0 {
-                break;
-            } else if eviction::take_victim(search) {
-                return true;
-            }
-        }
-    }
-    if let Some(refused) = arrays::refused() {
+    let is_taken = (0..eviction::TURNS).any(|n| eviction::take_any(key, flow, search, n));
+    if !is_taken && let Some(refused) = arrays::refused() {
         atomic::add(refused, 1);
     }
-    false
+    is_taken
 }
 
 /// Writes the flow to the place that the search has locked, and unlocks it.
