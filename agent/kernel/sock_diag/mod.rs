@@ -57,11 +57,6 @@ impl Tables {
         Ok(Self { queues, families })
     }
 
-    /// Whether there is no socket at all.
-    pub fn is_empty(&self) -> bool {
-        self.queues.is_empty() && self.families.is_empty()
-    }
-
     /// Calls `found` with each connection that is past its handshake, and that not both ends are done with.
     ///
     /// # Errors
@@ -210,7 +205,7 @@ mod tests {
     #[test]
     fn a_connection_is_seen_from_the_accept_queue_to_its_end() {
         in_own_netns(async || {
-            assert!(Tables::read().unwrap().is_empty());
+            assert!(Tables::read().unwrap().queues.is_empty());
             let (listener, endings) = (TcpListener::bind("[::]:80").unwrap(), Endings::open().unwrap());
             assert_eq!(Tables::read().unwrap().queues, [AcceptQueue { port: 80, is_full: false }]);
             let wait_for = async |is_it: fn(&TcpSocket) -> bool| loop {

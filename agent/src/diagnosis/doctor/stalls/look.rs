@@ -25,7 +25,8 @@ pub(super) struct Look {
 }
 
 impl Look {
-    /// Begins to look into those containers that have any socket, and that can be listed before `end`.
+    /// Begins to look into the containers that can be listed before `end`. One without a socket may have connections that last
+    /// only for a moment.
     pub(super) async fn begin_all(all: Vec<(Container, Arc<Mutex<Watch>>)>, end: Instant) -> Vec<Self> {
         let looks = Vec::from_iter(all.into_iter().map(|(container, watch)| Self::begin(container, watch)));
         let looks = stream::iter(looks).buffer_unordered(MAX_CONCURRENT).take_until(sleep_until(end));
@@ -36,17 +37,14 @@ impl Look {
         let netns = container.netns.clone();
         let begin = move || {
             let tables = Tables::read()?;
-            if tables.is_empty() {
-                return Ok(None);
-            }
             let endings = Endings::open()?;
             watch.lock().begin(&container);
             list(&tables, &watch)?;
-            Ok(Some(Self { container, watch, endings }))
+            Ok(Self { container, watch, endings })
         };
         let failed =
             |error: &anyhow::Error| tracing::debug!(error = format!("{error:#}"), "cannot list sockets");
-        netns::run_in(&netns, begin).await.inspect_err(failed).ok()?
+        netns::run_in(&netns, begin).await.inspect_err(failed).ok()
     }
 
     /// Lists the sockets again. Returns nothing if the container is gone.
