@@ -87,6 +87,11 @@ impl Connections {
         self.books.lock().ledger.streaks.lasting()
     }
 
+    /// Forgets the drops of an endpoint that was repaired.
+    pub(crate) fn forget_drops(&self, endpoint: EndpointId) {
+        self.books.lock().ledger.streaks.forget(endpoint);
+    }
+
     /// Changes whenever harm begins or ends.
     pub(crate) fn watch_harm(&self) -> watch::Receiver<BTreeSet<(Subject, Target)>> {
         self.harmed.subscribe()

@@ -194,6 +194,7 @@ impl Examiner {
             changed.map(|(it, _)| (it.endpoint.id, &it.endpoint.name)).collect();
         let audit = Audit::Repair(changed.keys().copied().collect());
         let Some(tables) = ask_for_audit(&self.requests, audit).await else { return Vec::new() };
+        changed.keys().for_each(|endpoint| self.connections.forget_drops(*endpoint));
         let interfaces = changed.values().map(|name| format!("the interface of {name}"));
         interfaces.chain(tables.iter().map(|name| format!("the table of the backends of {name}"))).collect()
     }

@@ -38,6 +38,11 @@ impl Streaks {
         }
     }
 
+    /// Ends the streaks of an endpoint, because their cause is gone.
+    pub fn forget(&mut self, endpoint: EndpointId) {
+        self.0.retain(|(id, _), _| *id != endpoint);
+    }
+
     /// The endpoints with the reasons that last.
     pub fn lasting(&self) -> Vec<(EndpointId, &'static str)> {
         let lasting =

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use overlay_api::model::Protocol;
 use overlay_api::{Finding, Severity};
 use overlay_harness::client::Conversation;
@@ -104,7 +104,11 @@ fn a_wrong_entry_of_the_router_and_a_foreign_source_address_are_named() {
             println!("{finding:#?}");
             Ok(())
         })?;
-        expect_quiet(n1)
+        expect_quiet(n1)?;
+
+        app.netns.ip(&format!("link set eth0 address {WRONG_MAC}"))?;
+        Ping::to(db.ip4()).count(40, Duration::from_millis(250)).none_answered(&app.netns)?;
+        n1.ctl(&["doctor", "--repair"]).context("a finding outlasts the repair").map(drop)
     });
 }
 
