@@ -29,6 +29,8 @@ const MAX_SHOWN: usize = 4;
 const MAX_SHOWN_LENGTH: usize = 80;
 /// Many healthy resolvers fail at the names of private addresses, and at those of multicast DNS.
 const UNRELIABLE_DOMAINS: [&str; 2] = ["arpa", "local"];
+/// The type of the records with IPv6 addresses (RFC 3596).
+const AAAA: u16 = 28;
 
 /// Why a look-up has had no answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +79,8 @@ pub struct LookupLog(BTreeMap<(String, u16), PastLookup>);
 struct Tally<'a> {
     failed: BTreeMap<&'a str, LookupFailure>,
     answered: BTreeSet<&'a str>,
+    /// Whether all failures are of queries for IPv6 addresses, as behind a firewall that drops these (RFC 4074).
+    is_only_ipv6: bool,
 }
 
 impl ResolverTrial {
@@ -148,7 +152,8 @@ impl LookupLog {
         let mut failed = BTreeMap::from_iter(failures);
         let answered = all.iter().copied().filter(|name| !failed.contains_key(name)).collect();
         failed.retain(|name, _| !is_expanded(name));
-        Tally { failed, answered }
+        let is_only_ipv6 = self.0.values().all(|it| it.failure.is_none() || it.record_type == AAAA);
+        Tally { failed, answered, is_only_ipv6 }
     }
 }
 
@@ -199,7 +204,12 @@ impl Tally<'_> {
             "look at that resolver's log, and at the servers that it asks; or name another one in /etc/resolv.conf, or in the \
              file of the setting resolv_conf"
         };
-        let texts = [&text, "containers do not find some names outside the cluster", hint];
+        let affected = if self.is_only_ipv6 {
+            "only queries for IPv6 addresses (AAAA) fail, but most programs wait for them before they connect"
+        } else {
+            "containers do not find some names outside the cluster"
+        };
+        let texts = [&text, affected, hint];
         (!is_mild || self.blames_domains()).then(|| Symptom {
             severity: kind.severity_unless(is_mild),
             evidence: self.evidence(),

@@ -67,6 +67,28 @@ fn a_resolver_that_fails_half_of_the_names_is_named_until_it_answers() {
 }
 
 #[test]
+fn the_finding_says_if_only_queries_for_ipv6_addresses_fail() {
+    let affected = |failing_type| {
+        let mut log = LookupLog::default();
+        for name in names(&[(10, "www.shop#.test")]) {
+            for record_type in [1, 28] {
+                let failure = (record_type == failing_type).then_some(Timeout);
+                let lookup = PastLookup {
+                    name: name.clone(),
+                    record_type,
+                    query: Vec::new(),
+                    failure,
+                    at: Duration::ZERO,
+                };
+                log.record(lookup, &[]);
+            }
+        }
+        examine(&mut log, 10, &|name| (name != ".").then_some(Timeout)).unwrap().affected
+    };
+    assert!(affected(28).contains("AAAA") && !affected(1).contains("AAAA"));
+}
+
+#[test]
 fn what_is_not_the_resolvers_fault_is_no_error() {
     let with_good =
         |bad: &[(usize, &str)]| severity(&[bad, &[(5, "www.good#.test")]].concat(), &fails_at_bad(ServFail));
