@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Protocol, Publish, PublishMode};
+use overlay_api::model::{HealthCheck, HealthState, Protocol, Publish, PublishMode};
 
 use super::Shortage;
 use super::backends::Candidate;
@@ -53,7 +53,12 @@ impl ServiceBuilder<'_, '_> {
         let closed = closed.filter(|port| !self.standing.is_spared_on(id, *port));
         let tcp = closed.chain(self.standing.ejected_ports(id)).filter(|_| backend.entry.accepts);
         // Datagrams of known flows also go to a backend that accepts no new ones.
-        let udp = PortFaults::of(endpoint).closed_udp;
+        let mut udp = PortFaults::of(endpoint).closed_udp;
+        if let HealthCheck::Dns(port) = self.service.options.health
+            && health.is_some_and(|health| health.state == HealthState::Unhealthy)
+        {
+            udp.insert(port);
+        }
         tcp.map(|port| (Protocol::Tcp, port))
             .chain(udp.into_iter().map(|port| (Protocol::Udp, port)))
             .collect()

@@ -1,6 +1,6 @@
 //! Who gets clients when backends are ejected on a port, or their checks time out.
 
-use overlay_api::model::{Health, HealthState, Preference};
+use overlay_api::model::{Health, HealthCheck, HealthState, Preference};
 
 use super::containers::{change, numbers, set_health};
 use super::presence::chosen;
@@ -59,6 +59,16 @@ fn a_backend_that_is_out_on_one_port_keeps_the_others() {
     assert_eq!(detours(&world), expected);
     let tables = after(&world, &ServiceTables::default());
     assert_eq!(plan_services(&desired(&world, &tables, true), &tables), []);
+}
+
+#[test]
+fn known_udp_clients_leave_a_backend_only_if_its_check_has_asked_their_port() {
+    let mut world = world_of(13);
+    set_error(&mut world, 12, HealthState::Unhealthy, &[], "no answer");
+    service_mut(&mut world, 1).options.health = HealthCheck::Tcp(81);
+    assert!(detours(&world).is_empty());
+    service_mut(&mut world, 1).options.health = HealthCheck::Dns(53);
+    assert_eq!(detours(&world), ["the virtual port 53/udp: 12 to [11, 13]"]);
 }
 
 #[test]
