@@ -105,8 +105,7 @@ impl<'a> Scene<'a> {
         symptom.evidence.extend(service.map(|_| match is_ejected {
             true => format!("{name} is ejected on port {port}: for a while, new clients go to its siblings"),
             false => format!(
-                "{name} is not ejected: that needs half of its attempts to fail, not only those of some clients, and siblings \
-                 that fare better"
+                "{name} is not ejected: it may only ban these clients, most of its attempts succeed, or its siblings fare no better"
             ),
         }));
         symptom.service = service.map(|it| it.name.to_string());

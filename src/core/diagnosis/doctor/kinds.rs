@@ -144,7 +144,7 @@ kinds! {
         AddressConflict = "address_conflict", Error, "Two machines answer for a node's address.",
             hides [
                 PathBlocked, DataPortBlocked, TunnelBlocked, GossipPortBlocked, ApiPortBlocked, PacketLoss, NodeDown,
-                NodeCutOff, AgentAway
+                NodeCutOff, AgentAway, NoWayOut
             ];
         WrongNeighbour = "wrong_neighbour", Error,
             "The host has a permanent neighbour entry for a node or a router, and another MAC address answers.",
