@@ -31,8 +31,8 @@ use tokio::net::UnixListener;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::datapath::events::Events;
 use crate::datapath::connections::Connections;
+use crate::datapath::events::Events;
 use crate::diagnosis::dashboard::Meter;
 use crate::diagnosis::doctor::Examine;
 use crate::error::not_member;

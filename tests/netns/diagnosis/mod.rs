@@ -3,9 +3,9 @@
 pub(crate) mod bug_reports;
 pub(crate) mod dashboard;
 pub(crate) mod doctor;
+mod hosts;
 #[cfg(feature = "long")]
 mod long_false_alarms;
-mod hosts;
 mod outages;
 mod stalls;
 pub(crate) mod tracing;

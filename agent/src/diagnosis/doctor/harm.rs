@@ -10,8 +10,8 @@ use overlayd_kernel::clock;
 use tokio::sync::Mutex;
 use tokio::time::{Duration, timeout};
 
-use crate::datapath::events::Events;
 use crate::datapath::connections::Connections;
+use crate::datapath::events::Events;
 use crate::diagnosis::trace;
 use crate::node::state::AgentState;
 

@@ -10,8 +10,8 @@ mod nodes;
 mod outdated;
 mod paths;
 mod readiness;
-mod stalls;
 mod routes;
+mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};
 
