@@ -1,5 +1,6 @@
 //! The ingress node of a published port: sends a client's packet to a backend on any node.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::state as attempt_state;
 use overlay_abi::services::{Backend, FlowKey, Port, scope};
@@ -11,6 +12,7 @@ use super::select::{self, BACKEND_GONE};
 use super::{backend, loopback, snat};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
+use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::reject;
 use crate::state::{attempts, flow, flow_table, fragment};
@@ -64,7 +66,7 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
         return reject::too_big_for_service(ctx, packet, backend.mtu);
     };
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
-    translate(ctx, packet, slot, backend)?;
+    global::from_number(address_to_backend(ctx.skb.skb, packet, slot, backend))?;
     if backend.ifindex != 0 {
         return deliver(ctx, packet, port, backend);
     }
@@ -88,8 +90,24 @@ fn note_attempt(ctx: &TcContext, packet: &PacketContext, slot: u32) {
     }
 }
 
-/// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.
+/// See [`global`].
+#[unsafe(no_mangle)]
 #[inline(never)]
+extern "C" fn address_to_backend(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    slot: u32,
+    backend: *const Backend,
+) -> u32 {
+    // SAFETY: the caller passes references. The verifier demands the checks for null.
+    let (Some(packet), Some(backend)) = (context::of_caller(packet), unsafe { backend.as_ref() }) else {
+        return 0;
+    };
+    global::to_number(translate(&TcContext::new(skb), packet, slot, backend))
+}
+
+/// Addresses the packet to its backend, and puts the node's address in the client's place if the flow needs that.
+#[inline(always)]
 fn translate(
     ctx: &TcContext,
     packet: &mut PacketContext,

@@ -73,12 +73,18 @@ pub fn replace(asked: Address) -> Address {
 /// Replaces a loopback address in a packet to a backend.
 #[inline(always)]
 pub fn leave(ctx: &TcContext, packet: &mut PacketContext) -> Result<(), DropReason> {
-    let (asked, port) = packet.destination();
-    if !asked.is_loopback() {
+    if !packet.ip().destination().is_loopback() {
         return Ok(());
     }
-    packet.change = Change { end: End::Destination, address: replace(asked), port };
+    prepare_leaving(packet);
     rewrite::apply(ctx, packet)
+}
+
+/// Not inlined, so that its copies of the addresses do not stay on the stack.
+#[inline(never)]
+fn prepare_leaving(packet: &mut PacketContext) {
+    let (asked, port) = packet.destination();
+    packet.change = Change { end: End::Destination, address: replace(asked), port };
 }
 
 /// Puts the loopback address back into a reply that goes to one.
