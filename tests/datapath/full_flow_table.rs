@@ -192,6 +192,23 @@ fn exchanges_end_no_idle_connection_and_no_flow_of_another_endpoint() {
     assert_eq!(evicted(&services), BTreeMap::new());
 }
 
+/// A SYN's flow is the first to go in such a table, but not for the flow of its own replies.
+#[test]
+fn the_flows_of_one_syn_do_not_evict_each_other() {
+    let mut services = services(false);
+    services.add_service(SERVICE, &BACKENDS, Affinity::None);
+    for port in 1024..1024 + FLOWS as u16 {
+        ask(&mut services, 0, port, ACK);
+    }
+    for port in 40_000..40_100 {
+        ask(&mut services, 0, port, SYN);
+        let flows = services.node.data_path.flows().unwrap();
+        let own = flows.iter().filter(|(key, _)| key.source_port == port || key.destination_port == port);
+        assert_eq!(own.count(), 2, "port {port}");
+        ask(&mut services, 0, port, ACK);
+    }
+}
+
 #[test]
 fn new_clients_of_a_table_full_of_connections_are_counted() {
     let mut services = services(false);

@@ -43,8 +43,8 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
     let mode = guard.modes[usize::from(before & judged::DIRECTION)];
     let is_allowed = mode == mode::OPEN
         || before & judged::OWN != 0
-        || class.is_some_and(|class| allows(guard, packet, &class.id))
-        || allows(guard, packet, &ANYBODY)
+        || class.is_some_and(|class| allows(guard, &class.id))
+        || allows(guard, &ANYBODY)
         || packet.flow.judged & (judged::DIRECTION | judged::ENDPOINT | judged::HOST) == direction::OUT
             && has_allowed_name(guard, packet, before & judged::VERDICT == 0);
     let verdict = match mode {
@@ -72,17 +72,26 @@ pub(super) fn is_near(guard: &Guard, address: &Address) -> bool {
     CLASSES.get(&whole(key)).is_some_and(|class| class.is_near != 0)
 }
 
+/// Whether a rule for this other end allows the connection in the spare context.
+#[inline(always)]
+fn allows(guard: &Guard, peer: &Id) -> bool {
+    has_rule(guard.subject[0], guard.subject[1], peer[0], peer[1])
+}
+
+/// See [`crate::packet::global`].
+#[unsafe(no_mangle)]
 #[inline(never)]
-fn allows(guard: &Guard, packet: &PacketContext, peer: &Id) -> bool {
+extern "C" fn has_rule(subject0: u32, subject1: u32, peer0: u32, peer1: u32) -> bool {
+    let Some(packet) = context::spare() else { return false };
     let ((protocol, port), direction) = (service(packet), packet.flow.judged & judged::DIRECTION);
-    let key = RuleKey { subject: guard.subject, peer: *peer, direction, protocol, port: port.to_be_bytes() };
-    RULES.get(&whole(key)).is_some()
+    let (subject, peer) = ([subject0, subject1], [peer0, peer1]);
+    RULES.get(&whole(RuleKey { subject, peer, direction, protocol, port: port.to_be_bytes() })).is_some()
 }
 
 /// Whether a rule allows one of the names under which the container knows the address. An open connection keeps its name.
 #[inline(never)]
 fn has_allowed_name(guard: &Guard, packet: &mut PacketContext, is_new: bool) -> bool {
-    if packet.flow.name != 0 && allows(guard, packet, &id_of_name(packet.flow.name)) {
+    if packet.flow.name != 0 && allows(guard, &id_of_name(packet.flow.name)) {
         return true;
     }
     let key = NamedKey { container: guard.container, address: packet.flow.address.copy_by_words() };
@@ -91,7 +100,7 @@ fn has_allowed_name(guard: &Guard, packet: &mut PacketContext, is_new: bool) -> 
         return false;
     };
     for name in named.ids.iter().copied().take_while(|name| *name != 0) {
-        if allows(guard, packet, &id_of_name(name)) {
+        if allows(guard, &id_of_name(name)) {
             packet.flow.name = name;
             // Programs such as nginx look a name up only once.
             let expires = core::hint::black_box(&raw const named.expires).cast_mut();

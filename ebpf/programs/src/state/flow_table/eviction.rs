@@ -131,6 +131,7 @@ pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut 
         atomic::barrier();
         compare_with_victim(key, flow, search, place);
     } else if search.lock(place) {
+        note_latest(search);
         return true;
     }
     atomic::barrier();
@@ -143,7 +144,7 @@ pub extern "C" fn take_any(key: *const FlowKey, flow: *const Flow, search: *mut 
 fn compare_with_victim(key: &FlowKey, flow: &Flow, search: &mut Found, place: &FlowPlace) {
     let idle = since(search.stamp.seen(), flow.seen);
     let order = (kind(&place.key, search.stamp, idle) as u64) << KIND_SHIFT | idle & ((1 << KIND_SHIFT) - 1);
-    if order <= search.victim.order {
+    if order <= search.victim.order || order >> KIND_SHIFT == Kind::Recent as u64 && is_latest(search) {
         return;
     }
     atomic::barrier();
@@ -169,12 +170,27 @@ fn take_victim(search: &mut Found) -> bool {
     if !search.stamp.differs_only_in_time(search.victim.stamp) || !search.lock(place) {
         return false;
     }
+    note_latest(search);
     if is_in_use(search.victim.order)
         && let Some(share) = arrays::share(user_of(place))
     {
         atomic::add(&mut share.evicted, 1);
     }
     true
+}
+
+#[inline(always)]
+const fn note_latest(search: &mut Found) {
+    search.latest = search.latest << u16::BITS | search.place as u16 as u64;
+}
+
+/// Whether the search has reached one of the latest flows. A SYN stores several, and among connections in use, these would be each
+/// other's best victims at every try.
+#[inline(always)]
+const fn is_latest(search: &Found) -> bool {
+    const ONES: u64 = 0x0001_0001_0001_0001;
+    let difference = search.latest ^ (search.place as u16 as u64).wrapping_mul(ONES);
+    difference.wrapping_sub(ONES) & !difference & ONES << 15 != 0
 }
 
 #[inline(always)]

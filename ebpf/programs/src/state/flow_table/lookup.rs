@@ -38,6 +38,8 @@ pub struct Found {
     pub(super) place: u32,
     /// The best place so far, if a new flow must evict another.
     pub(super) victim: Victim,
+    /// The last four places that this CPU has taken in a full table, by their lowest 16 bits.
+    pub(super) latest: u64,
     /// Room for [`keep`].
     key: FlowKey,
 }
