@@ -42,12 +42,11 @@ pub fn is_of_use_elsewhere(leader: &Node, node: &Node, found: IpAddr) -> bool {
 /// Whether a host that joins counts as behind NAT if no connection from the manager arrives there. The manager sees it at `source`,
 /// an address of its own. Home routers do that with IPv6: they translate nothing, and let nothing in (RFC 6092).
 ///
-/// On one link and between private addresses of IPv4, the firewall is rather the user's own, and `doctor` names the ports to open.
+/// With IPv4 or on one link, it is rather a server whose ports are not open yet, and `doctor` names them.
 pub fn may_be_behind_router(host: &Node, source: IpAddr, manager: IpAddr) -> bool {
-    // With IPv6, a host has several addresses in one subnet. Another subnet tells nothing about the advertised address.
+    // A host has several addresses in one subnet. Another subnet tells nothing about the advertised address.
     let is_same_way = host.underlay.iter().any(|it| it.contains(&source) && it.contains(&host.addr));
-    let is_private = matches!(source, IpAddr::V4(address) if address.is_private());
-    is_same_way && !is_private && !host.has_on_link(manager)
+    source.is_ipv6() && is_same_way && !host.has_on_link(manager)
 }
 
 /// Whether the tunnel's packets may be sent to an address.

@@ -221,11 +221,11 @@ fn host(own: &str) -> Node {
 }
 
 #[test]
-fn only_a_router_towards_the_internet_makes_a_host_with_its_own_address_one_behind_nat() {
+fn only_an_ipv6_router_makes_a_host_with_its_own_address_one_behind_nat() {
     for (own, source, manager, expected) in [
         ("2001:db8:7::2/64", "2001:db8:7::2", "2001:db8::1", true),
         ("2001:db8:7::2/64", "2001:db8:7::abcd", "2001:db8::1", true),
-        ("203.0.113.2/32", "203.0.113.2", "192.0.2.1", true),
+        ("203.0.113.2/32", "203.0.113.2", "192.0.2.1", false),
         ("2001:db8:7::2/64", "2001:db8:8::2", "2001:db8::1", false),
         ("2001:db8::2/64", "2001:db8::2", "2001:db8::1", false),
         ("10.0.2.2/24", "10.0.2.2", "10.0.1.1", false),
