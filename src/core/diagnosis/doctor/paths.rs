@@ -259,8 +259,7 @@ fn finding(examination: &Examination<'_>, fault: Fault, blamed: &Blamed, paths: 
 /// Whether only this worker is blamed, and no connection reaches its agent. It is found to be behind a router only when it joins.
 fn lets_nothing_in(worker: &Node, blamed: &Blamed, paths: &Paths) -> bool {
     let is_closed = |path: &Path| path.to == worker.id && path.api.is_closed() && path.gossip_tcp.is_closed();
-    let may_be_at_home = !worker.manager && worker.nat().is_none() && worker.addr.is_ipv6();
-    may_be_at_home && blamed.pairs.iter().all(|pair| is_closed(&paths[pair]))
+    !worker.manager && worker.nat().is_none() && blamed.pairs.iter().all(|pair| is_closed(&paths[pair]))
 }
 
 /// The direction in which the data port is blocked, as words, if it is open in the other one.
