@@ -1,13 +1,10 @@
 //! What the checks of a backend read about its sockets, in the calling thread's network namespace.
-//!
-//! A table that cannot be read is an error, because an empty one would say that ports are closed.
 
-use std::fs;
-use std::io::{self, BufRead as _, BufReader, ErrorKind};
+use std::io::{self, BufRead as _};
 
 use overlay_core::services::health::{AcceptQueue, UdpSockets};
 
-use crate::ports::parse_socket;
+use crate::ports::{open_table, parse_socket};
 
 /// The states `TCP_ESTABLISHED`, `TCP_CLOSE_WAIT` and `TCP_LISTEN`, as the tables write them.
 const ESTABLISHED: &str = "01";
@@ -83,16 +80,8 @@ pub fn udp_refusals() -> io::Result<u64> {
 /// Calls `take` with the fields of each line of these files in `/proc/net`.
 fn read_tables(names: &[&str], mut take: impl FnMut(&[&str])) -> io::Result<()> {
     for name in names {
-        let table = match fs::File::open(format!("/proc/thread-self/net/{name}")) {
-            // A kernel may lack IPv6 and packet sockets.
-            Err(error)
-                if error.kind() == ErrorKind::NotFound && (name.ends_with('6') || *name == "packet") =>
-            {
-                continue;
-            }
-            table => table?,
-        };
-        for line in BufReader::new(table).lines() {
+        let Some(table) = open_table(name)? else { continue };
+        for line in table.lines() {
             take(&line?.split_whitespace().collect::<Vec<_>>());
         }
     }

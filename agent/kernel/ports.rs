@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{BufRead, BufReader, ErrorKind};
+use std::io::{self, BufRead, BufReader, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub enum PortHolder {
 
 /// Finds the process that uses a port, on any local address.
 pub(super) fn find_holder(protocol: Protocol, port: u16) -> Option<PortHolder> {
-    let sockets = sockets(protocol).into_iter().filter(|socket| socket.port == port);
+    let sockets = sockets(protocol).ok()?.into_iter().filter(|socket| socket.port == port);
     let inodes: BTreeSet<u64> = sockets.map(|socket| socket.inode).collect();
     let process = || processes_with(&inodes).into_values().next();
     (!inodes.is_empty()).then(|| process().map_or(PortHolder::Unknown, PortHolder::Process))
@@ -37,7 +37,8 @@ pub(super) fn find_holder(protocol: Protocol, port: u16) -> Option<PortHolder> {
 
 /// Finds the lowest port of each published range that a socket uses, and the process behind it.
 pub fn lowest_ports_in_use(publish: &[Publish]) -> Vec<(Protocol, u16, PortHolder)> {
-    let all = [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, sockets(protocol)));
+    let all =
+        [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, sockets(protocol).unwrap_or_default()));
     let lowest = |publish: &Publish| {
         let protocol = publish.protocol();
         let of_protocol = all.iter().filter(|(of, _)| *of == protocol).flat_map(|(_, sockets)| sockets);
@@ -52,31 +53,45 @@ pub fn lowest_ports_in_use(publish: &[Publish]) -> Vec<(Protocol, u16, PortHolde
 }
 
 /// The UDP ports that sockets are bound to.
-pub fn bound_udp_ports() -> BTreeSet<u16> {
-    sockets(Protocol::Udp).into_iter().map(|socket| socket.port).collect()
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn bound_udp_ports() -> io::Result<BTreeSet<u16>> {
+    Ok(sockets(Protocol::Udp)?.into_iter().map(|socket| socket.port).collect())
 }
 
 /// The sockets that wait for clients.
-pub fn listeners() -> Vec<Listener> {
-    let of = |protocol| {
-        let unconnected = sockets(protocol).into_iter().filter(|socket| !socket.is_connected);
-        unconnected.map(move |Socket { address, port, .. }| Listener { protocol, address, port })
-    };
-    [Protocol::Tcp, Protocol::Udp].into_iter().flat_map(of).collect()
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn listeners() -> io::Result<Vec<Listener>> {
+    let mut listeners = Vec::new();
+    for protocol in [Protocol::Tcp, Protocol::Udp] {
+        let unconnected = sockets(protocol)?.into_iter().filter(|socket| !socket.is_connected);
+        listeners.extend(unconnected.map(|Socket { address, port, .. }| Listener {
+            protocol,
+            address,
+            port,
+        }));
+    }
+    Ok(listeners)
 }
 
 /// The ports that other hosts can reach, and the number of their clients.
-pub fn open_ports() -> EndpointSockets {
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn open_ports() -> io::Result<EndpointSockets> {
     let mut open = EndpointSockets::default();
-    for Listener { protocol, address, port } in listeners() {
+    for Listener { protocol, address, port } in listeners()? {
         let ports = if protocol == Protocol::Tcp { &mut open.tcp } else { &mut open.udp };
         ports.extend((!address.is_loopback()).then_some(port));
     }
-    let connections = tables(Protocol::Tcp).flat_map(entries).filter(|(state, _)| *state == ESTABLISHED);
+    let connections = tables(Protocol::Tcp)?.flat_map(entries).filter(|(state, _)| *state == ESTABLISHED);
     let is_client =
         |(_, socket): &(u8, Socket)| open.tcp.contains(&socket.port) && !socket.address.is_loopback();
     open.connections = connections.filter(is_client).count();
-    open
+    Ok(open)
 }
 
 /// The TCP connections that have sent their SYN more than once, with their own addresses and their servers.
@@ -100,7 +115,7 @@ pub struct Connected {
 
 /// The connections with others.
 pub fn connections() -> Vec<Connected> {
-    let listening: BTreeSet<_> = listeners().into_iter().map(|it| (it.protocol, it.port)).collect();
+    let listening: BTreeSet<_> = listeners().into_iter().flatten().map(|it| (it.protocol, it.port)).collect();
     let read = |protocol, number, line: String| {
         let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
@@ -118,6 +133,8 @@ pub fn connections() -> Vec<Connected> {
     };
     let of = |(protocol, number)| {
         tables(protocol)
+            .into_iter()
+            .flatten()
             .flat_map(|table| table.lines().map_while(Result::ok))
             .filter_map(move |line| read(protocol, number, line))
     };
@@ -126,7 +143,7 @@ pub fn connections() -> Vec<Connected> {
 
 /// Whether the kernel has no port left for a socket that asks for none.
 pub fn are_exhausted() -> bool {
-    let is_in_use = |error: std::io::Error| error.kind() == ErrorKind::AddrInUse;
+    let is_in_use = |error: io::Error| error.kind() == ErrorKind::AddrInUse;
     UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).is_err_and(is_in_use)
         || are_exhausted_towards_one_server().is_some()
 }
@@ -140,7 +157,7 @@ fn are_exhausted_towards_one_server() -> Option<()> {
     // Reading the table walks the connections of all namespaces.
     (Sums::read().total() >= ports.len()).then_some(())?;
     let mut by_server = BTreeMap::<SocketAddr, usize>::new();
-    for line in tables(Protocol::Tcp).flat_map(|table| table.lines().map_while(Result::ok)) {
+    for line in tables(Protocol::Tcp).ok()?.flat_map(|table| table.lines().map_while(Result::ok)) {
         if let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..]
             && parse_socket(local).is_some_and(|local| ports.contains(&local.port()))
             && let Some(server) = parse_socket(remote).filter(|it| it.port() != 0 && !it.ip().is_loopback())
@@ -187,20 +204,26 @@ impl Socket {
     }
 }
 
-fn sockets(protocol: Protocol) -> Vec<Socket> {
-    tables(protocol).flat_map(|table| parse(table, protocol)).collect()
+fn sockets(protocol: Protocol) -> io::Result<Vec<Socket>> {
+    Ok(tables(protocol)?.flat_map(|table| parse(table, protocol)).collect())
 }
 
-fn tables(protocol: Protocol) -> impl Iterator<Item = impl BufRead> {
-    let tables = match protocol {
+fn tables(protocol: Protocol) -> io::Result<impl Iterator<Item = impl BufRead>> {
+    let [ipv4, ipv6] = match protocol {
         Protocol::Udp => ["udp", "udp6"],
         Protocol::Tcp => ["tcp", "tcp6"],
     };
-    // A kernel without IPv6 does not have the second table.
-    tables
-        .into_iter()
-        .flat_map(|table| fs::File::open(format!("/proc/thread-self/net/{table}")))
-        .map(BufReader::new)
+    Ok([open_table(ipv4)?, open_table(ipv6)?].into_iter().flatten())
+}
+
+/// Opens a file in `/proc/net`, unless the kernel lacks its subject. A table that cannot be opened is an error, because an
+/// empty one would say that ports are closed.
+pub(super) fn open_table(name: &str) -> io::Result<Option<BufReader<fs::File>>> {
+    let is_optional = name.ends_with('6') || name == "packet";
+    match fs::File::open(format!("/proc/thread-self/net/{name}")) {
+        Err(error) if error.kind() == ErrorKind::NotFound && is_optional => Ok(None),
+        file => Ok(Some(BufReader::new(file?))),
+    }
 }
 
 /// Reads the sockets that keep others from binding their port. A TCP connection does not.
@@ -277,6 +300,7 @@ fn socket_inode(link: &Path) -> Option<u64> {
 mod tests {
     use std::net::TcpListener;
 
+    use nix::sched::{CloneFlags, unshare};
     use overlay_api::model::{PortRange, PublishMode};
 
     use super::*;
@@ -305,6 +329,19 @@ mod tests {
         ];
         assert_eq!(found(Protocol::Tcp), listeners);
         assert_eq!(found(Protocol::Udp).len(), listeners.len() + 1);
+    }
+
+    #[test]
+    fn tables_that_cannot_be_read_do_not_say_that_ports_are_closed() {
+        let without_proc = || {
+            unshare(CloneFlags::CLONE_FS).unwrap();
+            let empty = tempfile::tempdir().unwrap();
+            std::os::unix::fs::chroot(empty.path()).unwrap();
+            assert!(listeners().is_err() && open_ports().is_err() && bound_udp_ports().is_err());
+            empty
+        };
+        assert!(listeners().is_ok());
+        std::thread::spawn(without_proc).join().unwrap();
     }
 
     #[test]

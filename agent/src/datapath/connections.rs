@@ -177,7 +177,7 @@ impl Connections {
             &ledger.unexamined() | &detector.unexamined(&ledger.sufferings(), now)
         };
         for (id, attachment) in unexamined.iter().filter_map(|id| state.attachments.get_key_value(id)) {
-            let Ok(listeners) = netns::run_in(&attachment.netns, || Ok(ports::listeners())).await else {
+            let Ok(listeners) = netns::run_in(&attachment.netns, || Ok(ports::listeners()?)).await else {
                 continue;
             };
             let tcp = listeners.iter().filter(|it| it.protocol == Protocol::Tcp).map(|it| it.port).collect();

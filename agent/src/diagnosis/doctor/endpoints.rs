@@ -57,7 +57,7 @@ async fn look_inside(
 ) -> Option<(Attachment, EndpointObservation)> {
     let interface = netlink.observe_far_end(&it.host_ifname(&config.veth_prefix), &it.netns).await.ok()??;
     let listeners = match it.endpoint.service {
-        Some(_) => netns::run_in(&it.netns, || Ok(ports::listeners())).await.ok()?,
+        Some(_) => netns::run_in(&it.netns, || Ok(ports::listeners()?)).await.ok()?,
         None => Vec::new(),
     };
     Some((it, EndpointObservation::Present { interface, listeners }))

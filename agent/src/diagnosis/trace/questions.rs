@@ -30,7 +30,7 @@ static INSPECTIONS: Semaphore = Semaphore::const_new(8);
 pub(crate) async fn inspect(state: &AgentState, endpoint: EndpointId) -> Result<Inspection> {
     let _permit = INSPECTIONS.acquire().await?;
     let namespace = &attachment(state, endpoint)?.netns;
-    let sockets = netns::run_in(namespace, || Ok(ports::listeners())).await?.into_iter();
+    let sockets = netns::run_in(namespace, || Ok(ports::listeners()?)).await?.into_iter();
     let own = sockets.filter(|it| it.address != docker_dns::ADDRESS).take(MAX_LISTENERS);
     let listeners = own.map(|it| (it.protocol, SocketAddr::new(it.address, it.port))).collect();
     let mut inspection = Inspection { listeners, ..Inspection::default() };

@@ -22,7 +22,7 @@ pub(crate) async fn sockets(context: Context, reference: String) -> Result<Endpo
     let state = context.state();
     let (_, endpoint) = endpoints::resolve(&state, &context.member()?, &reference)?;
     let attachment = state.attachments.get(&endpoint.id).ok_or_else(|| not_local(endpoint.id))?;
-    netns::run_in(&attachment.netns, || Ok(overlayd_kernel::ports::open_ports())).await.map_err(internal)
+    netns::run_in(&attachment.netns, || Ok(overlayd_kernel::ports::open_ports()?)).await.map_err(internal)
 }
 
 pub(crate) async fn confirm(

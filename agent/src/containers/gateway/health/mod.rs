@@ -243,7 +243,7 @@ impl Checker {
 impl Backend {
     async fn await_listeners(&self, awaited: &Awaited) {
         let start = Instant::now();
-        while let Ok(sockets) = netns::run_in(&self.target.netns, || Ok(ports::open_ports())).await
+        while let Ok(sockets) = netns::run_in(&self.target.netns, || Ok(ports::open_ports()?)).await
             && awaited.lack(&sockets, start.elapsed()).is_some()
         {
             // Reading costs little, but a container may never listen.
@@ -254,7 +254,7 @@ impl Backend {
     async fn await_udp_ports(&self, limit: Duration) {
         let end = Instant::now() + limit;
         while !self.udp_ports.is_empty() && Instant::now() < end {
-            match netns::run_in(&self.target.netns, || Ok(ports::bound_udp_ports())).await {
+            match netns::run_in(&self.target.netns, || Ok(ports::bound_udp_ports()?)).await {
                 Ok(bound) if !bound.is_superset(&self.udp_ports) => sleep(POLL_INTERVAL).await,
                 _ => break,
             }
