@@ -45,6 +45,13 @@ impl Browser {
         self.command("url", &json!({ "url": url })).map(drop)
     }
 
+    /// Gives the page the screen of a phone.
+    pub(super) fn use_phone(&self) -> Result<()> {
+        let screen = json!({ "width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": true });
+        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": screen });
+        self.command("goog/cdp/execute", &command).map(drop)
+    }
+
     /// Runs the body of a function in the page.
     pub(super) fn run(&self, script: &str) -> Result<Value> {
         self.command("execute/sync", &json!({ "script": script, "args": [] }))

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
 use overlay_harness::client::is_closed;
 use overlay_harness::lab::READY_TIMEOUT;
-use overlay_harness::{Lab, Node, Topology, eventually, release};
+use overlay_harness::{EchoServer, Lab, Node, Topology, eventually, release};
 
 use super::Application;
 use super::browser::Browser;
@@ -144,6 +144,50 @@ fn the_page_maps_who_talks_to_whom() {
             Ok(())
         })?;
         ensure!(requests("map.json")? <= 1);
+        browser.expect_no_errors()
+    });
+}
+
+#[test]
+fn a_wide_map_can_be_read_on_a_phone() {
+    const CLIENTS: [&str; 6] = ["recommend", "WWW-mailer", "payment", "checkout", "warehouse", "summary"];
+    Lab::run(Topology::of(1), |lab| {
+        let [n1] = lab.nodes();
+        lab.form_cluster()?;
+        n1.ctl(&["network", "create", "blue"])?;
+        let server = lab.attach(n1, "blue", "db", &[])?;
+        let _server = EchoServer::start(&server.netns, "db", 80)?;
+        n1.ctl(&["policy", "learn", "all", "--wait"])?;
+        let mut previous = SocketAddr::new(server.ip4(), 80);
+        let database = previous;
+        let mut running = Vec::new();
+        for name in CLIENTS {
+            let client = lab.attach(n1, "blue", name, &[])?;
+            for to in [database, previous] {
+                ensure!(!is_closed(&client.netns, Protocol::Tcp, to)?);
+            }
+            previous = SocketAddr::new(client.ip4(), 80);
+            running.push((EchoServer::start(&client.netns, name, 80)?, client));
+        }
+        let desk = lab.namespace("desk")?;
+        let (_command, url) = open_dashboard(&desk, n1, &[])?;
+        let browser = Browser::start(&desk, lab.folder())?;
+        browser.use_phone()?;
+        browser.open(&url)?;
+        browser.wait_for("h1", "fault")?;
+        browser.click("#map h2")?;
+        for name in CLIENTS {
+            browser.wait_for("#map .party .title", name)?;
+        }
+        let smallest_text = || {
+            let script = "return Math.min(...[...document.querySelectorAll('.picture text')]
+                .map(it => parseFloat(getComputedStyle(it).fontSize) * it.getScreenCTM().a))";
+            anyhow::Ok(browser.run(script)?.as_f64().expect("a number"))
+        };
+        ensure!(smallest_text()? > 9.9, "{}", smallest_text()?);
+        ensure!(browser.run("return document.body.scrollWidth <= 360")? == true);
+        browser.click("#map [name=fit]")?;
+        ensure!(smallest_text()? < 9.9);
         browser.expect_no_errors()
     });
 }

@@ -15,8 +15,8 @@ const INTERVAL_MS = 4000;
 const TIMEOUT_MS = 20000;
 /** Somebody who types a search gets one map, and not one for each letter. */
 const TYPING_MS = 200;
-/** The visitor can enlarge a picture that has had to shrink more than this. */
-const MIN_SCALE = 0.75;
+/** At this scale, the smallest text has 10 pixels. A picture that is still too wide scrolls, unless the visitor wants to see all of it. */
+const MIN_SCALE = 0.87;
 
 const section = /** @type {HTMLElement} */ (document.getElementById('map'));
 /** @type {View} */
@@ -31,7 +31,9 @@ let timer = 0;
 let failure = '';
 let isOnScreen = false;
 let onlyDenied = false;
-let isEnlarged = false;
+let showsAll = false;
+/** The width of the picture on the screen. */
+let shownWidth = 0;
 /** The id of the party that has the pointer or the keyboard's focus. */
 let pointed = '';
 /** Whether the visitor has gone to another part of the map, which has not come yet. */
@@ -72,7 +74,7 @@ export function startMap(shared, endSearch) {
   section.addEventListener('change', ({ target }) => {
     if (!(target instanceof HTMLInputElement)) return;
     if (target.name === 'denied') onlyDenied = target.checked;
-    else isEnlarged = target.checked;
+    else showsAll = target.checked;
     showMap();
   });
   for (const kind of ['mousemove', 'focusin']) section.addEventListener(kind, ({ target }) => point(target));
@@ -135,6 +137,19 @@ function render() {
     html('div', { class: 'warnings' }, warnings.map(text => html('p', { class: 'warning' }, icon('warning'), text))),
     ...(map ? content(map) : [!failure && note('Loading…')]),
   ]);
+  startAtClients();
+}
+
+/** A new picture that runs downwards may have nothing at its left edge, so it is scrolled to its first box. */
+function startAtClients() {
+  const frame = section.querySelector('.picture')?.parentElement;
+  const first = frame?.querySelector('.party');
+  if (!frame || !first) return;
+  if (frame.scrollLeft === 0 && frame.scrollWidth !== shownWidth) {
+    const box = first.getBoundingClientRect();
+    frame.scrollLeft += box.left + box.width / 2 - frame.getBoundingClientRect().left - frame.clientWidth / 2;
+  }
+  shownWidth = frame.scrollWidth;
 }
 
 /** @type {(start: string) => Element} */
@@ -147,9 +162,9 @@ function content(map) {
   if (!map.total) return [instructions('No connections are recorded. To see them, run ')];
   const { picture, chosen } = map;
   const fit = Math.min(1, room() / (picture.width || 1));
-  const scale = isEnlarged && fit < MIN_SCALE ? 1 : fit;
+  const scale = showsAll ? fit : Math.max(fit, MIN_SCALE);
   const tools = html('div', { class: 'tools' }, trail(map), html('span', { class: 'verdicts' }, verdicts(map)),
-    checkbox('denied', 'Only denied', onlyDenied), fit < MIN_SCALE && checkbox('enlarge', 'Enlarge', isEnlarged));
+    checkbox('denied', 'Only denied', onlyDenied), fit < MIN_SCALE && checkbox('fit', 'Fit to screen', showsAll));
   const more = instructions('To see more containers, run ');
   if (!chosen) return [tools, note(onlyDenied ? 'No connection here is denied, or would be.' : 'No connection matches.'), more];
   return [

@@ -14,13 +14,14 @@ use super::graph::{Content, Edge, FEW_ARROWS, Graph};
 use super::party::Party;
 
 const MARGIN: f64 = 8.0;
-/// A picture that the page must shrink to less than this share of its size is hard to read.
-const MIN_SCALE: f64 = 0.75;
+/// The page shrinks a picture to this share of its size at most, and scrolls what is still too wide.
+const MIN_SCALE: f64 = 0.87;
 /// The room between two layers, without labels. With more of it, arrows are easier to follow.
 const MIN_GAP: f64 = 60.0;
 const MAX_GAP: f64 = 150.0;
 
-const NAME_CHARACTER_WIDTH: usize = 8;
+/// The room beside the name in a box.
+const BOX_PADDING: f64 = 18.0;
 const LABEL_CHARACTER_WIDTH: usize = 7;
 const LINE_HEIGHT: f64 = 16.0;
 /// The room for any rate, so that a new rate moves nothing.
@@ -192,13 +193,26 @@ impl PartyBox {
     fn new(party: &Party, content: &Content<'_>) -> Self {
         let worst = content.inside.iter().max().filter(|worst| **worst != Verdict::Allowed);
         let inside = worst.map(|worst| (*worst, content.inside.iter().filter(|it| *it == worst).count()));
-        let characters = party.name.len().max(party.project.as_ref().map_or(0, String::len));
+        let text = name_width(&party.name).max(party.project.as_deref().map_or(0.0, name_width));
         let least = if inside.is_some() { FAULT_WIDTH } else { MIN_BOX_WIDTH };
-        let width = ((characters * NAME_CHARACTER_WIDTH + 26) as f64).clamp(least, MAX_BOX_WIDTH);
+        let width = (text + BOX_PADDING).clamp(least, MAX_BOX_WIDTH);
         let height = if inside.is_some() { 44.0 + LINE_HEIGHT } else { 44.0 };
         let place = Rectangle { width, height, ..Rectangle::default() };
         Self { party: party.clone(), members: content.members.len(), inside, place }
     }
+}
+
+/// The width of a name in the widest font that the page meets, which is the bold one of many Linux desktops.
+fn name_width(name: &str) -> f64 {
+    let width = |character| match character {
+        'i' | 'j' | 'l' | '.' => 5.0,
+        'f' | 'r' | 't' | '-' | ':' | '/' | ' ' => 6.5,
+        'm' | 'w' | 'M' | 'W' => 14.5,
+        'a'..='z' | '0'..='9' => 9.5,
+        '!'..='~' => 11.5,
+        _ => 14.5,
+    };
+    name.chars().map(width).sum::<f64>().ceil()
 }
 
 impl Arrow {

@@ -149,6 +149,13 @@ fn a_long_chain_runs_downwards_on_a_phone() {
 }
 
 #[test]
+fn a_name_of_wide_letters_gets_a_wider_box() {
+    let map = draw(&[allowed("service=recommend", "service=inventory", "80")], "");
+    assert_eq!(names(&map), ["inventory", "recommend"]);
+    assert!(map.picture.boxes[0].place.width < map.picture.boxes[1].place.width);
+}
+
+#[test]
 fn a_graph_that_takes_too_much_work_loses_arrows() {
     let mut all = Connections::default();
     all.connections = projects();
