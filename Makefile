@@ -31,6 +31,8 @@ export PROPTEST_RNG_SEED ?= 1
 export OVERLAY_DOCKERD := $(abspath $(DOCKERD))
 # If it is not empty, those machines run the newest Compose of conda-forge in place of Debian's.
 export OVERLAY_NEWEST_COMPOSE := $(NEWEST_COMPOSE)
+# The expected verdicts of Cyclonus. `make test-long` compares the policies with them if the file is there.
+override export CYCLONUS_VERDICTS := $(abspath $(or $(CYCLONUS_VERDICTS),target/cyclonus/verdicts.jsonl))
 # How long each fuzz target runs.
 FUZZ_SECONDS ?= 20
 

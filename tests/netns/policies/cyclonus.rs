@@ -1,7 +1,7 @@
 //! The verdicts of Cyclonus (<https://github.com/mattfenwick/cyclonus>), which tests the network policies of Kubernetes.
 //!
 //! `CYCLONUS_VERDICTS` is the path of a file with one step on each line: its `namespaces`, `pods` and `policies`, and in `allowed` a
-//! table for each port, whose rows are the senders. Without it, there is nothing to compare.
+//! table for each port, whose rows are the senders. `make test-long` runs the comparison whenever that file is there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -34,7 +34,7 @@ struct Pod<'a> {
 
 #[test]
 #[ignore = "needs CYCLONUS_VERDICTS"]
-fn the_maps_and_real_packets_agree_with_cyclonus() {
+fn the_maps_and_real_packets_agree_with_the_long_list_of_cyclonus() {
     let steps =
         std::fs::read_to_string(std::env::var_os("CYCLONUS_VERDICTS").expect("CYCLONUS_VERDICTS")).unwrap();
     Lab::run(Topology::of(3).without_capture(), |lab| {
