@@ -1,6 +1,7 @@
-//! Finds the selectors that match nothing, which mostly are typing errors.
+//! Finds the selectors that match nothing or exclude nothing, which mostly are typing errors.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_api::model::{Attachment, EndpointId, NodeId, Peer, Policy, Selector, SelectorKey, Term};
 
@@ -10,6 +11,8 @@ use crate::cluster::intent::Intent;
 
 /// So many warnings are given for one policy.
 const MAX_WARNINGS: usize = 10;
+/// For so many values, the nearest name is looked for. Each search compares all names of the cluster.
+const MAX_SEARCHES: usize = 200;
 /// The likeness from which a name is offered, in percent.
 const NEAR: u8 = 70;
 
@@ -18,6 +21,7 @@ pub struct Population {
     containers: Vec<Identity>,
     /// The places of the containers with each value of each key.
     values: BTreeMap<SelectorKey, BTreeMap<String, Vec<usize>>>,
+    searches: AtomicUsize,
 }
 
 impl Population {
@@ -35,23 +39,35 @@ impl Population {
                 values.entry(key).or_default().entry(value.clone()).or_default().push(place);
             });
         }
-        Self { containers, values }
+        Self { containers, values, searches: AtomicUsize::new(0) }
+    }
+
+    /// All of them.
+    pub fn containers(&self) -> &[Identity] {
+        &self.containers
     }
 
     /// The number of containers that a selector matches.
     pub fn count(&self, selector: &Selector) -> usize {
-        let narrowest =
-            selector.terms().filter(|it| is_positive(it)).map(|it| self.having(it)).min_by_key(BTreeSet::len);
-        let places = narrowest.unwrap_or_else(|| (0..self.containers.len()).collect());
-        places.into_iter().filter(|place| self.containers[*place].matches(selector) == Some(true)).count()
+        self.matching(selector).collect::<BTreeSet<_>>().len()
     }
 
-    fn having(&self, term: &Term) -> BTreeSet<usize> {
+    /// The places of the containers that a selector matches. Some may come twice.
+    fn matching(&self, selector: &Selector) -> impl Iterator<Item = usize> {
+        let size = |term: &&Term| self.having(term).map(<[_]>::len).sum::<usize>();
+        let narrowest = selector.terms().filter(|it| is_positive(it)).min_by_key(size);
+        let indexed = narrowest.into_iter().flat_map(|term| self.having(term)).flatten().copied();
+        let others = 0..if narrowest.is_some() { 0 } else { self.containers.len() };
+        indexed.chain(others).filter(|place| self.containers[*place].matches(selector) == Some(true))
+    }
+
+    /// The places of the containers with each value of a condition that any has.
+    fn having(&self, term: &Term) -> impl Iterator<Item = &[usize]> {
         let known = self.values.get(&term.key);
-        term.values.iter().filter_map(|value| known?.get(value)).flatten().copied().collect()
+        term.values.iter().filter_map(move |value| Some(known?.get(value)?.as_slice()))
     }
 
-    /// A line for each selector of a policy that matches nothing.
+    /// A line for each selector of a policy that matches nothing, or seems to misspell what it excludes.
     pub fn warnings(&self, policy: &Policy) -> Vec<String> {
         let peers = policy.all_rules().filter_map(|(_, rule)| match &rule.peer {
             Peer::Containers(selector) => Some(selector),
@@ -60,40 +76,67 @@ impl Population {
         let selectors = [&policy.selector]
             .into_iter()
             .chain(BTreeSet::from_iter(peers).into_iter().filter(|it| **it != policy.selector));
-        let warnings = selectors.filter_map(|selector| self.warning(selector));
+        let warnings = selectors
+            .filter_map(|selector| self.warning(selector).or_else(|| self.misspelt_exclusion(selector)));
         warnings.take(MAX_WARNINGS).map(|warning| format!("the policy {}: {warning}", policy.name)).collect()
     }
 
     /// Says that a selector matches nothing, if it does, and which name is nearest.
     pub fn warning(&self, selector: &Selector) -> Option<String> {
-        if self.count(selector) > 0 {
+        if self.matching(selector).next().is_some() {
             return None;
         }
         let guess = selector
             .terms()
-            .filter(|it| is_positive(it) && self.having(it).is_empty())
+            .filter(|it| is_positive(it) && self.having(it).next().is_none())
             .find_map(|it| self.nearest(it));
         let guess = guess.map(|guess| format!("; did you mean {guess}?")).unwrap_or_default();
         Some(format!("{selector} matches no running container{guess}"))
     }
 
+    /// `service!=wbe` lets `web` in. What is excluded need not run, so only a name that is almost the same counts.
+    fn misspelt_exclusion(&self, selector: &Selector) -> Option<String> {
+        selector.terms().filter(|term| term.is_negated).find_map(|term| {
+            let known = self.values.get(&term.key)?;
+            let unknown = term.values.iter().filter(|value| !known.contains_key(*value));
+            unknown.take_while(|_| self.may_search()).find_map(|value| {
+                let is_meant = |name: &&String| !term.values.contains(*name) && is_typo(value, name);
+                let name = known.keys().find(is_meant)?;
+                let key = &term.key;
+                Some(format!("{key}!={value} excludes no running container; did you mean {key}!={name}?"))
+            })
+        })
+    }
+
     /// The user may also have mistaken the key.
     fn nearest(&self, term: &Term) -> Option<Term> {
-        let known = self.values.iter().flat_map(|(key, values)| values.keys().map(move |value| (key, value)));
-        let rated = known.filter(|(_, value)| Selector::is_word(value)).flat_map(|(key, value)| {
-            let likeness = move |wanted: &String| likeness(wanted, value);
-            term.values.iter().map(move |wanted| ((likeness(wanted), *key == term.key), key, value))
+        let known =
+            || self.values.iter().flat_map(|(key, values)| values.keys().map(move |value| (key, value)));
+        let rated = term.values.iter().take_while(|_| self.may_search()).flat_map(|wanted| {
+            let words = known().filter(|(_, value)| Selector::is_word(value));
+            words.map(move |(key, value)| ((likeness(wanted, value), *key == term.key), key, value))
         });
         let near =
             rated.filter(|((likeness, is_same_key), ..)| *likeness >= if *is_same_key { NEAR } else { 100 });
         near.max_by_key(|(rank, ..)| *rank).map(|(_, key, value)| Term::is(key.clone(), value))
+    }
+
+    fn may_search(&self) -> bool {
+        self.searches.fetch_add(1, Ordering::Relaxed) < MAX_SEARCHES
     }
 }
 
 /// In percent. Two swapped letters count little also in a short name.
 fn likeness(one: &str, other: &str) -> u8 {
     let rate = (strsim::jaro_winkler(one, other) * 100.0) as u8;
-    if strsim::osa_distance(one, other) == 1 { rate.max(NEAR) } else { rate }
+    if is_typo(one, other) { rate.max(NEAR) } else { rate }
+}
+
+/// Whether two names differ only in case, or in one letter. `web1` and `web2` are both meant.
+fn is_typo(one: &str, other: &str) -> bool {
+    let letters = |name: &str| name.to_ascii_lowercase().replace(|it: char| it.is_ascii_digit(), "");
+    one.eq_ignore_ascii_case(other)
+        || (strsim::osa_distance(one, other) == 1 && letters(one) != letters(other))
 }
 
 fn is_positive(term: &Term) -> bool {

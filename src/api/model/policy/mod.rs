@@ -3,6 +3,8 @@
 mod peer;
 mod ports;
 mod selector;
+mod slips;
+mod spelling;
 
 use std::collections::BTreeSet;
 use std::fmt;

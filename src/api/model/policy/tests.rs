@@ -52,3 +52,87 @@ fn a_wildcard_matches_all_names_below_its_parent_and_no_other() {
         assert_eq!(names.map(|name| DnsPattern::all_for(name).any(|it| it == pattern)), expected);
     }
 }
+
+#[test]
+fn a_new_rule_with_a_slip_gets_a_spelling_that_is_taken() {
+    for (written, meant) in [
+        ("service=api:5432", "service=api port 5432"),
+        ("project=shop,service=dns:53/udp", "project=shop,service=dns port 53/udp"),
+        ("api:5432", "service=api port 5432"),
+        ("service=api 80 443", "service=api port 80,443"),
+        ("service=api,port=80", "service=api port 80"),
+        ("service=api\tPORT udp/53", "service=api port 53/udp"),
+        ("Service=api", "service=api"),
+        ("service: api", "service=api"),
+        ("service=web,api", "service=api|web"),
+        ("service=web,service=api port 80", "service=api|web"),
+        ("project=a,network=x,network=y", "project=a,network=x|y"),
+        ("dns:example.com:443", "dns:example.com port 443"),
+        ("DNS=example.com", "dns:example.com"),
+        ("https://ann@example.com/a?b=c", "dns:example.com port 443"),
+        ("dns:http://192.0.2.1:8080/", "192.0.2.1 port 8080"),
+        ("[fd00::1]:80", "fd00::1 port 80"),
+        ("Host:22", "host port 22"),
+        ("dns:*. port 443", "dns:*"),
+    ] {
+        let hint = Rule::read(written).unwrap_err().hint;
+        assert!(hint.contains(&format!("write '{meant}'")), "{written}: {hint}");
+        assert_eq!(Rule::read(meant).unwrap().to_string(), meant);
+    }
+    for (written, words) in [
+        ("203.0.113.7/24", "203.0.113.7 for the address alone, or 203.0.113.0/24"),
+        ("10.0.0.0/8 except 10.1.0.1/16", "10.1.0.0/16 for the whole"),
+        ("10.0.0.0/8 except 10.0.0.0/8", "leaves no address"),
+        ("service=web,service!=web|api", "excludes all"),
+        ("tag.a=*,tag.a!=*", "excludes all"),
+        ("network=10.0.0.0/8", "a subnet by itself"),
+        ("service=api udp 53", "as in"),
+    ] {
+        let error = Rule::read(written).unwrap_err().to_string();
+        assert!(error.contains(words), "{written}: {error}");
+    }
+    for right in ["tag.image=postgres:16", "service=a|b,service!=b", "project=*,project=a", "dns:*"] {
+        Rule::read(right).unwrap();
+    }
+    Selector::read("network=a,network=b").unwrap();
+    assert!(Selector::read("service=a,service=b").unwrap_err().hint.ends_with("'service=a|b'"));
+    assert!(Selector::read("db").unwrap_err().hint.ends_with("'service=db'"));
+    assert!(serde_json::from_str::<Peer>(r#""203.0.113.7/24""#).is_err());
+}
+
+fn admitting(rules: &str) -> Policy {
+    let mut policy = Policy::new(Name::fit("p"), Selector::default(), PolicyMode::Enforce);
+    policy.incoming = Some(rules.split(';').map(|rule| rule.parse().unwrap()).collect());
+    policy
+}
+
+#[test]
+fn no_rule_may_undo_what_another_one_excludes() {
+    for (rules, hint) in [
+        ("service!=web;host;service!=api", "'service!=api|web'"),
+        ("project=a,name!=b port 80;project=a,name!=c port 80", "'project=a,name!=b|c port 80'"),
+        ("10.0.0.0/8 except 10.0.0.1;10.0.0.0/8 except 10.0.0.2", "'10.0.0.0/8 except 10.0.0.1,10.0.0.2'"),
+    ] {
+        let error = admitting(rules).check_slips(None).unwrap_err();
+        assert!(error.hint.ends_with(hint), "{rules}: {error}");
+    }
+    for rules in [
+        "service!=web port 80;service!=api port 443",
+        "service!=web;project!=blog",
+        "service!=web;service=web port 443",
+        "10.0.0.0/8;10.0.0.0/8 except 10.0.0.1",
+        "service!=web;service!=web",
+    ] {
+        assert_eq!(admitting(rules).check_slips(None), Ok(()), "{rules}");
+    }
+}
+
+#[test]
+fn a_stored_slip_opens_and_stands_in_the_way_of_no_other_change() {
+    let rules = "service=api:5432;service!=web;service!=api";
+    let stored: Policy = serde_json::from_value(serde_json::json!(admitting(rules))).unwrap();
+    assert_eq!((stored.check(), &stored), (Ok(()), &admitting(rules)));
+    assert!(stored.check_slips(None).unwrap_err().hint.ends_with("'service=api port 5432'"));
+    assert_eq!(admitting(&format!("{rules};host")).check_slips(Some(&stored)), Ok(()));
+    assert!(admitting(&format!("{rules};service!=db")).check_slips(Some(&stored)).is_err());
+}

@@ -67,9 +67,9 @@ fn a_name_opens_no_node_no_network_and_no_metadata() {
 
 #[test]
 fn an_address_keeps_its_latest_names() {
-    let list = NameList::with("c.example", "b.example c.example a.example", (32, 19));
+    let list = NameList::of(["c.example", "b.example", "c.example", "a.example"], (32, 19));
     assert_eq!(list.text, "c.example b.example");
-    assert_eq!(NameList::with("c.example", "b.example", (2, 512)).text, "c.example");
+    assert_eq!(NameList::of(["c.example", "b.example"], (2, 512)).text, "c.example");
 }
 
 #[test]
@@ -92,4 +92,8 @@ fn a_selector_that_matches_nothing_gets_the_nearest_name() {
             "{warning:?}"
         );
     }
+    let warnings = |rules| population.warnings(&policy("p", "all", Enforce, [rules, "-"]));
+    assert!(warnings("service!=wbe")[0].ends_with("did you mean service!=web?"));
+    assert!(warnings("service!=WEB")[0].ends_with("did you mean service!=web?"));
+    assert_eq!(warnings("service!=intruder;service!=web2;project!=shop|ship"), [""; 0]);
 }

@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use overlay_api::ApiError;
 use overlay_api::model::{Labels, Name};
-use overlay_api::text::split_hint;
+use overlay_api::text::{Hinted, split_hint};
 
-use super::file::{ManifestSource, invalid};
-use crate::services::yaml::Value;
+use super::file::{invalid, located};
+use crate::services::yaml::{Lines, Value};
 
 pub(super) const EXAMPLE: &str = "`overlayctl apply --help` shows an example";
 
@@ -32,14 +32,20 @@ pub(super) fn usual_spelling(key: &str) -> String {
 
 /// A value, and where it stands.
 pub(super) struct Entry<'a> {
-    pub(super) source: &'a ManifestSource,
-    pub(super) keys: Vec<&'a str>,
-    /// Its position, if it is in a list.
-    pub(super) item: Option<usize>,
+    file: &'a str,
+    keys: Vec<&'a str>,
+    /// Whether it is in a list. Errors then name the key of that list.
+    is_item: bool,
     pub(super) value: &'a Value,
+    pub(super) lines: &'a Lines,
 }
 
 impl<'a> Entry<'a> {
+    /// A whole document.
+    pub(super) const fn top(file: &'a str, value: &'a Value, lines: &'a Lines) -> Self {
+        Self { file, keys: Vec::new(), is_item: false, value, lines }
+    }
+
     pub(super) fn key(&self) -> &'a str {
         self.keys.last().copied().unwrap_or_default()
     }
@@ -52,11 +58,28 @@ impl<'a> Entry<'a> {
         if !matches!(self.value, Value::Map(_) | Value::Null) {
             return Err(self.error("expected lines of the form `KEY: VALUE`", EXAMPLE));
         }
-        let entry = |(key, value)| match self.item {
-            Some(_) => Self { keys: self.keys.clone(), value, ..*self },
-            None => Self { keys: [&self.keys[..], &[key]].concat(), value, ..*self },
-        };
-        Ok(self.value.entries().map(entry).collect())
+        Ok(self.fields().map(|(_, entry)| entry).collect())
+    }
+
+    /// The entries of a mapping, with their keys as they are written. Other values have none.
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&'a str, Self)> {
+        self.value.entries().map(|(key, value)| {
+            let keys = if self.is_item { self.keys.clone() } else { [&self.keys[..], &[key]].concat() };
+            (key, Self { keys, value, lines: self.lines.below(key), ..*self })
+        })
+    }
+
+    /// The entry with this key.
+    pub(super) fn field(&self, key: &str) -> Option<Self> {
+        self.fields().find_map(|(written, entry)| (written == key).then_some(entry))
+    }
+
+    /// The items of a list. A single value is a list of one.
+    pub(super) fn items(&self) -> impl Iterator<Item = Self> {
+        self.value.items().iter().enumerate().map(|(place, value)| {
+            let lines = self.lines.below(&place.to_string());
+            Self { keys: self.keys.clone(), is_item: true, value, lines, ..*self }
+        })
     }
 
     /// The entries that have a value, each with the one of the `known` keys that it means. Keys that start with `x-` are the
@@ -88,12 +111,9 @@ impl<'a> Entry<'a> {
         Ok(settings)
     }
 
-    /// Reads each item of a list. A single value is a list of one.
+    /// Reads each of its [items](Self::items).
     pub(super) fn each<T>(&self, read: impl Fn(&Self) -> Result<T, ApiError>) -> Result<Vec<T>, ApiError> {
-        let items = self.value.items().iter().enumerate();
-        items
-            .map(|(item, value)| read(&Self { keys: self.keys.clone(), item: Some(item), value, ..*self }))
-            .collect()
+        self.items().map(|item| read(&item)).collect()
     }
 
     pub(super) fn text(&self) -> Result<&'a str, ApiError> {
@@ -143,7 +163,11 @@ impl<'a> Entry<'a> {
     }
 
     pub(super) fn error(&self, cause: impl Display, hint: impl Into<String>) -> ApiError {
-        self.source.locate(&self.keys, self.item, invalid(cause.to_string(), hint))
+        located(self.file, self.lines.of(&[]), &self.keys, invalid(cause.to_string(), hint))
+    }
+
+    pub(super) fn refuse(&self, Hinted { cause, hint, .. }: Hinted) -> ApiError {
+        self.error(cause, hint)
     }
 }
 

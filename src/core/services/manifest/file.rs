@@ -22,8 +22,8 @@ pub struct Manifest {
     pub(super) source: ManifestSource,
 }
 
-/// Where a manifest comes from. The default is a part of another file.
-#[derive(Debug, Default)]
+/// Where a manifest comes from.
+#[derive(Debug)]
 pub(super) struct ManifestSource {
     pub(super) file: String,
     pub(super) lines: Lines,
@@ -31,22 +31,19 @@ pub(super) struct ManifestSource {
 }
 
 impl ManifestSource {
-    /// The line on which an item of a key's list begins.
-    pub(super) fn line(&self, keys: &[&str], item: Option<usize>) -> &str {
-        let item = item.map(|item| item.to_string());
-        let number = self.lines.of(&[keys, item.as_deref().as_slice()].concat());
-        self.text.lines().nth(number.saturating_sub(1)).unwrap_or_default()
-    }
-
     /// Puts the file, the line and the key in front of an error. `item` is a position in the list that the key has.
     pub(super) fn locate(&self, keys: &[&str], item: Option<usize>, error: ApiError) -> ApiError {
         let item = item.map(|item| item.to_string());
         let line = self.lines.of(&[keys, item.as_deref().as_slice()].concat());
-        let key =
-            if keys.is_empty() { String::new() } else { format!(" {}:", keys.join(".").escape_debug()) };
-        let place = if self.file.is_empty() { String::new() } else { format!("{}: line {line}:", self.file) };
-        ApiError { error: format!("{place}{key} {error}").trim_start().to_owned(), ..error }
+        located(&self.file, line, keys, error)
     }
+}
+
+/// Puts a place in front of an error. Without the name of a file, that is only the key.
+pub(super) fn located(file: &str, line: usize, keys: &[&str], error: ApiError) -> ApiError {
+    let key = if keys.is_empty() { String::new() } else { format!(" {}:", keys.join(".").escape_debug()) };
+    let place = if file.is_empty() { String::new() } else { format!("{file}: line {line}:") };
+    ApiError { error: format!("{place}{key} {error}").trim_start().to_owned(), ..error }
 }
 
 /// Decodes the bytes of a manifest.

@@ -7,7 +7,12 @@
 //! | `contents` | tells a client what a manifest asks for |
 //! | `entry` | reads one value |
 //! | `read` | reads the file, its networks and its services |
-//! | `policies` | reads, compares and writes policies |
+//! | `policy_reader` | reads policies, also those of Compose files |
+//! | `punctuation` | finds the rules that YAML has cut at a comma |
+//! | `misplaced` | finds the policies under a key that nobody reads |
+//! | `kubernetes` | recognizes the policies of Kubernetes |
+//! | `embedded` | makes these checks on a Compose file or a stack file |
+//! | `policies` | compares and writes policies |
 //! | `settings` | lists the settings of a network or a service, and their differences |
 //! | `plan` | decides which batch makes the cluster as a manifest says |
 //! | `refusal` | tries that batch, and tells which line an obstacle concerns |
@@ -15,22 +20,30 @@
 //! | `existing` | compares a request to create something with what exists |
 
 mod contents;
+mod embedded;
 mod entry;
 mod existing;
 mod export;
 mod file;
 mod floating;
+mod kubernetes;
+mod misplaced;
 mod plan;
 mod policies;
+mod policy_reader;
+mod punctuation;
 mod read;
 mod refusal;
 mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use embedded::{check_embedded, embedded_section};
 pub use existing::{check_network, check_service, differs};
 pub use export::export;
 pub use file::{Manifest, OWNER, decode};
+pub use misplaced::{COMPOSE_KEY, resembles_compose_key};
 pub use plan::{Plan, plan};
-pub use policies::{differences as policy_differences, of_policies, read_policy};
+pub use policies::{differences as policy_differences, of_policies};
+pub use policy_reader::{PolicyReader, Strictness};
 pub use read::read;

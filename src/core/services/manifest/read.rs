@@ -10,8 +10,9 @@ use serde_json::Value as Json;
 
 use super::entry::{EXAMPLE, Entry, labels_of, usual_spelling};
 use super::file::{Manifest, ManifestSource, invalid, not_yaml};
+use super::policy_reader::{PolicyReader, Strictness};
 use super::settings::fields;
-use super::{floating, policies};
+use super::{floating, kubernetes, misplaced};
 use crate::cluster::typed::TypedService;
 use crate::services::labelled::LabelledOption;
 use crate::services::reset_after;
@@ -22,14 +23,17 @@ use crate::services::yaml::{self, Value};
 /// # Errors
 /// The first mistake, with its line and key.
 pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
-    let (value, lines) = yaml::read_verbatim(content.as_bytes()).map_err(|error| not_yaml(file, &error))?;
+    let documents = yaml::read_documents(content.as_bytes()).map_err(|error| not_yaml(file, &error))?;
+    kubernetes::check(file, &documents)?;
+    let (value, lines) = yaml::only_document(documents).map_err(|error| not_yaml(file, &error))?;
     // A template that has failed must not prune everything.
     if value == Value::Null {
         return Err(invalid(format!("{file}: the file is empty"), EXAMPLE));
     }
     let mut source = ManifestSource { file: file.to_owned(), lines, text: content.to_owned() };
     let (mut name, mut networks, mut services, mut policies, mut floating) = Default::default();
-    let top = Entry { source: &source, keys: Vec::new(), item: None, value: &value };
+    let top = Entry::top(file, &value, &source.lines);
+    misplaced::check_manifest(&top)?;
     for (key, entry) in top.settings(&["name", "networks", "services", "policies", "addresses"])? {
         match key {
             "name" => name = Some(entry.parse()?),
@@ -37,7 +41,7 @@ pub fn read(file: &str, content: &str) -> Result<Manifest, ApiError> {
             "addresses" => {
                 floating = entry.entries()?.iter().map(floating::read).collect::<Result<_, _>>()?;
             }
-            "policies" => policies = entry.entries()?.iter().map(policies::read).collect::<Result<_, _>>()?,
+            "policies" => policies = PolicyReader::new(Strictness::Strict).read_all(&entry)?,
             _ => services = entry.entries()?.iter().map(service).collect::<Result<_, _>>()?,
         }
     }

@@ -1,13 +1,13 @@
 use overlay_api::model::IFNAME_PREFIX_OPTION;
 use overlay_api::model::{Level, NetworkOptions, Node, Service, ServiceMembership, ServiceOptions, Weight};
-use overlay_api::{ApplyResult, NetworkCreate, ServiceCreate};
+use overlay_api::{ApiError, ApplyResult, NetworkCreate, ServiceCreate};
 use proptest::prelude::*;
 use proptest::sample::{select, subsequence};
 
 use super::settings::fields;
 use super::*;
-use crate::cluster::intent::MAX_POLICIES;
 use crate::cluster::intent::{Batch, Command, Intent, State};
+use crate::cluster::intent::{MAX_POLICIES, MAX_RULES};
 use crate::fixtures::{apply, attachment, cluster, create, create_service, network, node, publish, service};
 use crate::services::declared::Members;
 
@@ -267,6 +267,124 @@ fn a_policy_that_may_allow_more_than_its_author_means_is_refused() {
     insta::assert_snapshot!(errors.map(refuse).join("\n"));
     let many = String::from_iter((0..=MAX_POLICIES).map(|n| format!("  p{n}: {{for: all, in: []}}\n")));
     assert!(cluster.apply(&format!("policies:\n{many}")).unwrap_err().contains(&MAX_POLICIES.to_string()));
+}
+
+fn with_rules(rules: &str) -> String {
+    format!("x-list: &list [project=a,name=b]\npolicies:\n  p:\n    for: all\n    out: {rules}\n")
+}
+
+fn rules_of(rules: &str) -> Result<Vec<String>, ApiError> {
+    let policy = read("c.yaml", &with_rules(rules))?.policies.remove(0);
+    Ok(policy.all_rules().map(|(_, rule)| rule.to_string()).collect())
+}
+
+#[test]
+fn a_rule_that_yaml_has_cut_is_refused_with_a_spelling_that_is_read_as_one() {
+    let except = "203.0.113.0/24 except 203.0.113.1,203.0.113.2,203.0.113.3";
+    for (written, meant) in [
+        (&*format!("[{except}]"), except),
+        (&format!("[{}]", except.replace(',', ",\n      ")), except),
+        (&format!("[{{to: {except}}}]"), except),
+        (&format!("[{{to: [{except}]}}]"), except),
+        ("[service!=api,service!=web]", "service!=api,service!=web"),
+        ("[project=a, service!=web]", "project=a,service!=web"),
+        ("[project=a,service=b,tag.c=d port 80,443]", "project=a,service=b,tag.c=d port 80,443"),
+        ("[service=api port 80, 53/udp]", "service=api port 80,53/udp"),
+        ("[{to: project=a,service=b}]", "project=a,service=b"),
+        ("*list", "project=a,name=b"),
+        ("[{<<: [{ports: 80}, {to: *list}]}]", "project=a,name=b"),
+    ] {
+        let hint = rules_of(written).unwrap_err().hint.unwrap();
+        assert!(hint.contains(&format!("\"{meant}\"")), "{written}: {hint}");
+        assert_eq!(rules_of(&format!("[\"{meant}\"]")).unwrap(), [meant]);
+    }
+}
+
+#[test]
+fn other_slips_in_rules_are_refused_and_right_lists_are_not() {
+    for (written, words) in [
+        ("[10.0.0.0/8 except 10.0.0.1,192.0.2.1]", "put a space"),
+        ("[dns:a.example,dns:b.example port 443]", "give each item its ports"),
+        ("[{to: service=a,service=b}]", "`to: [service=a, service=b]`"),
+        ("[{to: host, ports: 80,443}]", "`ports: [80, 443]`"),
+        ("[{to: host, ports: }]", "give it one"),
+        ("[{to: ['service!=web', 'service!=api']}]", "'service!=api|web'"),
+        ("[any, service!=web]", "remove `any`"),
+        ("[! 10.0.0.0/8]", "no rule denies"),
+        ("[service=api:5432]", "'service=api port 5432'"),
+        ("[{to: 'service=api:5432'}]", "'service=api', and beside it `ports: [5432]`"),
+        ("[{service: api}]", "`to: service=api`"),
+        ("[{from: host}]", "write `to`"),
+        ("[none]", "`out: []`"),
+    ] {
+        let hint = rules_of(written).unwrap_err().hint.unwrap();
+        assert!(hint.contains(words), "{written}: {hint}");
+    }
+    for written in [
+        "[service=web,service=api]",
+        "[service=web port 80,project=blog port 81]",
+        "[project=blog, service=web]",
+        "['project=blog','service!=web']",
+        "[service!=web, service=web port 443]",
+        "[10.0.0.0/8 except 10.1.0.0/16, 10.1.0.1]",
+        "[10.0.0.0/8 except 10.1.0.0/16, 192.0.2.1]",
+        "[192.0.2.1,192.0.2.2]",
+        "\n      - project=blog\n      - service!=web",
+    ] {
+        assert_eq!(rules_of(written).map(|rules| rules.len()), Ok(2), "{written}");
+    }
+}
+
+#[test]
+fn policies_in_another_place_or_language_are_named_as_such() {
+    let policies = "{db: {for: all, in: []}}";
+    let theirs = |version, kind| format!("{{apiVersion: {version}, kind: {kind}, spec: {{}}}}");
+    let plain = theirs("networking.k8s.io/v1", "NetworkPolicy");
+    for (file, words) in [
+        (
+            format!("services: {{db: {{image: db}}}}\nx-overlay-policies: {policies}"),
+            "line 2: x-overlay-policies: policies",
+        ),
+        (format!("x-policies: {policies}"), "would be ignored"),
+        (format!("services: {{db: {{networks: a, x-overlay-policy: {policies}}}}}"), "would be ignored"),
+        ("policies: {db: {for: project=a,service=b, in: []}}".to_owned(), "\"service=b\" has no value"),
+        (format!("{}\n---\n{plain}", theirs("v1", "Service")), "line 3: this is a Kubernetes NetworkPolicy,"),
+        (format!("apiVersion: v1\nkind: List\nitems: [{plain}]"), "a Kubernetes NetworkPolicy,"),
+        ("policies: {db: {podSelector: {}}}".to_owned(), "a Kubernetes NetworkPolicy,"),
+        (theirs("cilium.io/v2", "CiliumNetworkPolicy"), "a Kubernetes CiliumNetworkPolicy,"),
+        (theirs("projectcalico.org/v3", "GlobalNetworkPolicy"), "GlobalNetworkPolicy of Calico"),
+    ] {
+        let error = read("c.yaml", &file).unwrap_err().error;
+        assert!(error.contains(words), "{file}: {error}");
+    }
+    let anchored = format!("x-overlay-policies: &all {policies}\npolicies: *all");
+    assert_eq!(read("c.yaml", &anchored).unwrap().policies.len(), 1);
+}
+
+#[test]
+fn a_slip_that_the_cluster_has_survives_an_export() {
+    let mut cluster = Cluster::with(&with_rules("[service=api:5432]\n    x-as-written: true"));
+    assert_eq!(cluster.apply(&export(&cluster.intent, None)).unwrap(), "");
+}
+
+/// Each file ends in a mistake, which a reader that goes on past the limit would report.
+#[test]
+fn reading_stops_at_the_first_limit() {
+    let numbers = |count: usize| Vec::from_iter((1..=count).map(|it| it.to_string())).join(",");
+    let hosts = |count: usize| "host, ".repeat(count);
+    for (rules, cause) in [
+        (
+            format!("[{{to: [{}], ports: '{}'}}, wrong]", hosts(MAX_RULES), numbers(65_535)),
+            "it has 65535 ports",
+        ),
+        (
+            format!("[&a {{to: [{}]}}, {}wrong]", hosts(MAX_RULES / 4), "*a, ".repeat(4)),
+            "at most 20000 rules",
+        ),
+    ] {
+        let error = rules_of(&rules).unwrap_err().error;
+        assert!(error.contains(cause), "{error}");
+    }
 }
 
 #[test]

@@ -1,18 +1,57 @@
-//! Where the values of a document stand, for error messages.
+//! Where the values of a document stand and how they are written, for error messages.
 
 use std::collections::BTreeMap;
 
 /// The line of a value, and those of its entries. The key of a list's item is its position, from 0.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Lines {
     line: usize,
     inner: BTreeMap<String, Lines>,
+    /// What stands between this item and the one before it, if both are in brackets and have no quotes.
+    pub comma: Option<Comma>,
+    pub(super) has_anchor: bool,
+    /// Its tag, such as `!reset`, unless that is one of YAML's own types.
+    pub tag: Option<String>,
+}
+
+/// The comma between two items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Comma {
+    /// As in `[a,b]`.
+    Tight,
+    /// As in `[a, b]`.
+    Spaced,
 }
 
 impl Lines {
+    pub(super) fn at(line: usize) -> Self {
+        Self { line, ..Self::default() }
+    }
+
     /// Records the line of an entry.
     pub(super) fn add(&mut self, key: String, line: usize) -> &mut Self {
-        self.inner.entry(key).or_insert(Self { line, inner: BTreeMap::new() })
+        self.inner.entry(key).or_insert_with(|| Self::at(line))
+    }
+
+    /// Takes over the entries that an alias or a merge key brings, unless it has their keys. They get this value's line.
+    pub(super) fn inherit(&mut self, from: &Self) {
+        for (key, entry) in &from.inner {
+            self.inner.entry(key.clone()).or_insert_with(|| {
+                let mut copy = Self { comma: entry.comma, tag: entry.tag.clone(), ..Self::at(self.line) };
+                copy.inherit(entry);
+                copy
+            });
+        }
+    }
+
+    /// Those of an entry, or else these.
+    pub fn below(&self, key: &str) -> &Self {
+        self.inner.get(key).unwrap_or(self)
+    }
+
+    /// Whether the value is there for aliases: it has an anchor, or each of its entries is such a value.
+    pub fn holds_anchors(&self) -> bool {
+        self.has_anchor || !self.inner.is_empty() && self.inner.values().all(Self::holds_anchors)
     }
 
     /// Renames the keys that have `depth` keys before them.

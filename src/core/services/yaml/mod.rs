@@ -13,8 +13,8 @@ mod value;
 mod write;
 
 pub use error::YamlError;
-pub use lines::Lines;
-pub use read::{read, read_verbatim};
+pub use lines::{Comma, Lines};
+pub use read::{Document, only_document, read, read_documents, read_verbatim};
 pub use source::{MAX_FILE_BYTES, decode};
 pub use value::{Map, Value, map};
 pub use write::{is_printable, write};

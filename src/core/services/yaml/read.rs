@@ -1,16 +1,17 @@
-//! Reads the first document of a file, and expands its aliases and merge keys. The limits are checked while it reads, so
+//! Reads the documents of a file, and expands their aliases and merge keys. The limits are checked while it reads, so
 //! no file takes much time or memory.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, StructureStyle, Tag};
 
 use super::error::YamlError;
-use super::lines::Lines;
+use super::lines::{Comma, Lines};
 use super::source;
 use super::value::{Map, Value};
 
-/// The limits of a document, after its aliases are expanded.
+/// The limits of a file, after its aliases are expanded.
 const MAX_DEPTH: usize = 64;
 const MAX_VALUES: usize = 200_000;
 const MAX_TEXT_BYTES: usize = 4 << 20;
@@ -19,14 +20,31 @@ const MAX_KEY_BYTES: usize = 1024;
 /// After each repair, the file is read again. This is how many bytes are read in all.
 const MAX_REREAD_BYTES: usize = 16 << 20;
 
+/// The value of a document, and where its parts stand.
+pub type Document = (Value, Lines);
+
 /// Reads as Docker does, which ignores all that follows the first document.
 pub fn read(file: &[u8]) -> Result<Value, YamlError> {
-    read_as(file, Dialect::Docker).map(|(value, _)| value)
+    read_as(file, Dialect::Docker).and_then(only_document).map(|(value, _)| value)
 }
 
 /// Reads a file that has one document. Each single value is the text that stands in the file, so `1.10` stays `1.10`.
-pub fn read_verbatim(file: &[u8]) -> Result<(Value, Lines), YamlError> {
+pub fn read_verbatim(file: &[u8]) -> Result<Document, YamlError> {
+    read_documents(file).and_then(only_document)
+}
+
+/// Reads all documents that are not empty, each as [`read_verbatim`] does.
+pub fn read_documents(file: &[u8]) -> Result<Vec<Document>, YamlError> {
     read_as(file, Dialect::Verbatim)
+}
+
+/// The document of a file that may have at most one.
+pub fn only_document(mut documents: Vec<Document>) -> Result<Document, YamlError> {
+    if let Some((_, lines)) = documents.get(1) {
+        let cause = format!("line {}: the file has a second document", lines.of(&[]));
+        return Err(YamlError::new(cause, "merge the documents, or give each a file"));
+    }
+    Ok(documents.pop().unwrap_or_default())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,12 +53,12 @@ enum Dialect {
     Verbatim,
 }
 
-fn read_as(file: &[u8], dialect: Dialect) -> Result<(Value, Lines), YamlError> {
+fn read_as(file: &[u8], dialect: Dialect) -> Result<Vec<Document>, YamlError> {
     let mut text = source::decode(file)?;
     let mut reread = 0;
     loop {
-        let error = match Reader::new(&text, dialect).document() {
-            Ok(value) => return Ok(value),
+        let error = match Reader::new(&text, dialect).documents() {
+            Ok(documents) => return Ok(documents),
             Err(Failure::Content(error)) => return Err(error),
             Err(Failure::Syntax(error)) => error,
         };
@@ -61,7 +79,9 @@ struct Reader<'a> {
     dialect: Dialect,
     /// The line of the latest event.
     line: usize,
-    anchors: BTreeMap<usize, Value>,
+    /// Its characters.
+    span: Range<usize>,
+    anchors: BTreeMap<usize, (Value, Lines)>,
     /// The values and their bytes of text that have been read or copied so far.
     values: usize,
     bytes: usize,
@@ -71,26 +91,22 @@ impl<'a> Reader<'a> {
     fn new(text: &'a str, dialect: Dialect) -> Self {
         let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
         let parser = Parser::new_from_str_with_options(text, options);
-        Self { parser, dialect, line: 1, anchors: BTreeMap::new(), values: 0, bytes: 0 }
+        Self { parser, dialect, line: 1, span: 0..0, anchors: BTreeMap::new(), values: 0, bytes: 0 }
     }
 
-    fn document(mut self) -> Result<(Value, Lines), Failure> {
-        let mut lines = Lines::default();
-        let Some(event) = self.next_document()? else { return Ok((Value::Null, lines)) };
-        let value = self.value(event, 0, &mut lines)?;
-        while self.dialect == Dialect::Verbatim
-            && let Some(event) = self.next_document()?
-        {
-            let line = self.line;
-            if self.value(event, 0, &mut Lines::default())? != Value::Null {
-                let cause = format!("line {line}: the file has a second document");
-                return Err(Failure::Content(YamlError::new(
-                    cause,
-                    "merge the documents, or give each a file",
-                )));
+    fn documents(mut self) -> Result<Vec<Document>, Failure> {
+        let mut documents = Vec::new();
+        while let Some(event) = self.next_document()? {
+            let mut lines = Lines::at(self.line);
+            let value = self.value(event, 0, &mut lines)?;
+            if value != Value::Null {
+                documents.push((value, lines));
+            }
+            if self.dialect == Dialect::Docker {
+                break;
             }
         }
-        Ok((value, lines))
+        Ok(documents)
     }
 
     /// Returns the first event of the next document's value.
@@ -112,6 +128,7 @@ impl<'a> Reader<'a> {
             _ => Failure::Syntax(error),
         })?;
         self.line = span.start.line();
+        self.span = span.start.index()..span.end.index();
         Ok(event)
     }
 
@@ -119,6 +136,8 @@ impl<'a> Reader<'a> {
     fn value(&mut self, event: Event<'a>, depth: usize, lines: &mut Lines) -> Result<Value, Failure> {
         self.count(event.scalar().map_or(0, |(text, _)| text.len()), depth)?;
         let anchor = event.anchor_id();
+        lines.has_anchor = anchor.is_some();
+        lines.tag = event.tag().filter(|tag| !tag.is_yaml_core_schema()).map(Tag::original);
         let value = match event {
             Event::Scalar { value, style, tag, .. } => match scalar(&value, style, tag.as_deref()) {
                 Value::Literal(_) | Value::Text(_) if self.dialect == Dialect::Verbatim => {
@@ -126,37 +145,54 @@ impl<'a> Reader<'a> {
                 }
                 meaning => meaning,
             },
-            Event::SequenceStart { .. } => Value::List(self.list(depth + 1, lines)?),
+            Event::SequenceStart { style, .. } => Value::List(self.list(style, depth + 1, lines)?),
             Event::MappingStart { .. } => Value::Map(self.mapping(depth + 1, lines)?),
             Event::Alias { anchor_id, .. } => {
-                let value = self.anchors.remove(&anchor_id);
-                let value = value.ok_or_else(|| self.invalid("an alias is inside of its own anchor"))?;
-                self.remember(anchor_id, &value, depth)?;
+                let anchored = self.anchors.remove(&anchor_id);
+                let (value, original) =
+                    anchored.ok_or_else(|| self.invalid("an alias is inside of its own anchor"))?;
+                self.count_copy(&value, depth)?;
+                lines.tag.clone_from(&original.tag);
+                lines.inherit(&original);
+                self.anchors.insert(anchor_id, (value.clone(), original));
                 value
             }
             _ => return Err(self.invalid("a value is missing")),
         };
         if let Some(anchor) = anchor {
-            self.remember(anchor, &value, depth)?;
+            self.count_copy(&value, depth)?;
+            self.anchors.insert(anchor, (value.clone(), lines.clone()));
         }
         Ok(value)
     }
 
-    fn list(&mut self, depth: usize, lines: &mut Lines) -> Result<Vec<Value>, Failure> {
+    fn list(
+        &mut self,
+        style: StructureStyle,
+        depth: usize,
+        lines: &mut Lines,
+    ) -> Result<Vec<Value>, Failure> {
         let mut items = Vec::new();
+        // Where the item before ends, if a comma has ended it.
+        let mut former_end = None;
         loop {
-            match self.next()? {
-                Event::SequenceEnd { .. } => return Ok(items),
-                event => {
-                    let lines = lines.add(items.len().to_string(), self.line);
-                    items.push(self.value(event, depth, lines)?);
-                }
+            let event = self.next()?;
+            if matches!(event, Event::SequenceEnd { .. }) {
+                return Ok(items);
             }
+            let is_bare = matches!(style, StructureStyle::Flow)
+                && matches!(event.scalar(), Some((_, ScalarStyle::Plain { .. })));
+            let comma = |end: usize| if self.span.start == end + 1 { Comma::Tight } else { Comma::Spaced };
+            let lines = lines.add(items.len().to_string(), self.line);
+            lines.comma = former_end.filter(|_| is_bare).map(comma);
+            former_end = is_bare.then_some(self.span.end);
+            items.push(self.value(event, depth, lines)?);
         }
     }
 
     fn mapping(&mut self, depth: usize, lines: &mut Lines) -> Result<Map, Failure> {
         let (mut map, mut merged) = (Map::new(), Map::new());
+        let mut merged_lines = Lines::default();
         loop {
             let event = self.next()?;
             if matches!(event, Event::MappingEnd { .. }) {
@@ -164,7 +200,11 @@ impl<'a> Reader<'a> {
             }
             if matches!(event.scalar(), Some(("<<", ScalarStyle::Plain { .. }))) {
                 let event = self.next()?;
-                let sources = self.value(event, depth, &mut Lines::default())?;
+                let mut source_lines = Lines::default();
+                let sources = self.value(event, depth, &mut source_lines)?;
+                for place in 0..sources.items().len() {
+                    merged_lines.inherit(source_lines.below(&place.to_string()));
+                }
                 self.merge(sources, &mut merged)?;
                 continue;
             }
@@ -178,6 +218,7 @@ impl<'a> Reader<'a> {
         }
         // The mapping's own entries win, also if they stand before the merge key.
         merged.extend(map);
+        lines.inherit(&merged_lines);
         Ok(merged)
     }
 
@@ -197,13 +238,6 @@ impl<'a> Reader<'a> {
                 merged.entry(key).or_insert(value);
             }
         }
-        Ok(())
-    }
-
-    /// Keeps a copy of a value for the next alias.
-    fn remember(&mut self, anchor: usize, value: &Value, depth: usize) -> Result<(), Failure> {
-        self.count_copy(value, depth)?;
-        self.anchors.insert(anchor, value.clone());
         Ok(())
     }
 
