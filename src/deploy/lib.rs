@@ -6,7 +6,11 @@
 //! |---|---|
 //! | [`compose`] | deploying a Compose file on several hosts, and taking it down |
 //! | [`stack`] | the conversion of Swarm's stack files into Compose files |
+//! | [`policy_files`] | the policies that would get lost or wider when such files are merged |
+//! | `variables` | the variables in such files |
 #![forbid(unsafe_code)]
 
 pub mod compose;
+pub mod policy_files;
 pub mod stack;
+mod variables;

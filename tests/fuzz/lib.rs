@@ -23,8 +23,8 @@ use overlay_core::datapath::firewall::{Route, iptables, nftables};
 use overlay_core::services::declared::{ContainerLabels, Declared, MISSPELLED_LABEL, Members, SERVICE_LABEL};
 use overlay_core::services::health::PortFaults;
 use overlay_core::services::manifest;
-use overlay_deploy::compose;
 use overlay_deploy::stack::{Deployment, Files};
+use overlay_deploy::{compose, policy_files};
 use overlay_packet::{arp, ip, vxlan};
 use overlayd::containers::gateway;
 use overlayd_cluster::gossip::fuzzing;
@@ -81,6 +81,9 @@ pub fn api(bytes: &[u8]) {
     if let Ok(rule) = String::from_utf8_lossy(bytes).parse::<overlay_api::model::Rule>() {
         assert_eq!(rule.to_string().parse(), Ok(rule));
     }
+    if let Ok(rule) = overlay_api::model::Rule::read(&String::from_utf8_lossy(bytes)) {
+        assert_eq!(overlay_api::model::Rule::read(&rule.to_string()), Ok(rule));
+    }
 }
 
 /// Decodes a command for the managers, and applies it to the state of a small cluster.
@@ -101,6 +104,9 @@ fn small_cluster() -> State {
 /// Reads a manifest, applies it to a small cluster, and exports the result.
 pub fn manifest(bytes: &[u8]) {
     let Ok(file) = manifest::decode("", bytes).and_then(|text| manifest::read("", &text)) else { return };
+    if let Ok(again) = manifest::read("", &manifest::of_policies(&file.policies)) {
+        assert_eq!(again.policies, file.policies);
+    }
     let mut intent = small_cluster().intent;
     intent.cluster.iter_mut().for_each(|cluster| cluster.level = Level::SUPPORTED);
     let mut ids = 0_u128;
@@ -129,7 +135,8 @@ pub fn config(bytes: &[u8]) {
     }
 }
 
-/// Merges stack files, between which there is a zero byte, converts them, and prints the result.
+/// Merges stack files, between which there is a zero byte, converts them, and prints the result. It also checks their
+/// policies as those of Compose files, each of which may include the last one.
 pub fn stack(bytes: &[u8]) {
     let deployment = Deployment { folder: "shop".to_owned(), ..Deployment::default() };
     let contents: Vec<&[u8]> = bytes.split(|byte| *byte == 0).collect();
@@ -137,6 +144,13 @@ pub fn stack(bytes: &[u8]) {
     if let Ok(converted) = overlay_deploy::stack::convert_files(files, &deployment) {
         let _ = converted.to_string();
     }
+    let surroundings = policy_files::Surroundings {
+        folder: Path::new("/p"),
+        read: &|path| contents.last().filter(|_| path == Path::new("/p/last")).map(|last| last.to_vec()),
+        environment: &|| Some(BTreeMap::from([("A".to_owned(), "a".to_owned())])),
+    };
+    let named = Vec::from_iter(contents.iter().map(|content| ("file".to_owned(), content.to_vec())));
+    drop(policy_files::check_project(&named, surroundings));
 }
 
 /// Reads Compose's output, plans its deployment on one host, and writes the files for Compose.

@@ -85,7 +85,7 @@ pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 pub const SERVICE_LABEL: &str = "com.docker.compose.service";
 
 /// The key of a Compose file that has the project's policies.
-pub const POLICIES_KEY: &str = "x-overlay-policies";
+pub const POLICIES_KEY: &str = overlay_core::services::manifest::COMPOSE_KEY;
 
 /// How long the connections of a drained container may take to end by themselves, before the container is stopped.
 pub const DRAIN_TIME: Duration = Duration::from_secs(5);

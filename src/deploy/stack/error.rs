@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use overlay_api::text::Hinted;
 use overlay_core::services::yaml::YamlError;
 
 const SAME_FILE: &str =
@@ -44,5 +45,11 @@ impl StackError {
 impl From<YamlError> for StackError {
     fn from(YamlError { cause, hint }: YamlError) -> Self {
         Self::new(cause, hint.unwrap_or(SAME_FILE))
+    }
+}
+
+impl From<Hinted> for StackError {
+    fn from(Hinted { cause, hint, .. }: Hinted) -> Self {
+        Self::new(cause, hint)
     }
 }

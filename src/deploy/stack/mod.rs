@@ -20,7 +20,6 @@ mod templates;
 #[cfg(test)]
 mod tests;
 mod traefik;
-mod variables;
 
 use std::fmt;
 
@@ -32,7 +31,10 @@ pub use networks::RESERVED_NETWORKS;
 
 use overlay_api::model::Name;
 
+use overlay_core::services::manifest::{self, COMPOSE_KEY};
 use overlay_core::services::yaml::{self, Map, Value};
+
+use crate::{policy_files, variables};
 
 /// What `docker stack deploy` knew besides the file.
 #[derive(Debug, Default)]
@@ -123,7 +125,10 @@ fn read(files: Files<'_>, conversion: &mut Conversion<'_>) -> Result<Map, StackE
     let mut stack = Map::new();
     for (index, content) in files.contents.iter().enumerate() {
         let mut add = || {
+            policy_files::check_stack_file(content)?;
             let Value::Map(mut file) = yaml::read(content)? else { return Err(no_services()) };
+            // Such a key has held anchors. Without them, it would pass for a misspelling.
+            file.retain(|key, _| key == COMPOSE_KEY || !manifest::resembles_compose_key(key));
             file.iter_mut().for_each(|(key, section)| convert_variables(key, section, conversion));
             merge::add(&mut stack, file, files.read, conversion)
         };

@@ -10,7 +10,8 @@ use std::sync::LazyLock;
 
 use clap::Args;
 use overlay_core::services::yaml::MAX_FILE_BYTES;
-use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, Project};
+use overlay_deploy::compose::{ComposeError, Dependencies, KnownFile, Outline, POLICIES_KEY, Project};
+use overlay_deploy::policy_files::{self, Surroundings};
 
 use super::failure;
 use super::hosts::{DOCKER, capture, capture_both};
@@ -20,6 +21,8 @@ use crate::output::warn;
 
 /// The files that Compose looks for, in its order.
 const DEFAULT_FILES: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
+/// The option of `config` that leaves paths as they are written.
+const UNRESOLVED: &str = "--no-path-resolution";
 
 /// The options that Compose has for the same purpose.
 #[derive(Debug, Args)]
@@ -166,11 +169,36 @@ impl<'a> Source<'a> {
     /// Reads the services of the active profiles, and the `named` ones with their dependencies. Passes on what Compose warns of,
     /// such as a variable that is not set.
     pub(super) fn read_for(&self, named: &[String], progress: &mut dyn Write) -> Result<Project, Error> {
+        warn(&self.check_policies()?, progress)?;
         let ([config, log], services) = self.config_for(named)?;
         warn(&Vec::from_iter(BTreeSet::from_iter(log.lines().map(message))), progress)?;
+        let of_all_profiles = config.contains(POLICIES_KEY).then(|| self.unresolved_of_all_profiles().ok());
         // Without it, only the paths in the project's folder count as the project's.
-        let [unresolved, _] = self.config(&["--no-path-resolution"], &services).unwrap_or_default();
+        let unresolved = of_all_profiles.flatten().or_else(|| self.config(&[UNRESOLVED], &services).ok());
+        let [unresolved, _] = unresolved.unwrap_or_default();
         Project::read(&config, &unresolved, &self.folder).map_err(|error| self.blame(&error))
+    }
+
+    /// Checks what Compose's output does not show, and returns warnings.
+    fn check_policies(&self) -> Result<Vec<String>, Error> {
+        let surroundings = Surroundings {
+            folder: &self.folder,
+            read: &|path| path.is_file().then(|| files::read(path, MAX_FILE_BYTES).ok()).flatten(),
+            environment: &|| self.environment(),
+        };
+        policy_files::check_project(&self.files, surroundings).map_err(Error::Compose)
+    }
+
+    /// The variables that Compose replaces. An older Compose does not tell them.
+    fn environment(&self) -> Option<BTreeMap<String, String>> {
+        let [listed, _] = self.run(self.compose().ok()?.args(["config", "--environment"])).ok()?;
+        let pairs = listed.lines().filter_map(|line| line.split_once('='));
+        Some(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    /// Policies may name services and networks that only an inactive profile has.
+    fn unresolved_of_all_profiles(&self) -> Result<[String; 2], Error> {
+        self.run(self.compose()?.args(["--profile=*", "config", "--format=json", UNRESOLVED]))
     }
 
     fn outline(&self) -> Result<Outline, Error> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use overlay_core::services::manifest::Strictness;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -177,7 +178,8 @@ impl ReleasePart {
     /// # Errors
     /// The record is damaged, or has a setting that this version refuses.
     pub fn project(&self) -> Result<Project, ComposeError> {
-        let mut project = Project::read(&self.outputs[0], &self.outputs[1], &self.folder)?;
+        let [config, unresolved] = &self.outputs;
+        let mut project = Project::read_as(config, unresolved, &self.folder, Strictness::AsWritten)?;
         for (name, service) in &self.services {
             project.service(name)?;
             service.replicas.map_or(Ok(()), |replicas| project.scale(name, replicas))?;

@@ -27,6 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use overlay_api::model::Policy;
+use overlay_core::services::manifest::Strictness;
 use serde_json::Value;
 
 pub use self::dependencies::Dependencies;
@@ -64,11 +65,21 @@ pub struct Project {
 }
 
 impl Project {
-    /// Reads what `docker compose config --format json` prints. `unresolved` is the same with `--no-path-resolution`.
+    /// Reads what `docker compose config --format json` prints. `unresolved` is the same with `--no-path-resolution`. It may
+    /// also have the services of inactive profiles, whose names policies may use.
     ///
     /// # Errors
     /// The text is not Compose's, or a setting cannot work on several hosts.
     pub fn read(config: &str, unresolved: &str, folder: &Path) -> Result<Self, ComposeError> {
+        Self::read_as(config, unresolved, folder, Strictness::Strict)
+    }
+
+    pub(super) fn read_as(
+        config: &str,
+        unresolved: &str,
+        folder: &Path,
+        strictness: Strictness,
+    ) -> Result<Self, ComposeError> {
         let outputs = [config, unresolved].map(str::to_owned);
         // Compose prints a file that it could read again.
         let parse = |text: &str| serde_json::from_str::<Value>(&text.replace("$$", "$")).unwrap_or_default();
@@ -109,7 +120,7 @@ impl Project {
         mounts::find_data(&mut services);
         ports::check_unique(&services)?;
         project.services = services;
-        project.policies = policies::read(&project)?;
+        project.policies = policies::read(&project, &unresolved, strictness)?;
         Ok(project)
     }
 

@@ -1,7 +1,7 @@
 //! The policies of a project. They are written as in a manifest, but with the file's own names for services and networks. A policy
 //! never selects a container of another project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{Direction, Name, Peer, Policy, Selector, SelectorKey, Term};
 use overlay_api::text::Hinted;
@@ -10,13 +10,17 @@ use serde_json::Value;
 use super::{Project, ProjectNetwork};
 use crate::compose::json::entries;
 use crate::compose::{ComposeError, POLICIES_KEY, PROJECT_LABEL};
-use overlay_core::services::manifest;
+use overlay_core::services::manifest::{PolicyReader, Strictness};
 
 /// The key of a manifest that has its policies.
 const SECTION: &str = "policies";
 
-/// Returns the policies by the keys that lead to them.
-pub(super) fn read(project: &Project) -> Result<BTreeMap<Vec<String>, Policy>, ComposeError> {
+/// Returns the policies by the keys that lead to them. `all_profiles` is Compose's output with the inactive services, if known.
+pub(super) fn read(
+    project: &Project,
+    all_profiles: &Value,
+    strictness: Strictness,
+) -> Result<BTreeMap<Vec<String>, Policy>, ComposeError> {
     let all = &project.document[POLICIES_KEY];
     // `policy suggest` prints a whole manifest.
     let is_manifest = all.get(SECTION).is_some_and(|section| !section["for"].is_string());
@@ -29,12 +33,15 @@ pub(super) fn read(project: &Project) -> Result<BTreeMap<Vec<String>, Policy>, C
         let hint = "give each policy a name, as in `db: {for: service=db, in: [service=web]}`";
         return Err(ComposeError::of_policy(above, "expected lines of the form `NAME: POLICY`", hint));
     }
-    let (scope, mut policies) = (Scope { project, is_manifest }, BTreeMap::<Vec<String>, Policy>::new());
+    let scope = Scope { project, all_profiles, is_manifest };
+    let mut reader = PolicyReader::new(strictness);
+    let mut names = BTreeSet::new();
+    let mut policies = BTreeMap::new();
     for (key, settings) in entries(all) {
         let keys = [above, &[key]].concat();
         let refuse = |Hinted { cause, hint, .. }| ComposeError::of_policy(&keys, cause, hint);
-        let policy = scope.policy(key, settings).map_err(refuse)?;
-        if policies.values().any(|other| other.name == policy.name) {
+        let policy = scope.policy(&mut reader, key, settings).map_err(refuse)?;
+        if !names.insert(policy.name.clone()) {
             let cause = format!("another policy of the file also gets the name {}", policy.name);
             return Err(refuse(Hinted::new(cause, "rename one of them")));
         }
@@ -51,13 +58,16 @@ pub(crate) fn is_confined(selector: &Selector, project: &str) -> bool {
 /// Translates the file's names into the cluster's.
 struct Scope<'a> {
     project: &'a Project,
+    /// A policy must mean the same whichever profiles are active.
+    all_profiles: &'a Value,
     /// Whether the policies are a pasted manifest. There, a service that the file does not have is one of no project.
     is_manifest: bool,
 }
 
 impl Scope<'_> {
-    fn policy(&self, key: &str, settings: &Value) -> Result<Policy, Hinted> {
-        let mut policy = manifest::read_policy(self.name(key)?, settings)
+    fn policy(&self, reader: &mut PolicyReader, key: &str, settings: &Value) -> Result<Policy, Hinted> {
+        let mut policy = reader
+            .read_json(self.name(key)?, settings)
             .map_err(|error| Hinted::new(error.error, error.hint.unwrap_or_default()))?;
         policy.selector = self.subject(&policy.selector)?;
         for direction in [Direction::In, Direction::Out] {
@@ -95,7 +105,10 @@ impl Scope<'_> {
     }
 
     fn peer(&self, selector: &Selector) -> Result<Selector, Hinted> {
-        let is_of_file = |term: &Term| term.values.iter().any(|it| self.project.services.contains_key(it));
+        let is_service = |name: &String| {
+            self.project.services.contains_key(name) || self.all_profiles["services"].get(name).is_some()
+        };
+        let is_of_file = |term: &Term| term.values.iter().any(is_service);
         let is_foreign = |term: &Term| {
             self.is_manifest && !term.is_negated && !term.values.is_empty() && !is_of_file(term)
         };
@@ -115,7 +128,9 @@ impl Scope<'_> {
     }
 
     fn network(&self, key: &str) -> Result<String, Hinted> {
-        match self.project.networks.get(key) {
+        let inactive = self.all_profiles["networks"].get(key);
+        let inactive = inactive.and_then(|it| ProjectNetwork::read(&self.project.name, key, it).ok());
+        match self.project.networks.get(key).or(inactive.as_ref()) {
             Some(ProjectNetwork::Local(_)) => Err(Hinted::new(
                 format!("the network {key} is not the cluster's, so it selects no container"),
                 "name the services instead",

@@ -99,6 +99,31 @@ fn what_old_containers_need_goes_last() {
 }
 
 #[test]
+fn a_slip_is_refused_but_not_in_an_earlier_release() {
+    let stage = stage(json!({"db": {"for": "service=db", "in": ["service=web:5432"]}}));
+    assert!(stage.project().unwrap_err().hint().contains("'service=web port 5432'"));
+    let mut document = stage.document;
+    document["services"] = json!({"db": {"image": "app"}});
+    let stored: ReleasePart =
+        serde_json::from_value(json!({"outputs": [document.to_string(), ""], "folder": "/p"})).unwrap();
+    let policies = Vec::from_iter(stored.project().unwrap().policies.into_values());
+    assert_eq!(manifest::read("", &manifest::of_policies(&policies)).unwrap().policies, policies);
+}
+
+#[test]
+fn a_policy_means_the_same_while_a_profile_is_inactive() {
+    let mut document =
+        stage(json!({"policies": {"db": {"for": "network=back", "in": ["service=job"]}}})).document;
+    document["services"] = json!({"db": {"image": "app"}});
+    let all = json!({"services": {"job": {}}, "networks": {"back": {"name": "shop_back"}}});
+    let project = Project::read(&document.to_string(), &all.to_string(), Path::new("/p")).unwrap();
+    assert_eq!(
+        texts(&Vec::from_iter(project.policies.into_values())),
+        ["shop-db for project=shop,network=shop_back; in project=shop,service=job"]
+    );
+}
+
+#[test]
 fn an_orphan_keeps_its_policy() {
     let closed = |service: &str| json!({"for": format!("service={service}"), "in": []});
     let mut stage = stage(json!({"web": closed("web"), "db": closed("db")}));

@@ -12,6 +12,7 @@ use super::conversion::Conversion;
 use super::error::StackError;
 use super::variables::{self, Part};
 use super::{pairs, storage};
+use overlay_core::services::manifest::COMPOSE_KEY;
 use overlay_core::services::yaml::{Map, Value};
 
 /// Reads a file that `env_file` names.
@@ -42,6 +43,10 @@ pub(super) fn add(
     conversion: &mut Conversion<'_>,
 ) -> Result<(), StackError> {
     for (key, section) in file {
+        if let Some(earlier) = stack.get_mut(&key).filter(|_| key == COMPOSE_KEY) {
+            policies(&key, earlier, section)?;
+            continue;
+        }
         if !["services", "networks", "volumes", "configs", "secrets"].contains(&key.as_str()) {
             stack.insert(key, section);
             continue;
@@ -68,6 +73,26 @@ pub(super) fn add(
         }
     }
     Ok(())
+}
+
+/// Swarm has no way to merge policies, so two files may only add to each other's keys.
+fn policies(path: &str, base: &mut Value, next: Value) -> Result<(), StackError> {
+    match (base, next) {
+        (Value::Map(base), Value::Map(next)) => {
+            for (key, next) in next {
+                match base.get_mut(&key) {
+                    Some(base) => policies(&format!("{path}.{key}"), base, next)?,
+                    None => drop(base.insert(key, next)),
+                }
+            }
+            Ok(())
+        }
+        (base, next) if *base == next => Ok(()),
+        _ => Err(StackError::new(
+            format!("{path}: an earlier file has another value"),
+            "keep it in one of the files",
+        )),
+    }
 }
 
 fn service(path: &str, base: &mut Map, mut next: Map, read: Read<'_>, conversion: &mut Conversion<'_>) {

@@ -3,7 +3,7 @@
 
 /// A part of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Part<'a> {
+pub(crate) enum Part<'a> {
     /// One character.
     Character(char),
     Variable(Variable<'a>),
@@ -11,15 +11,15 @@ pub(super) enum Part<'a> {
 
 /// A variable, as it is written between the braces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Variable<'a> {
-    pub(super) name: &'a str,
+pub(crate) struct Variable<'a> {
+    pub(crate) name: &'a str,
     /// Empty, or a default or an error message with its operator in front.
     modifier: &'a str,
 }
 
 impl<'a> Variable<'a> {
     /// What replaces the variable if it has this value. An error has the message of a required variable.
-    pub(super) fn replacement(&self, value: Option<&str>) -> Result<Option<String>, &'a str> {
+    pub(crate) fn replacement(&self, value: Option<&str>) -> Result<Option<String>, &'a str> {
         let (value, modifier) = match self.modifier.strip_prefix(':') {
             Some(modifier) => (value.filter(|value| !value.is_empty()), modifier),
             None => (value, self.modifier),
@@ -31,12 +31,12 @@ impl<'a> Variable<'a> {
     }
 
     /// The default, as it is spelled.
-    pub(super) fn default(&self) -> Option<&'a str> {
+    pub(crate) fn default(&self) -> Option<&'a str> {
         self.modifier.strip_prefix(':').unwrap_or(self.modifier).strip_prefix('-')
     }
 
     /// Spells the variable with braces, and with another default if it has one.
-    pub(super) fn with_default(&self, change: impl FnOnce(&str) -> String) -> String {
+    pub(crate) fn with_default(&self, change: impl FnOnce(&str) -> String) -> String {
         let default = self.default();
         let operator = &self.modifier[..self.modifier.len() - default.map_or(0, str::len)];
         format!("${{{}{operator}{}}}", self.name, default.map(change).unwrap_or_default())
@@ -44,13 +44,13 @@ impl<'a> Variable<'a> {
 
     /// Whether Compose finds the variable's end, if `rest` follows it. Swarm ends a default at its first `}`, and Compose
     /// counts the braces.
-    pub(super) fn ends_alike(&self, rest: &str) -> bool {
+    pub(crate) fn ends_alike(&self, rest: &str) -> bool {
         rest.starts_with(&"}".repeat(self.modifier.matches('{').count()))
     }
 }
 
 /// Splits a text into its parts, each with its spelling.
-pub(super) fn parts(text: &str) -> impl Iterator<Item = (&str, Part<'_>)> {
+pub(crate) fn parts(text: &str) -> impl Iterator<Item = (&str, Part<'_>)> {
     let mut rest = text;
     // Without this, a text with many `${A-` and no brace would be searched again for each of them.
     let last_brace = text.rfind('}').map_or(usize::MAX, |at| text.len() - at);
@@ -92,17 +92,17 @@ fn is_in_name(character: char) -> bool {
 }
 
 /// Whether a variable can have this name.
-pub(super) fn is_name(text: &str) -> bool {
+pub(crate) fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| !first.is_ascii_digit()) && text.chars().all(is_in_name)
 }
 
 /// The variables in a text.
-pub(super) fn used_in(text: &str) -> impl Iterator<Item = Variable<'_>> {
+pub(crate) fn used_in(text: &str) -> impl Iterator<Item = Variable<'_>> {
     parts(text).filter_map(|(_, part)| if let Part::Variable(it) = part { Some(it) } else { None })
 }
 
 /// Splits a text at each `separator` that is outside of variables.
-pub(super) fn split(text: &str, separator: char) -> Vec<&str> {
+pub(crate) fn split(text: &str, separator: char) -> Vec<&str> {
     let (mut pieces, mut start, mut end) = (Vec::new(), 0, 0);
     for (spelling, part) in parts(text) {
         if part == Part::Character(separator) {
@@ -116,12 +116,12 @@ pub(super) fn split(text: &str, separator: char) -> Vec<&str> {
 }
 
 /// Spells a text so that nothing in it is replaced.
-pub(super) fn escaped(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.replace('$', "$$")
 }
 
 /// Replaces each variable for which `change` returns a text. It also gets what follows the variable.
-pub(super) fn change(text: &str, mut change: impl FnMut(Variable<'_>, &str) -> Option<String>) -> String {
+pub(crate) fn change(text: &str, mut change: impl FnMut(Variable<'_>, &str) -> Option<String>) -> String {
     let (mut changed, mut rest) = (String::new(), text);
     for (spelling, part) in parts(text) {
         rest = &rest[spelling.len()..];
@@ -132,6 +132,6 @@ pub(super) fn change(text: &str, mut change: impl FnMut(Variable<'_>, &str) -> O
 }
 
 /// Compose needs braces around a variable that has a modifier. It also replaces a `$` in a default, which Swarm does not.
-pub(super) fn for_compose(text: &str) -> String {
+pub(crate) fn for_compose(text: &str) -> String {
     change(text, |variable, _| (!variable.modifier.is_empty()).then(|| variable.with_default(escaped)))
 }
