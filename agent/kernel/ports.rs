@@ -12,8 +12,9 @@ use overlay_core::diagnosis::doctor::Listener;
 
 use crate::sock_diag::{self, Sums};
 
-/// The states `TCP_ESTABLISHED`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
+/// The states `TCP_ESTABLISHED`, `TCP_SYN_SENT`, `TCP_TIME_WAIT` and `TCP_LISTEN`.
 const ESTABLISHED: u8 = 1;
+const SYN_SENT: u8 = 2;
 const TIME_WAIT: u8 = 6;
 const LISTEN: u8 = 10;
 
@@ -114,8 +115,11 @@ pub struct Connected {
 }
 
 /// The connections with others.
-pub fn connections() -> Vec<Connected> {
-    let listening: BTreeSet<_> = listeners().into_iter().flatten().map(|it| (it.protocol, it.port)).collect();
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn connections() -> io::Result<Vec<Connected>> {
+    let listening: BTreeSet<_> = listeners()?.into_iter().map(|it| (it.protocol, it.port)).collect();
     let read = |protocol, number, line: String| {
         let [_, local, remote, state, ..] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return None;
@@ -123,7 +127,7 @@ pub fn connections() -> Vec<Connected> {
         let (own, other) = (parse_socket(local)?, parse_socket(remote)?);
         let direction =
             if listening.contains(&(protocol, own.port())) { Direction::In } else { Direction::Out };
-        let is_open = other.port() != 0 && u8::from_str_radix(state, 16) != Ok(TIME_WAIT);
+        let is_open = other.port() != 0 && !matches!(u8::from_str_radix(state, 16), Ok(SYN_SENT | TIME_WAIT));
         (is_open && own.ip() != other.ip() && !other.ip().is_loopback()).then_some(Connected {
             protocol: number,
             own,
@@ -131,14 +135,12 @@ pub fn connections() -> Vec<Connected> {
             direction,
         })
     };
-    let of = |(protocol, number)| {
-        tables(protocol)
-            .into_iter()
-            .flatten()
-            .flat_map(|table| table.lines().map_while(Result::ok))
-            .filter_map(move |line| read(protocol, number, line))
-    };
-    [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)].into_iter().flat_map(of).collect()
+    let mut connections = Vec::new();
+    for (protocol, number) in [(Protocol::Tcp, Ports::TCP), (Protocol::Udp, Ports::UDP)] {
+        let lines = tables(protocol)?.flat_map(|table| table.lines().map_while(Result::ok));
+        connections.extend(lines.filter_map(|line| read(protocol, number, line)));
+    }
+    Ok(connections)
 }
 
 /// Whether the kernel has no port left for a socket that asks for none.

@@ -1,24 +1,31 @@
 //! The connections of guarded devices: reads those that the programs have counted, and tells them of those that were open before.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use aya::maps::{Array, Map, MapData};
 use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
-use overlay_abi::policies::map::{OPENINGS, OPENINGS_LOST};
-use overlay_abi::policies::{self as abi, OpenConnection, judged};
+use overlay_abi::policies::map::{OPENINGS, OPENINGS_LOST, OPENINGS_SIZE};
+use overlay_abi::policies::{self as abi, OpenConnection, direction, judged, outcome};
 use overlay_abi::program::ADOPT_FLOW;
 use overlay_abi::services::{FlowKey, scope};
-use overlay_api::Verdict;
 use overlay_api::model::{Direction, Ports};
+use overlay_api::{FlowState, Verdict};
+use overlay_core::config::FlowTimeouts;
+use overlay_core::datapath::flows::is_live;
+use overlay_core::policies::Outcome;
 
-use super::encode::Encode as _;
+use super::encode::{Encode as _, liveness};
 use super::object::load_apart;
-use super::{DataPath, batch, pod, tables};
+use super::{DataPath, Observer, batch, pod, tables};
+use crate::clock;
 use crate::ports::Connected;
 
 /// Connections of one device with one peer on one port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Opening {
     /// The index of the guarded device.
     pub device: u32,
@@ -28,18 +35,20 @@ pub struct Opening {
     pub peer: OpeningPeer,
     /// The server's port.
     pub ports: Ports,
-    /// What has become of them.
+    /// What the policies have said.
     pub verdict: Verdict,
-    /// Their number. Those that were open before the policies changed do not count.
+    /// How far the best of them has come.
+    pub outcome: Outcome,
+    /// Their number. Those that were opened before the last reading do not count, unless their verdict has changed.
     pub count: u64,
 }
 
 /// The other end of an [`Opening`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OpeningPeer {
     /// The endpoint with this address in the device's network.
     Endpoint(IpAddr),
-    /// The host. As for the outside, only a server's address is known.
+    /// The host. As for the outside, the address is missing if there were too many clients.
     Host(Option<IpAddr>),
     /// Anything else.
     Outside(Option<IpAddr>),
@@ -52,27 +61,69 @@ pub struct Openings {
 }
 
 impl Openings {
-    /// Takes the connections since the last call, and the number of further ones for which the programs had no room.
+    /// Takes the connections since the last call, and the number of further ones for which the programs had no room. Of two verdicts
+    /// for the same ends, the better one comes last.
     ///
     /// # Errors
     /// A map cannot be read.
     pub fn take(&mut self) -> Result<(Vec<Opening>, u64)> {
+        let mut sums = BTreeMap::new();
         let counted = batch::take::<abi::Opening, u64>(&self.counts)?;
+        for (raw, counts) in counted.iter().filter(|(raw, _)| raw.device != 0) {
+            let it = decode(raw)?;
+            let sum =
+                sums.entry((Reverse(it.verdict), it.device, it.direction, it.peer, it.ports)).or_insert(it);
+            sum.outcome = sum.outcome.max(it.outcome);
+            sum.count += counts.iter().sum::<u64>();
+        }
         let lost = self.lost.get(&0, 0)?;
         if lost > 0 {
             self.lost.set(0, 0, 0)?;
         }
-        Ok((
-            counted
-                .iter()
-                .map(|(opening, counts)| decode(opening, counts.iter().sum()))
-                .collect::<Result<_>>()?,
-            lost,
-        ))
+        Ok((sums.into_values().collect(), lost))
     }
 }
 
-fn decode(raw: &abi::Opening, count: u64) -> Result<Opening> {
+impl Observer {
+    /// The kinds of connections that are open, each with the time since that was last certain. Clients outside are left out if they
+    /// are too many. This reads the whole flow table, and blocks.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn still_open(&self, idle: &FlowTimeouts) -> Result<BTreeMap<Opening, Duration>> {
+        let now = clock::since_boot();
+        let mut open = BTreeMap::new();
+        self.for_each_guarded_flow(|key, flow| {
+            if flow.judged & judged::VERDICT == judged::DENIED {
+                return Ok(());
+            }
+            let (state, idle_for) = liveness(key, flow, now)?;
+            let is_out = flow.judged & judged::DIRECTION == direction::OUT;
+            let is_client = !is_out && flow.judged & judged::ENDPOINT == 0;
+            let age = match state {
+                _ if !is_live(state, idle_for, idle) || is_client && open.len() >= OPENINGS_SIZE as usize => {
+                    return Ok(());
+                }
+                FlowState::Established => Duration::ZERO,
+                FlowState::Stream => idle_for,
+                _ => return Ok(()),
+            };
+            let raw = abi::Opening {
+                device: key.vni,
+                peer: flow.address,
+                port: if is_out { key.destination_port } else { key.source_port },
+                protocol: key.protocol,
+                judged: flow.judged & !outcome::BITS,
+            };
+            let least = open.entry(decode(&raw)?).or_insert(age);
+            *least = age.min(*least);
+            Ok(())
+        })?;
+        Ok(open)
+    }
+}
+
+fn decode(raw: &abi::Opening) -> Result<Opening> {
     let address = IpAddr::decode(&raw.peer)?;
     let known = (!raw.peer.is_none()).then_some(address);
     Ok(Opening {
@@ -89,7 +140,12 @@ fn decode(raw: &abi::Opening, count: u64) -> Result<Opening> {
             judged::AUDITED => Verdict::Audited,
             _ => Verdict::Denied,
         },
-        count,
+        outcome: match raw.judged & outcome::BITS {
+            outcome::OPENED => Outcome::Opened,
+            outcome::REFUSED => Outcome::Refused,
+            _ => Outcome::Answered,
+        },
+        count: 0,
     })
 }
 
@@ -99,8 +155,9 @@ impl DataPath {
     /// # Errors
     /// A map cannot be opened.
     pub fn openings(&self) -> Result<Openings> {
-        let lost = Map::Array(tables::duplicate(&self.ebpf, OPENINGS_LOST)?).try_into()?;
-        Ok(Openings { counts: tables::duplicate(&self.ebpf, OPENINGS)?, lost })
+        let map = |name| tables::duplicate(&self.ebpf, name);
+        let lost = Map::Array(map(OPENINGS_LOST)?).try_into()?;
+        Ok(Openings { counts: map(OPENINGS)?, lost })
     }
 
     /// Has a connection judged that was open before its device was guarded.

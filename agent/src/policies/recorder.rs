@@ -1,27 +1,26 @@
 //! Reads the connections that the data path has counted, gives their ends the names that a rule would use, and stores the totals.
 
 use std::collections::VecDeque;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay_api::model::{Attachment, Direction, NetworkId, NodeId, Peer};
+use overlay_api::model::Direction;
 use overlay_api::{Event, Verdict};
-use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
-use overlay_core::datapath::reconcile::desired::{GuardedContainer, container_id};
+use overlay_core::config::FlowTimeouts;
 use overlay_core::diagnosis::denial;
-use overlay_core::policies::{Identity, OtherEnd, Talk, TalkLedger, TalkReport};
+use overlay_core::policies::{TalkLedger, TalkReport};
 use overlayd_cluster::store::{Key, Store};
-use overlayd_kernel::bpf::{NamedAddresses, Opening, OpeningPeer, Openings};
+use overlayd_kernel::bpf::{NamedAddresses, Observer, Opening, OpeningPeer, Openings};
 use overlayd_kernel::clock;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tracing::warn;
+use tracing::{debug, warn};
 
+use super::ends::{Ends, Moment};
 use crate::datapath::events::Events;
 use crate::node::state::AgentState;
 
@@ -29,10 +28,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long after a change the ends of connections are still looked for in the state before it, and in how many states at most.
 const MEMORY: Duration = Duration::from_secs(3);
 const MAX_MOMENTS: usize = 64;
+/// In how many readings the ends of a connection are looked for.
+const MAX_READINGS: u8 = 10;
 /// How long a new kind of connection may wait to be stored, and how long new counts may.
 const SAVE_NEWS: Duration = Duration::from_secs(2);
 const SAVE_COUNTS: Duration = Duration::from_secs(300);
-/// How often old records and names are forgotten.
+/// How often open connections are looked for, and old records are forgotten.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Who has talked to whom, of the containers that policies select. The recorder fills and stores it, the gateway adds the
@@ -44,40 +45,42 @@ pub(crate) struct Recorder {
     ledger: Ledger,
     /// Gets the connections that a policy in audit mode would deny.
     events: Arc<Events>,
-    openings: Openings,
-    named: Arc<NamedAddresses>,
+    source: Source,
     store: Store,
+    /// The connections of which an end is not known yet, each with the number of its next reading.
+    waiting: Vec<(Opening, u8)>,
     /// The latest come first. A container may have gone by the time its connections are read.
     moments: VecDeque<Moment>,
     swept: Instant,
     saved: Instant,
 }
 
-/// The containers of the cluster at one moment.
-struct Moment {
-    me: NodeId,
-    state: Arc<AgentState>,
-    intent: Arc<Intent>,
-    view: Arc<View>,
-    /// When the next one began.
-    ended: Option<Instant>,
+/// What the recorder reads in the kernel.
+pub(crate) struct Source {
+    pub(crate) openings: Openings,
+    pub(crate) named: Arc<NamedAddresses>,
+    pub(crate) observer: Arc<Observer>,
+    pub(crate) idle: FlowTimeouts,
 }
 
 impl Recorder {
     /// Continues with the records of an earlier run.
-    pub(crate) fn new(
-        ledger: Ledger,
-        events: Arc<Events>,
-        openings: Openings,
-        named: Arc<NamedAddresses>,
-        store: Store,
-    ) -> Self {
+    pub(crate) fn new(ledger: Ledger, events: Arc<Events>, source: Source, store: Store) -> Self {
         match store.get::<TalkReport>(Key::Talks) {
             Ok(stored) => *ledger.lock() = stored.unwrap_or_default().into(),
             Err(error) => warn!(%error, "the recorded connections of containers are lost"),
         }
         let now = Instant::now();
-        Self { ledger, events, openings, named, store, moments: VecDeque::new(), swept: now, saved: now }
+        Self {
+            ledger,
+            events,
+            source,
+            store,
+            waiting: Vec::new(),
+            moments: VecDeque::new(),
+            swept: now,
+            saved: now,
+        }
     }
 
     /// Records until `stop` completes.
@@ -143,17 +146,19 @@ impl Recorder {
     }
 
     fn step(&mut self, is_last: bool) -> Result<()> {
-        if self.moments.iter().any(|it| !it.state.local.guarded.containers.is_empty()) {
-            let (openings, lost) = self.openings.take()?;
-            self.ledger.lock().add_lost(lost);
-            block_in_place(|| openings.iter().for_each(|opening| self.record(opening)));
+        let has_guards = self.moments.iter().any(|it| !it.state.local.guarded.containers.is_empty());
+        if has_guards {
+            block_in_place(|| self.record_openings(is_last))?;
+        } else {
+            self.waiting.clear();
         }
         self.moments.retain(|it| it.ended.is_none_or(|ended| ended.elapsed() < MEMORY));
         if let Some(now) = self.moments.front().filter(|_| self.swept.elapsed() > SWEEP_INTERVAL) {
             self.swept = Instant::now();
+            if has_guards {
+                block_in_place(|| self.keep_open_ones(&now.intent))?;
+            }
             self.follow(now);
-            let is_kept = |id| now.state.attachments.values().any(|it| container_id(&it.netns) == id);
-            block_in_place(|| self.named.sweep(is_kept));
         }
         let waited = self.saved.elapsed();
         let unsaved =
@@ -165,98 +170,56 @@ impl Recorder {
         Ok(())
     }
 
-    fn record(&self, opening: &Opening) {
-        if self.try_to_record(opening).is_none() {
-            self.ledger.lock().add_lost(opening.count);
-        }
-    }
-
-    fn try_to_record(&self, opening: &Opening) -> Option<()> {
-        let Opening { device, direction, peer, ports, verdict, count } = *opening;
-        let Moment { intent, state, me, .. } = self.moments.front()?;
-        let (container, attachment) = self.moments.iter().find_map(|moment| moment.container(device))?;
-        let (owner, names);
-        let others = match peer {
-            OpeningPeer::Endpoint(address) => {
-                owner = self.moments.iter().find_map(|it| it.owner(attachment.endpoint.network, address))?;
-                vec![match &owner {
-                    Owner::Host => OtherEnd::Host(Some(address)),
-                    Owner::Container(identity) => OtherEnd::Endpoint(identity, address),
-                }]
-            }
-            OpeningPeer::Host(address) => vec![OtherEnd::Host(address)],
-            OpeningPeer::Outside(address) => {
-                names = address.and_then(|it| self.named.names(container.id(), it)).filter(|it| it.opens);
-                // Nothing tells which of the names of an address the container has meant.
-                let named =
-                    names.iter().flat_map(|it| &it.names).map(|name| OtherEnd::Outside(address, Some(name)));
-                named.chain(names.is_none().then_some(OtherEnd::Outside(address, None))).collect()
-            }
-        };
-        for other in others {
-            let bridge = match other {
-                OtherEnd::Outside(Some(address), None) if direction == Direction::Out => {
-                    state.local.guarded.bridge_subnets.iter().find(|subnet| subnet.contains(&address))
+    /// A container may connect before the nodes know who it is. Its connections wait for that during a few readings.
+    fn record_openings(&mut self, is_last: bool) -> Result<()> {
+        let (openings, lost) = self.source.openings.take()?;
+        self.ledger.lock().add_lost(lost);
+        let waiting = std::mem::take(&mut self.waiting);
+        for (opening, readings) in waiting.into_iter().chain(openings.into_iter().map(|it| (it, 1))) {
+            let may_wait = readings < MAX_READINGS && !is_last;
+            match Ends::find(&self.moments, &opening, &self.source.named) {
+                Some(ends) if ends.are_complete() || !may_wait => self.record(&opening, &ends),
+                _ if may_wait => self.waiting.push((opening, readings + 1)),
+                _ => {
+                    debug!(?opening, "an end of these connections is unknown");
+                    self.ledger.lock().add_lost(opening.count);
                 }
-                _ => None,
-            };
-            let peer =
-                bridge.map_or_else(|| other.as_peer(), |subnet| Peer::Subnet(*subnet, Default::default()));
-            let talk = Talk { direction, peer, ports: Some(ports) };
-            if verdict == Verdict::Audited && count > 0 {
-                let event = denial::audit_event(
-                    clock::unix_ms(),
-                    intent,
-                    &container.identity,
-                    &attachment.endpoint,
-                    &talk,
-                );
-                self.events.publish(vec![Event {
-                    hostname: Some(intent.hostname(*me)),
-                    count: Some(count),
-                    ..event
-                }]);
             }
-            self.ledger.lock().add(
-                intent,
-                container.identity.clone(),
-                talk,
-                (verdict, count),
-                clock::unix_seconds(),
-            );
         }
-        Some(())
-    }
-}
-
-/// Who has an address of a network.
-enum Owner {
-    Host,
-    Container(Identity),
-}
-
-impl Moment {
-    /// The container with this device, and the device's endpoint. For a device on a bridge, that is any of its endpoints.
-    fn container(&self, device: u32) -> Option<(&GuardedContainer, &Attachment)> {
-        self.state.local.guarded.containers.iter().find_map(|it| {
-            let is_on_bridge = it.bridges.iter().any(|port| port.ifindex == device);
-            Some((it, it.endpoints.get(&device).or(it.endpoints.values().next().filter(|_| is_on_bridge))?))
-        })
+        Ok(())
     }
 
-    /// Finds out whose an address is.
-    fn owner(&self, network: NetworkId, address: IpAddr) -> Option<Owner> {
-        let (own, mut all) =
-            (&self.state.attachments, self.view.endpoints_with(self.me, &self.state.attachments));
-        let multicast = &self.intent.networks.typed(self.intent.networks.get(&network)?.id).multicast;
-        let found = all.find(|(_, it)| {
-            let further = multicast.iter().flat_map(|multicast| multicast.further_addresses(it));
-            it.network == network && it.addresses().chain(further).any(|own| own == address)
-        })?;
-        if found.1.is_of_host() {
-            return Some(Owner::Host);
+    fn record(&self, opening: &Opening, ends: &Ends<'_>) {
+        let Moment { intent, me, .. } = ends.now;
+        let identity = &ends.container.identity;
+        let is_new = opening.count > 0;
+        if let (Direction::Out, OpeningPeer::Outside(Some(address))) = (opening.direction, opening.peer)
+            && is_new
+            && opening.verdict != Verdict::Denied
+        {
+            self.source.named.note_use(ends.container.id(), address);
         }
-        let identity = Identity::of_container(found, (self.me, own), &self.intent, &self.view);
-        Some(Owner::Container(identity.through(found.1, &self.intent)))
+        for sighting in ends.sightings(opening) {
+            if opening.verdict == Verdict::Audited && is_new {
+                let talk = sighting.talk(intent);
+                let event = denial::audit_event(clock::unix_ms(), intent, identity, ends.endpoint, &talk);
+                let hostname = Some(intent.hostname(*me));
+                self.events.publish(vec![Event { hostname, count: Some(opening.count), ..event }]);
+            }
+            self.ledger.lock().add(intent, identity, &sighting, clock::unix_seconds());
+        }
+    }
+
+    /// The connections of a pool or of a replication may stay open for longer than a record lasts.
+    fn keep_open_ones(&self, intent: &Intent) -> Result<()> {
+        let Source { observer, idle, named, .. } = &self.source;
+        for (opening, age) in observer.still_open(idle)? {
+            let Some(ends) = Ends::find(&self.moments, &opening, named) else { continue };
+            let at = clock::unix_seconds().saturating_sub(age.as_secs());
+            for sighting in ends.sightings(&opening) {
+                self.ledger.lock().keep_open(intent, &ends.container.identity, &sighting, at);
+            }
+        }
+        Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use overlay_api::Connections;
 use overlay_api::model::{Node, Selector};
 use overlay_api::text::list;
-use overlay_core::policies::{TalkReport, merge};
+use overlay_core::policies::{TalkReport, merge, odd_name_warnings};
 use overlayd_cluster::peers::table::TALKS;
 use overlayd_cluster::peers::wire::TalksRequest;
 use overlayd_kernel::clock;
@@ -17,7 +17,8 @@ const MAX_NAMED: usize = 5;
 pub(crate) async fn connections(member: &MemberHandle, selector: &Selector) -> Connections {
     let (reports, warnings) = reports(member, selector).await;
     let mut connections = Connections::default();
-    (connections.connections, connections.warnings) = (merge(&reports, clock::unix_seconds()), warnings);
+    connections.connections = merge(&reports, clock::unix_seconds());
+    connections.warnings = warnings.into_iter().chain(odd_name_warnings(&reports)).collect();
     connections
 }
 

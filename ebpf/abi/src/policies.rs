@@ -23,7 +23,8 @@ pub mod map {
         NAMED;
         /// [`super::Guard::container`] to [`super::Limit`].
         LIMITS;
-        /// [`super::Opening`] to a number of connections (`u64`). The agent removes what it has read.
+        /// [`super::Opening`] to a number of connections (`u64`). The agent removes what it has read. The entry for the device 0
+        /// counts the [`CLIENT_OPENINGS`].
         OPENINGS;
         /// Array of one `u64`: the connections for which that map had no room.
         OPENINGS_LOST;
@@ -37,6 +38,8 @@ pub mod map {
     pub const NAMED_SIZE: u32 = 1 << 18;
     /// Kinds of connections between two readings.
     pub const OPENINGS_SIZE: u32 = 8192;
+    /// How many of them may have the address of a client that is no endpoint. Anybody can send from any number of addresses.
+    pub const CLIENT_OPENINGS: u64 = 2048;
 }
 
 /// Who opens a connection. These are also indices of arrays.
@@ -78,6 +81,18 @@ pub mod judged {
     pub const AUDITED: u8 = 0x20;
     /// A verdict: it is dropped.
     pub const DENIED: u8 = 0x30;
+}
+
+/// Further bits of [`Opening::judged`], which never has [`judged::GUESSED`]: how far the connections have come.
+pub mod outcome {
+    /// The bits.
+    pub const BITS: u8 = 0x80 | super::judged::GUESSED;
+    /// The server has answered. The programs of 0.2.0 count all connections so.
+    pub const ANSWERED: u8 = 0;
+    /// The first packet was seen.
+    pub const OPENED: u8 = 0x80;
+    /// An ICMP error has come back.
+    pub const REFUSED: u8 = BITS;
 }
 
 /// A hash that stands for a set of policies, or of the other ends of rules. It is aligned like the words around it.
@@ -183,13 +198,14 @@ shared! {
     Opening: 24 {
         /// The index of the guarded device.
         device: u32 = 0,
-        /// The other end. For a virtual address, it is the backend. Clients that are no endpoints have [`Address::NONE`].
+        /// The other end. For a virtual address, it is the backend. Clients beyond [`map::CLIENT_OPENINGS`] have
+        /// [`Address::NONE`].
         peer: Address = 4,
         /// The server's port, if the protocol has ports.
         port: u16 = 20,
         /// See [`RuleKey::protocol`].
         protocol: u8 = 22,
-        /// See [`judged`].
+        /// See [`judged`] and [`outcome`].
         judged: u8 = 23,
     }
 
@@ -208,7 +224,8 @@ shared! {
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct Named {
-    /// Until when they allow new connections, in seconds since the host's boot.
+    /// Until when they allow new connections, in seconds since the host's boot. The agent writes times that lie decades ahead for the
+    /// addresses that only it may close.
     pub expires: u32,
     /// The hashes of the names and of the wildcards that match them. A 0 ends the list.
     pub ids: [u32; MAX_NAME_IDS],

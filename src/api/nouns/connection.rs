@@ -30,7 +30,7 @@ pub struct Connections {
     pub warnings: Vec<String>,
 }
 
-/// All connections from one client to one port of a server. Replicas count as one.
+/// All connections from one client to one port of a server. Replicas count as one, and so do the clients outside with one verdict.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Connection {
@@ -48,12 +48,28 @@ pub struct Connection {
     pub per_minute: f64,
     /// When the latest was opened, in seconds since the Unix epoch.
     pub last_seen: u64,
+    /// The addresses of the clients, if `from` is `outside`. A last item `outside` stands for further ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<Peer>,
+    /// Whether all of them were refused, or have got no answer that they needed.
+    #[serde(default)]
+    pub is_unanswered: bool,
 }
 
 impl Connection {
     /// Makes one that has not been counted yet.
     pub const fn new(from: Peer, to: Peer, port: Option<Ports>) -> Self {
-        Self { from, to, port, verdict: Verdict::Allowed, count: 0, per_minute: 0.0, last_seen: 0 }
+        Self {
+            from,
+            to,
+            port,
+            verdict: Verdict::Allowed,
+            count: 0,
+            per_minute: 0.0,
+            last_seen: 0,
+            clients: Vec::new(),
+            is_unanswered: false,
+        }
     }
 }
 

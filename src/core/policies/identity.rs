@@ -61,6 +61,22 @@ impl Identity {
         identity
     }
 
+    /// What a [workload](Self::workload) tells of its containers.
+    pub(super) fn of_workload(workload: &Selector) -> Self {
+        let mut identity = Self::default();
+        for term in workload.terms().filter(|term| !term.is_negated) {
+            let Some(value) = term.values.first().cloned() else { continue };
+            match &term.key {
+                SelectorKey::Project => identity.project = Some(value),
+                SelectorKey::Service => identity.services.push(value),
+                SelectorKey::Name => identity.names.push(value),
+                SelectorKey::Tag(key) => drop(identity.tags.insert(key.clone(), value)),
+                _ => {}
+            }
+        }
+        identity
+    }
+
     /// This node's containers, each with its endpoints.
     pub fn of_local<'a>(
         attachments: impl IntoIterator<Item = &'a Attachment>,
@@ -151,7 +167,11 @@ impl Identity {
         let service = self.services.first().map(|service| Term::is(SelectorKey::Service, service));
         let project = self.project.iter().map(|project| Term::is(SelectorKey::Project, project));
         let tags = self.tags.iter().filter(|(key, value)| is_value(key) && is_value(value));
-        let by_tags = tags.map(|(key, value)| Term::is(SelectorKey::Tag(key.clone()), value)).collect();
+        let by_tags: Selector =
+            tags.map(|(key, value)| Term::is(SelectorKey::Tag(key.clone()), value)).collect();
+        // Without one of its tags, the selector would also match containers that differ in that one.
+        let is_exact = by_tags.terms().count() == self.tags.len() || self.names.is_empty();
+        let by_tags = if is_exact { by_tags } else { Selector::default() };
         let is_usable =
             |it: &Selector| it.terms().next().is_some() && it.to_string().len() <= Selector::MAX_LENGTH / 2;
         let found = [project.chain(service).collect(), by_tags].into_iter().find(is_usable);
@@ -160,10 +180,9 @@ impl Identity {
         })
     }
 
-    /// Whether a container without a service has this selector as its workload, and would share it with this one.
-    pub(super) fn is_mistaken_for(&self, workload: &Selector) -> bool {
-        let is_by_tags = workload.terms().any(|term| matches!(term.key, SelectorKey::Tag(_)));
-        is_by_tags && !self.services.is_empty() && self.matches(workload) == Some(true)
+    /// Whether Docker has told all of it.
+    pub const fn is_complete(&self) -> bool {
+        !self.is_incomplete
     }
 
     /// The same without the names that tell replicas apart, unless they are among `used`.

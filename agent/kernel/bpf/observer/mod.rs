@@ -17,7 +17,7 @@ use overlay_abi::map::{
     BACKENDS, COUNTERS, ENDPOINTS, FLOW_ENTRIES, FLOW_SHARES, FLOW_TABLE, FLOWS_REFUSED, SERVICE_DROPS,
     SERVICES,
 };
-use overlay_abi::services::{Counter, scope};
+use overlay_abi::services::{Counter, Flow, FlowKey, scope};
 use overlay_api::Counts;
 use overlay_api::model::ServiceId;
 use overlay_core::config::FlowTimeouts;
@@ -214,6 +214,14 @@ impl Observer {
         let mut deleted = 0;
         self.for_each_entry(|entry, flow| deleted += usize::from(is_selected(&flow) && entry.delete()))?;
         Ok(deleted)
+    }
+
+    /// Calls `visit` for every flow of a policy, also for expired ones.
+    pub(super) fn for_each_guarded_flow(&self, mut visit: impl FnMut(&FlowKey, &Flow) -> Result<()>) -> Result<()> {
+        flow_table::for_each_entry(&self.maps().flows, |entry| {
+            let (key, flow) = entry.read();
+            if key.scope == scope::GUARDED { visit(&key, &flow) } else { Ok(()) }
+        })
     }
 
     fn for_each_entry(&self, mut visit: impl FnMut(&flow_table::Entry<'_>, FlowEntry)) -> Result<()> {

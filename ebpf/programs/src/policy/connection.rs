@@ -11,7 +11,7 @@ use overlay_packet::transport::tcp;
 use overlay_packet::{ethernet, ip};
 
 use super::socket::{self, Socket};
-use super::{OWN, ends, rules};
+use super::{OWN, ends, openings, rules};
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::transport::{Part, Transport};
@@ -105,6 +105,9 @@ extern "C" fn follow_connection(device: u32, way: u32) -> u32 {
         found.flow.judged = packet.flow.judged;
     }
     if found.judged & judged::VERDICT != judged::DENIED {
+        if openings::may_be_answer(found, &packet.transport) {
+            openings::count_answer(found, way);
+        }
         // The container counts as the server, whoever has opened the connection: it is the other end that may vanish.
         flow::track_either(found, &packet.transport, way as u8 & judged::DIRECTION == direction::OUT);
     } else if found.judged & judged::GUESSED != 0 {

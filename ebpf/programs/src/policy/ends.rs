@@ -4,6 +4,7 @@
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
+use overlay_abi::policies::{direction, judged};
 use overlay_packet::transport::{self, tcp};
 use overlay_packet::{ethernet, icmp, ip};
 
@@ -25,6 +26,17 @@ pub fn read(ctx: &TcContext, packet: &mut PacketContext, device: u32) -> Result<
     }
     fragment::store_ports(packet, device | OF_DEVICE);
     Ok(())
+}
+
+/// The protocol and the server's port of the context's key and flow, as rules have them.
+#[inline(always)]
+pub fn service(packet: &PacketContext) -> (u8, u16) {
+    let key = &packet.key;
+    let is_out = packet.flow.judged & judged::DIRECTION == direction::OUT;
+    match key.protocol {
+        ip::protocol::ICMP | ip::protocol::ICMPV6 => (ip::protocol::ICMP, 0),
+        protocol => (protocol, if is_out { key.destination_port } else { key.source_port }),
+    }
 }
 
 /// Whether a packet that has been read keeps the link working: ARP, Neighbour Discovery, or a report of multicast groups.

@@ -4,7 +4,8 @@
 //! | module | does |
 //! |---|---|
 //! | `connection` | finds a packet's connection, and remembers its verdict |
-//! | `rules` | judges a connection, and counts it for the agent |
+//! | `rules` | judges a connection |
+//! | `openings` | counts connections and their answers for the agent |
 //! | `socket` | asks the container's kernel about a connection without a flow |
 //! | `ends` | reads the ends of a connection from any packet |
 //! | `bandwidth` | drops what exceeds a container's limit |
@@ -12,6 +13,7 @@
 mod bandwidth;
 pub mod connection;
 mod ends;
+mod openings;
 mod rules;
 mod socket;
 

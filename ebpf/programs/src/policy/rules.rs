@@ -1,17 +1,16 @@
 //! Judges a connection by the rules that the agent has compiled. That takes a few lookups, however many rules there are.
 
-use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
+use aya_ebpf::bindings::BPF_F_NO_PREALLOC;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
-use aya_ebpf::maps::{Array, HashMap};
 use overlay_abi::Address;
-use overlay_abi::policies::map::{NAMED_SIZE, OPENINGS_SIZE, TRIE_SIZE};
+use overlay_abi::policies::map::{NAMED_SIZE, TRIE_SIZE};
 use overlay_abi::policies::{
-    ANYBODY, Class, ClassKey, Guard, Id, NAME_LIFETIME, Named, NamedKey, Opening, RuleKey, direction,
+    ANYBODY, Class, ClassKey, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, direction,
     id_of_name, judged, mode,
 };
-use overlay_packet::ip;
 
+use super::{ends, openings};
 use crate::atomic;
 use crate::clock::SECOND;
 use crate::packet::context::{self, PacketContext};
@@ -22,10 +21,6 @@ static CLASSES: LpmTrie<ClassKey, Class> = LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_P
 static RULES: LpmTrie<RuleKey, u32> = LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static NAMED: LpmTrie<NamedKey, Named> = LpmTrie::pinned(NAMED_SIZE, BPF_F_NO_PREALLOC);
-#[map]
-static OPENINGS: HashMap<Opening, u64> = HashMap::pinned(OPENINGS_SIZE, BPF_F_NO_PREALLOC);
-#[map]
-static OPENINGS_LOST: Array<u64> = Array::pinned(1, 0);
 
 /// Gives the flow in the spare context its verdict, and tells the agent of the connection. See
 /// [`crate::packet::global`].
@@ -54,7 +49,7 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
     };
     (packet.flow.judged, packet.flow.generation) = (packet.flow.judged | verdict, generation);
     if before & judged::GUESSED == 0 && guard.is_recorded != 0 {
-        count(packet, verdict != before & judged::VERDICT);
+        openings::count_judged(packet, verdict != before & judged::VERDICT);
     }
     1
 }
@@ -83,7 +78,7 @@ fn allows(guard: &Guard, peer: &Id) -> bool {
 #[inline(never)]
 extern "C" fn has_rule(subject0: u32, subject1: u32, peer0: u32, peer1: u32) -> bool {
     let Some(packet) = context::spare() else { return false };
-    let ((protocol, port), direction) = (service(packet), packet.flow.judged & judged::DIRECTION);
+    let ((protocol, port), direction) = (ends::service(packet), packet.flow.judged & judged::DIRECTION);
     let (subject, peer) = ([subject0, subject1], [peer0, peer1]);
     RULES.get(&whole(RuleKey { subject, peer, direction, protocol, port: port.to_be_bytes() })).is_some()
 }
@@ -110,39 +105,6 @@ fn has_allowed_name(guard: &Guard, packet: &mut PacketContext, is_new: bool) -> 
         }
     }
     false
-}
-
-/// The protocol and the server's port, as rules have them.
-#[inline(always)]
-fn service(packet: &PacketContext) -> (u8, u16) {
-    let key = &packet.key;
-    let is_out = packet.flow.judged & judged::DIRECTION == direction::OUT;
-    match key.protocol {
-        ip::protocol::ICMP | ip::protocol::ICMPV6 => (ip::protocol::ICMP, 0),
-        protocol => (protocol, if is_out { key.destination_port } else { key.source_port }),
-    }
-}
-
-/// One that is judged as before adds nothing. It still makes an entry, because the agent's record may have ended with a former policy.
-#[inline(never)]
-fn count(packet: &PacketContext, is_new: bool) {
-    let (judged, address) = (packet.flow.judged, &packet.flow.address);
-    let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;
-    // Others on a bridge send these to everybody.
-    if is_client && packet.key.source.is_multicast_or_broadcast() {
-        return;
-    }
-    let (protocol, port) = service(packet);
-    let peer = if is_client { Address::NONE } else { address.copy_by_words() };
-    let opening = Opening { device: packet.key.vni, peer, port, protocol, judged };
-    let counter = OPENINGS.get_ptr_mut(&opening).or_else(|| {
-        let _ = OPENINGS.insert(&opening, 0, BPF_NOEXIST.into());
-        OPENINGS.get_ptr_mut(&opening).or_else(|| OPENINGS_LOST.get_ptr_mut(0))
-    });
-    if let Some(counter) = counter {
-        // SAFETY: the entry stays until the program ends.
-        atomic::add(unsafe { &mut *counter }, is_new.into());
-    }
 }
 
 #[inline(always)]

@@ -36,7 +36,7 @@ Examples:
 
 impl Filtered for Connection {
     const KEYS: &[Key<Self>] = &[
-        Key("from", Peer, |connection| texts([&connection.from])),
+        Key("from", Peer, |connection| texts([&connection.from].into_iter().chain(&connection.clients))),
         Key("to", Peer, |connection| texts([&connection.to])),
         Key("port", Whole, |connection| texts(connection.port)),
         Key("verdict", Word(&["allowed", "would-deny", "denied"]), |connection| texts([connection.verdict])),
@@ -70,12 +70,20 @@ pub(crate) fn run(
     })
 }
 
+/// The table has room for the addresses of a few clients outside.
+fn client(Connection { from, clients, .. }: &Connection) -> String {
+    match &clients[..] {
+        [_] | [_, _] if !clients.contains(from) => format!("{from} ({})", texts(clients).join(", ")),
+        _ => from.to_string(),
+    }
+}
+
 fn cells(connection: &Connection) -> [String; 7] {
     [
-        connection.from.to_string(),
+        client(connection),
         connection.to.to_string(),
         connection.port.map_or_else(|| "lookup".to_owned(), |port| port.to_string()),
-        connection.verdict.to_string(),
+        format!("{}{}", connection.verdict, if connection.is_unanswered { ", no answer" } else { "" }),
         format!("{:.0}", connection.per_minute),
         connection.count.to_string(),
         ago(connection.last_seen),

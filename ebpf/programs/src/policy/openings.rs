@@ -1,0 +1,107 @@
+//! Counts connections for the agent, and tells it which of them have got an answer. Nothing here decides what becomes of a packet.
+
+use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::{Array, HashMap};
+use overlay_abi::Address;
+use overlay_abi::policies::map::{CLIENT_OPENINGS, OPENINGS_SIZE};
+use overlay_abi::policies::{Opening, direction, judged, outcome};
+use overlay_abi::services::{Flow, state};
+use overlay_packet::ip;
+use overlay_packet::transport::tcp;
+
+use super::ends;
+use crate::atomic;
+use crate::packet::context::{self, PacketContext};
+use crate::packet::transport::{Part, Transport};
+use crate::state::flow_table::Found;
+
+#[map]
+static OPENINGS: HashMap<Opening, u64> = HashMap::pinned(OPENINGS_SIZE, BPF_F_NO_PREALLOC);
+#[map]
+static OPENINGS_LOST: Array<u64> = Array::pinned(1, 0);
+
+/// Counts the connection in the context, which has just got its verdict. One that is judged as before adds nothing. It still makes an
+/// entry, because the agent's record may have ended with a former policy.
+#[inline(always)]
+pub(super) fn count_judged(packet: &PacketContext, is_new: bool) {
+    let is_established = packet.key.protocol == ip::protocol::TCP && state::is_living(packet.flow.state);
+    count(packet, if is_established { outcome::ANSWERED } else { outcome::OPENED }, is_new);
+}
+
+/// Spares the packets of established connections and of streams the call of [`count_answer`].
+#[inline(always)]
+pub(super) fn may_be_answer(flow: &Flow, transport: &Transport) -> bool {
+    flow.state != state::ESTABLISHED
+        || transport.part == Part::Quoted
+        || matches!(transport.protocol, ip::protocol::ICMP | ip::protocol::ICMPV6)
+}
+
+/// Tells the agent if the packet in the spare context shows that the server of its flow has answered or refused. `way` has the packet's
+/// direction. See [`crate::packet::global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub(super) extern "C" fn count_answer(found: *mut Found, way: u32) -> bool {
+    // SAFETY: the caller passes a reference. The verifier demands the check for null.
+    let (Some(found), Some(packet)) = (unsafe { found.as_ref() }, context::spare()) else { return false };
+    let transport = &packet.transport;
+    let is_error = transport.part == Part::Quoted;
+    let is_telling = if transport.protocol == ip::protocol::TCP && !is_error {
+        // Only the end of the handshake counts, which neither a scanner nor a forged client reaches.
+        found.state == state::SYN && transport.flags & (tcp::SYN | tcp::RST) == 0
+    } else {
+        (found.judged ^ way as u8) & judged::DIRECTION != 0
+    };
+    if !is_telling
+        || found.judged & judged::GUESSED != 0
+        || super::guard(packet.key.vni).is_none_or(|guard| guard.is_recorded == 0)
+    {
+        return false;
+    }
+    packet.flow.address = found.address.copy_by_words();
+    packet.flow.judged = found.judged;
+    count(packet, if is_error { outcome::REFUSED } else { outcome::ANSWERED }, false);
+    true
+}
+
+#[inline(never)]
+fn count(packet: &PacketContext, outcome: u8, is_new: bool) {
+    let judged = packet.flow.judged | outcome;
+    let is_client = judged & (judged::DIRECTION | judged::ENDPOINT) == direction::IN;
+    // Others on a bridge send these to everybody.
+    if is_client && packet.key.source.is_multicast_or_broadcast() {
+        return;
+    }
+    let (protocol, port) = ends::service(packet);
+    let peer = packet.flow.address.copy_by_words();
+    let mut opening = Opening { device: packet.key.vni, peer, port, protocol, judged };
+    if is_client && OPENINGS.get_ptr(&opening).is_none() && !take_place_for_client() {
+        opening.peer = Address::NONE;
+    }
+    if let Some(counter) = counter(&opening).or_else(|| OPENINGS_LOST.get_ptr_mut(0)) {
+        // SAFETY: the entry stays until the program ends.
+        atomic::add(unsafe { &mut *counter }, is_new.into());
+    }
+}
+
+/// Returns whether another entry may have the address of a client. A program can use no further map for that number. See
+/// [`crate::packet::global`].
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn take_place_for_client() -> bool {
+    let Some(taken) = counter(&Opening::default()) else { return false };
+    // SAFETY: the entry stays until the program ends.
+    let taken = unsafe { &mut *taken };
+    let has_room = *taken < CLIENT_OPENINGS;
+    atomic::add(taken, has_room.into());
+    has_room
+}
+
+/// `None` if the map is full.
+#[inline(always)]
+fn counter(opening: &Opening) -> Option<*mut u64> {
+    OPENINGS.get_ptr_mut(opening).or_else(|| {
+        let _ = OPENINGS.insert(opening, 0, BPF_NOEXIST.into());
+        OPENINGS.get_ptr_mut(opening)
+    })
+}

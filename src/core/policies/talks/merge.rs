@@ -1,0 +1,85 @@
+//! Adds the records of all nodes up, as `overlayctl connections` and the dashboard show them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::Connection;
+use overlay_api::model::Peer;
+
+use super::record::{Fate, TalkReport};
+use super::seen::{Seen, seen};
+
+/// Adds the reports of the nodes up. A connection that both of its ends have counted counts once. The clients outside of one port are
+/// one connection for each verdict.
+pub fn merge(reports: &[TalkReport], now: u64) -> Vec<Connection> {
+    let mut ends = BTreeMap::new();
+    for it in seen(reports) {
+        let (client, server) = it.ends();
+        let apart = it.talk.is_from_outside().then_some(it.tally.verdict);
+        let client = if apart.is_some() { Peer::Outside } else { client };
+        ends.entry((client, server, it.talk.ports, apart, it.talk.direction))
+            .or_insert_with(Vec::new)
+            .push(it);
+    }
+    let mut all = Vec::from_iter(
+        ends.into_iter()
+            .map(|((from, to, port, ..), talks)| sum(Connection::new(from, to, port), &talks, now)),
+    );
+    all.dedup_by(|server, client| {
+        let is_same = client.from != Peer::Outside
+            && (&server.from, &server.to, server.port) == (&client.from, &client.to, client.port);
+        if is_same {
+            client.verdict = client.verdict.max(server.verdict);
+            client.count = client.count.max(server.count);
+            client.per_minute = client.per_minute.max(server.per_minute);
+            client.last_seen = client.last_seen.max(server.last_seen);
+            client.is_unanswered &= server.is_unanswered;
+        }
+        is_same
+    });
+    without_plain_lookups(all)
+}
+
+/// A line for each name that a workload has looked up, and that no rule can spell.
+pub fn odd_name_warnings(reports: &[TalkReport]) -> BTreeSet<String> {
+    let containers = reports.iter().flat_map(|report| &report.containers);
+    let names = containers.flat_map(|it| it.odd_names.keys().map(|name| (it.identity.workload(), name)));
+    names
+        .map(|(workload, name)| {
+            format!("no rule can allow {workload} to look up the very name {name:?} alone")
+        })
+        .collect()
+}
+
+fn sum(mut sum: Connection, talks: &[Seen<'_>], now: u64) -> Connection {
+    for Seen { tally, .. } in talks {
+        if (tally.last, tally.verdict) > (sum.last_seen, sum.verdict) {
+            sum.last_seen = tally.last;
+            sum.verdict = tally.verdict;
+        }
+        sum.count = sum.count.saturating_add(tally.count);
+        sum.per_minute += tally.per_minute(now);
+    }
+    sum.is_unanswered = talks.iter().all(|it| it.tally.fate(it.talk) == Fate::Failed);
+    let clients = talks.iter().filter(|it| it.talk.is_from_outside()).map(|it| it.talk.peer.clone());
+    sum.clients = Vec::from_iter(BTreeSet::from_iter(clients));
+    sum.clients.sort_by_key(|client| *client == Peer::Outside);
+    sum
+}
+
+/// The lookups of a name come before its connections, and say no more than these.
+fn without_plain_lookups(all: Vec<Connection>) -> Vec<Connection> {
+    let is_plain_lookup = |pair: &[Connection]| match pair {
+        [lookup, next] => {
+            lookup.port.is_none()
+                && (&lookup.from, &lookup.to) == (&next.from, &next.to)
+                && lookup.verdict <= next.verdict
+        }
+        _ => false,
+    };
+    let hidden = Vec::from_iter(all.windows(2).map(is_plain_lookup));
+    all.into_iter()
+        .zip(hidden.into_iter().chain([false]))
+        .filter(|(_, is_hidden)| !is_hidden)
+        .map(|(it, _)| it)
+        .collect()
+}

@@ -1,0 +1,206 @@
+//! The records that nodes store and send. Nodes of 0.2.0 read them too, and write them without the fields that have a default.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use overlay_api::Verdict;
+use overlay_api::model::{Direction, Peer, PortRange, Ports};
+use serde::{Deserialize, Serialize};
+
+use crate::policies::identity::Identity;
+use crate::policies::selection::is_group;
+
+const MINUTE: u64 = 60;
+/// A refusal counts until datagrams have gone on for so long without another one. Linux sends one a second.
+const REFUSAL_LASTS: u64 = 5;
+/// How many addresses of its other end a talk keeps.
+const MAX_ADDRESSES: usize = 8;
+
+/// What one node has recorded.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TalkReport {
+    pub(in crate::policies) containers: Vec<Watched>,
+    /// The connections that are missing in it.
+    pub lost: u64,
+}
+
+/// A container with its replicas on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::policies) struct Watched {
+    pub(in crate::policies) identity: Identity,
+    pub(in crate::policies) since: u64,
+    /// A talk may come several times. What has passed comes last, because 0.2.0 keeps only the last.
+    pub(in crate::policies) talks: Vec<(Talk, Tally)>,
+    /// The names that it has looked up and that no rule can spell, such as `*.example.com` itself, each with the last time.
+    #[serde(default)]
+    pub(in crate::policies) odd_names: BTreeMap<String, u64>,
+}
+
+/// The connections of a container with one peer on one port.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Talk {
+    /// Who opens them.
+    pub direction: Direction,
+    /// The other end. [`Peer::Outside`] stands for clients whose addresses were not kept.
+    pub peer: Peer,
+    /// The server's port; `None` for the lookups of a name.
+    pub ports: Option<Ports>,
+}
+
+/// What is known of the connections of a talk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::policies) struct Tally {
+    pub(super) verdict: Verdict,
+    pub(super) count: u64,
+    /// When the latest was opened.
+    pub(super) last: u64,
+    /// The counts in the minute of `last`, and in the one before.
+    minutes: [u64; 2],
+    /// When one was last found to be still open.
+    #[serde(default)]
+    pub(super) open: u64,
+    #[serde(default)]
+    answer: Answer,
+    /// Whether an audit has ever reported one.
+    #[serde(default)]
+    was_audited: bool,
+    #[serde(default)]
+    pub(in crate::policies) end: End,
+}
+
+/// Whether the server has answered.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Answer {
+    /// It has at least once, or the record does not tell.
+    #[default]
+    Given,
+    Missing,
+    /// It never has, and an ICMP error has come at this time.
+    Refused(u64),
+}
+
+/// What rules can ask of the other end, beyond its name as a peer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::policies) struct End {
+    /// The latest replica, if it is a container.
+    pub(in crate::policies) container: Option<Box<Identity>>,
+    /// The latest comes first.
+    pub(in crate::policies) addresses: Vec<IpAddr>,
+    /// Whether it is the container's own host.
+    pub(in crate::policies) is_host: bool,
+}
+
+/// What has become of the connections of a talk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::policies) enum Fate {
+    /// A policy has dropped them.
+    Denied,
+    /// They were refused, or have not got the answer that they need.
+    Failed,
+    /// They are datagrams that nobody has answered or refused, as those of syslog.
+    OneWay,
+    Answered,
+}
+
+impl Talk {
+    /// Whether its client is no endpoint, and is known by its address or not at all.
+    pub(in crate::policies) const fn is_from_outside(&self) -> bool {
+        matches!((self.direction, &self.peer), (Direction::In, Peer::Outside | Peer::Subnet(..)))
+    }
+
+    /// Whether it stands for many ports.
+    pub(in crate::policies) fn has_range(&self) -> bool {
+        self.ports.and_then(Ports::range).is_some_and(|range| range.first() != range.last())
+    }
+
+    /// Whether it stands for many names.
+    pub(in crate::policies) fn has_wildcard(&self) -> bool {
+        matches!(&self.peer, Peer::Dns(pattern) if pattern.as_str().starts_with('*'))
+    }
+
+    /// The members of a group answer a ping from their own addresses.
+    fn needs_answer(&self) -> bool {
+        let is_to_group = matches!(self.peer, Peer::Subnet(net, _) if is_group(net));
+        !is_to_group && self.ports.is_some_and(|it| matches!(it.protocol(), Ports::TCP | Ports::ICMP))
+    }
+}
+
+impl Tally {
+    /// Connections that have just been opened.
+    pub(super) const fn new(verdict: Verdict, count: u64, answer: Answer, end: End, now: u64) -> Self {
+        Self { verdict, count, last: now, minutes: [count, 0], open: 0, answer, was_audited: false, end }
+    }
+
+    /// Adds later connections. Only those with the latest verdict are counted.
+    pub(super) fn add(&mut self, later: Self) {
+        if self.verdict != later.verdict {
+            self.set_verdict(later.verdict);
+            self.count = 0;
+            self.minutes = [0, 0];
+        }
+        let [this, before] = self.minutes_at(later.last);
+        self.minutes = [this + later.count, before];
+        self.count = (self.count + later.count).max(1);
+        self.last = later.last;
+        if self.answer != Answer::Given && later.answer != Answer::Missing {
+            self.answer = later.answer;
+        }
+        let earlier = std::mem::replace(&mut self.end, later.end).addresses;
+        let addresses = &mut self.end.addresses;
+        let latest = addresses.first().copied();
+        addresses.extend(earlier.into_iter().filter(|it| Some(*it) != latest).take(MAX_ADDRESSES - 1));
+    }
+
+    pub(super) fn set_verdict(&mut self, verdict: Verdict) {
+        self.was_audited = self.was_audited();
+        self.verdict = verdict;
+    }
+
+    pub(in crate::policies) fn was_audited(&self) -> bool {
+        self.was_audited || self.verdict == Verdict::Audited
+    }
+
+    pub(in crate::policies) fn is_answered(&self) -> bool {
+        self.answer == Answer::Given
+    }
+
+    pub(super) fn last_active(&self) -> u64 {
+        self.last.max(self.open)
+    }
+
+    pub(in crate::policies) fn fate(&self, talk: &Talk) -> Fate {
+        match self.answer {
+            _ if self.verdict == Verdict::Denied => Fate::Denied,
+            Answer::Given => Fate::Answered,
+            Answer::Refused(at) if self.last_active().saturating_sub(at) <= REFUSAL_LASTS => Fate::Failed,
+            _ if talk.needs_answer() => Fate::Failed,
+            _ => Fate::OneWay,
+        }
+    }
+
+    const fn minutes_at(&self, now: u64) -> [u64; 2] {
+        match (now / MINUTE).saturating_sub(self.last / MINUTE) {
+            0 => self.minutes,
+            1 => [0, self.minutes[0]],
+            _ => [0, 0],
+        }
+    }
+
+    /// The count of the last 60 seconds, if that of the minute before was even.
+    pub(super) fn per_minute(&self, now: u64) -> f64 {
+        let [this, last] = self.minutes_at(now);
+        this as f64 + (last.saturating_mul(MINUTE - now % MINUTE) / MINUTE) as f64
+    }
+}
+
+/// The ports that are among both.
+pub(in crate::policies) fn overlap(one: Ports, other: Ports) -> Option<Ports> {
+    let range = match (one.range(), other.range()) {
+        (Some(one), Some(other)) => {
+            Some(PortRange::new(one.first().max(other.first()), one.last().min(other.last())).ok()?)
+        }
+        (one, other) => one.or(other),
+    };
+    (one.protocol() == other.protocol()).then(|| Ports::new(one.protocol(), range))
+}
