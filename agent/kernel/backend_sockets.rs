@@ -2,6 +2,7 @@
 
 use std::io::{self, BufRead as _};
 
+use overlay_api::model::Ports;
 use overlay_core::services::health::{AcceptQueue, UdpSockets};
 
 use crate::ports::{open_table, parse_socket};
@@ -13,9 +14,6 @@ const LISTEN: &str = "0A";
 
 /// The protocols of the packet sockets that get datagrams: `ETH_P_ALL`, `ETH_P_IP` and `ETH_P_IPV6`.
 const IP_FRAMES: [&str; 3] = ["0003", "0800", "86dd"];
-
-/// The end of the address of a raw socket for UDP, which has the number of the protocol in place of a port.
-const RAW_UDP: &str = ":0011";
 
 /// The connections to a TCP port that no program has accepted yet.
 ///
@@ -53,12 +51,24 @@ pub fn udp_sockets() -> io::Result<UdpSockets> {
         let sockets = if state == ESTABLISHED { &mut found.connected } else { &mut found.unconnected };
         sockets.extend(parse_socket(local).map(|local| (local.ip(), local.port())));
     })?;
-    read_tables(&["raw", "raw6"], |fields| {
-        found.has_raw_socket |= fields.get(1).is_some_and(|local| local.ends_with(RAW_UDP));
-    })?;
+    found.has_raw_socket = has_raw_sockets(Ports::UDP)?.contains(&true);
     read_tables(&["packet"], |fields| {
         found.has_raw_socket |= fields.get(3).is_some_and(|protocol| IP_FRAMES.contains(protocol));
     })?;
+    Ok(found)
+}
+
+/// Whether a program has a raw socket for this IP protocol: over IPv4, and over IPv6.
+///
+/// # Errors
+/// The kernel's tables cannot be read.
+pub fn has_raw_sockets(protocol: u8) -> io::Result<[bool; 2]> {
+    // The number of the protocol stands in the place of the local port.
+    let port = format!(":{protocol:04X}");
+    let mut found = [false; 2];
+    for (name, has_one) in ["raw", "raw6"].into_iter().zip(&mut found) {
+        read_tables(&[name], |fields| *has_one |= fields.get(1).is_some_and(|local| local.ends_with(&port)))?;
+    }
     Ok(found)
 }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result, ensure};
 use overlayd_cluster::peers::{Answers, table};
 use overlayd_cluster::store::Store;
-use tokio::sync::watch;
+use overlayd_kernel::bpf::NamedAddresses;
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
-use crate::addresses::inspection;
+use crate::addresses::{inspection, moving};
 use crate::containers::deployments::{self, ProjectLocks};
 use crate::containers::network_users;
 use crate::datapath::connections::Connections;
@@ -18,18 +19,22 @@ use crate::datapath::events::Events;
 use crate::diagnosis::dashboard::Meter;
 use crate::diagnosis::doctor::{Examine, backends_answer};
 use crate::diagnosis::trace::questions;
+use crate::eventloop::Request;
 use crate::node::state::{AgentState, STARTING};
 use crate::policies::recorder::Ledger;
+use crate::policies::{delivery, open, quarantine};
 
 /// What the handlers answer from. It outlives each membership.
 pub(crate) struct Context {
     pub(crate) state: watch::Receiver<Arc<AgentState>>,
+    pub(crate) requests: mpsc::Sender<Request>,
     pub(crate) store: Store,
     pub(crate) events: Arc<Events>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) meter: Arc<Meter>,
     pub(crate) examine: Examine,
     pub(crate) ledger: Ledger,
+    pub(crate) named: Arc<NamedAddresses>,
     pub(crate) readiness: Readiness,
     pub(crate) locks: ProjectLocks,
 }
@@ -57,6 +62,13 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
     answers.add(table::TUNNEL, context, |context, asked, _| async move {
         Ok(context.readiness.check(asked).await.err())
     });
+    answers.add(table::POLICIES, context, |context, request, _| async move {
+        Ok(delivery::answer(context.state.clone(), request).await?)
+    });
+    answers.add(table::REMEMBERED, context, |context, questions, asker| async move {
+        let asker = asker.node()?.id;
+        Ok(quarantine::answer(&context.requests, asker, questions).await?)
+    });
     answers.add(table::NEED, context, |context, network, _| async move {
         Ok(network_users::of_this_node(context.store.clone(), network).await)
     });
@@ -71,9 +83,16 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
         context.started()?;
         Ok(inspection::inspect_lan(&request.ips).await?)
     });
+    answers.add(table::MOVE_ADDRESS, context, |context, request, _| async move {
+        Ok(moving::accept(&*context.started()?, request)?)
+    });
     answers.add(table::TALKS, context, |context, request, _| async move {
         context.started()?;
         Ok(context.ledger.lock().report(&request.selector))
+    });
+    answers.add(table::OPEN_CONNECTIONS, context, |context, request, _| async move {
+        let state = context.started()?;
+        Ok(open::report(&state, &context.named, &request.selectors).await?)
     });
 }
 

@@ -20,6 +20,7 @@ use crate::cluster::reachability::RoundTrips;
 use crate::cluster::typed::TypedMap;
 use crate::cluster::typed::release::{Mark, RELEASE_LABEL};
 use crate::containers::attach::AttachContext;
+use crate::containers::quarantine::Quarantine;
 
 pub(crate) fn node_id(n: u8) -> NodeId {
     NodeId::from_bytes([n; 16])
@@ -57,7 +58,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Default::default(),
     }
@@ -255,6 +256,8 @@ pub(crate) struct World {
     pub(crate) missing: TypedMap<EndpointId, Attachment>,
     pub(crate) ifnames: BTreeSet<String>,
     pub(crate) released: BTreeSet<(NetworkId, IpAddr)>,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) exhausted: BTreeSet<ipnet::IpNet>,
     pub(crate) round_trips: RoundTrips,
     pub(crate) lost_for: BTreeMap<IpAddr, Duration>,
     /// The time since the Unix epoch.
@@ -274,6 +277,8 @@ impl World {
             missing: TypedMap::default(),
             ifnames: BTreeSet::from(["lo".to_owned()]),
             released: BTreeSet::new(),
+            quarantine: Quarantine::default(),
+            exhausted: BTreeSet::new(),
             round_trips: RoundTrips::new(),
             lost_for: BTreeMap::new(),
             now: Duration::ZERO,
@@ -306,6 +311,8 @@ impl World {
             ifnames_taken: &self.ifnames,
             now: self.now,
             released: &self.released,
+            quarantine: &self.quarantine,
+            exhausted: &self.exhausted,
         }
     }
 }

@@ -53,6 +53,13 @@ pub struct ManagerLink {
     pub last_error: Option<String>,
 }
 
+impl ManagerLink {
+    /// Whether each change of the intent reaches this node, as far as it knows.
+    pub fn brings_changes(&self) -> bool {
+        self.reachable && self.majority == Majority::Answers && self.last_error.is_none()
+    }
+}
+
 /// Whether more than half of the managers answer each other. Without a majority, nothing can be changed, but all data
 /// paths keep forwarding. Each manager checks this by itself, and tells its followers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,6 +12,8 @@ use futures_util::{StreamExt as _, stream};
 use hyper::StatusCode;
 use overlay_api::model::Node;
 use overlay_core::cluster::codec;
+use overlay_core::cluster::intent::Revision;
+use overlay_core::policies::Delivery;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -23,6 +25,8 @@ use super::client::{ClientError, Connection, decode, encode};
 use super::error::PeerError;
 use super::route::{Errors, OK_PREFIX, Route, Row};
 use super::server::Server;
+use super::table::{APPLIED, POLICIES};
+use super::wire::{AppliedRequest, PoliciesRequest};
 use crate::gossip::Snapshot;
 use crate::identity::{Credentials, server_name};
 
@@ -92,6 +96,21 @@ impl Peers {
             answers.push((node, answer.and_then(|body| Ok(decode(&body)?))));
         }
         answers
+    }
+
+    /// Asks a node which policies it has, or an older one for its version of the intent. It may `wait` for this node's `revision`.
+    pub async fn ask_for_policies(&self, node: &Node, revision: Revision, wait: Duration) -> Delivery {
+        let answer = match self.ask(node, POLICIES, &PoliciesRequest { revision, wait }).await {
+            Err(PeerError::TooOld) => self
+                .ask(node, APPLIED, &AppliedRequest::new(revision.version, wait))
+                .await
+                .map(Delivery::Version),
+            answer => answer.map(Delivery::Held),
+        };
+        answer.unwrap_or_else(|error| match error {
+            PeerError::Refused(cause) => Delivery::Unknown(cause),
+            _ => Delivery::Unknown("its agent does not answer".to_owned()),
+        })
     }
 
     /// When this node's certificate ends.

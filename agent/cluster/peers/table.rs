@@ -5,28 +5,32 @@
 //! A row of a release keeps its path and its bytes. A node that lacks a row answers 404, which is
 //! [`PeerError::TooOld`](super::PeerError::TooOld).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hyper::StatusCode;
 use overlay_api::model::Publish;
 use overlay_api::{EndpointsConfirm, Event, LockRequest};
 use overlay_core::cluster::intent::{Command, Encryption, IntentError, Leftovers};
+use overlay_core::containers::quarantine::{Address, Question};
 use overlay_core::containers::removal::Need;
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::dashboard::NodeReport;
 use overlay_core::diagnosis::doctor::DeadEnd;
 use overlay_core::diagnosis::events::PacketEvent;
 use overlay_core::diagnosis::trace::{Inspection, Lookup, Sent};
-use overlay_core::policies::TalkReport;
+use overlay_core::policies::HeldPolicies;
+use overlay_core::policies::{OpenReport, TalkReport};
 
 use super::access::Access::{self, Anybody, Manager, ManagerCertificate, ManagerTo, Member, RaftMember};
 use super::route::{Route, Row};
 use super::wire::{
     AppliedRequest, BackendsRequest, CollectRequest, EventsRequest, ExamineRequest, Examined, InspectRequest,
     IntentStream, JoinRefusal, JoinRequest, JoinResponse, LanFinding, LanRequest, LookUpRequest,
-    MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, NeedRequest, OfRaft, PortInUse, ProposeResponse,
-    RaftGroupStatus, RecallRequest, RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest,
-    TalksRequest, TunnelObstacle, WatchProbeRequest, WatchQuery, WayOutRequest,
+    MAX_JOIN_REQUEST, MAX_RAFT_REQUEST, MAX_REQUEST, MoveRequest, NeedRequest, OfRaft,
+    OpenConnectionsRequest, PoliciesRequest, PortInUse, ProposeResponse, RaftGroupStatus, RecallRequest,
+    RenewRequest, ReplicaResponse, SendProbeRequest, Sight, SightRequest, TalksRequest, TunnelObstacle,
+    WatchProbeRequest, WatchQuery, WayOutRequest,
 };
 
 macro_rules! requests {
@@ -94,6 +98,12 @@ requests! {
     /// The version of the intent that the node has applied to its kernel.
     pub APPLIED: "/v1/applied", AppliedRequest => u64, Member, 8 s,
         even_if_away(), or_within(|request| request.wait.saturating_add(Duration::from_secs(3)));
+    /// The policies that the node's kernel has.
+    pub POLICIES: "/v1/held-policies", PoliciesRequest => HeldPolicies, Member, 3 s,
+        even_if_away(), with_errors_in_body();
+    /// Under which of these addresses the node's kernel still knows a former container.
+    pub REMEMBERED: "/v1/remembered", Vec<Question> => BTreeSet<Address>, Member, 2 s,
+        max_body(MAX_REQUEST), with_errors_in_body();
     /// What keeps the node from this state of the encryption.
     pub TUNNEL: "/v1/tunnel", Encryption => Option<TunnelObstacle>, Member, 5 s, even_if_away();
     /// Whether the node needs a network. It waits for its Docker.
@@ -105,9 +115,14 @@ requests! {
     /// Whether a new floating address is on the node's LAN, and whether a machine there has it.
     pub INSPECT_LAN: "/v1/floating-address", LanRequest => LanFinding,
         ManagerTo("have other nodes ask their LANs"), 5 s, with_errors_in_body();
+    /// Makes the node claim a floating address, for itself or for a node of 0.2.0.
+    pub MOVE_ADDRESS: "/v1/floating-address/move", MoveRequest => (), Member, 3 s, with_errors_in_body();
     /// What the node has recorded of the connections of its containers.
     pub TALKS: "/v1/talks", TalksRequest => TalkReport,
         ManagerTo("read the connections of other nodes"), 3 s, with_errors_in_body();
+    /// The connections that some of the node's containers have open.
+    pub OPEN_CONNECTIONS: "/v1/open-connections", OpenConnectionsRequest => OpenReport,
+        ManagerTo("read the connections of other nodes"), 4 s, with_errors_in_body();
 
     /// The counters of the node's data path.
     pub TRAFFIC: "/v1/traffic", () => Traffic, Member, 3 s,

@@ -180,6 +180,15 @@ impl AppliedRequest {
     }
 }
 
+/// Asks which policies a node's kernel has.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PoliciesRequest {
+    /// The revision of the asker's intent.
+    pub revision: Revision,
+    /// How long the node may wait for that revision.
+    pub wait: Duration,
+}
+
 /// What a node tells a manager that recovers the cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReplicaResponse {
@@ -275,6 +284,15 @@ pub struct LanRequest {
     pub ips: BTreeSet<IpAddr>,
 }
 
+/// Asks to move a floating address.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct MoveRequest {
+    /// The name of the address.
+    pub address: Name,
+    /// The node that is to have it.
+    pub node: NodeId,
+}
+
 /// What a node has found of these addresses.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum LanFinding {
@@ -291,6 +309,13 @@ pub enum LanFinding {
 pub struct TalksRequest {
     /// Selects the containers.
     pub selector: Selector,
+}
+
+/// Asks for the open connections of some containers.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OpenConnectionsRequest {
+    /// Each of these selects containers.
+    pub selectors: Vec<Selector>,
 }
 
 /// Asks for a node's drops, flows and DNS queries.

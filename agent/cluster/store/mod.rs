@@ -76,6 +76,8 @@ pub enum Key {
     Journal,
     /// Who has talked to whom, of the containers that policies select.
     Talks,
+    /// The addresses under which other nodes may still know a former container.
+    Quarantine,
     /// The highest claim to each floating address that this node has known.
     Claims,
 }
@@ -88,6 +90,7 @@ impl Key {
             Self::Writer => WRITER_KEY,
             Self::Talks => "talks",
             Self::Claims => "claims",
+            Self::Quarantine => "quarantine",
             Self::RemovedFor => "removed-for",
             Self::Identity => "identity",
             Self::IntentReplica => "intent-copy",

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use overlay_api::model::{Attachment, ContainerInfo, Endpoint, EndpointId, NetnsId};
 use overlay_api::{ApiError, EndpointUpdate};
 use overlay_core::containers::attach::{self, AttachContext, AttachDecision};
+use overlay_core::containers::quarantine::Quarantine;
 use overlayd_kernel::{clock, docker_dns};
 use tracing::warn;
 
@@ -56,6 +57,7 @@ impl EventLoop {
             // missing endpoint may be back, and this request may be for the same endpoint.
             self.reconcile().await;
         }
+        self.follow_quarantine();
         let answer = match self.plan(&request) {
             Ok(AttachDecision::Ready(mut attachment)) => {
                 self.select_labels(&mut attachment.endpoint);
@@ -87,6 +89,7 @@ impl EventLoop {
             let held = self.holds.kept().map(|(_, it)| &it.endpoint);
             released.extend(held.flat_map(|it| it.addresses().map(|address| (it.network, address))));
         }
+        let quarantine = self.quarantine.lock();
         let context = AttachContext {
             me: member.node(),
             intent: &intent,
@@ -97,12 +100,15 @@ impl EventLoop {
             ifnames_taken: &request.ifnames,
             now: clock::since_epoch(),
             released: &released,
+            quarantine: &quarantine,
+            exhausted: &request.exhausted,
         };
         let decision = attach::plan(&request.endpoint, request.netns.clone(), &context, request.random)
             .map_err(|error| {
                 let is_transient = error.is_transient(&intent.hostname(member.node()));
                 AttachFailure { error: error.into(), is_transient }
             })?;
+        drop(quarantine);
         if let AttachDecision::Ready(_) = decision {
             for id in replaced.into_keys() {
                 self.attachments.remove(id);
@@ -147,6 +153,8 @@ impl EventLoop {
             ifnames_taken: &BTreeSet::new(),
             now: clock::since_epoch(),
             released: &BTreeSet::new(),
+            quarantine: &Quarantine::default(),
+            exhausted: &BTreeSet::new(),
         };
         let mut attachment = attach::update(&attachment, change, &context)?;
         self.select_labels(&mut attachment.endpoint);

@@ -65,6 +65,7 @@ impl EventLoop {
         }
         self.abandon_proposals();
         self.addresses.clear();
+        self.enforced = None;
         (self.underlay, self.underlay_error, self.next_pass) = (None, None, None);
         (self.is_serving, self.is_booting) = (false, false);
         self.monitor.set_peers(None, &BTreeMap::new());

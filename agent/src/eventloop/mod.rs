@@ -6,8 +6,10 @@ mod endpoints;
 pub(crate) mod flow_growth;
 mod holds;
 mod membership;
+mod names;
 mod pass;
 mod proposals;
+mod quarantine;
 mod steps;
 
 use std::collections::BTreeSet;
@@ -15,7 +17,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef};
+use ipnet::IpNet;
+use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
 use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::{Command, Encryption, Intent};
@@ -23,12 +26,14 @@ use overlay_core::config::Config;
 use overlay_core::containers::attach;
 use overlay_core::containers::holds::{Holds, Shown};
 use overlay_core::containers::life::Vacated;
+use overlay_core::containers::quarantine::{Address, Quarantine, Question};
 use overlay_core::datapath::attempts::Verdicts;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_cluster::peers::Answers;
 use overlayd_cluster::store::Store;
 use overlayd_kernel::docker_dns::DockerDns;
 use overlayd_kernel::netlink::NetlinkEvent;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -42,7 +47,9 @@ use crate::node::member::Member;
 use crate::node::resolv_conf::NetnsFiles;
 use crate::node::state::{AgentState, Examinations};
 use endpoints::EndpointChanges;
+use names::Names;
 
+pub(crate) use names::{NameInput, NameLink, NameProgress};
 pub use steps::{StepOutcome, StepRequest};
 
 /// The interval at which the loop reads everything from the kernel and compares it, without an event. Changes that
@@ -72,6 +79,8 @@ pub enum Request {
     Step(Box<StepRequest>, Reply<StepOutcome>),
     /// Begins, renews or ends a hold.
     Hold(HoldRequest, Reply<()>),
+    /// Another node asks under which of these addresses the kernel still knows a former container.
+    Remembered(NodeId, Vec<Question>, Reply<BTreeSet<Address>>),
     /// Tells all nodes that this host is about to shut down.
     PrepareShutdown(Reply<()>),
     /// Publishes the current state, with current counters.
@@ -122,6 +131,8 @@ pub struct AttachRequest {
     pub netns: NetnsRef,
     /// The names of the interfaces that exist in the namespace.
     pub ifnames: BTreeSet<String>,
+    /// See [`attach::AttachContext::exhausted`].
+    pub exhausted: BTreeSet<IpNet>,
     /// Random bytes for this request.
     pub random: attach::Random,
 }
@@ -159,6 +170,7 @@ pub struct EventLoop {
     attachments: Attachments,
     addresses: Addresses,
     groups: Groups,
+    names: Names,
     /// For the membership, which may start later.
     answers: Answers,
     resolv_conf: NetnsFiles,
@@ -166,6 +178,7 @@ pub struct EventLoop {
     /// Granted addresses that no endpoint uses any more, until they are returned to the managers.
     unused_grants: attach::UnusedGrants,
     vacated: Vacated,
+    quarantine: Arc<Mutex<Quarantine>>,
     holds: Holds,
     /// The endpoints as the last pass has shown them.
     shown: Shown,
@@ -183,8 +196,9 @@ pub struct EventLoop {
     last_input: Option<(Arc<Intent>, Arc<View>, bool)>,
     /// See [`crate::datapath::reconciler::ReconcileInput`].
     is_booting: bool,
-    /// See [`crate::node::state::LocalState`], also for the next three fields.
+    /// See [`crate::node::state::LocalState`], also for the next four fields.
     is_serving: bool,
+    enforced: Option<Arc<Intent>>,
     encryption: Encryption,
     shuts_down: bool,
     examined: Arc<Examinations>,
@@ -204,7 +218,9 @@ impl EventLoop {
         let mut this = Self {
             config,
             addresses: Addresses::new(store.clone()),
+            quarantine: Arc::new(Mutex::new(quarantine::load(&store))),
             groups: Groups::default(),
+            names: Names::default(),
             store,
             reconciler,
             monitor,
@@ -226,6 +242,7 @@ impl EventLoop {
             last_input,
             is_booting,
             is_serving,
+            enforced: None,
             encryption: Encryption::default(),
             shuts_down: false,
             examined: Arc::default(),
@@ -241,6 +258,11 @@ impl EventLoop {
     /// Where the gateway leaves the containers' reports about multicast groups.
     pub(crate) fn group_reports(&self) -> Reports {
         self.groups.reports.clone()
+    }
+
+    /// Where the gateway learns whose names it must resolve.
+    pub(crate) fn name_link(&self) -> NameLink {
+        self.names.link()
     }
 
     /// Runs until the sender of `ended` is dropped. The data path stays in place.
@@ -268,6 +290,7 @@ impl EventLoop {
                     if address_changed {
                         self.follow_address().await;
                     } else if self.follow_without_whole_pass() {
+                        self.follow_remote_quarantine();
                         continue;
                     }
                 }
@@ -279,6 +302,7 @@ impl EventLoop {
                 () = self.monitor.changed() => {}
                 () = self.attachments.changed() => {}
                 () = self.addresses.changed() => {}
+                () = self.names.changed() => {}
                 () = self.groups.wait() => {
                     if !self.follow_groups().await {
                         continue;
@@ -289,6 +313,7 @@ impl EventLoop {
                 _ = tick.tick() => {
                     self.reconciler.resync();
                     self.find_unused_grants();
+                    self.expire_quarantine();
                 }
             }
             self.reconcile().await;
@@ -324,6 +349,9 @@ impl EventLoop {
                 Request::Hold(request, reply) => {
                     self.apply_changes(std::mem::take(&mut changes)).await;
                     drop(reply.send(self.change_hold(&request).await));
+                }
+                Request::Remembered(asker, questions, reply) => {
+                    drop(reply.send(self.remembered(asker, &questions)));
                 }
                 Request::PrepareShutdown(reply) => {
                     self.shuts_down = true;

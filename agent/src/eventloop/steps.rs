@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use overlay_api::model::{Attachment, EndpointId};
 use overlay_api::{ApiError, ContainerStep};
 use overlay_core::containers::attach::AttachContext;
@@ -19,6 +20,8 @@ pub struct StepRequest {
     pub input: StepInput,
     /// The names of the interfaces that exist in the container's namespace.
     pub ifnames: BTreeSet<String>,
+    /// See [`AttachContext::exhausted`].
+    pub exhausted: BTreeSet<IpNet>,
 }
 
 /// The outcome of [`Request::Step`](super::Request::Step).
@@ -60,6 +63,7 @@ impl EventLoop {
             // A container whose namespace is gone has stopped, also if the driver could not tell.
             self.reconcile().await;
         }
+        self.follow_quarantine();
         match self.decide(request) {
             Ok(transition) => Some(self.take(transition, reply)),
             Err(answer) => {
@@ -72,6 +76,7 @@ impl EventLoop {
     fn decide(&self, request: &StepRequest) -> Result<Transition, Result<StepOutcome, ApiError>> {
         let member = self.member.as_ref().ok_or_else(|| Err(error::not_member()))?;
         let (intent, snapshot) = (member.intent(), member.snapshot());
+        let quarantine = self.quarantine.lock();
         let context = AttachContext {
             me: member.node(),
             intent: &intent,
@@ -82,6 +87,8 @@ impl EventLoop {
             ifnames_taken: &request.ifnames,
             now: clock::since_epoch(),
             released: &self.unused_grants.pending(),
+            quarantine: &quarantine,
+            exhausted: &request.exhausted,
         };
         life::decide(&request.step, &request.input, &context, &self.vacated).map_err(|halt| match halt {
             Halt::Needs(need) => Ok(StepOutcome::Needs(need)),

@@ -8,8 +8,9 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::Response;
+use overlay_api::model::Node;
 use overlay_api::{ApiError, ErrorCode, STALE_HEADER};
-use overlay_core::cluster::intent::{Command, Intent};
+use overlay_core::cluster::intent::{Command, Intent, IntentError};
 use overlayd_cluster::peers::RaftGroupStatus;
 
 use super::Context;
@@ -35,7 +36,10 @@ pub(super) async fn sync_before_read(
     let (raft_status, cause) = match context.member() {
         Ok(member) if *request.method() == Method::GET => match sync_replica(&member).await {
             Ok(raft_status) => (Some(raft_status), None),
-            Err(ApiError { error, .. }) => (None, Some(error)),
+            Err(ApiError { error, .. }) => match member.lag() {
+                Some(lag) => (None, Some(format!("{error}; {}", lag.warning()))),
+                None => (None, Some(error)),
+            },
         },
         // The managers check changes themselves, and a node without a cluster has no intent to read.
         _ => (None, None),
@@ -89,6 +93,20 @@ pub(super) async fn find_local_first<T, E: Into<ApiError>>(
         return Ok(found);
     }
     find_latest(member, find).await
+}
+
+/// Finds the node that a user has named. `self` stands for this node, unless a host has that name.
+///
+/// # Errors
+/// No node or several nodes match.
+pub(super) fn find_node<'a>(
+    intent: &'a Intent,
+    member: &MemberHandle,
+    reference: &str,
+) -> Result<&'a Node, IntentError> {
+    intent
+        .node(reference)
+        .or_else(|error| intent.nodes.get(&member.node).filter(|_| reference == "self").ok_or(error))
 }
 
 /// Checks that constraints let this node propose a command. The managers' refusal would not name the constraint.

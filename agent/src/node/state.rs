@@ -10,22 +10,28 @@ use overlay_abi::DropReason;
 use overlay_api::model::{EndpointId, NodeId, TunnelKey};
 use overlay_api::{ApiError, ErrorCode, FailedAction, FirewallProblem, IgnoredLabels};
 use overlay_core::cluster::address::{Addresses, Standing};
-use overlay_core::cluster::intent::{Encryption, Intent};
+use overlay_core::cluster::intent::{Encryption, Intent, Revision};
 use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::containers::holds::Holds;
+use overlay_core::containers::quarantine::{Knowledge, Quarantine};
 use overlay_core::datapath::reconcile::desired::GuardedContainer;
+use overlay_core::datapath::reconcile::host_access::HostAccess;
 use overlay_core::datapath::reconcile::links::{TunnelDevice, Underlay};
 use overlay_core::datapath::reconcile::mesh::Mesh;
 use overlay_core::datapath::tunnel::Device;
 use overlay_core::diagnosis::doctor::{History, HostObservation};
+use overlay_core::policies::Lag;
 use overlay_core::services::declared;
 use overlayd_cluster::follower::{IntentLog, ManagerLink};
 use overlayd_cluster::gossip::{Pinger, Snapshot};
 use overlayd_cluster::granted::GrantedFacts;
 use overlayd_cluster::managers::ManagerRole;
 use overlayd_cluster::peers::Peers;
+use overlayd_kernel::clock;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::node::address_moves::AddressMoves;
 use crate::node::attachments::Endpoints;
 
 /// What other nodes are told while the state has no membership yet.
@@ -44,11 +50,18 @@ pub struct AgentState {
     pub shown: Arc<Endpoints>,
     /// The holds of this node.
     pub holds: Holds,
+    /// The addresses that new endpoints avoid. The event loop adds to them, and reviews release them.
+    pub quarantine: Arc<Mutex<Quarantine>>,
     /// State that the node does not share with others.
     pub local: LocalState,
 }
 
 impl AgentState {
+    /// Calls `act` with the quarantine and what this node knows now, if it is in a cluster.
+    pub fn with_quarantine<T>(&self, act: impl FnOnce(&mut Quarantine, &Knowledge<'_>) -> T) -> Option<T> {
+        Some(self.member.as_ref()?.with_knowledge(|known| act(&mut self.quarantine.lock(), known)))
+    }
+
     /// The containers whose service is not as they declare it. One with several endpoints is named once.
     pub fn ignored_labels(&self, intent: &Intent) -> Vec<IgnoredLabels> {
         let endpoints = self.attachments.values().map(|attachment| &attachment.endpoint);
@@ -76,6 +89,8 @@ pub struct LocalState {
     pub failures: Vec<FailedAction>,
     /// The rules of the host's firewall that drop packets of endpoints.
     pub firewall: Vec<FirewallProblem>,
+    /// What the host's network stack does for endpoints, if it has to do anything.
+    pub host_access: Option<HostAccess>,
     /// The hook where the mesh program runs.
     pub mesh: Mesh,
     /// The state of the cluster's encryption in the last pass that has completed the tables.
@@ -92,6 +107,10 @@ pub struct LocalState {
     pub shuts_down: bool,
     /// What the node has found when it examined itself.
     pub examined: Arc<Examinations>,
+    /// The latest intent whose policies the kernel has had in full, since the agent's start.
+    pub enforced: Option<Arc<Intent>>,
+    /// Takes the moves of floating addresses that users ask for.
+    pub address_moves: AddressMoves,
     /// The containers that policies select, or that have limits.
     pub guarded: Arc<Guarded>,
     /// The endpoints that have joined more multicast groups than count.
@@ -179,6 +198,8 @@ pub struct MemberHandle {
     pub pinger: Pinger,
     /// The version of the intent that this node has applied to the kernel.
     pub applied: watch::Receiver<u64>,
+    /// What other nodes have told of policies that this node has missed. Read it with [`MemberHandle::lag`].
+    pub lag: watch::Receiver<Option<Lag>>,
     /// Why this node's certificate cannot be renewed, if renewal fails.
     pub certificate_error: watch::Receiver<Option<String>>,
 }
@@ -204,6 +225,20 @@ impl MemberHandle {
     /// The newest intent that this node has.
     pub fn intent(&self) -> Arc<Intent> {
         Arc::clone(&self.log.watch().borrow())
+    }
+
+    /// What shows that this node has missed a change of the policies.
+    pub fn lag(&self) -> Option<Lag> {
+        let lag = self.lag.borrow().clone();
+        lag.filter(|lag| lag.revision > Revision::of(&self.intent()))
+    }
+
+    /// Calls `act` with the newest intent and facts.
+    pub fn with_knowledge<T>(&self, act: impl FnOnce(&Knowledge<'_>) -> T) -> T {
+        let intent = self.intent();
+        let snapshot = self.snapshot();
+        let now = clock::since_epoch();
+        act(&Knowledge { me: self.node, intent: &intent, view: &snapshot.view, alive: &snapshot.alive, now })
     }
 
     /// The newest facts that this node has.

@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`attach`] | attaching an endpoint: all checks, and the choice of values that the user left out |
+//! | [`quarantine`] | the addresses under which other nodes may still know a former container |
 //! | [`exposure`] | the endpoint through which a host reaches a network |
 //! | [`life`] | the life of a Docker container in a network, as a state machine |
 //! | [`holds`] | the endpoints whose new connections wait while their container is replaced |
@@ -20,4 +21,5 @@ pub mod life;
 pub mod locks;
 pub mod names;
 pub mod own_data;
+pub mod quarantine;
 pub mod removal;

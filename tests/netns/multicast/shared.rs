@@ -1,14 +1,16 @@
 //! Addresses that containers pass among themselves.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Result, ensure};
+use overlay_api::Diagnosis;
 use overlay_api::model::Protocol;
 use overlay_harness::client::{Conversation, is_closed};
 use overlay_harness::{EchoServer, Lab, LabEndpoint, Netns, Topology, eventually};
+use socket2::{Domain, Socket, Type};
 
 use super::{drops, start};
-use crate::steps::{TIMEOUT, expect_error};
+use crate::steps::{TIMEOUT, expect_error, wait_for_endpoints};
 
 pub(super) const IPS: [&str; 2] = ["10.77.0.250", "fd77::fa"];
 pub(super) const FLAGS: [&str; 3] =
@@ -83,6 +85,44 @@ fn backends_pass_an_address_on_without_agents_and_nobody_else_takes_it() {
         [n1, n2, n3].iter().try_for_each(|node| node.kill())?;
         set("add", &other)?;
         clients.iter().try_for_each(|client| comes_to_answer(client, "other"))
+    });
+}
+
+/// The sockets are those of keepalived: with the group for IPv4, and as for `unicast_peer` for IPv6.
+#[test]
+fn doctor_names_a_policy_that_splits_vrrp_and_its_hint_mends_it() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, n2] = lab.nodes();
+        start(lab, &FLAGS, [])?;
+        n1.ctl(&["service", "create", "lb", "--network", "blue"])?;
+        let one = lab.attach(n1, "blue", "one", &["--service", "lb"])?;
+        let _other = lab.attach(n2, "blue", "other", &["--service", "lb"])?;
+        wait_for_endpoints(&[n1, n2], &["blue/one", "blue/other"])?;
+        n1.ctl(&["policy", "create", "lb", "--for=service=lb", "--in=none", "--out=none", "--wait"])?;
+        let hint = || {
+            let diagnosis: Diagnosis =
+                serde_json::from_slice(&n1.ctl_output(&["doctor", "-o", "json"])?.stdout)?;
+            anyhow::Ok(diagnosis.findings.into_iter().find(|it| it.kind == "vrrp_denied").map(|it| it.hint))
+        };
+        ensure!(hint()?.is_none(), "no container uses VRRP yet");
+
+        let _sockets = one.netns.run(|| {
+            let open = |domain| Socket::new(domain, Type::RAW, Some(112.into()));
+            let sockets = [open(Domain::IPV4)?, open(Domain::IPV6)?];
+            sockets[0].join_multicast_v4(&[224, 0, 0, 18].into(), &Ipv4Addr::UNSPECIFIED)?;
+            Ok(sockets)
+        })?;
+        let cure = [
+            ["--in-add", "service=lb port ip/112"],
+            ["--out-add", "224.0.0.18 port ip/112"],
+            ["--out-add", "service=lb port ip/112"],
+        ];
+        let flags = cure.map(|[flag, rule]| format!("{flag} '{rule}'")).join(" ");
+        let found = hint()?.unwrap_or_default();
+        ensure!(found.contains(&format!("`overlayctl policy update lb {flags}`")), "{found}");
+        n1.ctl(&[&["policy", "update", "lb", "--wait"], cure.as_flattened()].concat())?;
+        ensure!(hint()?.is_none());
+        Ok(())
     });
 }
 

@@ -1,11 +1,12 @@
 //! The reconciler's steps that hold containers to their policies and to their limits on bandwidth.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
 use ipnet::IpNet;
-use overlay_api::model::{Attachment, NetnsId};
+use overlay_api::model::{Attachment, NetnsId, Vni};
 use overlay_api::text::list;
 use overlay_core::datapath::reconcile::desired::{
     DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id,
@@ -31,8 +32,10 @@ pub(super) struct Policies {
     observed: Option<PolicyTables>,
     left: Option<PolicyTables>,
     resyncs: Resyncs,
-    /// An earlier agent may have ended before it had the connections judged by its last change.
     is_first_pass: bool,
+    /// Whether the connections must be judged again although the tables stay. An earlier agent may have ended before it had them
+    /// judged by its last change.
+    needs_judging: bool,
     guarded: Arc<Guarded>,
     gates: Follower<Gate>,
 }
@@ -40,7 +43,16 @@ pub(super) struct Policies {
 impl Policies {
     pub(super) fn start() -> Self {
         let (desired, observed, left, resyncs, guarded) = Default::default();
-        Self { desired, observed, left, resyncs, is_first_pass: true, guarded, gates: Follower::start() }
+        Self {
+            desired,
+            observed,
+            left,
+            resyncs,
+            is_first_pass: true,
+            needs_judging: true,
+            guarded,
+            gates: Follower::start(),
+        }
     }
 
     pub(super) fn forget(&mut self) {
@@ -77,6 +89,25 @@ impl Reconciler {
         &self.policies.guarded
     }
 
+    /// Whether each container has the rules that the last pass has computed.
+    pub fn has_policies(&self) -> bool {
+        self.policies.observed.as_ref().is_some_and(|it| it.guards == self.policies.desired.tables().guards)
+    }
+
+    /// Tells whether the rules of a container know an endpoint under an address. `None` if the tables could not be read.
+    pub fn class_lookup(&self) -> Option<impl Fn(Vni, IpAddr) -> bool> {
+        let tables = self.policies.observed.as_ref()?;
+        let epochs = BTreeSet::from_iter(tables.guards.values().map(|guard| guard.epoch));
+        Some(move |vni: Vni, address: IpAddr| {
+            epochs.iter().any(|epoch| tables.classes.contains_key(&(*epoch, Some(vni), address.into())))
+        })
+    }
+
+    /// Has the open connections judged again in the next pass.
+    pub const fn judge_again(&mut self) {
+        self.policies.needs_judging = true;
+    }
+
     /// Waits until a container can use no interface that its policies do not cover.
     pub fn gate_closed(&self, netns: NetnsId) -> impl Future<Output = ()> + use<> {
         self.policies.gates.wait_for(netns)
@@ -98,7 +129,7 @@ impl Reconciler {
             repairs::report("the BPF maps of policies");
         }
         let bridge_subnets = self.want_policies(input, ifindexes).await?;
-        if self.policies.is_first_pass {
+        if std::mem::take(&mut self.policies.is_first_pass) {
             self.open_former_gates(input, &observed).await;
         }
         let open = self.open_connections(&observed).await;
@@ -167,7 +198,7 @@ impl Reconciler {
         let is_spared = |vni, address| tables.is_none_or(|it| it.neighbours.contains_key(&(vni, address)));
         let desired = self.policies.desired.tables();
         let mut plan = plan_policies(desired, observed, complete, is_spared);
-        if std::mem::take(&mut self.policies.is_first_pass) && plan.is_empty() && desired.is_on {
+        if std::mem::take(&mut self.policies.needs_judging) && plan.is_empty() && desired.is_on {
             plan.push(PolicyAction::Judge(true));
         }
         let mut is_written = true;
@@ -200,7 +231,7 @@ impl Reconciler {
             if !is_newly_watched {
                 continue;
             }
-            for connection in netns::run_in(netns, || Ok(ports::connections())).await.unwrap_or_default() {
+            for connection in netns::run_in(netns, || Ok(ports::connections()?)).await.unwrap_or_default() {
                 match endpoints
                     .iter()
                     .find(|(_, it)| it.endpoint.addresses().any(|own| own == connection.own.ip()))

@@ -44,6 +44,7 @@ pub(super) fn observe(state: &AgentState, store: &Store) -> AgentObservation {
         renewal_error,
         manager_error,
         managers: contact(link),
+        lag: member.lag(),
         lacks_tunnel: local.tunnel.is_none() && intent.encryption().has_tunnel(),
         ignored_labels: state.ignored_labels(&intent),
         image_labels: image_labels.collect(),

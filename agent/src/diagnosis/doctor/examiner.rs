@@ -8,7 +8,9 @@ use futures_util::future::BoxFuture;
 use overlay_api::model::{EndpointId, Name};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
-use overlay_core::diagnosis::doctor::{Depth, FindingKind, History, drop_symptoms, multicast_symptoms};
+use overlay_core::diagnosis::doctor::{
+    Depth, FindingKind, History, drop_symptoms, multicast_symptoms, reuse_symptoms,
+};
 use overlayd_cluster::peers::wire::{ExamineRequest, Examined};
 use overlayd_cluster::store::Store;
 use overlayd_kernel::bpf::EchoClient;
@@ -19,7 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::host::Host;
 use super::stalls::Watches;
 use super::surroundings::Lookout;
-use super::{agent, endpoints, harm, paths, unsent};
+use super::{agent, endpoints, harm, paths, unsent, vrrp};
 use crate::datapath::connections::Connections;
 use crate::datapath::events::Events;
 use crate::datapath::reconciler::Audit;
@@ -175,6 +177,8 @@ impl Examiner {
                 &drops,
                 &state.local.in_too_many_groups,
             ));
+            host.of_endpoints.extend(vrrp::observe(&state).await);
+            host.of_endpoints.extend(reuse_symptoms(&state.quarantine.lock(), &intent, &state.attachments));
         }
         let symptoms = host.symptoms(&agent::observe(&state, &self.store));
         self.history.record(Report { symptoms, paths }, depth, now);

@@ -10,6 +10,7 @@
 //! | `harm` | describes the connections that fail, and traces some |
 //! | `unsent` | looks for connections that never leave their container |
 //! | `stalls` | looks for connections that stall after their handshake |
+//! | `vrrp` | looks for the routers of VRRP among the containers that share an address |
 //! | `paths` | probes the paths to other nodes |
 //! | `answers` | collects what the nodes answer when `overlayctl doctor` asks |
 //! | [`without_agent`] | asks them in the place of an agent that is stopped or frozen |
@@ -26,6 +27,7 @@ mod routes;
 mod stalls;
 mod surroundings;
 mod unsent;
+mod vrrp;
 pub mod without_agent;
 
 use std::collections::BTreeMap;

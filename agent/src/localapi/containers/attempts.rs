@@ -1,18 +1,20 @@
-//! What happens between two attempts to give an endpoint its addresses: a pause, or a request for a grant.
+//! What happens between two attempts to give an endpoint its addresses: a pause, a review of the quarantine, or a request for a grant.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use overlay_api::model::NetnsRef;
 use overlay_api::{ApiError, ErrorCode};
-use overlay_core::cluster::intent::{Command, Reply};
+use overlay_core::cluster::intent::{Command, GrantBlock, Reply};
 use overlayd_kernel::netlink::Netlink;
 use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::internal;
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
+use crate::policies::quarantine::review_now;
 
 /// The lock that allows a request to ask for grants. One request has it at a time.
 type GrantLock<'a> = MutexGuard<'a, Option<(Instant, ApiError)>>;
@@ -27,6 +29,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between these attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
+/// How long a request tries to do without an address in quarantine. The plugins of the runtimes wait 10 s for its answer.
+const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(8);
+
 /// The attempts of one request.
 pub(super) struct Attempts<'a> {
     context: &'a Context,
@@ -34,11 +39,23 @@ pub(super) struct Attempts<'a> {
     deadline: Instant,
     grant_lock: Option<GrantLock<'a>>,
     grants: usize,
+    quarantine_deadline: Instant,
+    /// The subnets in which this node gets no other address than those in quarantine.
+    pub(super) exhausted: BTreeSet<IpNet>,
 }
 
 impl<'a> Attempts<'a> {
     pub(super) fn new(context: &'a Context, member: &'a MemberHandle) -> Self {
-        Self { context, member, deadline: Instant::now() + RETRY_TIMEOUT, grant_lock: None, grants: 0 }
+        let now = Instant::now();
+        Self {
+            context,
+            member,
+            deadline: now + RETRY_TIMEOUT,
+            grant_lock: None,
+            grants: 0,
+            quarantine_deadline: now + QUARANTINE_TIMEOUT,
+            exhausted: BTreeSet::new(),
+        }
     }
 
     /// Waits after an error that may pass, or returns it if the time is up.
@@ -51,8 +68,41 @@ impl<'a> Attempts<'a> {
         Ok(())
     }
 
-    /// Gets the grant. The first call only waits for its turn, because another request may be getting the same.
+    /// Gets the grant. If the node has addresses in quarantine, a failure only lets the next attempt take one of these.
     pub(super) async fn get_grant(&mut self, command: Command) -> Result<(), ApiError> {
+        let Some(subnet) = self.subnet_with_quarantine(&command) else {
+            return self.ask_managers(command).await;
+        };
+        let outcome = timeout_at(self.quarantine_deadline, self.get_clean_address(command)).await;
+        if !matches!(outcome, Ok(Ok(()))) {
+            self.exhausted.insert(subnet);
+        }
+        Ok(())
+    }
+
+    /// The subnet in which the command asks for any address, if the quarantine withholds some there.
+    fn subnet_with_quarantine(&self, command: &Command) -> Option<IpNet> {
+        let &Command::GrantBlock(GrantBlock { network, subnet, address: None, .. }) = command else {
+            return None;
+        };
+        let state = self.context.state();
+        let withholds =
+            state.with_quarantine(|quarantine, known| quarantine.withholds(known, network, subnet))?;
+        (withholds && !self.exhausted.contains(&subnet)).then_some(subnet)
+    }
+
+    /// The review comes first, so that the nodes of a healthy cluster ask for no more blocks than they use.
+    async fn get_clean_address(&mut self, command: Command) -> Result<(), ApiError> {
+        if self.grant_lock.is_some() && review_now(&self.context.state()).await {
+            return Ok(());
+        }
+        // Any number of new blocks may be in quarantine too, so only the time limits these requests.
+        self.grants = 0;
+        self.ask_managers(command).await
+    }
+
+    /// The first call only waits for its turn, because another request may be getting the same grant.
+    async fn ask_managers(&mut self, command: Command) -> Result<(), ApiError> {
         match &mut self.grant_lock {
             None => self.grant_lock = Some(lock_grants(self.context).await?),
             Some(grant_lock) if self.grants < MAX_GRANTS => {

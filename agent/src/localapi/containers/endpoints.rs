@@ -76,7 +76,9 @@ pub(super) async fn attach_to(
     let mut attempts = Attempts::new(context, member);
     loop {
         let ifnames = interfaces_in(&netns).await?;
-        let params = AttachRequest { endpoint: request.clone(), netns: netns.clone(), ifnames, random };
+        let exhausted = attempts.exhausted.clone();
+        let params =
+            AttachRequest { endpoint: request.clone(), netns: netns.clone(), ifnames, exhausted, random };
         match context.ask(|reply| Request::Attach(Box::new(params), reply)).await? {
             AttachOutcome::Attached(attachment) => return row_of(context, member, &attachment),
             AttachOutcome::Retry(error) => attempts.pause(error).await?,

@@ -34,7 +34,8 @@ pub(crate) async fn take(context: Context, step: ContainerStep) -> Result<Option
     let mut attempts = Attempts::new(&context, &member);
     let attachment = loop {
         let ifnames = interfaces_in(&input.netns).await?;
-        let request = Box::new(StepRequest { step: step.clone(), input: input.clone(), ifnames });
+        let exhausted = attempts.exhausted.clone();
+        let request = Box::new(StepRequest { step: step.clone(), input: input.clone(), ifnames, exhausted });
         match context.ask(|reply| Request::Step(request, reply)).await? {
             StepOutcome::Done(attachment) => break attachment,
             StepOutcome::Retry(error) => attempts.pause(error).await?,

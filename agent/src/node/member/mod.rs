@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod description;
+mod lag;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -16,6 +17,7 @@ use overlay_core::cluster::facts::{NodeFact, Report};
 use overlay_core::cluster::intent::{Command, Intent};
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::policies::Lag;
 use overlayd_cluster::follower::{Follower, IntentLog, ProposeError, Renewal, stored_intent};
 use overlayd_cluster::gossip::{FactsKey, Gossip, GossipConfig, GossipPeer, Keys, Signer, Snapshot};
 use overlayd_cluster::granted::GrantedFacts;
@@ -33,6 +35,7 @@ use tokio::task::JoinHandle;
 use tracing::{debug, info, warn};
 
 use self::address::AddressWatch;
+use self::lag::LagWatch;
 use crate::error::internal;
 use crate::node::state::{AddressState, MemberHandle};
 
@@ -59,6 +62,7 @@ pub struct Member {
     peers: Arc<Peers>,
     /// The version of the intent that this node has applied to the kernel.
     applied: watch::Sender<u64>,
+    lag: watch::Receiver<Option<Lag>>,
     gossip: Gossip,
     intent: watch::Receiver<Arc<Intent>>,
     facts: GrantedFacts,
@@ -139,7 +143,17 @@ impl Member {
             facts: gossip.watch(),
             applied: applied.subscribe(),
         };
+        let lag_watch = LagWatch {
+            me: node,
+            intent: log.watch(),
+            manager: follower.status(),
+            facts: gossip.watch(),
+            peers: Arc::clone(&peers),
+            lag: watch::Sender::new(None),
+        };
+        let lag = lag_watch.lag.subscribe();
         let tasks = vec![
+            tokio::spawn(lag_watch.run()),
             tokio::spawn(update_gossip(log.watch(), peers_sender, keys_sender)),
             tokio::spawn(update_description(
                 config.clone(),
@@ -168,6 +182,7 @@ impl Member {
             server,
             peers,
             applied,
+            lag,
             gossip,
             intent,
             facts,
@@ -270,6 +285,7 @@ impl Member {
             peers: Arc::clone(&self.peers),
             pinger: self.gossip.pinger(),
             applied: self.applied.subscribe(),
+            lag: self.lag.clone(),
             certificate_error: self.certificate_error.clone(),
         }
     }
@@ -326,7 +342,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         private: Vec::new(),
         ejected: BTreeSet::new(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Report::default(),
     }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use ipnet::IpNet;
 use overlay_api::model::{
     Attachment, Availability, CONTAINER_LABEL, ContainerInfo, Endpoint, EndpointId, HOST_LABEL, MacAddr,
     NetnsRef, Network, NetworkId, Node, NodeId, Publish, PublishMode, ServiceDeclaration, ServiceMembership,
@@ -19,6 +20,7 @@ use overlay_api::model::{
 };
 
 use self::names::Names;
+use super::quarantine::Quarantine;
 use crate::cluster::facts::View;
 use crate::cluster::intent::{Command, GrantBlock, GrantMac, Grants, Intent, IntentError};
 use crate::services::declared::Members;
@@ -51,6 +53,10 @@ pub struct AttachContext<'a> {
     pub now: Duration,
     /// The addresses that this node is returning to the managers: [`UnusedGrants::pending`].
     pub released: &'a BTreeSet<(NetworkId, IpAddr)>,
+    /// The addresses under which other nodes may still know a former container.
+    pub quarantine: &'a Quarantine,
+    /// The subnets in which the managers have given this request no further address. There it takes one out of the quarantine.
+    pub exhausted: &'a BTreeSet<IpNet>,
 }
 
 /// Random bits that the caller draws for each endpoint.
@@ -432,8 +438,18 @@ impl<'a> AttachContext<'a> {
         let grants: &Grants = self.intent.grants.get(&network.id)?;
         let released = self.released.iter().filter(|(id, _)| *id == network.id).map(|(_, address)| *address);
         let used = self.in_network(network).flat_map(|(_, endpoint)| endpoint.addresses());
-        let used = used.chain(released).collect();
-        grants.pick(self.me, subnet, &used, random)
+        let used: BTreeSet<_> = used.chain(released).collect();
+        let quarantined = || self.quarantine.addresses_in(network.id);
+        let avoided = quarantined().map(|(address, _)| address).chain(used.iter().copied()).collect();
+        let clean = grants.pick(self.me, subnet, &avoided, random);
+        if clean.is_some() || !self.exhausted.contains(&subnet.net) {
+            return clean;
+        }
+        let is_free = |address: IpAddr| {
+            subnet.net.contains(&address) && self.is_granted(network, address) && !used.contains(&address)
+        };
+        let oldest = quarantined().filter(|(address, _)| is_free(*address)).min_by_key(|(_, left)| *left);
+        oldest.map(|(address, _)| address)
     }
 }
 

@@ -3,6 +3,7 @@
 //! Docker locks a network from a container's first `RequestAddress` until the end of its `CreateEndpoint`
 //! (`Network.CreateEndpoint` in libnetwork). So a network has one offer at a time, and a new offer ends the one before.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{
@@ -85,6 +86,8 @@ impl Machine<'_> {
         let other = wish(Vec::new(), self.vacated.addresses_in(network.id).collect());
         for preferred in same.into_iter().chain([other]).filter(|_| lease.chosen.is_empty()) {
             let mut attempt = self.clone();
+            // Nor is either worth an address out of the quarantine.
+            attempt.before.exhausted = const { &BTreeSet::new() };
             if let Ok(id) = attempt.reserve(network, None, preferred) {
                 *self = attempt;
                 return Ok(id);
@@ -142,7 +145,10 @@ impl Machine<'_> {
         };
         let mut held = self.vacated.heritage(network, container).into_iter();
         let held = held.find(|addresses| is_free(addresses, &|it| self.stage(it) != Stage::Stopped));
-        let left = || self.vacated.of(network, container).filter(|addresses| is_free(addresses, &|_| true));
+        let AttachContext { quarantine, intent, .. } = self.before;
+        let is_safe =
+            |addresses: &&[IpAddr]| addresses.iter().all(|it| quarantine.may_inherit((network, *it), intent));
+        let left = || self.vacated.of(network, container).filter(is_safe).filter(|it| is_free(it, &|_| true));
         held.or_else(|| left().map(<[IpAddr]>::to_vec)).map(Former::Vacancy)
     }
 

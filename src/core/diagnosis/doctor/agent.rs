@@ -10,8 +10,10 @@ use overlay_api::text::Hinted;
 use overlay_api::{FailedAction, FirewallProblem, IgnoredLabels};
 
 use super::kinds::FindingKind;
+use super::stale::outdated_policies;
 use super::symptoms::{shown_by, symptom};
 use crate::cluster::facts::Symptom;
+use crate::policies::Lag;
 
 /// What an agent knows about itself. The default is a healthy member.
 #[derive(Debug, Clone, Default)]
@@ -32,6 +34,8 @@ pub struct AgentObservation {
     pub manager_error: Option<String>,
     /// Whether changes can be made, and reach the node.
     pub managers: ManagerContact,
+    /// What shows that the node has missed a change of the policies.
+    pub lag: Option<Lag>,
     /// The changes to the kernel that fail.
     pub failures: Vec<FailedAction>,
     /// Whether the cluster has a tunnel, and this node no working device for it.
@@ -79,6 +83,7 @@ impl AgentObservation {
             self.manager_role(),
             self.certificate(),
             self.managers(),
+            outdated_policies(self.lag.as_ref()),
             self.kernel(),
             self.labels(),
             self.image_labels(),

@@ -136,6 +136,9 @@ kinds! {
             mild if "many names fail, but only in one or two domains that fail as a whole";
         TableFull = "table_full", Error,
             "The kernel's table of tracked connections is 95 % full, or the flow table forgets flows in use or refuses new ones.";
+        EgressPortsExhausted = "egress_ports_exhausted", Error,
+            "Containers' connections to one server outside use 90 % of the source ports of a floating address or of the host.",
+            mild if "fewer than 97 % are in use";
         KernelDiffers = "kernel_differs", Error,
             "A change to the kernel fails, for example because a map is full, or somebody has changed a table.";
         TunnelMissing = "tunnel_missing", Error,
@@ -164,6 +167,8 @@ kinds! {
         PortsClosed = "ports_closed", Warning, "The host has not joined yet, and its firewall closes ports that other nodes need.";
         DockerDriverAway = "docker_driver_away", Error, "Docker's network driver does not answer.";
         DockerIncomplete = "docker_incomplete", Warning, "Docker lacks some of the cluster's networks.";
+        PoliciesOutdated = "policies_outdated", Warning,
+            "The node follows no manager, and another node has newer [policies](policies.md#nodes-that-miss-a-change).";
         NotRecovered = "not_recovered", Warning,
             "The last recovery has not brought back a network, a service, or what only an absent node knows.";
     }
@@ -179,7 +184,14 @@ kinds! {
         BackendUnhealthy = "backend_unhealthy", Error,
             "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
         AddressUnannounced = "address_unannounced", Error, "No node announces a floating address.";
+        AddressImpaired = "address_impaired", Error,
+            "A floating address is on a node that lacks its link, its way out, a backend for a port with `mode=host`, or a working hook.",
+            mild if "the node has its link and its route for IPv4";
+        AddressWithoutStandby = "address_without_standby", Warning,
+            "No other node could take over a floating address, and do all that its holder does.";
         AddressContested = "address_contested", Error, "A machine outside the cluster answers for a floating address.";
+        VrrpDenied = "vrrp_denied", Error,
+            "A policy denies the [VRRP advertisements](../how-to/multicast.md#with-policies) between backends that share an address.";
         PortHeld = "port_held", Warning, "A process of a host listens on a published port.";
         LabelsIgnored = "labels_ignored", Warning, "A service is not as a container's labels say, or the label of an option has a wrong value.";
         ImageLabelsUsed = "image_labels_used", Warning,
@@ -191,6 +203,8 @@ kinds! {
             mild if "only the default route is missing";
         InterfaceUnguarded = "interface_unguarded", Warning,
             "A container that a policy selects has an interface of macvlan or ipvlan. An enforced policy closes that.";
+        AddressReused = "address_reused", Warning,
+            "A container has an address under which a node that enforces policies [may still know another one](policies.md#nodes-that-miss-a-change).";
         EgressMissing = "egress_missing", Error, "A container is to leave from a floating address that does not exist.";
         PacketsDropped = "packets_dropped", Error,
             "A container keeps sending packets that are [dropped](drop-reasons.md), such as from an address that is not its own.",
@@ -324,6 +338,7 @@ pub(super) fn costs_connections(code: &str) -> bool {
                 | NodeDown
                 | NodeCutOff
                 | TableFull
+                | EgressPortsExhausted
                 | KernelDiffers
                 | TunnelMissing
                 | AddressConflict

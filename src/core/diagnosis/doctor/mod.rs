@@ -9,8 +9,10 @@
 //! | `agent`, `host`, `surroundings`, `endpoints` | make symptoms of what one node observes |
 //! | `harm`, `unsent` | make symptoms of the connections that fail |
 //! | `drops`, `multicast` | make symptoms of the packets that keep being dropped |
+//! | `egress_ports` | makes a symptom of source ports that run out towards a server outside |
 //! | `lookups` | makes a symptom of the names that the host's resolvers fail at |
 //! | `neighbours`, `routes` | make symptoms of a host's wrong neighbour entries, and of its routes that overlap a network |
+//! | `stale` | makes symptoms of missed policies, and of addresses that a node may take for a former container's |
 //! | `stalls` | makes symptoms of the connections that stall after their handshake |
 //! | `readiness` | says what of that keeps the node from being ready |
 //! | `probing` | chooses the paths that a node probes, and judges the measurements |
@@ -38,6 +40,7 @@ mod blame;
 mod compat;
 mod constraints;
 mod drops;
+mod egress_ports;
 mod endpoints;
 mod examination;
 mod floating;
@@ -56,6 +59,7 @@ mod readiness;
 mod routes;
 mod settings;
 mod split_data;
+mod stale;
 mod stalls;
 mod surroundings;
 mod symptoms;
@@ -73,6 +77,7 @@ pub use self::agent::{AgentObservation, Certificate, ManagerContact};
 pub use self::announced::AnnouncedFaults;
 pub use self::compat::findings_in;
 pub use self::drops::drop_symptoms;
+pub use self::egress_ports::{PortPool, lack_of_ports, may_lack_ports};
 pub use self::endpoints::{EndpointObservation, Interface, Listener, without_exit};
 pub use self::examination::Examination;
 use self::examination::Paths;
@@ -86,6 +91,7 @@ pub use self::neighbours::PermanentNeighbour;
 pub use self::probing::{BURST, Depth, SAMPLE, clock_ahead, loss_percent, peers_to_probe};
 pub use self::readiness::{FactsProgress, Progress};
 pub use self::routes::{HostRoute, SubnetUse};
+pub use self::stale::reuse_symptoms;
 pub use self::stalls::{AcceptQueue, Container, PINGS, Phase, Reach, TcpCounters, TcpSocket, Watch};
 pub use self::surroundings::{DeadEnd, Surroundings};
 pub use self::symptoms::of_lone_host;

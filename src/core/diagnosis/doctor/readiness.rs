@@ -72,6 +72,7 @@ impl Progress<'_> {
                 .map(|it| format!("this node's certificate, whose renewal is retried: {it}")),
             self.registration(),
             managers(agent),
+            agent.lag.as_ref().map(|lag| format!("the policies: {}", lag.warning())),
             self.handshake().or_else(|| self.facts.waiting_for(self.intent)),
             self.shuts_down.then(|| "the host's shutdown; to call it off, restart the agent".to_owned()),
             (!self.has_underlay).then(|| format!("the underlay: {no_underlay}")),

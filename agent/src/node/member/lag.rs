@@ -1,0 +1,76 @@
+//! Finds out whether this node has missed a change of the policies. While it follows no manager, only other nodes can tell.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use overlay_api::model::{Node, NodeId};
+use overlay_core::cluster::intent::{Intent, Revision};
+use overlay_core::policies::Lag;
+use overlayd_cluster::follower::ManagerLink;
+use overlayd_cluster::gossip::Snapshot;
+use overlayd_cluster::peers::Peers;
+use rand::seq::SliceRandom as _;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// How often the task looks whether the node follows a manager, and whether further nodes have come up.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// In this time, a node asks so many others at most. All nodes ask while the managers are away.
+const ROUND: Duration = Duration::from_secs(10);
+const WITNESSES: usize = 5;
+
+/// The task that asks.
+pub(super) struct LagWatch {
+    pub(super) me: NodeId,
+    pub(super) intent: watch::Receiver<Arc<Intent>>,
+    pub(super) manager: watch::Receiver<ManagerLink>,
+    pub(super) facts: watch::Receiver<Arc<Snapshot>>,
+    pub(super) peers: Arc<Peers>,
+    pub(super) lag: watch::Sender<Option<Lag>>,
+}
+
+impl LagWatch {
+    pub(super) async fn run(self) {
+        loop {
+            let end = Instant::now() + ROUND;
+            let mut asked = BTreeSet::new();
+            while Instant::now() < end {
+                sleep(INTERVAL).await;
+                if self.manager.borrow().brings_changes() {
+                    self.lag.send_replace(None);
+                } else {
+                    self.ask_witnesses(&mut asked).await;
+                }
+            }
+        }
+    }
+
+    async fn ask_witnesses(&self, asked: &mut BTreeSet<NodeId>) {
+        let intent = Arc::clone(&self.intent.borrow());
+        let mut witnesses = self.candidates(&intent);
+        witnesses.retain(|node| !asked.contains(&node.id));
+        witnesses.truncate(WITNESSES.saturating_sub(asked.len()));
+        asked.extend(witnesses.iter().map(|node| node.id));
+        join_all(Vec::from_iter(witnesses.into_iter().map(|node| self.ask(node, &intent)))).await;
+    }
+
+    async fn ask(&self, witness: &Node, intent: &Intent) {
+        let answer = self.peers.ask_for_policies(witness, Revision::of(intent), Duration::ZERO).await;
+        if let Some(lag) = Lag::of(intent, &witness.hostname, &answer) {
+            self.lag.send_replace(Some(lag));
+        }
+    }
+
+    /// The live nodes in random order. A host that was off for long lacks the key for gossip and hears none, so it tries all.
+    fn candidates<'a>(&self, intent: &'a Intent) -> Vec<&'a Node> {
+        let snapshot = Arc::clone(&self.facts.borrow());
+        let hears_none = snapshot.settled && snapshot.alive.len() <= 1;
+        let is_witness =
+            |node: &&Node| node.id != self.me && (hears_none || snapshot.alive.contains(&node.id));
+        let mut nodes = Vec::from_iter(intent.nodes.values().filter(is_witness));
+        nodes.shuffle(&mut rand::rng());
+        nodes
+    }
+}
