@@ -151,10 +151,7 @@ pub(crate) fn prepare(host: &Machine, build: Build) -> Result<()> {
 
 fn float(lab: &Lab, hosts: &[Machine], outside: &ExternalNetwork) -> Result<Partner> {
     progress("creating a floating address");
-    // Unlike a card, a veth takes frames for other MAC addresses. So all hosts would serve what is flooded to a dead one.
-    for host in hosts {
-        lab.switch()?.ip(&format!("link set {} type bridge_slave flood off", host.name()))?;
-    }
+    lab.stop_flooding()?;
     hosts[0].run(&format!("overlayctl address create front {FLOATING_ADDRESS}"))?;
     let partner = Partner::start(hosts, outside)?;
     partner.expect_one_source(hosts).map(|()| partner)

@@ -302,6 +302,21 @@ impl Lab {
         self.switch()?.ip(&format!("link set {} up", node.name())).map(drop)
     }
 
+    /// Keeps the switch from flooding frames for unknown MAC addresses to the nodes' cards. Every test of a floating address needs
+    /// that: unlike a card, a veth takes such frames, so the other nodes would serve a dead holder's clients without any failover.
+    ///
+    /// # Errors
+    /// `ip` fails, or the lab has no switch.
+    pub fn stop_flooding(&self) -> Result<()> {
+        let switch = self.switch()?;
+        let leads_to_node =
+            |port: &String| self.nodes.iter().any(|node| port.trim_end_matches("-2") == node.name());
+        let ports = switch.interfaces()?.into_iter().filter(leads_to_node);
+        switch.ip_batch(&String::from_iter(
+            ports.map(|port| format!("link set {port} type bridge_slave flood off\n")),
+        ))
+    }
+
     /// The namespace of the bridge that connects the nodes. The bridge's port to a node has the node's name.
     ///
     /// # Errors

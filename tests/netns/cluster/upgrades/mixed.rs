@@ -51,6 +51,7 @@ fn share_a_cluster(former: [&str; 2]) {
         }
         let _tunnels = Tunnel::on_all(lab)?;
         let external = cluster_with_client(lab)?;
+        lab.stop_flooding()?;
         let _partner = EchoServer::start(external.client(), "partner", PARTNER_PORT)?;
         ensure!(n1.status()?.version != n2.status()?.version, "the nodes have the same build");
         run(n1, "node promote n2")?;
@@ -245,7 +246,9 @@ impl Crossing<'_> {
 fn hears_from_all_nodes(lab: &Lab, manager: &Node) -> Result<()> {
     eventually("all nodes examine themselves", 4 * TIMEOUT, || {
         let diagnosis = manager.ask(&routes::DOCTOR.request(&DoctorRequest::default()))?;
-        ensure!(diagnosis.examined == 4 && diagnosis.findings.is_empty(), "{diagnosis:#?}");
+        // A constraint keeps each floating address on one node.
+        let is_expected = diagnosis.findings.iter().all(|it| it.kind == "address_without_standby");
+        ensure!(diagnosis.examined == 4 && is_expected, "{diagnosis:#?}");
         Ok(())
     })?;
     eventually("all nodes give their counters", TIMEOUT, || {
