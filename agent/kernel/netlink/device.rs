@@ -29,6 +29,10 @@ pub(crate) struct Device {
     pub(crate) peer: Option<u32>,
     /// The number that this namespace has for that of the other end, if they differ.
     pub(crate) peer_netns: Option<i32>,
+    /// The index of the bridge or bond whose port it is.
+    pub(crate) controller: Option<u32>,
+    /// The group that it is in, which routing rules can ask for.
+    pub(crate) group: u32,
     kind: Option<InfoKind>,
     /// The settings of a VXLAN device; `None` for other devices.
     pub(crate) vxlan: Option<VxlanDevice>,
@@ -60,6 +64,20 @@ impl Device {
 
     pub(crate) fn is_veth(&self) -> bool {
         self.kind == Some(InfoKind::Veth)
+    }
+
+    pub(crate) fn is_bridge(&self) -> bool {
+        self.kind == Some(InfoKind::Bridge)
+    }
+
+    /// Whether it leads to a LAN, and not to a container or a virtual machine. A host that is a container itself has a veth device
+    /// as its card.
+    pub(crate) fn is_card(&self) -> bool {
+        match self.kind {
+            None | Some(InfoKind::Bond | InfoKind::Vlan) => true,
+            Some(InfoKind::Veth) => self.name.starts_with("eth"),
+            Some(_) => false,
+        }
     }
 
     /// This device as the tunnel, if it is of a kind that WireGuard makes.
@@ -136,6 +154,8 @@ impl From<LinkMessage> for Device {
                 LinkAttribute::CarrierUpCount(count) => device.carrier_ups = count,
                 LinkAttribute::Link(index) => device.peer = Some(index),
                 LinkAttribute::LinkNetNsId(id) => device.peer_netns = Some(id),
+                LinkAttribute::Controller(index) => device.controller = Some(index),
+                LinkAttribute::Group(group) => device.group = group,
                 LinkAttribute::LinkInfo(infos) => device.read_info(infos),
                 _ => {}
             }

@@ -1,4 +1,5 @@
-//! Leads the host's packets for its endpoints to the VXLAN device, where `tc_host` delivers them.
+//! Leads the host's packets for its endpoints to the VXLAN device, where `tc_host` delivers them, and those for an exposed
+//! network to its interface there.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -46,6 +47,17 @@ impl Netlink {
         Ok(())
     }
 
+    /// Leads the subnets of an exposed network to the host's interface there, which has this index and these addresses. The table `local`
+    /// comes before the rules of a VPN that takes everything.
+    pub(super) async fn add_exposed_routes(&self, addresses: &[IpNet], index: u32) -> Result<()> {
+        for subnet in addresses.iter().map(IpNet::trunc) {
+            let route = local_route(index, subnet.addr(), subnet.prefix_len())?;
+            let added = self.handle.route().add(route).replace().execute().await.map_err(to_io_error);
+            added.with_context(|| format!("adding the route {subnet}"))?;
+        }
+        Ok(())
+    }
+
     /// The destinations of the main table's routes, each with the name of its device. Default routes and markers are left out.
     ///
     /// # Errors
@@ -63,16 +75,21 @@ impl Netlink {
     }
 
     async fn add_host_route(&self, index: u32, prefix: IpAddr, length: u8, mtu: u16) -> io::Result<()> {
-        let route = RouteMessageBuilder::<IpAddr>::new()
-            .destination_prefix(prefix, length)
-            .map_err(io::Error::other)?
-            .output_interface(index)
-            .table_id(libc::RT_TABLE_LOCAL.into())
-            .scope(if prefix.is_ipv4() { RouteScope::Link } else { RouteScope::Universe });
-        let mut message = route.build();
+        let mut message = local_route(index, prefix, length)?;
         message.attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu.into())]));
         self.handle.route().add(message).replace().execute().await.map_err(to_io_error)
     }
+}
+
+/// A route in the table `local` to the device with this index.
+fn local_route(index: u32, prefix: IpAddr, length: u8) -> io::Result<RouteMessage> {
+    let route = RouteMessageBuilder::<IpAddr>::new()
+        .destination_prefix(prefix, length)
+        .map_err(io::Error::other)?
+        .output_interface(index)
+        .table_id(libc::RT_TABLE_LOCAL.into())
+        .scope(if prefix.is_ipv4() { RouteScope::Link } else { RouteScope::Universe });
+    Ok(route.build())
 }
 
 fn is_without_ipv6(error: &io::Error) -> bool {

@@ -229,12 +229,17 @@ impl Interfaces {
     pub fn lan_of(&self, address: IpAddr, config: &Config) -> Option<Lan> {
         let around =
             self.addresses.iter().filter(|held| held.net.contains(&address) && !self.is_bridge_gateway(held));
-        let devices = around.filter_map(|held| self.devices.get(&held.index));
-        let lan = |it: &Device| {
-            Some(Lan { device: it.index, mac: it.mac.as_slice().try_into().ok()?, is_up: it.operational })
+        let devices = around.filter_map(|held| Some((self.devices.get(&held.index)?, held.net)));
+        let lan = |(it, net): (&Device, IpNet)| {
+            Some(Lan {
+                device: it.index,
+                net,
+                mac: it.mac.as_slice().try_into().ok()?,
+                is_up: it.operational,
+            })
         };
         devices
-            .filter(|it| !it.loopback && !is_overlays(&it.name, config))
+            .filter(|(it, _)| !it.loopback && !is_overlays(&it.name, config))
             .filter_map(lan)
             .min_by_key(|lan| !lan.is_up)
     }
@@ -248,10 +253,20 @@ impl Interfaces {
             .collect()
     }
 
+    /// A bridge with a network card among its ports is part of a LAN, whichever address it has.
     fn is_bridge_gateway(&self, held: &Address) -> bool {
-        let is_bridge =
-            self.devices.get(&held.index).is_some_and(|device| device.kind().as_deref() == Some("bridge"));
-        is_bridge && held.net.hosts().next() == Some(held.net.addr())
+        let has_card =
+            || self.devices.values().any(|port| port.controller == Some(held.index) && port.is_card());
+        self.is_bridge(held.index) && held.net.hosts().next() == Some(held.net.addr()) && !has_card()
+    }
+
+    /// The indexes of the bridges that have an address.
+    pub fn bridges(&self) -> BTreeSet<u32> {
+        self.addresses.iter().map(|held| held.index).filter(|index| self.is_bridge(*index)).collect()
+    }
+
+    fn is_bridge(&self, index: u32) -> bool {
+        self.devices.get(&index).is_some_and(Device::is_bridge)
     }
 
     /// The largest frame that the kernel can carry in VXLAN. Its VXLAN devices tell.

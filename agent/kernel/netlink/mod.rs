@@ -17,9 +17,13 @@
 //! | `host_routes` | adds the host's routes to its endpoints |
 //! | `subnet_markers` | the routes that keep Docker's bridges off the networks' subnets |
 //! | `default_routes` | adds endpoints' default routes |
+//! | `rules` | routes their replies |
+//! | `path_mtu` | lets all their sockets use the MTUs that the kernel learns |
+//! | `multicast_routes` | routes their multicasts in internal networks |
 //! | `routes` | asks for routes, source addresses and local addresses |
 //! | `overlaps` | finds the routes within the networks' subnets |
 //! | `neighbours` | finds out whether a router answers, and which machines answer for an address |
+//! | `next_hops` | finds the default routers, and asks them and other neighbours for floating addresses |
 //! | `interfaces` | keeps the devices and addresses that were last read, and finds the underlay |
 //! | `monitor` | reports changes of devices and addresses |
 
@@ -33,8 +37,11 @@ mod gateway;
 mod host_routes;
 mod interfaces;
 mod monitor;
+mod multicast_routes;
 mod neighbours;
+mod next_hops;
 mod overlaps;
+mod path_mtu;
 mod routes;
 mod rules;
 mod subnet_markers;
@@ -65,6 +72,7 @@ use exchange::Exchange;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
 pub use neighbours::NeighbourEntry;
+pub use next_hops::{NextHop, OutsideRoute};
 pub use routes::{OUTSIDE, RoutedDevices};
 pub use tunnel_routes::TunnelRoutes;
 
@@ -151,8 +159,11 @@ impl Netlink {
             LinkAction::RepairVeth(spec) => {
                 self.repair_veth(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
             }
-            LinkAction::RouteUdpReplies(spec) => {
-                self.update_udp_replies(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
+            LinkAction::UpdateRoutes(spec) => {
+                self.update_routes(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
+            }
+            LinkAction::UpdateRules(spec) => {
+                Self::update_rules(spec).await.with_context(|| format!("veth pair {}", spec.host_ifname))
             }
             LinkAction::SetUp(name) => self
                 .set(LinkUnspec::new_with_name(name).up().build())

@@ -2,11 +2,12 @@
 //!
 //! Each interface with a gateway has a routing table with a default route. A pair of rules leads there: the first one uses the
 //! main table for destinations with a more specific route than the default route, and the second one that table for the rest.
-//! Kernels without policy routing (`CONFIG_IP_MULTIPLE_TABLES`) keep only the main table.
+//! Kernels without policy routing (`CONFIG_IP_MULTIPLE_TABLES`) keep only the main table. [`super::path_mtu`] adds further rules.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 
 use netlink_packet_route::route::RouteHeader;
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
@@ -17,12 +18,14 @@ use super::{Netlink, is_errno, to_io_error};
 
 /// The number of an interface's own routing table is this plus its index. Tables that people number by hand are far below.
 const FIRST_TABLE: u32 = 0x6f76_0000;
-const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+pub(super) const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
 /// The priorities of the rules, before the rule for the main table, 32766 (ip-rule(8)).
 const SOURCE_SPECIFIC: u32 = 28_534;
 const SOURCE_DEFAULT: u32 = SOURCE_SPECIFIC + 1;
 const UDP_SPECIFIC: u32 = SOURCE_SPECIFIC + 2;
+/// All of them.
+pub(super) const PRIORITIES: RangeInclusive<u32> = SOURCE_SPECIFIC..=Publisher::Overlay as u32;
 
 /// Who publishes a UDP port. If both do, the runtime has its replies.
 #[derive(Clone, Copy)]
@@ -123,7 +126,7 @@ fn specific(rule: RuleMessage) -> RuleMessage {
     rule
 }
 
-fn to_table(mut rule: RuleMessage, table: u32) -> RuleMessage {
+pub(super) fn to_table(mut rule: RuleMessage, table: u32) -> RuleMessage {
     rule.attributes.push(RuleAttribute::Table(table));
     rule
 }

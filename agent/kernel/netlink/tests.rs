@@ -206,6 +206,49 @@ fn answers_leave_by_the_network_of_their_source_address() {
     });
 }
 
+/// The kernel stores a path's MTU at the route that it finds for the source address, and a socket without one takes the main table.
+#[test]
+fn the_interface_with_the_default_route_takes_it_from_the_main_table_for_all_its_packets() {
+    in_own_netns(async || {
+        let netlink = Netlink::open().unwrap();
+        let netns = Netns::new();
+        let mut first = veth_spec(&netns, 1);
+        first.far_end.udp_ports.insert("53".parse().unwrap());
+        let second = VethSpec {
+            ifname: "eth2".into(),
+            addresses: ["10.2.0.2/24", "fd02::2/64"].map(|address| address.parse().unwrap()).into(),
+            gateways: ["10.2.0.254", "fd02::ffff"].map(|address| address.parse().unwrap()).into(),
+            ..veth_spec(&netns, 2)
+        };
+        let expect = async |gets: &[&str], device: &str, is_of_main: bool| {
+            for get in gets {
+                let found = netns.ip(&format!("route get {get}")).await;
+                assert!(found.contains(device) && found.contains("table") != is_of_main, "{get}: {found}");
+            }
+        };
+        let of_first = [
+            "192.0.2.1 from 10.1.0.1",
+            "2001:db8::1 from fd00::1",
+            "192.0.2.1 ipproto udp sport 53",
+            "2001:db8::1 ipproto udp sport 53",
+        ];
+        let of_second = ["192.0.2.1 from 10.2.0.2", "2001:db8::1 from fd02::2"];
+        for spec in [&first, &second] {
+            netlink.apply(&LinkAction::CreateVeth(spec.clone())).await.unwrap();
+        }
+        expect(&of_first, "eth1", true).await;
+        expect(&of_second, "eth2", false).await;
+
+        for gateway in &second.gateways {
+            netns.ip(&format!("route add default via {gateway} metric 1")).await;
+        }
+        expect(&of_first, "eth1", false).await;
+        netlink.apply(&LinkAction::UpdateRules(second)).await.unwrap();
+        expect(&of_first, "eth1", false).await;
+        expect(&of_second, "eth2", true).await;
+    });
+}
+
 /// Does what Docker does for a container with `-p`: it moves the interface in, and adds its own bridge.
 #[test]
 fn an_interface_that_was_handed_over_becomes_the_way_out_and_udp_replies_keep_their_ways() {
@@ -240,7 +283,7 @@ fn an_interface_that_was_handed_over_becomes_the_way_out_and_udp_replies_keep_th
         netns.ip("-6 route add default dev docker0 metric 1").await;
         for (ports, device) in [(&["5000-5001", "6000"][..], "eth1"), (&["6000"], "docker0")] {
             spec.far_end.udp_ports = ports.iter().map(|ports| ports.parse().unwrap()).collect();
-            netlink.apply(&LinkAction::RouteUdpReplies(spec.clone())).await.unwrap();
+            netlink.apply(&LinkAction::UpdateRoutes(spec.clone())).await.unwrap();
             expect("192.0.2.1 ipproto udp sport 5001", device).await;
             expect("2001:db8::1 ipproto udp sport 5001", device).await;
             expect("192.0.2.1 ipproto udp sport 6000", "eth1").await;

@@ -19,6 +19,7 @@ use crate::netns;
 
 const OPERATIONAL_TRIES: usize = 100;
 const OPERATIONAL_INTERVAL: Duration = Duration::from_millis(1);
+const MULTICAST_STEP: &str = "setting the routes for multicast";
 
 impl Netlink {
     /// Creates a veth pair, configures the end in the endpoint's namespace (the far end), and brings both ends up, the
@@ -69,7 +70,7 @@ impl Netlink {
         if spec.default_route != DefaultRoute::ByRuntime {
             inside.add_default_routes(spec, far.index).await?;
         }
-        inside.route_replies(spec, far.index).await?;
+        inside.add_further_routes(spec, far.index).await?;
         inside.wait_operational(spec, &far.name).await
     }
 
@@ -89,7 +90,7 @@ impl Netlink {
         }
         inside.add_addresses(spec, &far).await?;
         inside.add_default_routes(spec, far.index).await?;
-        inside.route_replies(spec, far.index).await
+        inside.add_further_routes(spec, far.index).await
     }
 
     /// Sets a far end up, and gives it its MAC address, its addresses and its routes again.
@@ -115,9 +116,41 @@ impl Netlink {
         inside.wait_operational(spec, &far.name).await
     }
 
-    pub(super) async fn update_udp_replies(&self, spec: &VethSpec) -> Result<()> {
+    /// Adds the routes and rules of a far end with this index, but those of the main table.
+    async fn add_further_routes(&self, spec: &VethSpec, index: u32) -> Result<()> {
+        self.route_replies(spec, index).await?;
+        if spec.netns.is_host() {
+            self.add_exposed_routes(&spec.addresses, index).await?;
+        }
+        if spec.far_end.routes_multicast {
+            self.add_multicast_routes(index).await.context(MULTICAST_STEP)?;
+        }
+        self.update_shortcuts_for(spec).await
+    }
+
+    pub(super) async fn update_routes(&self, spec: &VethSpec) -> Result<()> {
         let (inside, _, far) = self.both_ends(spec).await?;
-        inside.route_udp_replies(spec, far.index).await
+        inside.route_udp_replies(spec, far.index).await?;
+        if spec.far_end.routes_multicast {
+            inside.add_multicast_routes(far.index).await.context(MULTICAST_STEP)?;
+        } else {
+            inside.remove_multicast_routes(far.index).await.context(MULTICAST_STEP)?;
+        }
+        inside.update_shortcuts_for(spec).await
+    }
+
+    pub(super) async fn update_rules(spec: &VethSpec) -> Result<()> {
+        // A container that ends loses its interfaces one after the other, and its namespace may be gone before the last one.
+        let Ok(inside) = Self::open_in(&spec.netns).await else { return Ok(()) };
+        inside.update_shortcuts_for(spec).await
+    }
+
+    /// An interface without a gateway has no rules, and its namespace may be the host's.
+    async fn update_shortcuts_for(&self, spec: &VethSpec) -> Result<()> {
+        if spec.gateways.is_empty() {
+            return Ok(());
+        }
+        self.update_shortcuts().await.context("adding the routing rules for the MTUs of paths")
     }
 
     /// Returns a client in the endpoint's namespace, the host's end, and the far end.
@@ -172,7 +205,7 @@ impl Netlink {
             .await
             .with_context(|| format!("bringing {} up", spec.ifname))?;
         inside.add_default_routes(spec, far.index).await?;
-        inside.route_replies(spec, far.index).await?;
+        inside.add_further_routes(spec, far.index).await?;
         self.set(LinkUnspec::new_with_index(host.index).mtu(u32::from(spec.mtu)).up().build())
             .await
             .context("bringing the host's end up")?;

@@ -1,6 +1,7 @@
 //! Networks with multicast.
 
 mod groups;
+mod internal;
 mod limits;
 #[cfg(feature = "long")]
 mod long;

@@ -36,14 +36,10 @@ impl fmt::Display for LinkAction {
                 write!(f, "complete {} of {} in {}", veth.ifname, veth.host_ifname, veth.netns.path.display())
             }
             Self::RepairVeth(veth) => write!(f, "repair veth {}", veth.host_ifname),
-            Self::RouteUdpReplies(veth) => {
-                write!(
-                    f,
-                    "route the replies of published UDP ports through {} in {}",
-                    veth.ifname,
-                    veth.netns.path.display()
-                )
+            Self::UpdateRoutes(veth) => {
+                write!(f, "update the routes of {} in {}", veth.ifname, veth.netns.path.display())
             }
+            Self::UpdateRules(veth) => write!(f, "update the routing rules in {}", veth.netns.path.display()),
             Self::SetUp(name) => write!(f, "set {name} up"),
             Self::Delete(name) => write!(f, "remove the device {name}"),
         }

@@ -126,6 +126,17 @@ pub struct FarEnd {
     /// The UDP ports on which clients outside reach it. A socket that is bound to no address would answer them by the
     /// default route, which may be another interface's.
     pub udp_ports: BTreeSet<PortRange>,
+    /// Whether it needs routes for IPv4's multicasts and broadcasts, because its network carries them and gives it no default route.
+    pub routes_multicast: bool,
+    /// How many interfaces with a gateway its namespace has, or 0 if it has no gateway itself. The default route may change with that.
+    pub ways_out: usize,
+}
+
+impl FarEnd {
+    /// Whether both need the same routes.
+    pub(super) fn has_routes_of(&self, other: &Self) -> bool {
+        self.udp_ports == other.udp_ports && self.routes_multicast == other.routes_multicast
+    }
 }
 
 /// One step of a plan for network devices.
@@ -143,8 +154,10 @@ pub enum LinkAction {
     SetGsoMaxSize(VethSpec),
     /// Configures what a container runtime has left out, after it has moved the endpoint's interface into the namespace.
     CompleteVeth(VethSpec),
-    /// Routes packets from [`FarEnd::udp_ports`] through the endpoint's interface.
-    RouteUdpReplies(VethSpec),
+    /// Routes packets from [`FarEnd::udp_ports`] through the endpoint's interface, and follows [`FarEnd::routes_multicast`].
+    UpdateRoutes(VethSpec),
+    /// Adapts the routing rules in the endpoint's namespace to its default routes, after a change of [`FarEnd::ways_out`].
+    UpdateRules(VethSpec),
     /// Puts back what the kernel has removed while the endpoint's interface was down.
     RepairVeth(VethSpec),
     /// Sets a device up.
@@ -157,9 +170,10 @@ impl LinkAction {
     /// The state that the step gives an endpoint's interface.
     pub const fn far_end(&self) -> Option<&FarEnd> {
         match self {
-            Self::CreateVeth(veth) | Self::CompleteVeth(veth) | Self::RouteUdpReplies(veth) => {
-                Some(&veth.far_end)
-            }
+            Self::CreateVeth(veth)
+            | Self::CompleteVeth(veth)
+            | Self::UpdateRoutes(veth)
+            | Self::UpdateRules(veth) => Some(&veth.far_end),
             _ => None,
         }
     }
@@ -173,7 +187,8 @@ impl LinkAction {
             | Self::SetGsoMaxSize(veth)
             | Self::CompleteVeth(veth)
             | Self::RepairVeth(veth)
-            | Self::RouteUdpReplies(veth) => &veth.host_ifname,
+            | Self::UpdateRoutes(veth)
+            | Self::UpdateRules(veth) => &veth.host_ifname,
             Self::CreateGateway(name) | Self::SetUp(name) | Self::Delete(name) => name,
         }
     }

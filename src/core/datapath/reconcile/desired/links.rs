@@ -37,7 +37,7 @@ pub fn links(
     let gateway =
         vxlan.is_some().then(|| GatewayDevice { name: host.config.gateway_device.clone(), up: true });
     let mut mtus = BTreeMap::new();
-    let veths = attachments
+    let mut veths = attachments
         .values()
         .filter_map(|attachment| {
             let network = intent.networks.get(&attachment.endpoint.network)?;
@@ -46,11 +46,25 @@ pub fn links(
             Some((spec.host_ifname.clone(), spec))
         })
         .collect();
+    count_ways_out(&mut veths);
     DesiredLinks { vxlan, gateway, veths }
+}
+
+/// Fills in [`FarEnd::ways_out`].
+fn count_ways_out(veths: &mut BTreeMap<String, VethSpec>) {
+    let leads_out = |spec: &VethSpec| !spec.gateways.is_empty() && spec.far_end.handover_ifname.is_none();
+    let mut counts = BTreeMap::new();
+    for spec in veths.values().filter(|spec| leads_out(spec)) {
+        *counts.entry(spec.netns.id).or_default() += 1;
+    }
+    for spec in veths.values_mut().filter(|spec| leads_out(spec)) {
+        spec.far_end.ways_out = counts[&spec.netns.id];
+    }
 }
 
 fn veth(host: &Host<'_>, intent: &Intent, network: &Network, mtu: u16, attachment: &Attachment) -> VethSpec {
     let endpoint = &attachment.endpoint;
+    let has_multicast = intent.networks.typed(network.id).multicast.is_some() && !endpoint.is_of_host();
     VethSpec {
         host_ifname: attachment.host_ifname(&host.config.veth_prefix),
         netns: attachment.netns.clone(),
@@ -65,6 +79,8 @@ fn veth(host: &Host<'_>, intent: &Intent, network: &Network, mtu: u16, attachmen
         far_end: FarEnd {
             handover_ifname: attachment.handover_ifname(&host.config.veth_prefix),
             udp_ports: udp_ports(intent, attachment),
+            routes_multicast: has_multicast && network.options.internal && endpoint.ip4.is_some(),
+            ways_out: 0,
         },
     }
 }

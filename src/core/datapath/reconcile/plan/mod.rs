@@ -72,7 +72,8 @@ pub fn plan_far_ends(
     let step = |(name, spec): (&String, &VethSpec)| match applied.get(name).unwrap_or(&FarEnd::default()) {
         applied if *applied == spec.far_end || spec.far_end.handover_ifname.is_some() => None,
         FarEnd { handover_ifname: Some(_), .. } => Some(LinkAction::CompleteVeth(spec.clone())),
-        FarEnd { .. } => Some(LinkAction::RouteUdpReplies(spec.clone())),
+        applied if applied.has_routes_of(&spec.far_end) => Some(LinkAction::UpdateRules(spec.clone())),
+        FarEnd { .. } => Some(LinkAction::UpdateRoutes(spec.clone())),
     };
     existing.filter_map(step).collect()
 }

@@ -40,7 +40,10 @@ fn apply_links(links: &mut Links, action: LinkAction) {
         LinkAction::SetGsoMaxSize(spec) => {
             links.veths.get_mut(&spec.host_ifname).unwrap().gso_max_size = spec.gso_max_size;
         }
-        LinkAction::CompleteVeth(_) | LinkAction::RepairVeth(_) | LinkAction::RouteUdpReplies(_) => {}
+        LinkAction::CompleteVeth(_)
+        | LinkAction::RepairVeth(_)
+        | LinkAction::UpdateRoutes(_)
+        | LinkAction::UpdateRules(_) => {}
         LinkAction::SetUp(name) => match &mut links.vxlan {
             Some(vxlan) if vxlan.name == name => vxlan.up = true,
             _ => links.veths.get_mut(&name).unwrap().up = true,
