@@ -157,8 +157,9 @@ impl OwnTable {
     /// The count of connections leaves out those that are closed, which also take a place in the host's table for a while. So
     /// an endpoint may open only as many at once, and then as many as the kernel forgets.
     ///
-    /// The host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the first packet of a connection.
-    /// `leaving` drops the packets that it would not translate.
+    /// Without an exit, the host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the first packet of a connection.
+    /// `leaving` drops the packets that it would not translate. `exposed` accepts ICMP errors from any router, if they are about a
+    /// connection that it has accepted.
     fn rules(&self, access: &HostAccess) -> String {
         let HostAccess { device, tcp_ports, udp_ports, .. } = access;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
@@ -188,6 +189,7 @@ impl OwnTable {
             refuse(RATE, "update", "opened", format!("limit rate over {rate}/second burst {burst} packets"));
         let [guests4, guests6] = GUESTS;
         let (to_exits, from_exits, routed) = (to_exits(access), from_exits(access), routed(access));
+        let bridged = self.bridged();
         format!(
             "table inet {TABLE}
             delete table inet {TABLE}
@@ -203,7 +205,6 @@ impl OwnTable {
                 counter {REFUSED} {{ comment \"connections of endpoints that had too many\"; }}
                 chain from_endpoints {{
                     type nat hook prerouting priority -199
-                    {to_exits}
                     iifname != \"{device}\" accept
                     {too_many}
                     meta l4proto != tcp accept
@@ -217,8 +218,12 @@ impl OwnTable {
                 }}
                 chain exposed {{
                     iifname \"{device}\" drop
+                    ct state related meta l4proto {{ icmp, ipv6-icmp }} accept
                     {routed}
                     drop
+                }}
+                chain bridged {{
+                    {bridged}
                 }}
                 chain forward {{
                     type filter hook forward priority filter - 5
@@ -230,9 +235,11 @@ impl OwnTable {
                     oifname \"{device}\" ct direction original drop
                     iifname \"{device}\" accept
                     ct state established,related accept
+                    meta iifkind \"bridge\" jump bridged
                     meta nfproto ipv4 iifname @closed4 drop
                     meta nfproto ipv6 iifname @closed6 drop
                 }}
+                {to_exits}
                 chain from_guests {{
                     type nat hook input priority 0
                     ip saddr {guests4} drop
@@ -255,23 +262,51 @@ impl OwnTable {
             masquerade6 = masquerade("ip6", &inside6),
         )
     }
+
+    /// With `bridge-nf-call-iptables`, the frames between a bridge's ports pass the chain `forward`, such as those of virtual machines.
+    /// The host has always carried these, so they pass although the bridge is closed.
+    fn bridged(&self) -> String {
+        let rule = |device: &String| format!("iifname \"{device}\" oifname \"{device}\" accept\n");
+        self.closed[0].union(&self.closed[1]).map(rule).collect()
+    }
 }
 
-/// The rules that let only replies come in to the addresses of exits. The data path has taken what is for published ports.
+/// The chains that let only replies come in to the addresses of exits. The data path has taken what is for published ports by then.
+/// It has not in `prerouting`: with `bridge-nf-call-iptables`, a packet passes that hook before it reaches a bridge's programs.
+///
+/// The host delivers packets for such an IPv6 address, and forwards those for an IPv4 address to loopback, unless it translates them.
 fn to_exits(HostAccess { device, exits, .. }: &HostAccess) -> String {
-    let rule =
-        |ip: &IpAddr| format!("{} daddr {ip} iifname != {{ \"lo\", \"{device}\" }} drop\n", family(*ip));
-    exits.keys().map(rule).collect()
+    if exits.is_empty() {
+        return String::new();
+    }
+    let rule = |ip: &IpAddr| format!("ct direction original ct original {} daddr {ip} drop\n", family(*ip));
+    let rules = String::from_iter(exits.keys().map(rule));
+    format!(
+        "chain to_exits {{
+            iifname {{ \"lo\", \"{device}\" }} accept
+            {rules}
+        }}
+        chain exits_input {{
+            type filter hook input priority filter - 10
+            goto to_exits
+        }}
+        chain exits_forward {{
+            type filter hook forward priority filter - 10
+            oifname \"lo\" goto to_exits
+            ct status dnat goto to_exits
+        }}"
+    )
 }
 
-/// The rules that give guests the address of their exit, which the data path names by the source MAC address.
+/// The rules that give guests the address of their exit, which the data path names by the source MAC address. They read its bits:
+/// `ether saddr` matches no packet that leaves by a device without Ethernet headers, such as a VPN.
 fn from_exits(HostAccess { device, tcp_ports, udp_ports, exits, .. }: &HostAccess) -> String {
     let mut rules = String::new();
     for (&ip, exit) in exits {
-        let mac = exit_mac(exit.0.get()).map(|byte| format!("{byte:02x}")).join(":");
+        let mac = exit_mac(exit.0.get()).map(|byte| format!("{byte:02x}")).concat();
         let family = family(ip);
         let guests = format!(
-            "{family} saddr {} oifname != \"{device}\" ether saddr {mac}",
+            "{family} saddr {} oifname != \"{device}\" @ll,48,48 0x{mac}",
             GUESTS[usize::from(ip.is_ipv6())]
         );
         let host = if ip.is_ipv4() { ip.to_string() } else { format!("[{ip}]") };
@@ -289,6 +324,11 @@ fn routed(access: &HostAccess) -> String {
         format!("oifname \"{device}\" {} saddr {net} accept\n", family(net.addr()))
     };
     access.routed.iter().map(rule).collect()
+}
+
+/// Whether the host sees an endpoint or a guest under this address.
+pub(crate) fn is_node_local(address: IpAddr) -> bool {
+    INSIDE.iter().any(|net| net.contains(&address))
 }
 
 const fn family(address: IpAddr) -> &'static str {

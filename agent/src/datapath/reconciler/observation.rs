@@ -112,4 +112,16 @@ impl Reconciler {
         }
         Ok(entries)
     }
+
+    /// No device has a floating address, so the default route from it may lead into any of the host's VPNs.
+    pub(super) async fn entry_of_floating(&mut self, address: IpAddr) -> anyhow::Result<AddressEntry> {
+        let of_vpns = self.interfaces().await?.ipv6_addresses_of_vpns();
+        if address.is_ipv4() || of_vpns.is_empty() {
+            return Ok(AddressEntry::default());
+        }
+        let devices = self.netlink.devices_towards_outside(address).await?;
+        Ok(AddressEntry {
+            vpn: of_vpns.into_iter().map(|(_, vpn)| vpn).find(|vpn| devices.contains_key(vpn)),
+        })
+    }
 }

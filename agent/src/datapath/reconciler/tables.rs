@@ -8,9 +8,7 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
-use overlay_core::datapath::reconcile::tables::{
-    AddressEntry, Program, ServiceAction, ServiceTables, Tables,
-};
+use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, Tables};
 use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::repairs;
 use tracing::debug;
@@ -150,7 +148,9 @@ impl Reconciler {
             repairs::report("the BPF maps of services");
         }
         let mut addresses = self.host_addresses().await?;
-        addresses.extend(input.floating.entries.keys().map(|ip| (*ip, AddressEntry::default())));
+        for ip in input.floating.entries.keys() {
+            addresses.insert(*ip, self.entry_of_floating(*ip).await?);
+        }
         let host = input.host(&self.config, self.mark);
         let found = desired::ObservedHost {
             ifindexes,
