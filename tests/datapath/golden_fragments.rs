@@ -142,6 +142,17 @@ fn forwarded_fragments_reach_the_backend_and_those_of_the_reply_come_from_the_pu
     }
 }
 
+/// The first fragment does not fit the path, so it comes in outer fragments, which only the VXLAN device takes.
+#[test]
+fn a_clients_last_fragment_does_not_overtake_a_large_one() {
+    let cases = [false, true].map(|v6| {
+        let whole = IpPacket::datagram(client(v6), (node_ip(2, v6), FIRST_PORT), &[0x5a; 1500]);
+        let [_, last] = whole.fragments(IDENTIFICATION, 181);
+        case("behind 1,448 bytes", from_peer(gateway_mac(VNI), mac(0), &last), Expect::Pass)
+    });
+    services(SourceIp::Preserve).node.check(Program::TcUnderlay, &cases);
+}
+
 #[test]
 fn fragments_to_a_virtual_address_and_those_of_the_reply_follow_the_first_one() {
     let mut services = services(SourceIp::Preserve);

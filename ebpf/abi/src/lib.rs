@@ -134,9 +134,11 @@ pub mod map {
     /// Trie from the index of an endpoint's host device to the id (`u32`) of its network namespace, unless that is the host's. It is
     /// not pinned.
     pub const NAMESPACES: &str = "NAMESPACES";
+    /// Trie of the indexes of the host's bridges that have an address. Its values (`u32`) mean nothing. It is not pinned.
+    pub const BRIDGES: &str = "BRIDGES";
     /// Array of one [`crate::Tunnel`]. It is not pinned.
     pub const TUNNEL: &str = "TUNNEL";
-    /// Array of one `u64`: how often the host's routes have changed. It is not pinned.
+    /// Array of `u64`, whose first element says how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     /// Array of one program: the one that `xdp_entry` jumps to. It is pinned beside the links.
     pub const XDP_SLOT: &str = "XDP_SLOT";

@@ -179,6 +179,12 @@ impl Header {
         self.is_v4() && be16(&self.0, v4::FRAGMENT_AT) & FRAGMENT_OFFSET != 0
     }
 
+    /// The bytes of payload that the earlier fragments of the packet have. Always 0 for IPv6.
+    #[inline(always)]
+    pub fn fragment_offset(&self) -> usize {
+        if self.is_v4() { usize::from(be16(&self.0, v4::FRAGMENT_AT) & FRAGMENT_OFFSET) * 8 } else { 0 }
+    }
+
     /// The identification, which all fragments of a packet share. Always 0 for IPv6, which has it in the extension
     /// header.
     #[inline(always)]

@@ -9,6 +9,11 @@ pub const ADVERTISEMENT_LEN: usize = SOLICITATION_LEN + 8;
 /// The offset of the target address from the start of the frame, in solicitations and advertisements.
 pub const TARGET_AT: usize = ICMP_AT + 8;
 
+/// The group of all nodes on a link.
+pub const ALL_NODES: Address = Address([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
+/// Its MAC address.
+pub const ALL_NODES_MAC: Mac = [0x33, 0x33, 0, 0, 0, 1];
+
 /// Offsets from the start of the frame.
 const ICMP_AT: usize = ethernet::LEN + ip::V6_LEN;
 const CHECKSUM_AT: usize = ICMP_AT + icmp::CHECKSUM_AT;
@@ -24,7 +29,7 @@ pub mod option {
 }
 
 /// Writes the reply to a solicitation from `to`: the address `target` has the MAC address `mac`. `is_router` tells
-/// whether the target is a router. The frame must be all zero.
+/// whether the target is a router. The frame must be all zero. An advertisement to a group does not count as solicited (section 7.2.4).
 #[inline(always)]
 pub fn write_advertisement(
     frame: &mut [u8; ADVERTISEMENT_LEN],
@@ -36,15 +41,16 @@ pub fn write_advertisement(
 ) {
     /// The length of the ICMPv6 message.
     const LENGTH: u16 = 32;
-    /// The flags "solicited" and "override".
-    const SOLICITED_OVERRIDE: u8 = 0x60;
-    /// The flag "router".
+    /// The flags.
     const ROUTER: u8 = 0x80;
+    const SOLICITED: u8 = 0x40;
+    const OVERRIDE: u8 = 0x20;
     let header = ethernet::Header::new(to_mac, mac, ethernet::IPV6);
     frame[..ethernet::LEN].copy_from_slice(&header.bytes());
     ip::write6(&mut frame[ethernet::LEN..], 0, LENGTH, 255, ip::protocol::ICMPV6, (target, to));
     frame[ICMP_AT] = icmp::v6::NEIGHBOUR_ADVERTISEMENT;
-    frame[FLAGS_AT] = if is_router { SOLICITED_OVERRIDE | ROUTER } else { SOLICITED_OVERRIDE };
+    let is_solicited = !ethernet::is_multicast_or_broadcast(&to_mac);
+    frame[FLAGS_AT] = (u8::from(is_router) * ROUTER) | (u8::from(is_solicited) * SOLICITED) | OVERRIDE;
     frame[TARGET_AT..OPTION_AT].copy_from_slice(&target.0);
     frame[OPTION_AT] = option::TARGET_MAC;
     // The option's length, in units of 8 bytes.
@@ -69,5 +75,12 @@ mod tests {
         assert_eq!(frame[54], 136);
         assert_eq!(frame[58], 0xe0);
         assert_eq!(frame[80..86], [2, 0, 0, 0, 0, 9]);
+    }
+
+    #[test]
+    fn an_advertisement_to_all_nodes_is_not_solicited() {
+        let mut frame = [0; ADVERTISEMENT_LEN];
+        write_advertisement(&mut frame, ALL_NODES_MAC, &ALL_NODES, &Address([2; 16]), [2; 6], false);
+        assert_eq!(frame[FLAGS_AT], 0x20);
     }
 }

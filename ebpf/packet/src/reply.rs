@@ -85,7 +85,8 @@ impl ReplyAddresses {
     #[inline(always)]
     pub fn write_error6(&self, frame: &mut [u8; ERROR6_HEADERS_LEN], error: IcmpError, quote: &Quote) {
         let (message_type, code, mtu) = match error {
-            IcmpError::TooBig(mtu) => (icmp::v6::TOO_BIG, 0, mtu),
+            // Hosts ignore an error with less than the minimum (RFC 8201, section 4).
+            IcmpError::TooBig(mtu) => (icmp::v6::TOO_BIG, 0, mtu.max(ip::V6_MIN_MTU as u16)),
             IcmpError::PortUnreachable => (icmp::v6::UNREACHABLE, icmp::v6::PORT_UNREACHABLE, 0),
         };
         let length = icmp::LEN as u16 + quote.length;

@@ -6,11 +6,11 @@
 mod backends;
 mod counters;
 mod detours;
+mod devices;
 mod endpoints;
 mod floating;
 mod groups;
 mod holds;
-mod namespaces;
 mod node;
 mod policies;
 mod ports;

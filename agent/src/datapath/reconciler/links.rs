@@ -68,6 +68,17 @@ impl Reconciler {
             pass.record(&"write the endpoints' namespaces", result);
         }
     }
+
+    /// Tells the programs on which devices the kernel may have reassembled a client's fragments.
+    pub(super) fn bridges(&mut self, pass: &mut Pass) {
+        let Some(interfaces) = &self.interfaces else { return };
+        let bridges = interfaces.bridges();
+        if self.bridges.as_ref() != Some(&bridges) {
+            let result = self.data_path.set_bridges(&bridges);
+            self.bridges = result.is_ok().then_some(bridges);
+            pass.record(&"write the host's bridges", result);
+        }
+    }
 }
 
 /// Whether a step that nothing new calls for undoes somebody's change. A container runtime may change what it is handed.

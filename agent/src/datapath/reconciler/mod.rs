@@ -7,6 +7,7 @@
 //! that fails is stored, and the next pass tries it again.
 
 mod audit;
+mod egress;
 mod floating;
 mod groups;
 mod hooks;
@@ -15,6 +16,7 @@ mod links;
 mod observation;
 mod policies;
 mod tables;
+mod takeovers;
 mod tunnel;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +52,10 @@ use overlayd_kernel::netlink::{Interfaces, Netlink};
 use overlayd_kernel::netns::Follower;
 use overlayd_kernel::{clock, resolved};
 
+use self::egress::Egress;
 use self::observation::ToNodes;
 use self::policies::Policies;
+use self::takeovers::Takeovers;
 use self::tunnel::Tunnel;
 
 /// The input of one pass.
@@ -125,10 +129,14 @@ pub struct Reconciler {
     policies: Policies,
     /// The floating addresses whose routes are there.
     floating: Option<DesiredFloating>,
+    takeovers: Takeovers,
+    egress: Egress,
     /// The multicast groups. Unless there are none, they are read again like the tables.
     groups: Option<GroupTables>,
     /// The ids of the endpoints' namespaces, as the data path has them.
     namespaces: Option<BTreeMap<u32, u32>>,
+    /// The indexes of the host's bridges, likewise.
+    bridges: Option<BTreeSet<u32>>,
     left: Left,
     failures: BTreeMap<String, FailedAction>,
     /// For each device, the cause of its first step that failed in the last pass.
@@ -184,8 +192,11 @@ impl Reconciler {
             resyncs: Resyncs::default(),
             policies: Policies::start(),
             floating: None,
+            takeovers: Takeovers::default(),
+            egress: Egress::default(),
             groups: None,
             namespaces: None,
+            bridges: None,
             left: Left::default(),
             failures,
             device_failures: BTreeMap::new(),
@@ -297,6 +308,7 @@ impl Reconciler {
         let observed = self.links(input, pass).await?;
         self.pins()?;
         self.namespaces(pass);
+        self.bridges(pass);
         let (mut complete, usable) = self.policy_tables(input, &observed.ifindexes, pass).await?;
         complete &= self.tables(input, &usable, pass)?;
         // A full map of groups must not keep the node from serving.
@@ -307,13 +319,14 @@ impl Reconciler {
             pass.record_failure("read the service tables", &error);
             false
         });
-        self.floating(input.floating, pass).await?;
+        self.floating(input, pass).await?;
         self.mark_subnets(input, &observed.links, pass).await;
         self.host_stack(input, &observed.links, pass).await?;
         self.host_names(input);
         self.programs(input, &observed, pass)?;
         self.gates();
         self.tunnel_peers(input, &observed, pass);
+        self.egress(input).await?;
         Ok(complete)
     }
 }

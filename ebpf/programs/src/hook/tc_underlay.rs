@@ -4,7 +4,8 @@
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
 //! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
 //! can remove the tunnel's marks from merged packets. The endpoint's own network stack never looks at them, but a device that the
-//! endpoint forwards to might. That device also handles ARP, the packets of exits, and all packets if the host has IPsec policies for VXLAN.
+//! endpoint forwards to might. That device also handles ARP, the packets of exits, a client's fragment that would overtake the earlier
+//! ones, and all packets if the host has IPsec policies for VXLAN.
 
 use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
@@ -74,6 +75,10 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
         return Ok(Verdict::Pass);
     }
     let inner = inner?;
+    if inner.kind == Kind::ClientToBackend && decap::follows_large_fragment(ctx, packet.ip(), offset, &peer) {
+        skb::set_origin(ctx, skb::FROM_UNDERLAY);
+        return Ok(Verdict::Pass);
+    }
     if ecn == ip::ecn::CE && inner.ecn == ip::ecn::NOT_ECT {
         return Err(DropReason::CongestionUnmarked);
     }

@@ -10,6 +10,16 @@ use super::skb;
 /// order that makes sense.
 const MAX_HEADERS: usize = 6;
 
+/// The length of the fragment header (section 4.5).
+pub const FRAGMENT_LEN: usize = 8;
+
+/// Reads the fragment header at an offset: the protocol behind it, and the bytes of payload in the earlier fragments.
+#[inline(always)]
+pub fn read_fragment(ctx: &TcContext, at: usize) -> Option<(u8, u16)> {
+    let [protocol, _, high, low] = skb::load(ctx, at).ok()?;
+    Some((protocol, u16::from_be_bytes([high, low]) & 0xfff8))
+}
+
 /// The header behind the extension headers.
 pub struct UpperLayer {
     /// Its protocol number.

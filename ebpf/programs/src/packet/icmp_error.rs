@@ -14,7 +14,7 @@ use overlay_packet::{ethernet, icmp, ip, transport};
 
 use super::context::{Change, End, PacketContext};
 use super::transport::{Part, Transport};
-use super::{checksum, global, skb};
+use super::{checksum, extension, global, skb};
 
 /// Reads the IP header and the ports that an error quotes, and exchanges source and destination port. False if the packet is
 /// no error, if it quotes too little, or if its receiver did not send the quoted packet.
@@ -33,10 +33,16 @@ pub fn read(ctx: &TcContext, packet: &mut PacketContext) -> bool {
         return false;
     }
     to.protocol = quoted.protocol();
+    to.at = at + quoted.length();
+    // No router fragments an IPv6 fragment further, so its sender has to learn the path's MTU.
+    if !quoted.is_v4() && to.protocol == ip::protocol::FRAGMENT {
+        let Some((protocol, 0)) = extension::read_fragment(ctx, to.at) else { return false };
+        to.protocol = protocol;
+        to.at += extension::FRAGMENT_LEN;
+    }
     if !matches!(to.protocol, ip::protocol::TCP | ip::protocol::UDP) {
         return false;
     }
-    to.at = at + quoted.length();
     let Ok(ports) = skb::load(ctx, to.at) else { return false };
     (to.destination_port, to.source_port) = transport::ports(&ports);
     to.part = Part::Quoted;

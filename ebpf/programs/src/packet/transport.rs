@@ -3,6 +3,7 @@
 use aya_ebpf::programs::TcContext;
 use overlay_packet::{ethernet, ip, transport};
 
+use super::extension::FRAGMENT_LEN;
 use super::headers::Headers;
 use super::skb;
 
@@ -55,9 +56,6 @@ pub enum Part {
     /// The start of it: this packet is an ICMP error that quotes it. See [`super::icmp_error`].
     Quoted,
 }
-
-/// The length of IPv6's fragment header (RFC 8200, section 4.5).
-const FRAGMENT_LEN: usize = 8;
 
 /// Reads the transport header of a TCP or UDP packet. A later fragment has none, so its ports stay 0. False for any other
 /// protocol.

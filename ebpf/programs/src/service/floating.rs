@@ -11,6 +11,7 @@ use overlay_abi::{Address, DropReason, Mac, VtepKey};
 use overlay_packet::transport::tcp;
 use overlay_packet::{arp, ethernet, icmp, ip, ndp};
 
+use super::relay;
 use crate::maps;
 use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
@@ -52,6 +53,21 @@ pub fn has(address: &Address) -> bool {
     find(address).is_some()
 }
 
+/// The floating address that a packet is for. Not inlined, so that its copy of the address does not stay on the stack.
+#[inline(never)]
+pub fn of_destination(packet: &PacketContext) -> Option<&'static Floating> {
+    find(&packet.ip().destination()).map(|entry| &*entry)
+}
+
+/// Notes that another node has taken the address, so this one no longer answers for it.
+#[inline(always)]
+pub fn set_holder(address: &Address, holder: &Address) {
+    if let Some(entry) = find(address) {
+        entry.holder = holder.copy_by_words();
+        entry.device = 0;
+    }
+}
+
 #[inline(always)]
 fn exist() -> bool {
     maps::node().is_some_and(|node| node.flags & node_flag::FLOATING != 0)
@@ -87,6 +103,11 @@ fn serve(ctx: &TcContext) -> Outcome {
     if !is_for_floating(ctx, packet) {
         return Ok(Verdict::Pass);
     }
+    if may_be_reply(ctx, packet.ip())
+        && let Some(entry) = of_destination(packet)
+    {
+        return relay::send(ctx, packet, &entry.holder);
+    }
     let verdict =
         gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NotPublished)?;
     if skb::metadata(ctx).ifindex == skb::LOOPBACK {
@@ -103,6 +124,12 @@ fn is_for_floating(ctx: &TcContext, packet: &PacketContext) -> bool {
         let is_here = maps::node().is_some_and(|node| entry.holder == node.vtep);
         !is_here || skb::metadata(ctx).ifindex == skb::LOOPBACK || opens(ctx, packet.ip())
     })
+}
+
+/// Whether it may be a partner's reply to a guest. A switch floods frames for other hosts to all, so those do not count.
+#[inline(never)]
+fn may_be_reply(ctx: &TcContext, header: &ip::Header) -> bool {
+    skb::metadata(ctx).ifindex != skb::LOOPBACK && skb::is_for_host(ctx) && !opens(ctx, header)
 }
 
 /// Whether it is a SYN or an echo request.
@@ -138,13 +165,19 @@ fn serve_arp(ctx: &TcContext) -> Outcome {
 fn serve_discovery(ctx: &TcContext, packet: &PacketContext, is_solicitation: bool) -> Outcome {
     let Ok(target) = skb::load(ctx, ndp::TARGET_AT).map(Address) else { return Ok(Verdict::Pass) };
     let Some(entry) = find(&target) else { return Ok(Verdict::Pass) };
-    let (sender, sender_mac) = (packet.ip().source(), packet.headers.ethernet.source);
+    let mut sender = packet.ip().source();
+    let mut sender_mac = packet.headers.ethernet.source;
     if !is_solicitation {
         hear(ctx, entry, sender_mac);
         return Ok(Verdict::Pass);
     }
-    if !answers(ctx, entry) || sender.is_none() {
+    if !answers(ctx, entry) {
         return Ok(Verdict::Consumed);
+    }
+    // A machine that checks whether the address is free has none to be answered at (RFC 4861, section 7.2.4).
+    if sender.is_none() {
+        sender = ndp::ALL_NODES;
+        sender_mac = ndp::ALL_NODES_MAC;
     }
     skb::resize(ctx, ndp::ADVERTISEMENT_LEN)?;
     let mut reply = [0; ndp::ADVERTISEMENT_LEN];

@@ -1,6 +1,8 @@
 //! The ingress node of a published port: sends a client's packet to a backend on any node.
 
-use aya_ebpf::bindings::__sk_buff;
+use aya_ebpf::bindings::{__sk_buff, BPF_F_NO_PREALLOC};
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::state as attempt_state;
 use overlay_abi::services::{Backend, FlowKey, Port, scope};
@@ -16,7 +18,11 @@ use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::reject;
 use crate::state::{attempts, flow, flow_table, fragment};
-use crate::tunnel::encap;
+use crate::tunnel::encap::{self, Passage};
+
+/// Unlike a hash map, a trie takes memory only for the entries that it has. So it can have room for more than any host needs.
+#[map]
+static BRIDGES: LpmTrie<u32, u32> = LpmTrie::with_max_entries(1 << 16, BPF_F_NO_PREALLOC);
 
 /// Handles a packet from a client outside, or from a process or an endpoint of this host. It passes if it is not for a published
 /// port.
@@ -62,7 +68,8 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
     let Some(backend) = select::backend(slot) else {
         return reject_without_backend(ctx, packet, port.service, slot);
     };
-    let Some(passage) = backend::passage(ctx, packet, backend) else {
+    let Some(passage) = backend::passage(ctx, packet, backend).or_else(|| passage_despite_size(ctx, packet))
+    else {
         return reject::too_big_for_service(ctx, packet, backend.mtu);
     };
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
@@ -71,6 +78,21 @@ fn serve(ctx: &TcContext, packet: &mut PacketContext, port: &Port) -> Result<(),
         return deliver(ctx, packet, port, backend);
     }
     encap::send(ctx, packet, backend.vni, &backend.vtep, passage)
+}
+
+/// Lets a packet that is too big travel in fragments, if an ICMP error would not make the client's next one smaller:
+///
+/// - Linux keeps no MTU for the path to an IPv4 address of its own cards.
+/// - With `bridge-nf-call-ip6tables`, a bridge reassembles the client's fragments, and nothing shows that in an IPv6 datagram.
+#[inline(never)]
+fn passage_despite_size(ctx: &TcContext, packet: &PacketContext) -> Option<Passage> {
+    let device = skb::metadata(ctx).ifindex;
+    let is_error_useless = if packet.ip().is_v4() {
+        device == skb::LOOPBACK
+    } else {
+        packet.is_udp() && BRIDGES.get(Key::new(u32::BITS, device)).is_some()
+    };
+    if is_error_useless { encap::in_fragments() } else { None }
 }
 
 #[inline(never)]

@@ -10,7 +10,7 @@ use overlay_packet::{arp, ethernet, ip};
 
 use crate::maps;
 use crate::packet::context::PacketContext;
-use crate::packet::skb;
+use crate::packet::{extension, skb};
 use crate::state::groups;
 
 /// An inner packet that has passed the checks.
@@ -130,6 +130,29 @@ fn check_source(
 fn check_address(vni: u32, address: &Address, mac: &Mac) -> Result<(), DropReason> {
     let is_valid = maps::neighbour(vni, *address) == Some(mac) || groups::may_use(vni, address, mac);
     if is_valid { Ok(()) } else { Err(DropReason::SpoofedInner) }
+}
+
+/// Whether a client's fragment, in the inner frame at `offset`, follows one that may have been too big for the path from `peer`. That
+/// one has come in several outer fragments, so it is still on its way through the VXLAN device, and it has the ports.
+#[inline(always)]
+pub fn follows_large_fragment(ctx: &TcContext, header: &ip::Header, offset: usize, peer: &Address) -> bool {
+    (header.is_later_fragment() || header.protocol() == ip::protocol::FRAGMENT)
+        && exceed_path(earlier_fragments(ctx, header, offset), peer)
+}
+
+/// The size in bytes that the earlier fragments of a packet have as one.
+#[inline(always)]
+fn earlier_fragments(ctx: &TcContext, header: &ip::Header, offset: usize) -> usize {
+    if header.is_v4() {
+        return header.length() + header.fragment_offset();
+    }
+    let fragment = extension::read_fragment(ctx, offset + ethernet::LEN + ip::V6_LEN);
+    fragment.map_or(0, |(_, earlier)| ip::V6_LEN + extension::FRAGMENT_LEN + usize::from(earlier))
+}
+
+#[inline(never)]
+fn exceed_path(bytes: usize, peer: &Address) -> bool {
+    maps::vtep(*peer).is_some_and(|vtep| bytes > vtep.mtu.into())
 }
 
 /// Whether a frame that [`check`] has refused is one for [`check_arp`].

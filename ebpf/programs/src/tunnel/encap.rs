@@ -167,7 +167,13 @@ pub fn passage(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Option<Passage
     let may_fragment = !header.dont_fragment()
         || !header.is_v4()
             && (header.protocol() == ip::protocol::FRAGMENT || fits(ctx, header, ip::V6_MIN_MTU));
-    (may_fragment && maps::node().is_some_and(|node| node.vtep.is_v4())).then_some(Passage::Fragmented)
+    if may_fragment { in_fragments() } else { None }
+}
+
+/// [`Passage::Fragmented`], if the underlay allows it.
+#[inline(always)]
+pub fn in_fragments() -> Option<Passage> {
+    maps::node().is_some_and(|node| node.vtep.is_v4()).then_some(Passage::Fragmented)
 }
 
 /// Sends the packet through the VXLAN device, with these flags of the tunnel key. The device copies the ECN field itself.
