@@ -382,8 +382,9 @@ fn status_with_problems() -> Status {
 
 #[test]
 fn tables_of_nodes_networks_and_endpoints() {
-    let networks =
+    let mut networks =
         [network(0x4d, "mynet", &["10.1.0.0/24"]), network(0x7a, "b", &["10.2.0.0/24", "fd02::/64"])];
+    networks[1].labels.insert("overlay.multicast".into(), "true".into());
     insta::assert_snapshot!("node_ls", nodes(&node_rows(), TABLE).unwrap());
     insta::assert_snapshot!("network_ls", super::network::networks(&networks, TABLE).unwrap());
     insta::assert_snapshot!("endpoint_ls", endpoints(&endpoint_rows(), TABLE).unwrap());
@@ -395,11 +396,15 @@ fn tables_of_nodes_networks_and_endpoints() {
 
 #[test]
 fn tables_of_services() {
-    insta::assert_snapshot!("service_ls", services(&service_rows(), TABLE).unwrap());
-    insta::assert_snapshot!("service_ls_json", services(&service_rows()[..1], JSON).unwrap());
+    let mut listed = Vec::from_iter(service_rows().into_iter().map(overlay_api::ListedService::from));
+    insta::assert_snapshot!("service_ls", services(&listed, TABLE).unwrap());
+    insta::assert_snapshot!("service_ls_json", services(&listed[..1], JSON).unwrap());
     insta::assert_snapshot!("service_ps", backends(&backend_rows(), TABLE).unwrap());
     insta::assert_snapshot!("service_ps_json", backends(&backend_rows()[..1], JSON).unwrap());
-    assert_eq!(services(&service_rows()[..1], QUIET).unwrap(), "8c8c8c8c8c8c\n");
+    assert_eq!(services(&listed[..1], QUIET).unwrap(), "8c8c8c8c8c8c\n");
+    listed[1].egress = Some(overlay_api::EgressAddress::new("front"));
+    let table = services(&listed, TABLE).unwrap();
+    assert!(table.contains("EGRESS\n") && table.ends_with("front (missing)\n"), "{table}");
     assert_eq!(backends(&backend_rows()[..1], QUIET_NO_TRUNC).unwrap(), "5e".repeat(16) + "\n");
 }
 

@@ -294,7 +294,7 @@ fn select(client: &Client, filters: &Filters<Network>) -> Result<Vec<Network>, E
 
 /// `network ls`.
 pub(super) fn networks(networks: &[Network], list: ListArgs) -> io::Result<String> {
-    let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNETS"];
+    let titles = ["NETWORK ID", "NAME", "DRIVER", "SCOPE", "SUBNETS", "OPTIONS"];
     let networks: Vec<_> = networks.iter().cloned().map(NetworkBody::from).collect();
     listing(
         &networks,
@@ -304,9 +304,16 @@ pub(super) fn networks(networks: &[Network], list: ListArgs) -> io::Result<Strin
         |NetworkBody { network, .. }, id| {
             let subnets: Vec<_> = network.subnets.iter().map(|subnet| subnet.net.to_string()).collect();
             let (driver, scope) = ("overlay".to_owned(), "cluster".to_owned());
-            [id, network.name.to_string(), driver, scope, subnets.join(", ")]
+            [id, network.name.to_string(), driver, scope, subnets.join(", "), options(network)]
         },
     )
+}
+
+/// The options that decide what a network carries.
+fn options(network: &Network) -> String {
+    let has_multicast = matches!(Multicast::of_labels(&network.labels), Ok(Some(_)));
+    let names = [network.options.internal.then_some("internal"), has_multicast.then_some("multicast")];
+    Vec::from_iter(names.into_iter().flatten()).join(", ")
 }
 
 #[derive(Debug, Args)]
