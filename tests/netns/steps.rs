@@ -1,12 +1,15 @@
 //! Steps that several tests share.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_api::model::Protocol;
 use overlay_api::{Backup, NodeStatus};
 use overlay_core::cluster::intent::State;
+use overlay_harness::client::{Conversation, ExpectedSource};
 use overlay_harness::traffic::Ping;
 use overlay_harness::{Lab, LabEndpoint, Netns, Node, ProbeMesh, eventually};
 use overlayd_cluster::identity::Authority;
@@ -41,6 +44,28 @@ pub(crate) fn attach_each<const N: usize>(
         wait_for_ping(from, to)?;
     }
     attached.try_into().map_err(|_| anyhow::anyhow!("not one endpoint on each node"))
+}
+
+/// The MTU of a narrow path to the outside, in bytes.
+pub(crate) const NARROW_MTU: u16 = 1300;
+
+/// The bytes of a datagram that fits a container's MTU but not [`NARROW_MTU`], and of one that its sender has to fragment.
+pub(crate) const DATAGRAM_SIZES: [usize; 2] = [1300, 5000];
+
+/// Waits until large datagrams and TCP segments pass to an `EchoServer` and back. The first ones may only teach the path's MTU.
+pub(crate) fn carries_large_packets(
+    client: &Netns,
+    target: SocketAddr,
+    source: ExpectedSource,
+) -> Result<()> {
+    let datagrams = DATAGRAM_SIZES.map(|size| (Protocol::Udp, size));
+    datagrams.into_iter().chain([(Protocol::Tcp, 50_000)]).try_for_each(|(protocol, size)| {
+        eventually(&format!("{size} bytes of {protocol} pass from {client} to {target}"), 3 * TIMEOUT, || {
+            let patience = if protocol == Protocol::Udp { TIMEOUT / 10 } else { TIMEOUT / 2 };
+            let conversation = client.run(|| Conversation::open(protocol, target, patience))?;
+            conversation.expecting(source).ask(&vec![b'x'; size]).map(drop)
+        })
+    })
 }
 
 /// Waits until the node's status says that it waits for this.

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use crate::firewalld::Firewalld;
 use crate::lab::Lab;
 use crate::netns::Netns;
 use crate::node::Node;
@@ -95,6 +96,27 @@ impl ExternalNetwork {
     /// The client's IPv6 or IPv4 address.
     pub fn address(&self, ipv6: bool) -> IpAddr {
         if ipv6 { CLIENT6.into() } else { CLIENT4.into() }
+    }
+
+    /// The router's IPv6 or IPv4 address on the client's link.
+    pub(crate) fn gateway(ipv6: bool) -> IpAddr {
+        if ipv6 { GATEWAY6.into() } else { GATEWAY4.into() }
+    }
+
+    /// Makes the router refuse packets for the client that have more than `mtu` bytes. The client does not know that, so its TCP
+    /// connections invite larger ones.
+    ///
+    /// # Errors
+    /// `ip` fails.
+    pub fn narrow_path(&self, mtu: u16) -> Result<()> {
+        let route =
+            |ipv6| format!("route replace {} dev {ROUTER_DEVICE} mtu lock {mtu}\n", self.address(ipv6));
+        self.router.ip_batch(&[false, true].map(route).concat())
+    }
+
+    /// The firewalld of the first node, in a world that has one.
+    pub fn firewalld(&self) -> Option<&Firewalld> {
+        self.parts.iter().find_map(|part| (&**part as &dyn Any).downcast_ref())
     }
 
     /// The namespace of the router between the client and the nodes.

@@ -68,6 +68,22 @@ impl Firewalld {
         Ok(running)
     }
 
+    /// Lets the host forward to these subnets, as the manual says for an exposed network.
+    ///
+    /// # Errors
+    /// `firewall-cmd` fails.
+    pub fn forward_to(&self, subnets: &[&str]) -> Result<()> {
+        self.run(&["--permanent", "--new-policy=overlay"])?;
+        let change = |option: &str| self.run(&["--permanent", "--policy=overlay", option]);
+        change("--add-ingress-zone=ANY")?;
+        change("--add-egress-zone=ANY")?;
+        for subnet in subnets {
+            let family = if subnet.contains(':') { "ipv6" } else { "ipv4" };
+            change(&format!("--add-rich-rule=rule family={family} destination address={subnet} accept"))?;
+        }
+        self.run(&["--reload"]).map(drop)
+    }
+
     /// Runs `firewall-cmd`.
     ///
     /// # Errors

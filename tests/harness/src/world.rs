@@ -2,6 +2,7 @@
 
 mod hosts;
 mod networks;
+mod routes;
 mod wireguard;
 
 use std::net::IpAddr;
@@ -9,7 +10,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-pub use self::hosts::{add_docker_container, add_second_card, drop_forwarded_packets};
+pub use self::hosts::{add_docker_container, add_second_card, add_virtual_machine, drop_forwarded_packets};
 use self::hosts::{
     connect_vpn, iptables, lead_to_vpn_like_tailscale, lead_to_vpn_like_wireguard, move_to_bridge,
     prepare_docker, take_subnet_away, vpn_address,
@@ -35,6 +36,8 @@ pub enum World {
     TwoCards,
     /// The underlay address is on a bridge, as on hosts with virtual machines.
     Bridge,
+    /// The same, and the bridge hands its frames to netfilter, if the kernel has `br_netfilter`.
+    FilteredBridge,
     /// The hosts run Docker, which drops what they forward for others, and kube-proxy, which drops packets with a mark.
     Docker,
     /// The hosts run firewalld, as many distributions do. It rejects what they forward, and closes most ports.
@@ -91,6 +94,7 @@ impl World {
             Self::Cloud => "a cloud: /32 addresses, foreign sources dropped",
             Self::TwoCards => "a private card and a public one",
             Self::Bridge => "the address on a bridge",
+            Self::FilteredBridge => "the address on a bridge with bridge-nf-call-iptables",
             Self::Docker => "Docker and kube-proxy, with their firewall rules",
             Self::Firewalld => "firewalld",
             Self::FirewalldWithIptables => "firewalld with its backend iptables",
@@ -123,12 +127,18 @@ impl World {
     /// The address under which a client outside reaches the node.
     pub fn public_address(self, node: &Node, ipv6: bool) -> IpAddr {
         match self {
-            Self::TwoCards | Self::NarrowSwitch | Self::WireGuard(VpnSetup::Subnet | VpnSetup::Tailscale) => {
-                underlay::second_address(node.number(), ipv6)
-            }
+            _ if self.has_public_cards() => underlay::second_address(node.number(), ipv6),
             Self::Vpn | Self::ExitNode => vpn_address(node.number(), ipv6),
             _ => node.address(ipv6),
         }
+    }
+
+    /// Whether the outside is behind the hosts' second cards.
+    const fn has_public_cards(self) -> bool {
+        matches!(
+            self,
+            Self::TwoCards | Self::NarrowSwitch | Self::WireGuard(VpnSetup::Subnet | VpnSetup::Tailscale)
+        )
     }
 
     /// The address that a node itself has.
@@ -171,7 +181,9 @@ impl World {
                     ]))?;
                 }
             }
-            Self::Bridge => nodes.iter().try_for_each(move_to_bridge)?,
+            Self::Bridge | Self::FilteredBridge => {
+                nodes.iter().try_for_each(|node| move_to_bridge(node, self == Self::FilteredBridge))?;
+            }
             Self::Docker => nodes.iter().try_for_each(|node| prepare_docker(lab, node))?,
             Self::Firewalld | Self::FirewalldWithIptables => {
                 let backend = if self == Self::Firewalld { "nftables" } else { "iptables" };

@@ -1,10 +1,20 @@
 //! Floating addresses.
 
+mod bridge;
+mod connections;
 mod egress;
+mod fitness;
 mod hook;
 mod lan;
 #[cfg(feature = "long")]
 mod long;
+#[cfg(feature = "long")]
+mod long_fitness;
+#[cfg(feature = "long")]
+mod long_flooding;
+#[cfg(feature = "long")]
+mod long_moves;
+mod operator;
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener};
 
@@ -26,10 +36,7 @@ struct Site {
 impl Site {
     fn start(lab: &Lab) -> Result<Self> {
         let (external, nodes) = (ExternalNetwork::of(lab)?, Vec::from_iter(lab.all_nodes()));
-        // Unlike a card, a veth takes frames for other MAC addresses. So all nodes would serve what is flooded to a dead one.
-        for node in &nodes {
-            lab.switch()?.ip(&format!("link set {} type bridge_slave flood off", node.name()))?;
-        }
+        lab.stop_flooding()?;
         lab.form_cluster()?;
         create_network(nodes[0], "blue", &[], &nodes)?;
         let ports = ["--publish=8080:80", "--publish=8080:80/udp", "--publish=8082:82"];

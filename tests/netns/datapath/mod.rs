@@ -10,6 +10,7 @@ pub(crate) mod handover;
 pub(crate) mod host_settings;
 mod host_traffic;
 pub(crate) mod on_vpn;
+mod path_mtu;
 pub(crate) mod reachability;
 pub(crate) mod repair;
 pub(crate) mod underlay;

@@ -1,6 +1,7 @@
 //! What a world changes on a host: its cards, its addresses, Docker and a VPN.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
@@ -137,8 +138,13 @@ pub fn add_second_card(lab: &Lab, node: &Node) -> Result<Netns> {
 }
 
 /// Moves the addresses and routes of a node's network card to a bridge that has the card as its port.
-pub(super) fn move_to_bridge(node: &Node) -> Result<()> {
+pub(super) fn move_to_bridge(node: &Node, calls_netfilter: bool) -> Result<()> {
     let (netns, card) = (node.netns(), underlay::DEVICE);
+    if netns.run(|| Ok(Path::new("/proc/sys/net/bridge").exists()))? {
+        for setting in ["net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"] {
+            netns.sysctl(setting, if calls_netfilter { "1" } else { "0" })?;
+        }
+    }
     netns.ip("link add br0 type bridge forward_delay 0 stp_state 0")?;
     netns.ip("link set br0 up")?;
     netns.ip(&format!("address flush dev {card} scope global"))?;
@@ -148,4 +154,16 @@ pub(super) fn move_to_bridge(node: &Node) -> Result<()> {
         netns.ip(&format!("route replace default via {}", underlay::router_address(ipv6)))?;
     }
     Ok(())
+}
+
+/// Connects a machine to the bridge of a node of [`World::Bridge`]. It has addresses of the nodes' LAN, and their router.
+///
+/// # Errors
+/// `ip` fails.
+pub fn add_virtual_machine(lab: &Lab, node: &Node) -> Result<Netns> {
+    let machine = lab.namespace(&format!("{}-machine", node.name()))?;
+    underlay::connect_to_bridge(node.netns(), &machine, "machine", lab.mtu())?;
+    underlay::bring_up(&machine, &[false, true].map(|ipv6| underlay::address(200 + node.number(), ipv6)))?;
+    underlay::add_default_routes(&machine, [false, true].map(underlay::router_address))?;
+    Ok(machine)
 }

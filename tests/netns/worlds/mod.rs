@@ -1,5 +1,8 @@
 //! What everybody expects of the overlay, on the hosts that people have. `make worlds` prints the results as a table.
 
+#[cfg(feature = "long")]
+mod outside;
+
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, ensure};
@@ -140,6 +143,11 @@ mod long_hosts {
     }
 
     #[test]
+    fn the_address_on_a_bridge_that_calls_iptables() {
+        check_all(World::FilteredBridge);
+    }
+
+    #[test]
     fn firewalld_with_iptables() {
         check_all(World::FirewalldWithIptables);
     }
@@ -231,22 +239,39 @@ struct Cluster<'a> {
     external: ExternalNetwork,
 }
 
+/// One column of the table.
+type Check = fn(&Cluster<'_>) -> Result<()>;
+
+/// The checks of `make test`.
+const CHECKS: [Check; 4] = [
+    containers_reach_each_other,
+    containers_reach_the_outside,
+    containers_reach_their_host,
+    clients_reach_services,
+];
+
+/// Those that would make it too slow.
+#[cfg(feature = "long")]
+const LONG_CHECKS: &[Check] = &outside::CHECKS;
+#[cfg(not(feature = "long"))]
+const LONG_CHECKS: &[Check] = &[];
+
 /// Runs all checks, prints their results as a line of the table, and fails if one of them does.
 fn check_all(world: World) {
     check(world, false);
 }
 
 fn check(world: World, encrypts: bool) {
-    let checks: [fn(&Cluster<'_>) -> Result<()>; 4] = [
-        containers_reach_each_other,
-        containers_reach_the_outside,
-        containers_reach_their_host,
-        clients_reach_services,
-    ];
-    // Real cards can do XDP. On others, it would only slow down the lab.
-    let config = if world == World::Cards { "mesh_hook = \"xdp\"\n" } else { "" };
+    let config = match world {
+        // Real cards can do XDP. On others, it would only slow down the lab.
+        World::Cards => "mesh_hook = \"xdp\"\n",
+        _ if world.has_lan() => "",
+        // The test sets the routers' routes itself.
+        _ => "address_hook = \"/bin/true\"\n",
+    };
     Lab::run(Topology::of(3).config(config), |lab| {
         let external = world.prepare(lab)?;
+        lab.stop_flooding()?;
         let _tunnels = encrypts.then(|| Tunnel::on_all(lab)).transpose()?;
         lab.form_cluster()?;
         let nodes: [&Node; 3] = lab.nodes();
@@ -256,10 +281,13 @@ fn check(world: World, encrypts: bool) {
         create_network(nodes[0], "blue", &[], &nodes)?;
         let endpoints = nodes.iter().map(|node| lab.attach(node, "blue", node.name(), &[]));
         let cluster = Cluster { lab, world, nodes, endpoints: endpoints.collect::<Result<_>>()?, external };
-        let results = checks.map(|check| check(&cluster));
-        let cells = results.each_ref().map(|result| if result.is_ok() { "works" } else { "**fails**" });
+        let results = Vec::from_iter(CHECKS.iter().chain(LONG_CHECKS).map(|check| check(&cluster)));
+        let cells =
+            Vec::from_iter(results.iter().map(|result| if result.is_ok() { "works" } else { "**fails**" }));
         println!("| {}{} | {} |", world.name(), if encrypts { "; encrypted" } else { "" }, cells.join(" | "));
-        results.into_iter().collect::<Result<Vec<_>>>().map(drop)
+        let errors = Vec::from_iter(results.into_iter().filter_map(Result::err));
+        ensure!(errors.is_empty(), "{errors:#?}");
+        Ok(())
     });
 }
 
