@@ -365,7 +365,7 @@ fn fact(number: u32) -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Default::default(),
     }

@@ -95,7 +95,7 @@ impl ServiceCluster {
             private: Vec::new(),
             ejected: Default::default(),
             troubles: Default::default(),
-            stances: [].into(),
+            advertisements: [].into(),
             groups: Default::default(),
             report: Default::default(),
         });

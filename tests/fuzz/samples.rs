@@ -321,7 +321,7 @@ pub(crate) fn delta() -> Delta {
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Default::default(),
     };

@@ -54,7 +54,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Default::default(),
     }

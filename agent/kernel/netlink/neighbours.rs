@@ -18,7 +18,6 @@ use tokio::task::spawn_blocking;
 
 use super::Netlink;
 use super::exchange::Exchange;
-use super::routes::OUTSIDE;
 use crate::solicitation::{PAUSE, Solicitation, own_macs};
 
 /// The pause between the questions while a floating address fails over.
@@ -35,11 +34,11 @@ pub struct NeighbourEntry {
 }
 
 /// The first hop of a route.
-struct Hop {
-    device: u32,
+pub(super) struct Hop {
+    pub(super) device: u32,
     /// `None` if the destination is on the link.
-    router: Option<IpAddr>,
-    source: Option<IpAddr>,
+    pub(super) router: Option<IpAddr>,
+    pub(super) source: Option<IpAddr>,
 }
 
 impl Netlink {
@@ -106,17 +105,6 @@ impl Netlink {
         }
         let device = if_indextoname(device).ok()?.into_string().ok()?;
         Some(PermanentNeighbour { address, device, mac, answers: answers.into_iter().collect(), nodes })
-    }
-
-    /// Whether the default router answers on a device. `None` if the device has none in the family of `address`.
-    pub async fn router_answers(&self, device: u32, address: IpAddr) -> Option<bool> {
-        let route = self.route_to(OUTSIDE[usize::from(address.is_ipv6())]).await.ok()??;
-        let Hop { router, source, .. } = Hop::of(&route).filter(|hop| hop.device == device)?;
-        Some(
-            ask(Solicitation { device, source, target: router?, enough: 1, pause: PAUSE })
-                .await
-                .is_ok_and(|it| !it.is_empty()),
-        )
     }
 
     /// Whether nobody answers for an address on a device, and soon.
@@ -195,7 +183,7 @@ impl NeighbourEntry {
 }
 
 impl Hop {
-    fn of(route: &RouteMessage) -> Option<Self> {
+    pub(super) fn of(route: &RouteMessage) -> Option<Self> {
         let ip = |address: &RouteAddress| match address {
             RouteAddress::Inet(address) => Some(IpAddr::from(*address)),
             RouteAddress::Inet6(address) => Some((*address).into()),
@@ -214,12 +202,12 @@ impl Hop {
     }
 }
 
-async fn ask(question: Solicitation) -> Result<BTreeSet<MacAddr>> {
+pub(super) async fn ask(question: Solicitation) -> Result<BTreeSet<MacAddr>> {
     spawn_blocking(move || question.send()).await?
 }
 
 /// The state of an entry in the kernel's table of neighbours: `struct ndmsg` with the attribute `NDA_DST`, see rtnetlink(7).
-fn neighbour_state(device: u32, address: IpAddr) -> Option<u16> {
+pub(super) fn neighbour_state(device: u32, address: IpAddr) -> Option<u16> {
     let (family, address) = match address {
         IpAddr::V4(address) => (libc::AF_INET, address.octets().to_vec()),
         IpAddr::V6(address) => (libc::AF_INET6, address.octets().to_vec()),

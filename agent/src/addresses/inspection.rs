@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use anyhow::Result;
 use futures_util::future::join_all;
 use ipnet::IpNet;
-use overlay_api::model::{Announcement, FloatingAddress};
+use overlay_api::model::{Announcement, FloatingAddress, Node};
 use overlay_api::text::list;
 use overlay_api::{ApiError, ErrorCode};
-use overlay_core::addresses::is_candidate;
+use overlay_core::addresses::{is_candidate, unmet_constraints};
+use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlayd_cluster::peers::table::INSPECT_LAN;
 use overlayd_cluster::peers::wire::{LanFinding, LanRequest};
@@ -45,6 +46,13 @@ fn is_reserved(net: &IpNet, ip: IpAddr) -> bool {
         && (ip == net.network() || ip.is_ipv4() && ip == net.broadcast())
 }
 
+/// Checks that a node meets the constraints of an address.
+pub(crate) fn check_constraints(intent: &Intent, address: &FloatingAddress) -> Result<(), ApiError> {
+    let Some(cause) = unmet_constraints(address, intent) else { return Ok(()) };
+    let hint = "correct the constraint, or give a node the label with `overlayctl node update NODE --label-add KEY=VALUE`";
+    Err(ApiError::new(ErrorCode::Invalid, cause).hint(hint))
+}
+
 /// Checks that a node could announce an address by ARP, and that no machine has it.
 pub(crate) async fn check(member: &MemberHandle, address: &FloatingAddress) -> Result<(), ApiError> {
     let intent = member.intent();
@@ -55,10 +63,37 @@ pub(crate) async fn check(member: &MemberHandle, address: &FloatingAddress) -> R
     if address.announce != Announcement::Arp || ips.is_empty() {
         return Ok(());
     }
-    let request = LanRequest { ips: ips.clone() };
+    check_constraints(&intent, address)?;
     let candidates =
         Vec::from_iter(intent.nodes.values().filter(|node| is_candidate(address, node)).cloned());
-    for nodes in candidates.chunks(AT_ONCE) {
+    if is_on_a_lan(member, &candidates, ips.clone()).await? {
+        return Ok(());
+    }
+    let mut strange = Vec::new();
+    for &ip in &ips {
+        if ips.len() == 1 || !is_on_a_lan(member, &candidates, [ip].into()).await? {
+            strange.push(ip);
+        }
+    }
+    let which = if address.constraints.is_empty() { "answers" } else { "meets the constraints and answers" };
+    let lacks = if strange.is_empty() {
+        format!("cards in the subnets of both {}", list(&Vec::from_iter(ips), 2))
+    } else {
+        format!("a card in the subnet of {}", list(&strange, 2))
+    };
+    let error = ApiError::new(ErrorCode::Invalid, format!("no node that {which} has {lacks}"));
+    Err(error.hint("choose an address of the nodes' LAN; in a cloud use --announce hook, and behind routers --announce bgp"))
+}
+
+/// Whether one of these nodes has cards in the subnets of all these IP addresses.
+///
+/// # Errors
+/// A machine has one of them.
+async fn is_on_a_lan(member: &MemberHandle, nodes: &[Node], ips: BTreeSet<IpAddr>) -> Result<bool, ApiError> {
+    let request = LanRequest { ips };
+    // A node behind NAT may be at somebody's home, where other machines have the same addresses.
+    let (direct, behind_nat): (Vec<_>, Vec<_>) = nodes.iter().cloned().partition(|node| node.nat().is_none());
+    for nodes in direct.chunks(AT_ONCE).chain(behind_nat.chunks(AT_ONCE)) {
         let answers = member.peers.ask_each(nodes.to_vec(), INSPECT_LAN, &request).await;
         for (node, answer) in &answers {
             if let Ok(LanFinding::InUse(ip, holder)) = answer {
@@ -72,17 +107,8 @@ pub(crate) async fn check(member: &MemberHandle, address: &FloatingAddress) -> R
             }
         }
         if answers.iter().any(|(_, answer)| matches!(answer, Ok(LanFinding::Free))) {
-            return Ok(());
+            return Ok(true);
         }
     }
-    let which = if address.constraints.is_empty() {
-        "no node that answers"
-    } else {
-        "no node that meets the constraints"
-    };
-    let error = ApiError::new(
-        ErrorCode::Invalid,
-        format!("{which} has a card in the subnet of {}", list(&Vec::from_iter(ips), 2)),
-    );
-    Err(error.hint("choose an address of the nodes' LAN; in a cloud use --announce hook, and behind routers --announce bgp"))
+    Ok(false)
 }

@@ -5,8 +5,10 @@
 //! | [`member`] | runs this node's membership in a cluster: identity, intent and gossip together |
 //! | [`attachments`] | keeps this node's endpoints, and checks whether their network namespaces exist |
 //! | [`resolv_conf`] | tells the programs in those namespaces to use the gateways as resolvers |
+//! | [`address_moves`] | hands users' requests to move floating addresses to the event loop |
 //! | [`state`] | what the event loop publishes for all other modules |
 
+pub mod address_moves;
 pub mod attachments;
 pub mod member;
 pub mod resolv_conf;

@@ -51,7 +51,7 @@ text_enum! {
         /// Nobody had it.
         #[default]
         New = "new",
-        /// The node that had it was drained, shut down, or could not announce it.
+        /// The node that had it was drained, shut down or less fit, or a user has moved it.
         HandedOver = "handed-over",
         /// The node that had it has stopped answering.
         NodeFailed = "node-failed",

@@ -1,12 +1,13 @@
 //! Requests and responses about floating addresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
-use crate::model::{FloatingAddress, MoveReason};
+use crate::model::{Announcement, Constraint, FloatingAddress, Labels, MoveReason};
 
 routes! {
     /// Lists the floating addresses.
@@ -15,6 +16,10 @@ routes! {
     CREATE_FLOATING: POST "/v1/floating-addresses", takes Json<FloatingAddress>, gives Json<FloatingRow>;
     /// Returns a floating address.
     INSPECT_FLOATING: GET "/v1/floating-addresses/{reference}", gives Json<FloatingRow>;
+    /// Changes a floating address.
+    UPDATE_FLOATING: POST "/v1/floating-addresses/{reference}", takes Json<FloatingUpdate>, gives Json<FloatingRow>;
+    /// Moves a floating address to a node, and waits until that node announces it. Workers may ask, too.
+    MOVE_FLOATING: POST "/v1/floating-addresses/{reference}/move", takes Json<FloatingMove>, gives Json<FloatingRow>;
     /// Removes a floating address.
     REMOVE_FLOATING: DELETE "/v1/floating-addresses/{reference}", gives Json<FloatingRow>;
 }
@@ -32,10 +37,49 @@ pub struct FloatingRow {
     pub reason: Option<MoveReason>,
     /// When that was, in seconds since the Unix epoch.
     pub moved_at: Option<u64>,
-    /// Why nodes that meet its constraints cannot announce it, by their host names.
+    /// Why nodes that meet its constraints cannot announce it, or could not do all that its holder does, by their host names.
     pub obstacles: BTreeMap<String, String>,
     /// The MAC address of another machine that answers for it.
     pub rival: Option<String>,
+    /// What is wrong with it, or would be if its node failed, one line each.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// Changes a floating address. Removals come before additions, and fields that are left out do not change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FloatingUpdate {
+    /// The IP addresses to remove.
+    pub ips_rm: BTreeSet<IpAddr>,
+    /// The IP addresses to add.
+    pub ips_add: BTreeSet<IpAddr>,
+    /// How the network learns where it is.
+    pub announce: Option<Announcement>,
+    /// The constraints to remove.
+    pub constraints_rm: Vec<Constraint>,
+    /// The constraints to add.
+    pub constraints_add: Vec<Constraint>,
+    /// The keys of the labels to remove.
+    pub labels_rm: Vec<String>,
+    /// The labels to set.
+    pub labels_add: Labels,
+}
+
+/// Asks to move a floating address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct FloatingMove {
+    /// The node: a host name, an id, an id prefix, or `self`.
+    pub node: String,
+}
+
+impl FloatingMove {
+    /// Makes one.
+    pub fn to(node: impl Into<String>) -> Self {
+        Self { node: node.into() }
+    }
 }
 
 impl From<FloatingAddress> for FloatingRow {
@@ -47,6 +91,7 @@ impl From<FloatingAddress> for FloatingRow {
             moved_at: None,
             obstacles: BTreeMap::new(),
             rival: None,
+            warnings: Vec::new(),
         }
     }
 }

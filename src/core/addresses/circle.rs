@@ -1,74 +1,103 @@
 //! The nodes that take part for one floating address. *Candidates* meet its constraints, and may have it. Up to five *witnesses*,
 //! candidates first, remember who has it and confirm that this node has failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{FloatingAddress, Node, NodeId};
 use siphasher::sip::SipHasher13;
 
+use super::fitness::NodeFitness;
 use super::key;
-use crate::cluster::facts::{Claim, Stance, View};
+use crate::cluster::facts::{Ability, Advertisement, Claim, HookReport, Obstacle, SelfTest, View};
 use crate::cluster::intent::Intent;
 use crate::cluster::reachability::Liveness;
+use crate::services::host_ports::HostPorts;
 
 /// The number of witnesses in a cluster that is large enough.
 const WITNESSES: usize = 5;
 
-/// The nodes of the cluster in the order in which they take an address. Each address has another order.
+/// The nodes of the cluster in the order in which equally fit ones take an address. Each address has another order.
 #[derive(Debug, Clone)]
-pub struct Circle(pub(super) Vec<Fellow>);
+pub struct Circle<'a>(pub(super) Vec<Fellow<'a>>);
 
 /// What one node knows of another, or of itself.
 #[derive(Debug, Clone)]
-pub(super) struct Fellow {
-    pub(super) node: NodeId,
+pub(super) struct Fellow<'a> {
+    pub(super) node: &'a Node,
     pub(super) is_candidate: bool,
     /// Whether its data path answers, if that is known.
     pub(super) answers: Option<bool>,
-    /// What it says, unless its agent is away or has just started.
-    pub(super) stance: Option<Stance>,
-    /// The last claim that it has announced.
-    pub(super) claim: Option<Claim>,
+    /// Whether its agent is there.
+    pub(super) is_attended: bool,
+    /// What it has said last.
+    pub(super) last: Option<&'a Advertisement>,
+    pub(super) fitness: NodeFitness,
     /// The nodes that it says it does not reach.
     pub(super) misses: Vec<NodeId>,
 }
 
-impl Circle {
+impl<'a> Circle<'a> {
     /// The circle as the node `me` sees it.
     pub fn of(
         address: &FloatingAddress,
         me: NodeId,
-        intent: &Intent,
-        view: &View,
+        intent: &'a Intent,
+        view: &'a View,
         liveness: &BTreeMap<NodeId, Liveness>,
     ) -> Self {
-        let fellow = |node: &Node| {
-            let fact = view.node(node.id);
-            let stance = fact.and_then(|fact| fact.stances.get(&key(address))).copied();
-            Fellow {
-                node: node.id,
+        let answers = |node| match liveness.get(&node) {
+            _ if node == me => Some(true),
+            Some(Liveness::Unknown) => None,
+            liveness => Some(liveness == Some(&Liveness::Answers)),
+        };
+        Self::new(address, intent, view, Some(me), answers)
+    }
+
+    /// Nodes of 0.2.0 do not test their routes. They are taken to have those that the node `model` has at its best.
+    pub(super) fn new(
+        address: &FloatingAddress,
+        intent: &'a Intent,
+        view: &'a View,
+        model: Option<NodeId>,
+        answers: impl Fn(NodeId) -> Option<bool>,
+    ) -> Self {
+        let last = |node| view.node(node)?.advertisements.get(&key(address));
+        let model = model.and_then(|node| last(node)?.self_test.as_ref());
+        let routes = model.iter().flat_map(|test| test.abilities.union(&test.lost_routes));
+        let routes = BTreeSet::from_iter(routes.copied().filter(Ability::is_route));
+        let host_ports = HostPorts::on(&address.ips, intent);
+        let fellow = |node: &'a Node| {
+            let mut fellow = Fellow {
+                node,
                 is_candidate: is_candidate(address, node),
-                answers: match liveness.get(&node.id) {
-                    _ if node.id == me => Some(true),
-                    Some(Liveness::Unknown) => None,
-                    liveness => Some(liveness == Some(&Liveness::Answers)),
-                },
-                stance: stance.filter(|_| !view.is_unattended(node.id) && !view.is_restarting(node.id)),
-                claim: stance.and_then(|stance| stance.claim),
-                misses: fact.iter().flat_map(|fact| fact.unreached.keys()).copied().collect(),
+                answers: answers(node.id),
+                is_attended: !view.is_unattended(node.id) && !view.is_restarting(node.id),
+                last: last(node.id),
+                fitness: NodeFitness::advertised(last(node.id), || routes.clone()),
+                misses: view.node(node.id).iter().flat_map(|fact| fact.unreached.keys()).copied().collect(),
+            };
+            // Its endpoints tell what it does not, or what it has told before the services changed.
+            if fellow.is_older() || !fellow.is_attended {
+                let ports = host_ports.served_by(node, view.endpoints_of(node.id));
+                fellow.fitness.abilities.retain(Ability::is_route);
+                fellow.fitness.abilities.extend(ports.into_iter().map(Ability::HostPort));
             }
+            fellow
         };
         let mut all = Vec::from_iter(intent.nodes.values().map(fellow));
         let hasher = SipHasher13::new();
         all.sort_by_cached_key(|it| {
-            (!it.is_candidate, hasher.hash(&[it.node.as_bytes(), address.name.as_str().as_bytes()].concat()))
+            (
+                !it.is_candidate,
+                hasher.hash(&[it.node.id.as_bytes(), address.name.as_str().as_bytes()].concat()),
+            )
         });
         Self(all)
     }
 
     /// Whether a node is a witness.
     pub fn is_witness(&self, node: NodeId) -> bool {
-        self.witnesses().iter().any(|it| it.node == node)
+        self.witnesses().iter().any(|it| it.node.id == node)
     }
 
     /// Whether a node is a candidate.
@@ -76,30 +105,74 @@ impl Circle {
         self.get(node).is_some_and(|it| it.is_candidate)
     }
 
-    pub(super) fn witnesses(&self) -> &[Fellow] {
+    pub(super) fn witnesses(&self) -> &[Fellow<'a>] {
         &self.0[..self.0.len().min(WITNESSES)]
     }
 
-    pub(super) fn get(&self, node: NodeId) -> Option<&Fellow> {
-        self.0.iter().find(|it| it.node == node)
+    /// Whether so many are most of the witnesses.
+    pub(super) fn is_majority(&self, count: usize) -> bool {
+        2 * count > self.witnesses().len()
     }
 
-    /// The highest claim of those that count.
+    pub(super) fn get(&self, node: NodeId) -> Option<&Fellow<'a>> {
+        self.0.iter().find(|it| it.node.id == node)
+    }
+
+    /// All nodes but one.
+    pub(super) fn without(&self, node: NodeId) -> impl Iterator<Item = &Fellow<'a>> {
+        self.0.iter().filter(move |it| it.node.id != node)
+    }
+
+    /// The nodes whose claims count.
+    pub(super) fn voices(&self) -> impl Iterator<Item = &Fellow<'a>> {
+        self.0
+            .iter()
+            .enumerate()
+            .filter(|(place, it)| it.is_candidate || *place < WITNESSES)
+            .map(|(_, it)| it)
+    }
+
+    /// The highest of their claims.
     pub(super) fn highest_claim(&self) -> Option<Claim> {
-        let heard = self.0.iter().enumerate().filter(|(place, it)| it.is_candidate || *place < WITNESSES);
-        heard.filter_map(|(_, it)| it.claim).max()
+        self.voices().filter_map(|it| it.last?.claim).max()
     }
 }
 
-impl Fellow {
+impl<'a> Fellow<'a> {
+    /// What it says, unless its agent is away or has just started.
+    pub(super) fn advertisement(&self) -> Option<&'a Advertisement> {
+        self.last.filter(|_| self.is_attended)
+    }
+
+    pub(super) fn self_test(&self) -> Option<&'a SelfTest> {
+        self.last?.self_test.as_ref()
+    }
+
+    /// Whether it has version 0.2.0.
+    pub(super) fn is_older(&self) -> bool {
+        self.last.is_some_and(|it| it.self_test.is_none())
+    }
+
     /// Whether its data path and its agent are there.
     pub(super) fn is_present(&self) -> bool {
-        self.answers == Some(true) && self.stance.is_some()
+        self.answers == Some(true) && self.advertisement().is_some()
     }
 
     /// Whether it could take the address.
     pub(super) fn is_able(&self) -> bool {
-        self.is_candidate && self.is_present() && self.stance.is_some_and(|it| it.obstacle.is_none())
+        self.is_candidate && self.is_present() && self.fitness.is_fit()
+    }
+
+    pub(super) fn announces(&self) -> bool {
+        self.last.is_some_and(|it| it.announces)
+    }
+
+    pub(super) fn hook(&self) -> HookReport {
+        if self.last.is_some_and(|it| it.obstacle == Some(Obstacle::HookFails)) {
+            // A node of 0.2.0 says this after three failures.
+            return HookReport { is_claiming: false, failures: 3, needs_help: true };
+        }
+        self.self_test().map(|test| test.hook).unwrap_or_default()
     }
 }
 

@@ -3,14 +3,22 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `fitness` | says which of two nodes is fitter to have an address |
 //! | `circle` | says which nodes take part for an address, and what this node knows of them |
+//! | `hook` | decides when the user's hook runs, and what its answers mean |
+//! | `lan` | tells the address's LAN from another one with the same subnet |
 //! | `election` | decides who has it |
 //! | `exit` | says which containers must leave from it |
-//! | `overview` | tells where it is, and what is wrong |
+//! | `overview` | tells where it is, what is wrong, and whether a user can move it |
+//! | `egress` | tells users which address containers leave from |
 
 mod circle;
+mod egress;
 mod election;
 mod exit;
+mod fitness;
+mod hook;
+mod lan;
 mod overview;
 #[cfg(test)]
 mod simulation;
@@ -20,11 +28,15 @@ use std::net::IpAddr;
 use overlay_api::model::FloatingAddress;
 
 pub use self::circle::{Circle, is_candidate};
+pub use self::egress::{describe_egress, egress_of_service};
 pub use self::election::{Election, Situation};
-pub use self::exit::{ExitId, wanted_exit};
-pub use self::overview::overview;
+pub use self::exit::{ExitId, announced_exit, wanted_exit};
+pub use self::fitness::{NodeFitness, TestResult};
+pub use self::hook::{HOOK_TIMEOUT, HookVerb, check_interval};
+pub use self::lan::{LanInput, LanTest, Neighbour};
+pub use self::overview::{AddressFault, AddressFaultKind, Overview, overview, unmet_constraints};
 
-/// The IP address under which nodes announce their stances.
+/// The IP address under which nodes advertise it.
 pub fn key(address: &FloatingAddress) -> IpAddr {
     address.ips.first().copied().unwrap_or(IpAddr::from([0; 4]))
 }

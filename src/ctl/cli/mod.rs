@@ -64,7 +64,7 @@ enum Command {
     /// The file stays as it is. This machine needs Docker's command line with Compose, and a login by SSH on each host.
     #[command(disable_help_subcommand = true)]
     Compose(compose::ComposeArgs),
-    /// Create, show and remove addresses that survive a node
+    /// Create, show, move and remove addresses that survive a node
     #[command(subcommand, disable_help_subcommand = true)]
     Address(address::AddressCommand),
     /// Learn, set and check who may talk to whom

@@ -1,12 +1,13 @@
 //! `overlayctl address …`
 
+use std::cell::Cell;
 use std::io::Write;
 use std::net::IpAddr;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use overlay_api::model::{Announcement, Constraint, FloatingAddress, Name};
-use overlay_api::{FloatingRow, routes};
+use overlay_api::{FloatingMove, FloatingRow, FloatingUpdate, routes};
 
 use super::existing::unless_older;
 use super::for_each;
@@ -30,6 +31,17 @@ pub(crate) enum AddressCommand {
     /// Show the details of floating addresses, as a JSON array
     #[command(after_help = INSPECT_EXAMPLES)]
     Inspect(AddressInspectArgs),
+    /// Change a floating address
+    ///
+    /// It stays on its node, as long as that node can have it.
+    #[command(after_help = UPDATE_EXAMPLES)]
+    Update(UpdateArgs),
+    /// Move a floating address to a node, and wait until that node has it
+    ///
+    /// This works on any node, and without a manager. The address stays there until that node fails, is drained, or can do less than
+    /// another. To keep it on certain nodes, give it constraints.
+    #[command(after_help = MOVE_EXAMPLES)]
+    Move(MoveArgs),
     /// Remove floating addresses
     #[command(visible_alias = "remove", after_help = RM_EXAMPLES)]
     Rm(RmArgs),
@@ -43,13 +55,13 @@ pub(crate) fn run(
 ) -> Result<(), Error> {
     match command {
         AddressCommand::Create(args) => create(client, args, out, progress),
-        AddressCommand::Ls(args) => args.show(client, out, progress, || {
-            let (rows, titles) =
-                (args.filters.select(all(client)?), ["NAME", "ADDRESSES", "ANNOUNCE", "NODES", "LAST MOVE"]);
-            // A name is not shortened as an id is.
-            let list = ListArgs { no_trunc: args.list.no_trunc || args.list.quiet, ..args.list };
-            Ok(listing(&rows, list, titles, |row| row.address.name.to_string(), |row, _| cells(row))?)
-        }),
+        AddressCommand::Ls(args) => ls(client, args, out, progress),
+        AddressCommand::Update(args) => update(client, args, out, progress),
+        AddressCommand::Move(args) => {
+            let row =
+                client.call(routes::MOVE_FLOATING.request(&args.address, &FloatingMove::to(&args.node)))?;
+            report(&row, args.format, out, progress)
+        }
         AddressCommand::Inspect(args) => args.shown.show(client, &args.addresses, out, progress),
         AddressCommand::Rm(args) => {
             let remove = |address: &str| {
@@ -103,25 +115,138 @@ fn create(
     (address.constraints, address.labels) =
         (args.constraints.iter().cloned().collect(), args.labels.iter().cloned().collect());
     let row = client.call(routes::CREATE_FLOATING.request(&address))?;
-    if row.nodes.is_empty() {
-        let first = row
-            .obstacles
-            .iter()
-            .next()
-            .map(|(node, obstacle)| format!(": {node} {obstacle}"))
-            .unwrap_or_default();
-        warn(&[format!("no node announces {} yet{first}", args.name)], progress)?;
-    }
-    match args.format {
-        StatusFormat::Text => Ok(writeln!(out, "{}", args.name)?),
-        StatusFormat::Json => Ok(out.write_all(json(&row)?.as_bytes())?),
+    report(&row, args.format, out, progress)
+}
+
+/// Prints an address that a command has changed.
+fn report(
+    row: &FloatingRow,
+    format: StatusFormat,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    warn(&warnings(row), progress)?;
+    match format {
+        StatusFormat::Text => Ok(writeln!(out, "{}", row.address.name)?),
+        StatusFormat::Json => Ok(out.write_all(json(row)?.as_bytes())?),
     }
 }
+
+fn warnings(row: &FloatingRow) -> Vec<String> {
+    // An agent of 0.2.0 gives no warnings.
+    if row.nodes.is_empty() && row.warnings.is_empty() {
+        let first = row.obstacles.iter().next().map(|(node, obstacle)| format!(": {node} {obstacle}"));
+        return vec![printable(&format!(
+            "no node announces {}{}",
+            row.address.name,
+            first.unwrap_or_default()
+        ))];
+    }
+    row.warnings.iter().map(|warning| printable(warning)).collect()
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct UpdateArgs {
+    /// Floating address: its name, or one of its IP addresses
+    #[arg(value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
+    address: String,
+    #[command(flatten)]
+    change: AddressChangeArgs,
+    /// Output format; the text is the name
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct AddressChangeArgs {
+    /// IP address to add; a floating address has at most one of each family
+    #[arg(long = "ip-add", value_name = "IP")]
+    ips_add: Vec<IpAddr>,
+    /// IP address to remove; its connections end
+    #[arg(long = "ip-rm", value_name = "IP")]
+    ips_rm: Vec<IpAddr>,
+    /// How the network learns where it is, as for "address create"
+    #[arg(long, value_parser = words::<Announcement>(Announcement::VALUES))]
+    announce: Option<Announcement>,
+    /// Constraint to add, written as for "address create"; may be repeated
+    #[arg(long = "constraint-add", value_name = "CONSTRAINT")]
+    constraints_add: Vec<Constraint>,
+    /// Constraint to remove; may be repeated
+    #[arg(long = "constraint-rm", value_name = "CONSTRAINT")]
+    constraints_rm: Vec<Constraint>,
+    /// Label to add or replace, for your own use; may be repeated
+    #[arg(long = "label-add", value_name = "KEY=VALUE", value_parser = parse::label)]
+    labels_add: Vec<(String, String)>,
+    /// Key of a label to remove; may be repeated
+    #[arg(long = "label-rm", value_name = "KEY", value_parser = NonEmptyStringValueParser::new())]
+    labels_rm: Vec<String>,
+}
+
+const UPDATE_EXAMPLES: &str = "\
+Examples:
+  overlayctl address update front --constraint-add node.labels.edge==1
+  overlayctl address update front --ip-add 2001:db8::50
+  overlayctl address update front --ip-rm 192.0.2.50 --ip-add 203.0.113.7 --announce hook";
+
+fn update(
+    client: &Client,
+    args: &UpdateArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let change = &args.change;
+    let mut request = FloatingUpdate::default();
+    request.ips_add.extend(&change.ips_add);
+    request.ips_rm.extend(&change.ips_rm);
+    request.announce = change.announce;
+    request.constraints_add.clone_from(&change.constraints_add);
+    request.constraints_rm.clone_from(&change.constraints_rm);
+    request.labels_add.extend(change.labels_add.iter().cloned());
+    request.labels_rm.clone_from(&change.labels_rm);
+    let row = client.call(routes::UPDATE_FLOATING.request(&args.address, &request))?;
+    report(&row, args.format, out, progress)
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MoveArgs {
+    /// Floating address: its name, or one of its IP addresses
+    #[arg(value_name = "FLOATING", value_parser = NonEmptyStringValueParser::new())]
+    address: String,
+    /// Node: a host name, an id, an id prefix, or "self"
+    #[arg(value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    node: String,
+    /// Output format; the text is the name
+    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
+    format: StatusFormat,
+}
+
+const MOVE_EXAMPLES: &str = "\
+Examples:
+  overlayctl address move front n2";
 
 const LS_EXAMPLES: &str = "\
 Examples:
   overlayctl address ls
   overlayctl address ls --filter node=n1 --watch";
+
+fn ls(
+    client: &Client,
+    args: &LsArgs<FloatingRow>,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let all_warnings = Cell::new(Vec::new());
+    args.show(client, out, progress, || {
+        let rows = args.filters.select(all(client)?);
+        all_warnings.set(rows.iter().flat_map(warnings).collect());
+        let titles = ["NAME", "ADDRESSES", "ANNOUNCE", "NODES", "LAST MOVE"];
+        // A name is not shortened as an id is.
+        let list = ListArgs { no_trunc: args.list.no_trunc || args.list.quiet, ..args.list };
+        Ok(listing(&rows, list, titles, |row| row.address.name.to_string(), |row, _| cells(row))?)
+    })?;
+    warn(&all_warnings.take(), progress)
+}
 
 impl Filtered for FloatingRow {
     const KEYS: &[Key<Self>] = &[

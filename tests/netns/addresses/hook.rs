@@ -10,10 +10,10 @@ use overlay_harness::{Lab, Node, Topology, binaries, eventually};
 use super::{Running, Site, front, others, wait_for_holder, wait_until_served};
 use crate::steps::TIMEOUT;
 
-const IP: &str = "203.0.113.7";
+pub(super) const IP: &str = "203.0.113.7";
 
 /// Gives a node a hook that changes the router's route. It fails while the file `broken-NODE` exists.
-fn install_hook(lab: &Lab, node: &Node) -> Result<()> {
+pub(super) fn install_hook(lab: &Lab, node: &Node) -> Result<()> {
     let (hook, router) = (lab.folder().join(format!("hook-{}", node.name())), lab.folder().join("router"));
     let script = format!(
         "#!/bin/sh\nif [ -e {folder}/broken-{name} ]; then echo the API is down >&2; exit 1; fi\n\
@@ -55,9 +55,10 @@ fn a_hook_moves_the_address_corrects_a_late_call_and_hands_over_if_it_fails() {
     });
 }
 
-/// Hetzner's API as far as the example uses it. An assignment takes one poll.
+/// Hetzner's API as far as the example uses it. An assignment takes one poll. While the file in its argument has lines, each call
+/// takes one, and fails with that status and that code of the API.
 const MOCK: &str = r#"
-import json
+import json, pathlib, sys
 from http.server import BaseHTTPRequestHandler, HTTPServer
 ips = {7: {"id": 7, "ip": "203.0.113.7", "server": 1}, 8: {"id": 8, "ip": "2001:db8:7::/64", "server": None}}
 pending = {}
@@ -66,7 +67,19 @@ class Api(BaseHTTPRequestHandler):
         self.send_response(200 if self.headers["Authorization"] == "Bearer secret" else 401)
         self.end_headers()
         self.wfile.write(json.dumps(body).encode())
+    def fails(self):
+        file = pathlib.Path(sys.argv[1])
+        lines = file.read_text().splitlines()
+        if lines:
+            file.write_text("\n".join(lines[1:]))
+            status, *code = lines[0].split()
+            self.send_response(int(status))
+            self.end_headers()
+            self.wfile.write(json.dumps({"error": {"code": code[0]}}).encode() if code else b"<html>")
+        return bool(lines)
     def do_GET(self):
+        if self.fails():
+            return
         if self.path.startswith("/v1/actions/"):
             number = int(self.path.split("/")[3])
             ips[number]["server"] = pending.pop(number)
@@ -91,7 +104,9 @@ fn the_example_for_hetzner_claims_and_checks_at_a_mock() {
             lab.folder().join("hetzner.json"),
             r#"{"token": "secret", "server": 2, "api": "http://127.0.0.1/v1"}"#,
         )?;
-        let _api = Running(host.start(Command::new("python3").args(["-c", MOCK]))?);
+        let failures = lab.folder().join("failures");
+        fs::write(&failures, "")?;
+        let _api = Running(host.start(Command::new("python3").args(["-c", MOCK]).arg(&failures))?);
         let run =
             |verb, ip| host.output(Command::new("python3").arg(&hook).args([verb, ip]).env("no_proxy", "*"));
         let fails_with =
@@ -104,6 +119,21 @@ fn the_example_for_hetzner_claims_and_checks_at_a_mock() {
             run("claim", ip).and_then(|_| run("check", ip))?;
         }
         ensure!(fails_with("claim", "203.0.113.8", "has no Floating IP"));
+
+        for (verb, failure, expected) in [
+            ("check", "429 rate_limit_exceeded", 0),
+            ("claim", "502", 0),
+            ("check", "503 unavailable", 75),
+            ("check", "401 unauthorized", 75),
+            ("claim", "423 locked", 75),
+            ("claim", "403 token_readonly", 1),
+        ] {
+            fs::write(&failures, failure)?;
+            let mut command = Command::new("python3");
+            command.arg(&hook).args([verb, IP]).env("no_proxy", "*");
+            let code = host.start(&mut command)?.wait()?.code();
+            ensure!(code == Some(expected), "{verb} exits with {code:?} after {failure}");
+        }
         Ok(())
     });
 }

@@ -9,7 +9,7 @@ use overlay_api::{
     ApiError, ErrorCode, Finding, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow,
     NodeStatus, NodeUpdate, ShutdownPrepared,
 };
-use overlay_core::cluster::intent::{Command, Intent, IntentError, NodeChange};
+use overlay_core::cluster::intent::{Command, Intent, NodeChange};
 use overlayd_cluster::gossip::Snapshot;
 use overlayd_cluster::peers::RaftGroupStatus;
 use overlayd_kernel::clock;
@@ -44,7 +44,7 @@ pub(crate) async fn inspect(
 ) -> Result<NodeDetail, ApiError> {
     let member = context.member()?;
     let rows = Rows::of(&context, &member, raft_status);
-    Ok(detail(&rows, find(&rows.intent, &member, &reference)?))
+    Ok(detail(&rows, consistency::find_node(&rows.intent, &member, &reference)?))
 }
 
 pub(crate) async fn list_details(
@@ -74,7 +74,7 @@ pub(crate) async fn update(
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let node = find(&member.intent(), &member, &reference)?.id;
+    let node = consistency::find_node(&member.intent(), &member, &reference)?.id;
     let change = NodeChange { availability, labels_rm, labels_add };
     let at = clock::unix_seconds();
     member.log.propose(Command::UpdateNode { node, change: change.clone(), at }).await?;
@@ -97,7 +97,8 @@ pub(crate) async fn set_role(
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let (node, manager) = (find(&member.intent(), &member, &reference)?.id, role == Role::Manager);
+    let (node, manager) =
+        (consistency::find_node(&member.intent(), &member, &reference)?.id, role == Role::Manager);
     member.log.propose(Command::SetRole { node, manager }).await?;
     wait_for_role(&member, node, manager).await?;
     let is_applied = |intent: &Intent| intent.nodes.get(&node).is_some_and(|node| node.manager == manager);
@@ -132,7 +133,7 @@ pub(crate) async fn remove(
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
     let rows = Rows::of(&context, &member, None);
-    let row = rows.row(find(&rows.intent, &member, &reference)?);
+    let row = rows.row(consistency::find_node(&rows.intent, &member, &reference)?);
     if row.this {
         return Err(conflict("this node cannot remove itself")
             .hint("run `overlayctl cluster leave` to take it out of the cluster"));
@@ -143,13 +144,6 @@ pub(crate) async fn remove(
     }
     member.log.propose(Command::RemoveNode { id: row.id, force }).await?;
     Ok(row)
-}
-
-/// `self` stands for this node, unless a host has that name.
-fn find<'a>(intent: &'a Intent, member: &MemberHandle, reference: &str) -> Result<&'a Node, IntentError> {
-    intent
-        .node(reference)
-        .or_else(|error| intent.nodes.get(&member.node).filter(|_| reference == "self").ok_or(error))
 }
 
 fn conflict(text: impl Into<String>) -> ApiError {

@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group` | the record types and their encoding |
+//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group`, `self_test` | the record types and their encoding |
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
 //! | `view`, `node_view`, `shards` | the decoded facts |
@@ -52,6 +52,7 @@
 //! - *A floor is reliable*: a holder with a floor has every live key up to it. So a key that is missing from a full
 //!   state below its floor was deleted.
 
+mod advertisement;
 mod annex;
 mod digest;
 mod endpoint;
@@ -64,14 +65,15 @@ mod presence;
 mod record;
 mod report;
 mod restart;
+mod self_test;
 mod shards;
-mod stance;
 mod store;
 #[cfg(test)]
 mod tests;
 mod view;
 mod vteps;
 
+pub use advertisement::{Advertisement, Claim, Obstacle};
 pub use digest::{BUCKET_COUNT, Version, differing_buckets, fnv1a};
 pub use granted::{GrantedView, UngrantedEndpoints};
 pub(crate) use node::{MAX_EJECTED, MAX_TROUBLES};
@@ -80,7 +82,7 @@ pub use node_view::NodeView;
 pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
-pub use stance::{Claim, Obstacle, Stance};
+pub use self_test::{Ability, Card, HookReport, SelfTest};
 pub use store::{FactStore, MergeOutcome, RETENTION};
 pub use view::View;
 pub use vteps::CheckedVteps;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use overlay_api::model::{EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{RecordKey, Report, Stance};
+use super::{Advertisement, RecordKey, Report, self_test};
 use crate::cluster::intent::MAX_FLOATING;
 
 pub(super) const KIND: u8 = 1;
@@ -34,7 +34,7 @@ pub struct NodeFact {
     /// The ports on which its backends fail clients. Only 32 are announced, the ejections first.
     pub troubles: Troubles,
     /// What it says about the floating addresses, by the first IP address of each.
-    pub stances: BTreeMap<IpAddr, Stance>,
+    pub advertisements: BTreeMap<IpAddr, Advertisement>,
     /// What the node has found wrong. It travels in records of its own.
     pub report: Report,
     /// The multicast groups that its containers have joined in each network. These have records of their own too.
@@ -78,14 +78,27 @@ struct EncodedNode {
     private: Vec<IpAddr>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ejected: Vec<[u8; 16]>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    stances: Vec<(IpAddr, Stance)>,
+    #[serde(default, rename = "stances", skip_serializing_if = "Vec::is_empty")]
+    advertisements: Vec<(IpAddr, Advertisement)>,
     /// Each with its backend, its port, and whether it is an ejection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     troubles: Vec<([u8; 16], u16, bool)>,
 }
 
 impl NodeFact {
+    /// The records of the tests in its advertisements.
+    pub(super) fn encode_self_tests(&self) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
+        let all = self.advertisements.iter();
+        all.filter_map(|(ip, it)| Some(self_test::encode(*ip, it.self_test.as_ref()?)))
+    }
+
+    /// Adds such a record to its advertisement.
+    pub(super) fn decode_self_test(&mut self, key: &RecordKey, body: &[u8]) {
+        if let Some((ip, test)) = self_test::decode(key, body) {
+            self.advertisements.entry(ip).and_modify(|it| it.self_test = Some(test));
+        }
+    }
+
     /// Its backends that are ejected on any port. One may occur several times.
     pub fn ejected_on_any_port(&self) -> impl Iterator<Item = EndpointId> {
         let on_ports = self.troubles.iter().filter(|(_, trouble)| **trouble == Trouble::Ejected);
@@ -103,7 +116,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         private,
         ejected,
         troubles,
-        stances,
+        advertisements,
         report: _,
         groups: _,
     } = fact;
@@ -118,7 +131,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         shuts_down: *shuts_down,
         private: private.clone(),
         ejected: ejected.iter().take(MAX_EJECTED).map(|backend| *backend.as_bytes()).collect(),
-        stances: stances.clone().into_iter().collect(),
+        advertisements: advertisements.clone().into_iter().collect(),
         troubles: troubles.map(|((id, port), it)| (*id.as_bytes(), *port, *it == Trouble::Ejected)).collect(),
     })
 }
@@ -132,7 +145,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         shuts_down,
         mut private,
         ejected,
-        stances,
+        advertisements,
         troubles,
     } = super::decode(body)?;
     private.truncate(MAX_PRIVATE);
@@ -153,7 +166,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         private,
         ejected,
         troubles: troubles.collect(),
-        stances: stances.into_iter().take(MAX_FLOATING).collect(),
+        advertisements: advertisements.into_iter().take(MAX_FLOATING).collect(),
         groups: Default::default(),
         report: Report::default(),
     })
@@ -178,7 +191,11 @@ mod tests {
             troubles: [(80, Trouble::Ejected), (81, Trouble::Strained)]
                 .map(|(port, trouble)| ((EndpointId::from_bytes([8; 16]), port), trouble))
                 .into(),
-            stances: [([192, 0, 2, 50].into(), Stance { announces: true, ..Stance::default() })].into(),
+            advertisements: [(
+                [192, 0, 2, 50].into(),
+                Advertisement { announces: true, ..Advertisement::default() },
+            )]
+            .into(),
             groups: Default::default(),
             report: Report::default(),
         };
@@ -207,7 +224,7 @@ mod tests {
             private: Vec::new(),
             ejected: BTreeSet::new(),
             troubles: Troubles::new(),
-            stances: [].into(),
+            advertisements: [].into(),
             groups: Default::default(),
             report: Report::default(),
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Endpoint, EndpointId};
 
-use super::{NodeFact, RecordKey, endpoint, group, node, report, restart};
+use super::{NodeFact, RecordKey, endpoint, group, node, report, restart, self_test};
 use crate::cluster::typed::TypedMap;
 
 /// The facts of one node.
@@ -47,6 +47,7 @@ impl NodeView {
                         report::decode_into(&mut fact.report, kind, body);
                     }
                 }
+                self_test::KIND => view.fact.iter_mut().for_each(|fact| fact.decode_self_test(key, body)),
                 group::KIND => {
                     view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
                 }

@@ -34,7 +34,7 @@ fn fact() -> NodeFact {
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Default::default(),
     }

@@ -1,8 +1,9 @@
-//! Creates and removes floating addresses.
+//! Creates, changes and removes floating addresses.
 
 use std::net::IpAddr;
 
 use overlay_api::model::{FloatingAddress, Level, Name, Service};
+use overlay_api::{ApiError, ErrorCode, FloatingUpdate};
 use serde::{Deserialize, Serialize};
 
 use super::{FloatingError, Intent, IntentError};
@@ -78,6 +79,57 @@ impl Intent {
             return Err(FloatingError::Exists { name: address.name.clone() }.into());
         }
         Ok(check(self, address)?)
+    }
+
+    /// Returns a floating address as an update would leave it.
+    ///
+    /// # Errors
+    /// The update removes what is not there or what a service needs, or its result is invalid.
+    pub fn updated_floating(
+        &self,
+        before: &FloatingAddress,
+        update: FloatingUpdate,
+    ) -> Result<FloatingAddress, ApiError> {
+        let name = &before.name;
+        let lacks = |what: String| {
+            let error =
+                ApiError::new(ErrorCode::Invalid, format!("the floating address {name} has no {what}"));
+            Err(error.hint(format!("`overlayctl address inspect {name}` shows what it has")))
+        };
+        let mut address = before.clone();
+        if let Some(ip) = update.ips_rm.iter().find(|ip| !address.ips.remove(&ip.to_canonical())) {
+            return lacks(format!("IP address {ip}"));
+        }
+        if let Some(constraint) = update.constraints_rm.iter().find(|it| !before.constraints.contains(it)) {
+            return lacks(format!("constraint {constraint}"));
+        }
+        address.ips.extend(update.ips_add.iter().map(IpAddr::to_canonical));
+        address.announce = update.announce.unwrap_or(before.announce);
+        address.constraints.retain(|constraint| !update.constraints_rm.contains(constraint));
+        address.constraints.extend(update.constraints_add);
+        address.labels.retain(|key, _| !update.labels_rm.contains(key));
+        address.labels.extend(update.labels_add);
+        if let Err(invalid) = address.check() {
+            let error = ApiError::new(ErrorCode::Invalid, invalid.to_string());
+            return Err(error
+                .hint("to replace an IP address, give --ip-rm for the former and --ip-add for the new one"));
+        }
+        check(self, &address).map_err(IntentError::from)?;
+        before.ips.difference(&address.ips).try_for_each(|ip| self.check_unnamed(*ip, name))?;
+        Ok(address)
+    }
+
+    /// Checks that no service names its egress address, which is called `name`, by this IP address.
+    fn check_unnamed(&self, ip: IpAddr, name: &Name) -> Result<(), ApiError> {
+        let mut services = self.services.with_options();
+        let Some((service, _)) =
+            services.find(|(_, typed)| typed.traffic.egress.as_ref().is_some_and(|it| it.ip == Some(ip)))
+        else {
+            return Ok(());
+        };
+        let error =
+            ApiError::new(ErrorCode::Conflict, format!("the service {} leaves from {ip}", service.name));
+        Err(error.hint(format!("run `overlayctl service update {} --egress {name}` first", service.name)))
     }
 }
 

@@ -130,7 +130,7 @@ impl Update {
                 private,
                 ejected,
                 troubles: Default::default(),
-                stances: [].into(),
+                advertisements: [].into(),
                 groups: Default::default(),
                 report,
             };

@@ -1,43 +1,69 @@
-//! Floating addresses that nobody announces, or that a stranger answers for.
+//! Floating addresses that nobody announces, that do not work where they are, that could not move, or that a stranger answers for.
 
-use overlay_api::{Finding, FloatingRow, Place};
+use std::collections::BTreeSet;
+
+use overlay_api::model::FloatingAddress;
+use overlay_api::{Finding, Place};
 
 use super::Examination;
 use super::kinds::FindingKind;
 use super::text::list;
-use crate::addresses::overview;
-
-/// How many nodes a finding gives as evidence.
-const MAX_EVIDENCE: usize = 5;
+use crate::addresses::{AddressFault, AddressFaultKind, Overview};
 
 pub(super) fn findings(Examination { intent, view, is_settled, .. }: &Examination<'_>) -> Vec<Finding> {
     let addresses = intent.floating.values().filter(|_| *is_settled);
-    addresses.filter_map(|address| finding(overview(address, intent, view))).collect()
+    addresses.flat_map(|address| of_address(address, &Overview::of(address, intent, view))).collect()
 }
 
-fn finding(FloatingRow { address, nodes, obstacles, rival, .. }: FloatingRow) -> Option<Finding> {
-    let what = format!(
-        "the floating address {} ({})",
-        address.name,
-        list(&Vec::from_iter(address.ips.iter().map(ToString::to_string)))
-    );
-    if nodes.is_empty() {
-        let evidence =
-            obstacles.iter().take(MAX_EVIDENCE).map(|(node, obstacle)| format!("{node} {obstacle}"));
-        return Some(Finding {
-            summary: format!("no node announces {what}"),
-            affected: "clients do not reach the published ports there".to_owned(),
-            evidence: evidence.collect(),
-            hint: "let a node meet its constraints and be able to announce it, and let most nodes reach each other".to_owned(),
-            ..FindingKind::AddressUnannounced.finding(Place::default())
-        });
-    }
-    let rival = rival?;
-    Some(Finding {
+fn of_address(address: &FloatingAddress, overview: &Overview<'_>) -> Vec<Finding> {
+    let what = format!("the floating address {} ({})", address.name, list(&Vec::from_iter(&address.ips)));
+    let row = overview.row();
+    let place = Place { nodes: row.nodes, ..Place::default() };
+    let of_fault = |fault: AddressFault| {
+        let mut place = place.clone();
+        if matches!(fault.kind, AddressFaultKind::Broken | AddressFaultKind::Impaired) {
+            place.endpoints =
+                BTreeSet::from_iter(overview.guests().map(|it| it.name.to_string())).into_iter().collect();
+        }
+        finding(fault, &what, place)
+    };
+    let mut findings = Vec::from_iter(overview.faults().into_iter().map(of_fault));
+    findings.extend(row.rival.map(|rival| Finding {
         summary: format!("another machine answers for {what}"),
         affected: "some clients reach that machine, and not the cluster".to_owned(),
-        evidence: vec![format!("{} has heard the MAC address {rival}", list(&nodes))],
+        evidence: vec![format!("{} has heard the MAC address {rival}", list(&place.nodes))],
         hint: "take the address away from that machine, and out of the range of any DHCP server".to_owned(),
-        ..FindingKind::AddressContested.finding(Place { nodes, ..Place::default() })
-    })
+        ..FindingKind::AddressContested.finding(place.clone())
+    }));
+    findings
+}
+
+fn finding(AddressFault { kind, causes }: AddressFault, what: &str, place: Place) -> Finding {
+    let (finding_kind, affected, hint) = match kind {
+        AddressFaultKind::Unannounced => (
+            FindingKind::AddressUnannounced,
+            "clients do not reach the published ports there",
+            "let a node meet its constraints and be able to announce it, and let most nodes reach each other",
+        ),
+        AddressFaultKind::Broken | AddressFaultKind::Impaired => (
+            FindingKind::AddressImpaired,
+            "the address's clients, and the containers that leave from it, as far as they need that",
+            "mend that on any node that meets the address's constraints: the address moves to a node that can do all that \
+             its holder can, and more",
+        ),
+        AddressFaultKind::WithoutStandby => (
+            FindingKind::AddressWithoutStandby,
+            "nobody yet; if its node fails, the address stops working, wholly or in part",
+            "let a second node meet its constraints, and do all that its holder does; `overlayctl address update` changes \
+             the constraints",
+        ),
+    };
+    Finding {
+        severity: finding_kind.severity_unless(kind == AddressFaultKind::Impaired),
+        summary: kind.summary(what),
+        affected: affected.to_owned(),
+        evidence: causes,
+        hint: hint.to_owned(),
+        ..finding_kind.finding(place)
+    }
 }

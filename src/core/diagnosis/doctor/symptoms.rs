@@ -116,6 +116,10 @@ fn add_harms(
         };
         let explains = |it: &&mut Finding| match &it.place {
             _ if explains_stall(it) => true,
+            // The containers' packets end on the holder of their egress address, and not on their own hosts.
+            Place { endpoints, .. } if FindingKind::AddressImpaired.is(&it.kind) => {
+                FindingKind::OutsideUnanswered.is(&harm.kind) && endpoints.iter().any(is_involved)
+            }
             _ if !costs_connections(&it.kind) || it.kind == harm.kind => false,
             Place { nodes, service: None, endpoints, .. } if endpoints.is_empty() => {
                 let is_on_the_way = |node| harm.place.nodes.contains(node) || towards.contains(node);

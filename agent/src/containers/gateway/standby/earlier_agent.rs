@@ -87,7 +87,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 private,
                 ejected,
                 troubles: Default::default(),
-                stances: [].into(),
+                advertisements: [].into(),
                 groups: Default::default(),
                 report,
             });

@@ -76,6 +76,7 @@ impl FactStore {
         let mut wanted = BTreeMap::from([(node::KEY, node::encode(fact))]);
         wanted.extend(report::encode(&fact.report));
         wanted.extend(group::encode(&fact.groups));
+        wanted.extend(fact.encode_self_tests());
         wanted.extend(endpoints.iter().flat_map(endpoint::encode));
         let owner = self.owners.entry(self.me).or_default();
         let own = owner.generations_mut().entry(self.generation).or_default();

@@ -14,7 +14,7 @@ fn first_delta(generation: u64) -> Delta {
         private: Vec::new(),
         ejected: Default::default(),
         troubles: Default::default(),
-        stances: [].into(),
+        advertisements: [].into(),
         groups: Default::default(),
         report: Default::default(),
     };

@@ -44,7 +44,7 @@ impl FloatingError {
     pub const fn hint(&self) -> &'static str {
         match self {
             Self::NoSuchAddress { .. } => "`overlayctl address ls` lists them",
-            Self::Exists { .. } => "choose another name, or change it with `overlayctl apply`",
+            Self::Exists { .. } => "choose another name, or change it with `overlayctl address update`",
             Self::Invalid { .. } | Self::Taken { .. } => {
                 "choose an address that clients can reach, and that no machine has"
             }

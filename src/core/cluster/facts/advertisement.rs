@@ -1,19 +1,21 @@
-//! What a node announces about a floating address. It travels in the node's own record.
+//! What a node announces about a floating address. It travels in the node's own record, except for the [`SelfTest`].
 
 use overlay_api::model::{MoveReason, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::SelfTest;
+
 /// What one node says about one floating address.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stance {
-    /// Why it should not have the address.
+pub struct Advertisement {
+    /// Why it should not have the address. Nodes of 0.2.0 take the address from a holder with any obstacle.
     #[serde(rename = "o", skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<Obstacle>,
-    /// The highest claim that it knows, if it is the holder or a witness.
+    /// The highest claim that it knows, if it is a witness, or the claim's holder or author.
     #[serde(rename = "c", skip_serializing_if = "Option::is_none")]
     pub claim: Option<Claim>,
-    /// Whether it announces the address.
+    /// Whether it announces the address. With a hook, that means that the address is known to lead to it.
     #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
     pub announces: bool,
     /// The MAC address of another machine that answers for the address.
@@ -22,9 +24,12 @@ pub struct Stance {
     /// Whether one of its containers leaves from the address, if that is announced by BGP.
     #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
     pub is_exit: bool,
+    /// The results of its tests. Nodes of 0.2.0 make none.
+    #[serde(skip)]
+    pub self_test: Option<SelfTest>,
 }
 
-/// A node's claim to an address. The highest wins.
+/// A node's claim to an address. The highest wins. Nodes of 0.2.0 repeat and compare claims, so a claim gets no further field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Claim {
     /// One more than that of the claim before.
@@ -55,12 +60,16 @@ pub enum Obstacle {
     NoLan,
     #[error("has no link in the address's subnet")]
     NoLink,
+    #[error("is cut off from the address's LAN, or is on another LAN with the same subnet")]
+    OtherLan,
+    /// Only nodes of 0.2.0 announce this.
     #[error("gets no answer from its router")]
     NoRouter,
     #[error("has the address on a device of its own")]
     HostHasIt,
     #[error("lacks the setting address_hook")]
     NoHook,
+    /// Only nodes of 0.2.0 announce this.
     #[error("has an address_hook that fails; its log has the error")]
     HookFails,
     #[error("knows no healthy backend of a published port")]

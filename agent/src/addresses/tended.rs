@@ -1,0 +1,304 @@
+//! One floating address on this node: its tests, its election, and what the kernel should have for it.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_api::model::{Announcement, Availability, FloatingAddress, NodeId};
+use overlay_core::addresses::{
+    Circle, Election, ExitId, LanInput, LanTest, NodeFitness, Situation, check_interval, is_candidate, key,
+};
+use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Obstacle, View};
+use overlay_core::cluster::intent::Intent;
+use overlay_core::cluster::reachability::Liveness;
+use overlay_core::config::Config;
+use overlay_core::datapath::reconcile::floating::{
+    DesiredFloating, ExitEntry, FloatingEntry, solicited_node_group,
+};
+use overlay_core::datapath::reconcile::links::Underlay;
+use overlay_core::services::host_ports::HostPorts;
+use overlayd_kernel::clock;
+use tokio::sync::Notify;
+use tracing::info;
+
+use super::duty::{Duty, Worker};
+use super::hook::HookCalls;
+use super::neighbours::NeighbourWatch;
+use super::routes::{Routes, Urgency};
+use crate::datapath::reconciler::Surroundings;
+use crate::node::attachments::Endpoints;
+
+/// What the elections depend on.
+pub(crate) struct ElectionInput<'a> {
+    pub(crate) me: NodeId,
+    pub(crate) config: &'a Config,
+    pub(crate) intent: &'a Intent,
+    pub(crate) view: &'a View,
+    pub(crate) is_settled: bool,
+    pub(crate) liveness: &'a BTreeMap<NodeId, Liveness>,
+    /// Whether the data path has all that it needs.
+    pub(crate) is_serving: bool,
+    pub(crate) shuts_down: bool,
+    pub(crate) host: Surroundings,
+    pub(crate) underlay: Option<&'a Underlay>,
+    pub(crate) attachments: &'a Endpoints,
+}
+
+/// One address. Its IP addresses and its way of announcing stay the same.
+pub(super) struct Tended {
+    pub(super) address: FloatingAddress,
+    pub(super) election: Election,
+    pub(super) advertisement: Option<Advertisement>,
+    pub(super) is_witness: bool,
+    lan_test: LanTest,
+    neighbours: NeighbourWatch,
+    hook: HookCalls,
+    duty: Duty,
+    worker: Worker,
+}
+
+impl Tended {
+    /// After a boot, the data path has no entry, and so the node announces nothing yet.
+    pub(super) fn resume(
+        address: &FloatingAddress,
+        claim: Option<Claim>,
+        input: &ElectionInput<'_>,
+        news: &Arc<Notify>,
+    ) -> Self {
+        let announces = input.host.entries.get(&key(address)).is_some_and(|entry| match address.announce {
+            Announcement::Arp => entry.answers_on.is_some(),
+            _ => input.host.for_bgp.contains(&key(address)),
+        });
+        Self {
+            address: address.clone(),
+            election: Election::resume(claim, announces),
+            advertisement: None,
+            is_witness: false,
+            lan_test: LanTest::default(),
+            neighbours: NeighbourWatch::new(Arc::clone(news)),
+            hook: HookCalls::new(input.config.address_hook.clone(), address.ips.clone(), Arc::clone(news)),
+            duty: Duty::None,
+            worker: Worker::new(Arc::clone(news)),
+        }
+    }
+
+    /// Takes a step in the election. A user may have asked to move the address to a node.
+    pub(super) fn step(&mut self, input: &ElectionInput<'_>, routes: &Routes, moved_to: Option<NodeId>) {
+        let ElectionInput { me, intent, host, .. } = input;
+        let now = clock::since_boot();
+        for (verb, answer) in self.hook.take_answers() {
+            self.election.hook_answered(verb, answer, check_interval(intent), now);
+        }
+        let circle = Circle::of(&self.address, *me, intent, input.view, input.liveness);
+        let card = self.test_lan(&circle, input, routes);
+        let (is_exit_here, is_exit) = self.is_exit_by_bgp(input);
+        let fitness = self.fitness(&circle, input, routes, is_exit);
+        let has_rival = |ip| host.entries.get(ip).is_some_and(|entry| entry.rival.is_some());
+        let situation = Situation {
+            me: *me,
+            circle: &circle,
+            announce: self.address.announce,
+            is_exit,
+            fitness: &fitness,
+            is_settled: input.is_settled && routes.are_tested(&self.address.ips),
+            is_free_on_lan: self.worker.findings().is_free,
+            is_silenced: self.address.ips.iter().any(has_rival),
+            moved_to,
+            patience: Duration::from_secs(input.config.restart_hold.into()),
+            now,
+            unix_time: clock::unix_seconds(),
+        };
+        let before = (self.election.claim(), self.election.announces());
+        self.election.step(&situation);
+        if (self.election.claim(), self.election.announces()) != before {
+            self.log_change(intent);
+        }
+        self.is_witness = circle.is_witness(*me);
+        self.advertise(&situation, card, routes, is_exit_here);
+        self.duty = self.duty(host);
+    }
+
+    /// Starts what the step has asked for, once the data path has followed it.
+    pub(super) fn act(&mut self) {
+        self.worker.assign(&self.duty);
+        for verb in self.election.take_calls() {
+            self.hook.start(verb);
+        }
+    }
+
+    /// When a step is due without an event, as a time since the host's boot.
+    pub(super) fn next_step(&self) -> Option<Duration> {
+        self.election.next_step().into_iter().chain(self.lan_test.next_step(clock::since_boot())).min()
+    }
+
+    pub(super) fn urgency(&self) -> Urgency {
+        if self.election.is_uneven() {
+            Urgency::Moving
+        } else if self.election.announces() {
+            Urgency::Announcing
+        } else {
+            Urgency::Standby
+        }
+    }
+
+    /// Returns this node's card on the LAN, if the address needs one and it has a link.
+    fn test_lan(&mut self, circle: &Circle<'_>, input: &ElectionInput<'_>, routes: &Routes) -> Option<Card> {
+        let ip = key(&self.address);
+        let lan = input.host.lans.get(&ip).copied();
+        let Some(lan) = lan.filter(|lan| lan.is_up && self.address.announce == Announcement::Arp) else {
+            self.neighbours.assign(None, &[], 0);
+            return None;
+        };
+        let card = Card { net: lan.net, mac: lan.mac, router: routes.router_on(lan.device, ip) };
+        if input.is_settled {
+            self.lan_test.step(&LanInput {
+                me: input.me,
+                circle,
+                holder: self.election.claim().map(|claim| claim.holder),
+                card,
+                answers: &self.neighbours.answers(lan),
+                now: clock::since_boot(),
+            });
+            self.neighbours.assign(Some(lan), self.lan_test.neighbours(), input.intent.nodes.len());
+        }
+        Some(card)
+    }
+
+    /// For an address that BGP announces: whether containers of this node leave from it, and whether any do or are meant to.
+    fn is_exit_by_bgp(
+        &self,
+        ElectionInput { intent, view, attachments, .. }: &ElectionInput<'_>,
+    ) -> (bool, bool) {
+        if self.address.announce != Announcement::Bgp {
+            return (false, false);
+        }
+        let exit = Some(ExitId::of(&self.address));
+        let is_here =
+            attachments.values().any(|it| ExitId::of_container(&[&it.endpoint], attachments, intent) == exit);
+        let mut all = view.nodes().filter_map(|(_, fact)| fact.advertisements.get(&key(&self.address)));
+        (is_here, is_here || all.any(|it| it.is_exit) || intent.leaving_from(&self.address).is_some())
+    }
+
+    fn fitness(
+        &self,
+        circle: &Circle<'_>,
+        input: &ElectionInput<'_>,
+        routes: &Routes,
+        is_exit: bool,
+    ) -> NodeFitness {
+        let ips = &self.address.ips;
+        let mut abilities = routes.working(ips);
+        if let Some(node) = input.intent.nodes.get(&input.me) {
+            let endpoints = input.attachments.values().map(|it| &it.endpoint);
+            let ports = HostPorts::on(ips, input.intent).served_by(node, endpoints);
+            abilities.extend(ports.into_iter().map(Ability::HostPort));
+        }
+        let of_lan = self.lan_test.obstacle().filter(|_| self.address.announce == Announcement::Arp);
+        let of_tests = of_lan.or((!routes.are_tested(ips)).then_some(Obstacle::NotReady));
+        // A holder does not give the address up because its tests have no result yet.
+        let of_tests = of_tests.filter(|it| *it != Obstacle::NotReady || !self.election.is_holder(input.me));
+        NodeFitness { obstacle: self.obstacle(circle, input, is_exit).or(of_tests), abilities }
+    }
+
+    fn obstacle(&self, circle: &Circle<'_>, input: &ElectionInput<'_>, is_exit: bool) -> Option<Obstacle> {
+        let ips = || self.address.ips.iter();
+        let host = &input.host;
+        let [is_arp, is_hook, is_bgp] =
+            [Announcement::Arp, Announcement::Hook, Announcement::Bgp].map(|it| it == self.address.announce);
+        let all = [
+            (Obstacle::Unmet, !circle.is_candidate(input.me)),
+            (Obstacle::HostHasIt, is_arp && ips().any(|ip| host.own.contains(ip))),
+            (Obstacle::NoLan, is_arp && !ips().all(|ip| host.lans.contains_key(ip))),
+            (Obstacle::NoLink, is_arp && ips().filter_map(|ip| host.lans.get(ip)).any(|lan| !lan.is_up)),
+            (Obstacle::NoHook, is_hook && input.config.address_hook.is_none()),
+            (Obstacle::NotReady, !input.is_serving),
+            (Obstacle::ShuttingDown, input.shuts_down),
+            (
+                Obstacle::Drained,
+                input.intent.nodes.get(&input.me).is_some_and(|it| it.availability == Availability::Drain),
+            ),
+            (Obstacle::NoBackend, is_bgp && !is_exit && !host.has_backend),
+        ];
+        all.into_iter().find_map(|(obstacle, holds)| holds.then_some(obstacle))
+    }
+
+    fn log_change(&self, intent: &Intent) {
+        let claim = self.election.claim();
+        let holder = claim.map(|it| intent.hostname(it.holder));
+        let reason = claim.map(|it| it.reason.as_str());
+        let announces = self.election.announces();
+        info!(address = %self.address.name, holder, reason, announces, "a floating address has changed");
+    }
+
+    fn advertise(
+        &mut self,
+        situation: &Situation<'_>,
+        card: Option<Card>,
+        routes: &Routes,
+        is_exit_here: bool,
+    ) {
+        let is_holder = self.election.is_holder(situation.me);
+        if !is_holder {
+            self.worker.forget_rival();
+        }
+        let mut advertisement = self.election.advertisement(situation);
+        advertisement.rival = self.worker.findings().rival;
+        advertisement.is_exit = is_exit_here;
+        if let Some(test) = &mut advertisement.self_test {
+            test.lost_routes = routes.lost(&self.address.ips);
+            test.card = card;
+            test.is_sure_of_lan = self.lan_test.is_sure();
+        }
+        // A holder whose agent has just started would seem to hand over.
+        let is_informed = situation.is_settled || !is_holder;
+        let takes_part =
+            self.is_witness || is_holder || is_exit_here || situation.circle.is_candidate(situation.me);
+        self.advertisement = (is_informed && takes_part).then_some(advertisement);
+    }
+
+    fn duty(&self, host: &Surroundings) -> Duty {
+        let lans = self.address.ips.iter().filter_map(|ip| Some((*ip, host.lans.get(ip)?.device))).collect();
+        match self.address.announce {
+            Announcement::Arp if self.election.announces() => {
+                Duty::Announce(lans, self.election.claim().map_or(0, |claim| claim.term))
+            }
+            Announcement::Arp if self.election.needs_probe() => Duty::Probe(lans),
+            _ => Duty::None,
+        }
+    }
+
+    pub(super) fn add_to(
+        &self,
+        desired: &mut DesiredFloating,
+        ElectionInput { intent, host, me, underlay, .. }: &ElectionInput<'_>,
+    ) {
+        let announce = self.address.announce;
+        let announces = self.election.announces();
+        let vtep =
+            |node| if node == *me { underlay.map(|it| it.vtep) } else { Some(intent.nodes.get(&node)?.addr) };
+        let exit = ExitId::of(&self.address);
+        let claim = self.election.claim();
+        let holder = claim.and_then(|claim| vtep(claim.holder));
+        let families = [true, false].map(|v4| self.address.ips.iter().any(|ip| ip.is_ipv4() == v4));
+        let entry = holder.zip(claim).map(|(holder, claim)| ExitEntry { holder, families, term: claim.term });
+        desired.exits.extend(entry.map(|entry| (exit, entry)));
+        // Without a holder, replies return through the node at which their clients really arrive.
+        let holder = holder.filter(|_| self.election.is_holder(*me) || !self.election.is_in_doubt());
+        let may_hold = intent.nodes.get(me).is_some_and(|me| is_candidate(&self.address, me));
+        for &ip in &self.address.ips {
+            desired.for_bgp.extend((announce == Announcement::Bgp && announces).then_some(ip));
+            // The host keeps what it serves on an address of its own.
+            if host.own.contains(&ip) {
+                continue;
+            }
+            let lan = host.lans.get(&ip).filter(|_| announce == Announcement::Arp);
+            let answers_on = lan.filter(|_| announces).map(|lan| (lan.device, lan.mac));
+            desired.entries.insert(ip, FloatingEntry { holder, answers_on, rival: None });
+            desired.sources.extend(may_hold.then_some((ip, exit)));
+            if let (IpAddr::V6(ip), Some(lan)) = (ip, lan.filter(|_| may_hold)) {
+                desired.groups.insert((lan.device, solicited_node_group(ip)));
+            }
+        }
+    }
+}

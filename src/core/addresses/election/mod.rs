@@ -1,0 +1,253 @@
+//! Decides on one node who has a floating address.
+//!
+//! This is no consensus: the highest claim wins wherever it is heard, and the LAN or the provider has the last word. A node claims
+//! only if it is fitter than the holder, or if a user asks for it. A holder is unfit if it has an obstacle, or if it is silent to this
+//! node *and* to most witnesses. So nothing moves back to an equal node.
+//!
+//! Replies and egress follow the claim. So with a hook, a node claims an address whose holder still answers only after the hook has
+//! moved it.
+//!
+//! | module | content |
+//! |---|---|
+//! | `situation` | what a node knows |
+//! | `holder` | the decisions of the node that has the address |
+//! | `standby` | those of the others |
+
+mod holder;
+mod situation;
+mod standby;
+
+use std::time::Duration;
+
+use overlay_api::model::{Announcement, MoveReason, NodeId};
+
+pub use self::situation::Situation;
+use super::fitness::TestResult;
+use super::hook::{Hook, HookVerb};
+use crate::cluster::facts::{Advertisement, Claim, SelfTest};
+
+/// For so long a node must be fitter before an address moves for that. Nodes notice a common fault, and its end, at different times.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// One node's part in the election for one address. Times count from its host's boot.
+#[derive(Debug, Clone, Default)]
+pub struct Election {
+    claim: Option<Claim>,
+    announces: bool,
+    needs_probe: bool,
+    next_step: Option<Duration>,
+    seen: Observations,
+    hook: Hook,
+    /// The calls of the hook that the agent has yet to start.
+    calls: Vec<HookVerb>,
+    /// Whether the hook has led the address here, and no later holder is known to have moved it.
+    was_last_routed: bool,
+    is_in_doubt: bool,
+}
+
+/// What has happened since the last claim.
+#[derive(Debug, Clone, Default)]
+struct Observations {
+    /// Since when this node could take the address, the holder's agent has been away, and the holder has been silent.
+    vacant_since: Option<Duration>,
+    away_since: Option<Duration>,
+    silent_since: Option<Duration>,
+    /// Since when this node has been fitter than the holder or, if it announces itself, less fit than another.
+    uneven_since: Option<Duration>,
+    /// When this node last reached enough witnesses to confirm the holder's failure.
+    last_majority: Option<Duration>,
+    silenced_at: Option<Duration>,
+    /// Why this node has last tried its hook.
+    tried_for: Option<MoveReason>,
+    holders_hook_fails: bool,
+    /// When this node has made the claim, if it has.
+    claimed_at: Option<Duration>,
+}
+
+impl Election {
+    /// Continues with the claim that an earlier run has known. `announces` tells whether the data path still does.
+    pub fn resume(claim: Option<Claim>, announces: bool) -> Self {
+        Self { claim, announces, ..Self::default() }
+    }
+
+    /// For a holder whose agent has started again: a restart does not change where the hook has led the address.
+    pub const fn presume_routed(&mut self) {
+        self.hook.presume_here();
+    }
+
+    /// The highest claim that this node knows.
+    pub const fn claim(&self) -> Option<Claim> {
+        self.claim
+    }
+
+    /// Whether that claim is for this node.
+    pub fn is_holder(&self, node: NodeId) -> bool {
+        self.claim.is_some_and(|claim| claim.holder == node)
+    }
+
+    /// Whether this node should announce the address.
+    pub const fn announces(&self) -> bool {
+        self.announces
+    }
+
+    /// Whether the next step could use [`Situation::is_free_on_lan`].
+    pub const fn needs_probe(&self) -> bool {
+        self.needs_probe
+    }
+
+    /// Whether the address is about to move for a difference in fitness. This node's tests must then be fresh.
+    pub const fn is_uneven(&self) -> bool {
+        self.seen.uneven_since.is_some()
+    }
+
+    /// Whether a hook may have led the address to another node than the holder.
+    pub const fn is_in_doubt(&self) -> bool {
+        self.is_in_doubt
+    }
+
+    /// When a step is due although nothing has changed.
+    pub const fn next_step(&self) -> Option<Duration> {
+        self.next_step
+    }
+
+    /// The calls of the hook to start now. Each must get its answer.
+    pub fn take_calls(&mut self) -> Vec<HookVerb> {
+        std::mem::take(&mut self.calls)
+    }
+
+    /// Takes the answer of a call, before the next step. `interval` is the pause between checks at rest.
+    pub fn hook_answered(&mut self, verb: HookVerb, answer: TestResult, interval: Duration, now: Duration) {
+        self.hook.answered(verb, answer, interval, now);
+    }
+
+    /// The election's part of what this node tells the others.
+    pub fn advertisement(&self, situation: &Situation<'_>) -> Advertisement {
+        let Situation { me, circle, fitness, announce, .. } = *situation;
+        let abilities = fitness.abilities.clone();
+        let tells_claim = circle.is_witness(me) || self.is_holder(me) || self.seen.claimed_at.is_some();
+        let is_routed = announce != Announcement::Hook || self.hook.leads_here();
+        Advertisement {
+            obstacle: fitness.obstacle,
+            claim: self.claim.filter(|_| tells_claim),
+            announces: self.announces && is_routed || self.is_interrupted(situation.now),
+            self_test: Some(SelfTest { abilities, hook: self.hook.report(), ..SelfTest::default() }),
+            ..Advertisement::default()
+        }
+    }
+
+    /// Decides anew.
+    pub fn step(&mut self, situation: &Situation<'_>) {
+        self.needs_probe = false;
+        self.next_step = None;
+        let is_bgp = situation.announce == Announcement::Bgp;
+        if is_bgp && !situation.is_exit {
+            if situation.is_settled && self.claim.is_some() {
+                *self = Self::resume(None, self.announces);
+            }
+            self.announces = self.is_one_of_all(situation);
+            return;
+        }
+        if let Some(heard) = situation.circle.highest_claim().filter(|heard| Some(*heard) > self.claim) {
+            let stays = self.outbids(heard, situation);
+            self.adopt(heard, situation);
+            if stays {
+                self.claim_for(situation.me, MoveReason::HandedOver, situation);
+            }
+        }
+        if let Some(node) = situation.moved_to.filter(|node| !self.is_holder(*node)) {
+            self.obey(node, situation);
+        }
+        if self.is_holder(situation.me) {
+            self.hold(situation);
+        } else {
+            // The routers keep their ways until the first node has claimed.
+            self.announces = is_bgp && self.claim.is_none() && self.is_one_of_all(situation);
+            self.stand_by(situation);
+        }
+        if situation.announce == Announcement::Hook {
+            self.run_hook(situation);
+        }
+    }
+
+    /// Whether this node is among those that announce an address by BGP: the fit ones, unless a fitter one does.
+    fn is_one_of_all(&mut self, situation: &Situation<'_>) -> bool {
+        if !situation.is_settled {
+            return self.announces;
+        }
+        let is_outdone =
+            situation.able_others().any(|it| it.announces() && it.fitness.exceeds(situation.fitness));
+        let is_outdone_for_long = self.is_uneven_for(GRACE, is_outdone && self.announces, situation.now);
+        situation.fitness.is_fit() && (!is_outdone || self.announces && !is_outdone_for_long)
+    }
+
+    /// Moves the address for a user. A node of 0.2.0 cannot be asked to claim, but accepts a claim that another node has made for it.
+    fn obey(&mut self, node: NodeId, situation: &Situation<'_>) {
+        if node != situation.me {
+            self.claim_for(node, MoveReason::HandedOver, situation);
+        } else if situation.fitness.is_fit() && situation.is_settled {
+            self.take(MoveReason::HandedOver, situation);
+        }
+    }
+
+    /// Takes the address from a holder that may still serve it.
+    fn take(&mut self, reason: MoveReason, situation: &Situation<'_>) {
+        if situation.announce == Announcement::Hook {
+            self.seen.tried_for = Some(reason);
+            self.hook.try_claim(situation.now);
+        } else {
+            self.claim_for(situation.me, reason, situation);
+        }
+    }
+
+    fn claim_for(&mut self, holder: NodeId, reason: MoveReason, situation: &Situation<'_>) {
+        let term = self.claim.map_or(1, |claim| claim.term.saturating_add(1));
+        self.adopt(Claim { term, holder, reason, since: situation.unix_time }, situation);
+        self.seen.claimed_at = Some(situation.now);
+        self.announces = holder == situation.me;
+        self.needs_probe = false;
+    }
+
+    fn adopt(&mut self, claim: Claim, Situation { me, now, .. }: &Situation<'_>) {
+        if self.is_holder(*me) {
+            self.was_last_routed = self.hook.leads_here();
+        }
+        self.claim = Some(claim);
+        self.seen = Observations::default();
+        if claim.holder == *me { self.hook.hold(*now) } else { self.hook.let_go(*now) }
+    }
+
+    fn run_hook(&mut self, situation: &Situation<'_>) {
+        let Situation { me, circle, now, .. } = *situation;
+        let is_holder = self.is_holder(me);
+        if is_holder && !self.hook.is_holding() {
+            self.hook.hold(now);
+        }
+        if self.announces || !is_holder {
+            self.calls.extend(self.hook.start_calls(situation.is_contested(), now));
+            self.next_step = self.next_step.into_iter().chain(self.hook.next_step()).min();
+        }
+        let holder = self.claim.and_then(|claim| circle.get(claim.holder));
+        let is_unconfirmed =
+            holder.is_some_and(|it| it.is_present() && (!it.announces() || it.hook().failures > 0));
+        self.is_in_doubt = is_unconfirmed || self.hook.report().is_claiming || situation.is_contested();
+    }
+
+    /// Whether a difference in fitness, which `exists` now, has lasted for `span`.
+    fn is_uneven_for(&mut self, span: Duration, exists: bool, now: Duration) -> bool {
+        track(&mut self.seen.uneven_since, exists, now).is_some_and(|since| self.has_come(since + span, now))
+    }
+
+    /// Whether a moment has come. If not, a step is due then.
+    fn has_come(&mut self, moment: Duration, now: Duration) -> bool {
+        if now < moment {
+            self.next_step = Some(self.next_step.map_or(moment, |next| next.min(moment)));
+        }
+        now >= moment
+    }
+}
+
+/// Updates and returns since when something has been true.
+fn track(since: &mut Option<Duration>, is_true: bool, now: Duration) -> Option<Duration> {
+    *since = is_true.then(|| since.unwrap_or(now));
+    *since
+}

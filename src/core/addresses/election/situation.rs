@@ -1,0 +1,63 @@
+//! The input of an election.
+
+use std::time::Duration;
+
+use overlay_api::model::{Announcement, NodeId};
+
+use crate::addresses::circle::{Circle, Fellow};
+use crate::addresses::fitness::NodeFitness;
+
+/// What a node knows at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Situation<'a> {
+    /// This node.
+    pub me: NodeId,
+    /// The nodes.
+    pub circle: &'a Circle<'a>,
+    /// How the address is announced.
+    pub announce: Announcement,
+    /// Whether containers leave from it. Their replies must come to one node, also with BGP.
+    pub is_exit: bool,
+    /// How fit this node is.
+    pub fitness: &'a NodeFitness,
+    /// Whether this node has had the time to hear of all others, and to test itself.
+    pub is_settled: bool,
+    /// Whether nobody has just answered for the address on the LAN, although this node is not cut off.
+    pub is_free_on_lan: bool,
+    /// Whether the data path has stopped answering for the address, because another machine has announced it.
+    pub is_silenced: bool,
+    /// The node to which a user has just asked to move it.
+    pub moved_to: Option<NodeId>,
+    /// How long a holder's agent may be away.
+    pub patience: Duration,
+    /// The time since the host's boot.
+    pub now: Duration,
+    /// The time in seconds since the Unix epoch.
+    pub unix_time: u64,
+}
+
+impl<'a> Situation<'a> {
+    pub(super) fn present_witnesses(&self) -> impl Iterator<Item = &'a Fellow<'a>> {
+        self.circle.witnesses().iter().filter(|it| it.node.id == self.me || it.is_present())
+    }
+
+    /// How many witnesses reach this node.
+    pub(super) fn backers(&self) -> usize {
+        self.present_witnesses().filter(|it| !it.misses.contains(&self.me)).count()
+    }
+
+    /// Whether this node could keep the address. Otherwise the others would take it for failed.
+    pub(super) fn is_reached(&self) -> bool {
+        self.circle.is_majority(self.backers())
+    }
+
+    /// The other nodes that could take the address.
+    pub(super) fn able_others(&self) -> impl Iterator<Item = &'a Fellow<'a>> {
+        self.circle.without(self.me).filter(|it| it.is_able())
+    }
+
+    /// Whether the hook of another node is running `claim`.
+    pub(super) fn is_contested(&self) -> bool {
+        self.circle.without(self.me).any(|it| it.is_candidate && it.is_present() && it.hook().is_claiming)
+    }
+}

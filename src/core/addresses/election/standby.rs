@@ -1,0 +1,137 @@
+//! The decisions of a node that does not have the address.
+
+use std::time::Duration;
+
+use overlay_api::model::{Announcement, MoveReason};
+
+use super::{Election, GRACE, Situation, track};
+use crate::addresses::circle::Fellow;
+
+/// How long a candidate waits for each better one. Those after the last place wait as long as that.
+const STAGGER: Duration = Duration::from_millis(400);
+const LAST_PLACE: usize = 8;
+/// A node that loses the witnesses and the holder within this time is more likely cut off than the last one alive.
+const SAME_FAULT: Duration = Duration::from_secs(10);
+/// If the hooks of so many nodes have failed, the fault is the cloud's, and no further node tries.
+const MAX_FAILED_HOOKS: usize = 5;
+
+impl Election {
+    pub(super) fn stand_by(&mut self, situation: &Situation<'_>) {
+        let Situation { me, circle, fitness, announce, now, .. } = *situation;
+        let holder = self.claim.and_then(|claim| circle.get(claim.holder));
+        if announce == Announcement::Hook && self.is_routed_here(holder, situation) {
+            self.hook.presume_here();
+            return self.claim_for(me, self.seen.tried_for.unwrap_or(MoveReason::HandedOver), situation);
+        }
+        let vacancy = match holder {
+            Some(holder) => self.reason_to_replace(holder, situation),
+            None => self.reason_to_begin(situation),
+        };
+        self.needs_probe &= fitness.is_fit() && announce == Announcement::Arp;
+        let holder_serves = holder.is_some() && vacancy != Some(MoveReason::NodeFailed);
+        let is_vacant = vacancy.is_some()
+            && fitness.is_fit()
+            && situation.is_settled
+            && (announce != Announcement::Hook || !holder_serves || self.may_try_hook(situation));
+        let Some((since, reason)) = track(&mut self.seen.vacant_since, is_vacant, now).zip(vacancy) else {
+            return;
+        };
+        // The others may not have said yet whether they can have a new address.
+        let place = self.place(situation) + usize::from(reason == MoveReason::New);
+        if !self.has_come(since + STAGGER * place as u32, now) {
+            return;
+        }
+        if holder_serves { self.take(reason, situation) } else { self.claim_for(me, reason, situation) }
+    }
+
+    /// How many candidates come before this one: those whose hooks have not failed, then those with more abilities.
+    fn place(&self, situation: &Situation<'_>) -> usize {
+        let own = (self.hook.report().failures == 0, situation.fitness.abilities.len());
+        let mut is_earlier = true;
+        let is_before = |it: &&Fellow<'_>| {
+            is_earlier &= it.node.id != situation.me;
+            let rank = (it.hook().failures == 0, it.fitness.abilities.len());
+            let competes = it.node.id != situation.me && !self.is_holder(it.node.id) && it.is_able();
+            competes && (rank > own || rank == own && is_earlier)
+        };
+        situation.circle.0.iter().filter(is_before).take(LAST_PLACE).count()
+    }
+
+    /// Why a node should take an address that no member has, if one should.
+    fn reason_to_begin(&mut self, situation: &Situation<'_>) -> Option<MoveReason> {
+        let has_quorum = situation.circle.is_majority(situation.present_witnesses().count());
+        self.needs_probe = !has_quorum;
+        let reason = if self.claim.is_some() { MoveReason::HandedOver } else { MoveReason::New };
+        (has_quorum || situation.is_free_on_lan).then_some(reason)
+    }
+
+    /// Why this node should replace the holder, if it should.
+    fn reason_to_replace(&mut self, holder: &Fellow<'_>, situation: &Situation<'_>) -> Option<MoveReason> {
+        let Situation { circle, fitness, now, .. } = *situation;
+        let others = situation.present_witnesses().filter(|it| it.node.id != holder.node.id).count();
+        if circle.is_majority(others) {
+            self.seen.last_majority = Some(now);
+        }
+        // What it has said before its claim does not count.
+        let is_heard = holder.advertisement().is_some_and(|it| it.claim == self.claim);
+        let may_improve = is_heard && holder.is_present() && situation.is_reached();
+        let is_fitter = self.is_uneven_for(GRACE, may_improve && fitness.exceeds(&holder.fitness), now);
+        let away_since = track(&mut self.seen.away_since, holder.advertisement().is_none(), now);
+        if let Some(since) = track(&mut self.seen.silent_since, holder.answers == Some(false), now) {
+            return self.has_failed(holder, since, situation).then_some(MoveReason::NodeFailed);
+        }
+        let is_unfit = is_heard && !holder.fitness.is_fit()
+            || !holder.is_candidate && circle.is_majority(situation.present_witnesses().count());
+        if is_unfit || is_fitter || may_improve && self.may_help(holder, situation) {
+            return Some(MoveReason::HandedOver);
+        }
+        // Its data path still does all that it did.
+        let is_away = self.has_come(away_since? + situation.patience, now);
+        (is_away && circle.is_majority(others) && fitness.covers(&holder.fitness))
+            .then_some(MoveReason::AgentAway)
+    }
+
+    /// Whether most witnesses, or else the LAN, confirm the failure of a holder that has been silent `since`.
+    fn has_failed(&mut self, holder: &Fellow<'_>, since: Duration, situation: &Situation<'_>) -> bool {
+        let others = || situation.present_witnesses().filter(|it| it.node.id != holder.node.id);
+        let confirms = |it: &&Fellow<'_>| it.node.id == situation.me || it.misses.contains(&holder.node.id);
+        let is_alone_for_long = self.seen.last_majority.is_none_or(|last| last + SAME_FAULT < since);
+        self.needs_probe = is_alone_for_long && others().all(|it| confirms(&it));
+        situation.circle.is_majority(others().filter(confirms).count())
+            || self.needs_probe && situation.is_free_on_lan
+    }
+
+    /// Whether this node should try its hook, because the holder's fails. If the address still leads to the holder, the cloud's API
+    /// may well fail for all nodes. Then a second try would only move the address when the API is back.
+    fn may_help(&mut self, holder: &Fellow<'_>, situation: &Situation<'_>) -> bool {
+        let is_unrouted = !holder.announces() && !holder.is_older();
+        holder.hook().needs_help
+            && (is_unrouted || situation.fitness.covers(&holder.fitness))
+            && (!holder.announces() || self.has_come(self.hook.next_help(), situation.now))
+    }
+
+    /// Nodes try one after the other, and ever more rarely.
+    fn may_try_hook(&mut self, situation: &Situation<'_>) -> bool {
+        let own = self.hook.report();
+        let failed = situation.able_others().filter(|it| it.hook().failures > 0).count();
+        !own.is_claiming
+            && !situation.is_contested()
+            && (own.failures > 0 || failed < MAX_FAILED_HOOKS)
+            && self.has_come(self.hook.next_try(), situation.now)
+    }
+
+    /// Whether the address leads here: this node's hook says so, or it did before, and the new holder's hook has failed to move it.
+    fn is_routed_here(&mut self, holder: Option<&Fellow<'_>>, situation: &Situation<'_>) -> bool {
+        let holder = holder.filter(|it| it.is_present() && it.last.is_some_and(|it| it.claim == self.claim));
+        let fails = holder.is_some_and(|it| it.hook().failures > 0);
+        if holder.is_some_and(|it| it.announces()) {
+            self.was_last_routed = false;
+            if self.seen.holders_hook_fails && !fails {
+                self.hook.forgive();
+            }
+        }
+        self.seen.holders_hook_fails = fails;
+        let could_hold = situation.is_settled && situation.fitness.obstacle.is_none_or(|it| it.is_mild());
+        could_hold && (self.hook.has_arrived() || self.was_last_routed && fails && situation.is_reached())
+    }
+}

@@ -1,0 +1,85 @@
+//! How fit a node is to have a floating address.
+//!
+//! A node with an obstacle is unfit. Of two others, one is fitter if it has all abilities of the other, and more. So a move never
+//! trades one thing that works for another, and two nodes never take an address from each other in turn.
+
+use std::collections::BTreeSet;
+
+use crate::cluster::facts::{Ability, Advertisement, Obstacle};
+
+/// The result of a test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TestResult {
+    /// It has succeeded.
+    Yes,
+    /// It has failed.
+    No,
+    /// It could not be made, and so changes nothing.
+    Unknown,
+}
+
+/// What a node can do for one address.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NodeFitness {
+    /// Why it should not have the address at all.
+    pub obstacle: Option<Obstacle>,
+    /// What would work there.
+    pub abilities: BTreeSet<Ability>,
+}
+
+impl NodeFitness {
+    /// As a node advertises it. One of 0.2.0 makes no tests, and is taken to have the `presumed` abilities.
+    pub(super) fn advertised(
+        advertisement: Option<&Advertisement>,
+        presumed: impl FnOnce() -> BTreeSet<Ability>,
+    ) -> Self {
+        let Some(Advertisement { obstacle, self_test, .. }) = advertisement else {
+            return Self { obstacle: Some(Obstacle::NotReady), ..Self::default() };
+        };
+        let mut abilities = self_test.as_ref().map_or_else(presumed, |test| test.abilities.clone());
+        if *obstacle == Some(Obstacle::NoRouter) {
+            abilities.retain(|ability| !ability.is_route());
+        }
+        // All nodes may have these faults at once, so they are no reason to move the address to just any node.
+        let obstacle = obstacle.filter(|it| !matches!(it, Obstacle::NoRouter | Obstacle::HookFails));
+        Self { obstacle, abilities }
+    }
+
+    /// Whether the node may take the address.
+    pub const fn is_fit(&self) -> bool {
+        self.obstacle.is_none()
+    }
+
+    /// Whether nothing is lost if the address moves from `other` to this node.
+    pub fn covers(&self, other: &Self) -> bool {
+        self.is_fit() && (!other.is_fit() || self.abilities.is_superset(&other.abilities))
+    }
+
+    /// Whether such a move helps.
+    pub fn exceeds(&self, other: &Self) -> bool {
+        self.covers(other) && !other.covers(self)
+    }
+
+    /// The first thing that this node lacks and `other` has, as a text that follows this node's name.
+    pub(super) fn lack_beside(&self, other: &Self) -> Option<String> {
+        other.abilities.difference(&self.abilities).next().map(Ability::lack)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_fitter_only_if_nothing_is_lost() {
+        let serving = |ports: &[u16]| NodeFitness {
+            obstacle: None,
+            abilities: ports.iter().copied().map(Ability::HostPort).collect(),
+        };
+        assert!(serving(&[25, 80]).exceeds(&serving(&[80])));
+        assert!(!serving(&[80]).exceeds(&serving(&[80])));
+        assert!(!serving(&[25, 53]).exceeds(&serving(&[80])));
+        let drained = NodeFitness { obstacle: Some(Obstacle::Drained), ..serving(&[25, 80]) };
+        assert!(serving(&[]).exceeds(&drained) && !drained.covers(&drained));
+    }
+}

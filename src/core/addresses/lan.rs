@@ -1,0 +1,204 @@
+//! Tells the LAN of a floating address from another one with the same subnet, such as that of a worker at home.
+//!
+//! A node asks the cards of other candidates by ARP or Neighbour Discovery. The address's LAN is the one on which the cluster has
+//! its own addresses, or else the one with most candidates, or else that of a manager or of the holder. A node that cannot be asked
+//! changes nothing, so the address does not leave its LAN because the nodes there fail.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use overlay_api::model::NodeId;
+
+use super::circle::{Circle, Fellow};
+use super::fitness::TestResult;
+use crate::cluster::facts::{Card, Obstacle};
+
+/// How many other candidates a node asks at most.
+const MAX_ASKED: usize = 8;
+/// How long the first result waits for nodes that have not said anything yet.
+const FIRST_WAIT: Duration = Duration::from_secs(2);
+
+/// A card of another node. It is on this node's LAN if it answers for its address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Neighbour {
+    /// Its IP address.
+    pub ip: IpAddr,
+    /// Its MAC address, because another LAN may have a machine with that IP address. Nodes of 0.2.0 do not tell it.
+    pub mac: Option<[u8; 6]>,
+}
+
+/// What a node knows at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct LanInput<'a> {
+    /// This node.
+    pub me: NodeId,
+    /// The nodes.
+    pub circle: &'a Circle<'a>,
+    /// The node that has the address.
+    pub holder: Option<NodeId>,
+    /// This node's card in the address's subnet.
+    pub card: Card,
+    /// Whether the [`LanTest::neighbours`] answer on it, as far as they have been asked.
+    pub answers: &'a BTreeMap<Neighbour, TestResult>,
+    /// The time since the host's boot.
+    pub now: Duration,
+}
+
+/// One node's test for one address.
+#[derive(Debug, Clone, Default)]
+pub struct LanTest {
+    place: Place,
+    neighbours: Vec<Neighbour>,
+    /// Until when it waits for nodes that have not said anything yet.
+    waits_until: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Untested,
+    /// Nothing speaks against its LAN, but it hears nobody there, or could not ask all.
+    Unopposed,
+    /// It is on the address's LAN. If others fall silent, a link has failed.
+    Inside,
+    /// The same, with proof.
+    Sure,
+    /// This node is on the address's LAN, and does not answer.
+    ApartFrom(NodeId),
+}
+
+/// Another candidate.
+struct Reference<'a> {
+    fellow: &'a Fellow<'a>,
+    /// Whether its address in the cluster is in the subnet. The cluster reaches only one LAN with that subnet.
+    is_anchor: bool,
+    /// `None` while the answer is awaited.
+    answer: Option<TestResult>,
+}
+
+impl LanTest {
+    /// Why this node should not take the address.
+    pub const fn obstacle(&self) -> Option<Obstacle> {
+        match self.place {
+            Place::Untested => Some(Obstacle::NotReady),
+            Place::ApartFrom(_) => Some(Obstacle::OtherLan),
+            Place::Unopposed | Place::Inside | Place::Sure => None,
+        }
+    }
+
+    /// Whether this node has proof that it is on the address's LAN.
+    pub fn is_sure(&self) -> bool {
+        self.place == Place::Sure
+    }
+
+    /// The cards that this node should keep asking.
+    pub fn neighbours(&self) -> &[Neighbour] {
+        &self.neighbours
+    }
+
+    /// When a step is due although nothing has changed.
+    pub fn next_step(&self, now: Duration) -> Option<Duration> {
+        self.waits_until.filter(|end| self.place == Place::Untested && now < *end)
+    }
+
+    /// Decides anew.
+    pub fn step(&mut self, input: &LanInput<'_>) {
+        self.neighbours.clear();
+        let Some(me) = input.circle.get(input.me).filter(|me| me.is_candidate) else { return };
+        if input.card.net.contains(&me.node.addr) {
+            self.place = Place::Sure;
+            return;
+        }
+        let is_anchor = |it: &Fellow<'_>| input.card.net.contains(&it.node.addr);
+        let may_be_there = |it: &&Fellow<'_>| it.is_candidate && it.fitness.obstacle != Some(Obstacle::NoLan);
+        let mut others = Vec::from_iter(input.circle.without(input.me).filter(may_be_there));
+        others.sort_by_key(|it| (!is_anchor(it), Some(it.node.id) != input.holder, !it.node.manager));
+        let reference = |fellow| {
+            let is_anchor = is_anchor(fellow);
+            Reference { fellow, is_anchor, answer: self.ask(fellow, is_anchor, input) }
+        };
+        let references = Vec::from_iter(others.into_iter().take(MAX_ASKED).map(reference));
+        self.place = self.proven(me, &references).unwrap_or_else(|| self.presumed(&references, input));
+    }
+
+    fn ask(&mut self, fellow: &Fellow<'_>, is_anchor: bool, input: &LanInput<'_>) -> Option<TestResult> {
+        let waits = input.now < *self.waits_until.get_or_insert(input.now + FIRST_WAIT);
+        if fellow.answers != Some(true) || fellow.last.is_none() {
+            return (!waits).then_some(TestResult::Unknown);
+        }
+        let neighbour = match fellow.self_test().and_then(|test| test.card) {
+            // Some switches keep hosts from hearing each other.
+            Some(card) if card.router.is_some() && card.router == input.card.router => {
+                return Some(TestResult::Yes);
+            }
+            Some(card) => Neighbour { ip: card.net.addr(), mac: Some(card.mac) },
+            None if is_anchor && fellow.is_older() => Neighbour { ip: fellow.node.addr, mac: None },
+            None => return Some(TestResult::Unknown),
+        };
+        self.neighbours.push(neighbour);
+        input.answers.get(&neighbour).copied()
+    }
+
+    const fn is_inside(&self) -> bool {
+        matches!(self.place, Place::Inside | Place::Sure)
+    }
+
+    /// The result that an anchor or a majority gives.
+    fn proven(&self, me: &Fellow<'_>, references: &[Reference<'_>]) -> Option<Place> {
+        let with = |answer| references.iter().filter(move |it| it.answer == Some(answer));
+        if with(TestResult::Yes).any(|it| it.is_anchor) {
+            return Some(Place::Sure);
+        }
+        if references.iter().any(|it| it.is_anchor && it.answer.is_none()) {
+            return None;
+        }
+        if let Some(anchor) = with(TestResult::No).find(|it| it.is_anchor) {
+            return Some(Place::ApartFrom(anchor.fellow.node.id));
+        }
+        let is_most = |count: usize| 2 * count > references.len() + 1;
+        // Workers that join at another site do not outvote the managers' LAN.
+        let may_outvote = self.is_inside()
+            || me.node.manager
+            || with(TestResult::Yes).any(|it| it.fellow.node.manager)
+            || !references.iter().any(|it| it.fellow.node.manager);
+        if may_outvote && !references.is_empty() && is_most(with(TestResult::Yes).count() + 1) {
+            return Some(Place::Sure);
+        }
+        let sure =
+            with(TestResult::No).find(|it| it.is_sure()).filter(|_| is_most(with(TestResult::No).count()))?;
+        Some(Place::ApartFrom(sure.fellow.node.id))
+    }
+
+    /// The result without such proof.
+    fn presumed(&self, references: &[Reference<'_>], input: &LanInput<'_>) -> Place {
+        let with = |answer| references.iter().filter(move |it| it.answer == Some(answer));
+        let is_holder = |node| Some(node) == input.holder;
+        if self.is_inside() || with(TestResult::Yes).any(Reference::is_sure) {
+            return Place::Inside;
+        }
+        let is_awaited = with(TestResult::Unknown)
+            .any(|it| self.place == Place::ApartFrom(it.fellow.node.id))
+            && !with(TestResult::Yes).any(|it| is_holder(it.fellow.node.id));
+        if is_awaited || references.iter().any(|it| it.answer.is_none()) {
+            return self.place;
+        }
+        let has = |answer, node| with(answer).any(|it| it.fellow.node.id == node);
+        let known = input.circle.0.iter().map(|it| it.node);
+        let known =
+            known.filter(|it| it.id == input.me || has(TestResult::Yes, it.id) || has(TestResult::No, it.id));
+        match known.min_by_key(|it| (!it.manager, !is_holder(it.id))) {
+            Some(leader) if has(TestResult::No, leader.id) => Place::ApartFrom(leader.id),
+            _ if with(TestResult::Yes).count() == 0 || with(TestResult::Unknown).count() > 0 => {
+                Place::Unopposed
+            }
+            _ => Place::Inside,
+        }
+    }
+}
+
+impl Reference<'_> {
+    fn is_sure(&self) -> bool {
+        self.fellow.self_test().is_some_and(|test| test.is_sure_of_lan)
+    }
+}

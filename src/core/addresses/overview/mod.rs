@@ -1,0 +1,116 @@
+//! Tells from the nodes' advertisements where a floating address is.
+//!
+//! | module | tells |
+//! |---|---|
+//! | `faults` | what is wrong with it |
+//! | `moving` | whether a user can move it |
+
+mod faults;
+mod moving;
+
+use overlay_api::FloatingRow;
+use overlay_api::model::{FloatingAddress, MacAddr};
+
+pub use self::faults::{AddressFault, AddressFaultKind, unmet_constraints};
+use super::circle::{Circle, Fellow};
+use super::key;
+use crate::cluster::facts::{Claim, Obstacle, View};
+use crate::cluster::intent::Intent;
+
+/// How many causes a warning names.
+const MAX_CAUSES: usize = 3;
+/// After so many failures in a row, users hear of a holder's hook.
+const NOTABLE_FAILURES: u32 = 2;
+
+/// A floating address as one node's facts show it.
+pub struct Overview<'a> {
+    address: &'a FloatingAddress,
+    intent: &'a Intent,
+    view: &'a View,
+    circle: Circle<'a>,
+    claim: Option<Claim>,
+}
+
+/// Who announces an address, why it has last moved, and who cannot announce it.
+pub fn overview(address: &FloatingAddress, intent: &Intent, view: &View) -> FloatingRow {
+    Overview::of(address, intent, view).row()
+}
+
+impl<'a> Overview<'a> {
+    /// Gathers what the nodes say about an address.
+    pub fn of(address: &'a FloatingAddress, intent: &'a Intent, view: &'a View) -> Self {
+        let all = || {
+            let nodes = intent.nodes.keys();
+            nodes.filter_map(|node| Some((*node, view.node(*node)?.advertisements.get(&key(address))?)))
+        };
+        let claim = all().filter_map(|(_, it)| it.claim).max();
+        let tested = all().filter(|(_, it)| it.self_test.is_some());
+        let model = tested.max_by_key(|(_, it)| (it.obstacle.is_none(), it.announces)).map(|(node, _)| node);
+        let answers = |node| Some(view.node(node).is_some() && view.presence(node).answers());
+        Self { address, intent, view, circle: Circle::new(address, intent, view, model, answers), claim }
+    }
+
+    /// The address for users.
+    pub fn row(&self) -> FloatingRow {
+        let mut row = FloatingRow::from(self.address.clone());
+        row.reason = self.claim.map(|claim| claim.reason);
+        row.moved_at = self.claim.map(|claim| claim.since);
+        row.nodes = self.nodes();
+        let rival = self.announcers().find_map(|it| MacAddr::new(it.last?.rival?).ok());
+        row.rival = rival.map(|mac| mac.to_string());
+        let obstacles =
+            self.candidates().filter_map(|it| Some((it.node.hostname.clone(), self.handicap(it)?)));
+        row.obstacles = obstacles.collect();
+        let warning = |fault: AddressFault| {
+            let mut parts = vec![fault.kind.summary(self.address.name.as_str())];
+            parts.extend(fault.causes.chunks(MAX_CAUSES).next().map(|first| first.join("; ")));
+            parts.join(": ")
+        };
+        row.warnings = self.faults().into_iter().map(warning).collect();
+        row
+    }
+
+    /// The host names of the nodes that announce it.
+    pub fn nodes(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(self.announcers().map(|it| it.node.hostname.clone()));
+        names.sort();
+        names
+    }
+
+    /// Whether a candidate announces the address, and all candidates have tested themselves.
+    pub fn is_in_place(&self) -> bool {
+        self.announcers().any(|it| it.is_candidate) && !self.candidates().any(|it| self.is_undecided(it))
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = &Fellow<'a>> {
+        self.circle.0.iter().filter(|it| it.is_candidate)
+    }
+
+    fn announcers(&self) -> impl Iterator<Item = &Fellow<'a>> {
+        let may = |it: &&Fellow<'a>| self.claim.is_none_or(|claim| claim.holder == it.node.id);
+        self.circle.0.iter().filter(|it| it.answers == Some(true) && it.announces()).filter(may)
+    }
+
+    /// Whether a node will say in a moment how fit it is.
+    fn is_undecided(&self, it: &Fellow<'_>) -> bool {
+        let is_starting = it.is_attended && it.fitness.obstacle == Some(Obstacle::NotReady);
+        it.answers == Some(true) && (is_starting || self.view.is_restarting(it.node.id))
+    }
+
+    /// Why a candidate cannot take the address. The text follows its name.
+    fn obstacle(&self, it: &Fellow<'_>) -> Option<String> {
+        match it.advertisement() {
+            _ if it.answers != Some(true) => Some("does not answer".to_owned()),
+            None => Some("has an agent that is away or starting".to_owned()),
+            Some(_) => it.fitness.obstacle.map(|obstacle| obstacle.to_string()),
+        }
+    }
+
+    /// The same, or why it could not do all that the holder does.
+    fn handicap(&self, it: &Fellow<'_>) -> Option<String> {
+        let is_notable = it.hook().failures >= if it.announces() { NOTABLE_FAILURES } else { 1 };
+        self.obstacle(it)
+            .or_else(|| is_notable.then(|| Obstacle::HookFails.to_string()))
+            .or_else(|| it.fitness.lack_beside(&self.announcers().next()?.fitness))
+    }
+}

@@ -1,0 +1,335 @@
+//! Runs the agents of a [`World`] in ticks. Echoes and gossip take their real times, and gossip is late by chance.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use overlay_api::model::{Announcement, Node, NodeId};
+
+use super::agent::{Agent, OnLan};
+use super::cloud::Cloud;
+use super::world::{Fault, Faults, World, card};
+use crate::addresses::circle::Fellow;
+use crate::addresses::{Circle, Neighbour, NodeFitness, Situation, TestResult};
+use crate::cluster::facts::{Ability, Advertisement, Claim, Obstacle};
+use crate::fixtures::node_id;
+
+const TICK: Duration = Duration::from_millis(100);
+/// The ticks until echoes find a node silent, until gossip finds an agent away, and until an agent that starts has all facts.
+const SILENT_AFTER: u32 = 8;
+const AWAY_AFTER: u32 = 30;
+const SETTLED_AFTER: u32 = 10;
+/// The ticks until a card on the LAN counts as silent.
+const UNANSWERED_AFTER: u32 = 12;
+/// An agent takes a step at least so often.
+const RESYNC: u32 = 50;
+const PATIENCE: Duration = Duration::from_secs(20);
+/// After so many ticks, all nodes know that the address works on a node, or that it would not.
+const KNOWN_AFTER: u32 = 100;
+
+/// What a node has last heard from another one.
+#[derive(Clone, Default)]
+struct Heard {
+    advertisement: Option<Rc<Advertisement>>,
+    misses: Vec<NodeId>,
+    /// Rises with each change of these two.
+    version: u32,
+    ticks_without_echo: u32,
+    ticks_without_gossip: u32,
+}
+
+struct Host {
+    agent: Agent,
+    /// Whether its data path answers for the address, and whose announcement has silenced it.
+    answers: bool,
+    silenced_by: Option<usize>,
+    /// Whether something has changed since the agent's last step.
+    has_news: bool,
+    ticks_running: u32,
+    ticks_probing: u32,
+    /// For how long each card that it asks has not answered.
+    ticks_unanswered: BTreeMap<Neighbour, u32>,
+    /// For how long the address has worked on it, and for how long it would not have.
+    ticks_serving: u32,
+    ticks_useless: u32,
+    own: Heard,
+    heard: Vec<Heard>,
+}
+
+pub(super) struct Cluster {
+    world: World,
+    members: Vec<Node>,
+    hosts: Vec<Host>,
+    ticks: u32,
+    faults: Faults,
+    pub(super) cloud: Cloud,
+    /// The node that a user asks, and the one that is to have the address.
+    pub(super) user_moves: Option<(usize, usize)>,
+    /// All claims so far.
+    pub(super) claims: Vec<Claim>,
+    /// The moves from a node where the address worked to one where it did not.
+    pub(super) harms: Vec<String>,
+}
+
+impl Cluster {
+    pub(super) fn new(world: World) -> Self {
+        let host = |n| Host {
+            agent: Agent::start(world.is_older(n), None, false, false),
+            answers: false,
+            silenced_by: None,
+            has_news: true,
+            ticks_running: 0,
+            ticks_probing: 0,
+            ticks_unanswered: BTreeMap::new(),
+            ticks_serving: 0,
+            ticks_useless: 0,
+            own: Heard::default(),
+            heard: vec![Heard::default(); world.size],
+        };
+        let mut cluster = Self {
+            world,
+            members: (0..world.size).map(|n| world.member(n)).collect(),
+            hosts: (0..world.size).map(host).collect(),
+            ticks: 0,
+            faults: Faults::default(),
+            cloud: Cloud::default(),
+            user_moves: None,
+            claims: Vec::new(),
+            harms: Vec::new(),
+        };
+        cluster.run(150);
+        cluster
+    }
+
+    /// The nodes that announce the address.
+    pub(super) fn announcers(&self) -> Vec<usize> {
+        (0..self.hosts.len())
+            .filter(|n| self.hosts[*n].answers && self.hosts[*n].silenced_by.is_none())
+            .collect()
+    }
+
+    /// Whether the address would work on a node.
+    pub(super) fn can_serve(&self, n: usize) -> bool {
+        !self.world.is_at_home(n)
+            && !self.faults.has(Fault::NoRoute(n))
+            && !self.faults.has(Fault::NoBackend(n))
+    }
+
+    /// Whether clients arrive at a node that can serve them, and replies leave there.
+    pub(super) fn works(&self) -> bool {
+        matches!(self.announcers()[..], [n] if self.can_serve(n) && self.is_routed_to(n))
+    }
+
+    pub(super) fn run_with(&mut self, faults: &[Fault], ticks: u32) {
+        self.faults = Faults(faults.to_vec());
+        self.hosts.iter_mut().for_each(|host| host.has_news = true);
+        self.run(ticks);
+    }
+
+    pub(super) fn run(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            self.ticks += 1;
+            self.cloud.tick(self.ticks);
+            for n in 0..self.hosts.len() {
+                if self.faults.runs(n) { self.tick(n) } else { self.stop(n) }
+            }
+            (0..self.hosts.len()).for_each(|n| self.judge(n));
+        }
+    }
+
+    fn is_routed_to(&self, n: usize) -> bool {
+        self.world.announce != Announcement::Hook || self.cloud.leads_to == Some(n)
+    }
+
+    fn shares_lan(&self, one: usize, other: usize) -> bool {
+        self.world.is_at_home(one) == self.world.is_at_home(other) && self.faults.reaches(one, other)
+    }
+
+    /// Notes a harm if the address has just left this node for one where it does not work.
+    fn judge(&mut self, n: usize) {
+        let host = &self.hosts[n];
+        let holder = host.agent.claim().map(|claim| usize::from(claim.holder.as_bytes()[0]));
+        let silencer = host.silenced_by.filter(|_| !self.faults.runs(n));
+        let successor = [self.cloud.leads_to, holder, silencer].into_iter().flatten().find(|it| *it != n);
+        let is_good = self.can_serve(n) && self.faults.is_available(n);
+        if let Some(to) = successor.filter(|_| is_good && host.ticks_serving >= KNOWN_AFTER)
+            && (self.hosts[to].ticks_useless >= KNOWN_AFTER || !self.is_routed_to(to))
+        {
+            self.harms.push(format!("from {n} to {to} at tick {} with {:?}", self.ticks, self.faults));
+        }
+        let serves = is_good && successor.is_none() && holder.is_some() && self.is_routed_to(n);
+        let is_useless = !self.can_serve(n);
+        let host = &mut self.hosts[n];
+        host.ticks_serving = if serves { host.ticks_serving + u32::from(self.faults.runs(n)) } else { 0 };
+        host.ticks_useless = if is_useless { host.ticks_useless + 1 } else { 0 };
+    }
+
+    fn stop(&mut self, me: usize) {
+        self.cloud.forget_answers(me);
+        let host = &mut self.hosts[me];
+        host.answers &= !self.faults.has(Fault::PowerCut(me));
+        let claim = host.agent.claim();
+        let is_hook = self.world.announce == Announcement::Hook;
+        let is_routed = is_hook && claim.is_some_and(|claim| claim.holder == node_id(me as u8));
+        let announces = host.answers && host.silenced_by.is_none() && !is_hook;
+        host.agent = Agent::start(self.world.is_older(me), claim, announces, is_routed);
+        host.ticks_running = 0;
+        host.ticks_unanswered.clear();
+        host.heard.fill(Heard::default());
+    }
+
+    /// As in the agent, a step needs a cause.
+    fn tick(&mut self, me: usize) {
+        self.listen(me);
+        let now = TICK * self.ticks;
+        let host = &mut self.hosts[me];
+        for (verb, answer) in self.cloud.answers_for(me, self.ticks) {
+            host.agent.hook_answered(verb, answer, now);
+            host.has_news = true;
+        }
+        host.ticks_running += 1;
+        let is_busy = host.ticks_running <= SETTLED_AFTER + 1
+            || host.agent.needs_probe()
+            || host.silenced_by.is_some()
+            || host.ticks_unanswered.values().any(|ticks| (1..=UNANSWERED_AFTER).contains(ticks))
+            || self.user_moves.is_some();
+        if std::mem::take(&mut host.has_news)
+            || is_busy
+            || host.agent.is_due(now)
+            || self.ticks.is_multiple_of(RESYNC)
+        {
+            self.step(me, now);
+        }
+    }
+
+    fn step(&mut self, me: usize, now: Duration) {
+        let is_arp = self.world.announce == Announcement::Arp;
+        let is_answered =
+            self.announcers().into_iter().any(|other| other != me && self.shares_lan(me, other));
+        let answers = self.ask_lan(me);
+        let host = &mut self.hosts[me];
+        host.ticks_probing =
+            if host.agent.needs_probe() && !is_answered { host.ticks_probing + 1 } else { 0 };
+        let obstacle = self.faults.has(Fault::Drain(me)).then_some(Obstacle::Drained);
+        let situation = Situation {
+            me: node_id(me as u8),
+            circle: &circle(&self.world, &self.members, &host.heard, &self.faults),
+            announce: self.world.announce,
+            is_exit: false,
+            fitness: &NodeFitness { obstacle, abilities: self.faults.abilities(me) },
+            is_settled: host.ticks_running > SETTLED_AFTER,
+            is_free_on_lan: is_arp && host.ticks_probing >= 3,
+            is_silenced: host.silenced_by.is_some(),
+            moved_to: self.user_moves.take_if(|(asked, _)| *asked == me).map(|(_, to)| node_id(to as u8)),
+            patience: PATIENCE,
+            now,
+            unix_time: 0,
+        };
+        let lan = is_arp.then(|| OnLan { card: card(me), answers: &answers });
+        let (advertisement, calls) = host.agent.step(&situation, lan.as_ref());
+        for verb in calls {
+            self.cloud.call(me, verb, self.faults.service(me), self.ticks);
+        }
+        self.publish(me, advertisement);
+    }
+
+    fn publish(&mut self, me: usize, advertisement: Advertisement) {
+        let host = &mut self.hosts[me];
+        let claim = host.agent.claim();
+        let is_informed =
+            host.ticks_running > SETTLED_AFTER || claim.is_none_or(|it| it.holder != node_id(me as u8));
+        if is_informed && host.own.advertisement.as_deref() != Some(&advertisement) {
+            host.own.advertisement = Some(advertisement.into());
+            host.own.version += 1;
+        }
+        host.has_news |= !host.agent.neighbours().iter().all(|it| host.ticks_unanswered.contains_key(it));
+        let is_news = host.agent.announces() && (!host.answers || self.ticks.is_multiple_of(100));
+        host.answers = host.agent.announces();
+        host.silenced_by = None;
+        self.claims.extend(claim.filter(|claim| !self.claims.contains(claim)));
+        let is_heard = is_news && self.world.announce == Announcement::Arp;
+        for other in (0..self.hosts.len()).filter(|other| is_heard && *other != me) {
+            if self.hosts[other].answers && self.shares_lan(me, other) {
+                self.hosts[other].silenced_by = Some(me);
+            }
+        }
+    }
+
+    fn ask_lan(&mut self, me: usize) -> BTreeMap<Neighbour, TestResult> {
+        let host = &self.hosts[me];
+        let count = |neighbour: &Neighbour| {
+            let before = host.ticks_unanswered.get(neighbour).copied().unwrap_or_default();
+            let other = neighbour.mac.map_or(me, |mac| mac[0].into());
+            let is_heard =
+                self.shares_lan(me, other) && (neighbour.mac.is_some() || !self.world.is_at_home(me));
+            (*neighbour, if is_heard { 0 } else { before + 1 })
+        };
+        self.hosts[me].ticks_unanswered = host.agent.neighbours().iter().map(count).collect();
+        let answer = |(neighbour, ticks): (&Neighbour, &u32)| match *ticks {
+            0 => Some((*neighbour, TestResult::Yes)),
+            UNANSWERED_AFTER.. => Some((*neighbour, TestResult::No)),
+            _ => None,
+        };
+        self.hosts[me].ticks_unanswered.iter().filter_map(answer).collect()
+    }
+
+    fn listen(&mut self, me: usize) {
+        let faults = &self.faults;
+        let mut has_news = false;
+        for other in (0..self.hosts.len()).filter(|other| *other != me) {
+            self.world.chance = self.world.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            let echoes = faults.reaches(me, other);
+            let relays = |n| faults.runs(n) && faults.reaches(me, n) && faults.reaches(n, other);
+            let has_relay = echoes || (0..self.hosts.len()).any(relays);
+            let [host, speaker] = self.hosts.get_disjoint_mut([me, other]).unwrap();
+            let heard = &mut host.heard[other];
+            let before = heard.state();
+            let is_told = has_relay && (self.world.chance >> 62 != 0 || heard.ticks_without_gossip > 0);
+            // The last facts of a host stay while it answers.
+            if is_told && heard.version != speaker.own.version {
+                *heard = Heard {
+                    ticks_without_gossip: heard.ticks_without_gossip,
+                    ticks_without_echo: heard.ticks_without_echo,
+                    ..speaker.own.clone()
+                };
+            }
+            heard.ticks_without_echo = if echoes { 0 } else { heard.ticks_without_echo + 1 };
+            heard.ticks_without_gossip =
+                if is_told && faults.runs(other) { 0 } else { heard.ticks_without_gossip + 1 };
+            has_news |= heard.state() != before;
+        }
+        let host = &mut self.hosts[me];
+        if has_news || host.heard[me].version != host.own.version {
+            let silent = (0..).zip(&host.heard).filter(|(_, heard)| heard.ticks_without_echo >= SILENT_AFTER);
+            let misses = Vec::from_iter(silent.map(|(n, _)| node_id(n)));
+            host.own.version += u32::from(misses != host.own.misses);
+            host.own.misses = misses;
+            host.heard[me] = host.own.clone();
+            host.has_news = true;
+        }
+    }
+}
+
+impl Heard {
+    /// What the election sees of it: the version of the facts, and whether the data path and the agent are there.
+    const fn state(&self) -> (u32, bool, bool) {
+        (self.version, self.ticks_without_echo < SILENT_AFTER, self.ticks_without_gossip < AWAY_AFTER)
+    }
+}
+
+fn circle<'a>(world: &World, members: &'a [Node], heard: &'a [Heard], faults: &Faults) -> Circle<'a> {
+    let fellow = |n: usize| {
+        let last = heard[n].advertisement.as_deref();
+        let presumed = || faults.abilities(n).into_iter().chain([Ability::RouteV4]).collect();
+        Fellow {
+            node: &members[n],
+            is_candidate: true,
+            answers: Some(heard[n].ticks_without_echo < SILENT_AFTER),
+            is_attended: heard[n].ticks_without_gossip < AWAY_AFTER,
+            last,
+            fitness: NodeFitness::advertised(last, presumed),
+            misses: heard[n].misses.clone(),
+        }
+    };
+    Circle((0..world.size).map(|place| fellow((world.first + place) % world.size)).collect())
+}
