@@ -23,7 +23,7 @@ use tracing::{info, warn};
 
 use crate::answers;
 use crate::containers::deployments::ProjectLocks;
-use crate::containers::gateway::{Gateway, Live, standby};
+use crate::containers::gateway::{Gateway, Journal, Live, Renewal, standby};
 use crate::containers::{attached, catalog, health_check, neighbours};
 use crate::datapath::connections::Connections;
 use crate::datapath::encryption::{self, Readiness};
@@ -36,7 +36,7 @@ use crate::eventloop::{self, EventLoop, flow_growth};
 use crate::localapi::LocalApi;
 use crate::node::attachments::Attachments;
 use crate::node::member::Member;
-use crate::policies::recorder::{Ledger, Recorder};
+use crate::policies::recorder::{self, Ledger, Recorder};
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -84,14 +84,18 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (examine, questions) = doctor::channel();
     let meter = Arc::new(Meter::new(Arc::clone(&connections), config.idle));
     let ledger = Ledger::default();
+    let named = Arc::new(data_path.named_addresses()?);
+    let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let answers = answers::all(answers::Context {
         state: state.clone(),
+        requests: requests.clone(),
         store: store.clone(),
         events: Arc::clone(&packet_events),
         connections: Arc::clone(&connections),
         meter: Arc::clone(&meter),
         examine: Arc::clone(&examine),
         ledger: ledger.clone(),
+        named: Arc::clone(&named),
         readiness: Readiness::new(&config, state.clone(), data_path.echo_client()?, mark),
         locks: ProjectLocks::new(),
     });
@@ -112,12 +116,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     })?;
     let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port)?;
     let probes = data_path.echo_client()?;
-    let named = Arc::new(data_path.named_addresses()?);
     let recorder = Recorder::new(
         ledger.clone(),
         Arc::clone(&packet_events),
-        data_path.openings()?,
-        Arc::clone(&named),
+        recorder::Source {
+            openings: data_path.openings()?,
+            named: Arc::clone(&named),
+            observer: Arc::clone(connections.observer()),
+            idle: config.idle,
+        },
         store.clone(),
     );
     let mut next_hops = data_path.next_hops()?;
@@ -127,7 +134,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let standby_port = standby::Port::open(&config);
     let api =
         LocalApi::bind(&config.socket, config.socket_group.as_deref(), examine)?.with_dashboard(dashboard);
-    let (requests, queue) = mpsc::channel(REQUEST_QUEUE_SIZE);
     let events = EventLoop::new(eventloop::Parts {
         config: config.clone(),
         store: store.clone(),
@@ -150,6 +156,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     tokio::spawn(examiner.run(questions));
     tokio::spawn(Arc::clone(&connections).follow(state.clone(), requests.clone()));
     tokio::spawn(flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()));
+    tokio::spawn(crate::policies::quarantine::keep_reviewing(state.clone()));
     encryption::start(&config, &store, state.clone());
     events::start(&packet_events, state.clone());
     let containers = neighbours::watch(state.clone());
@@ -158,8 +165,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         let mut stopped = stopped.clone();
         async move { drop(stopped.wait_for(|stop| *stop).await) }
     };
+    let journal = Journal::start(ledger, config.resolv_conf.clone());
     let live =
-        Live { state: state.clone(), docker: containers, events: Arc::clone(&packet_events), ledger, named };
+        Live { state: state.clone(), docker: containers, events: Arc::clone(&packet_events), journal, named };
+    tokio::spawn(Renewal::new(events.name_link(), &live, config.resolv_conf.clone()).run());
     let gateway = Gateway::new(&config, standby_port.clone(), requests.clone(), live)?;
     let recorder = tokio::spawn(recorder.run(state.clone(), stop_requested()));
     let gateway = tokio::spawn(gateway.run(events.group_reports(), stop_requested()));

@@ -2,8 +2,16 @@
 //!
 //! | module | does |
 //! |---|---|
-//! | `recorder` | gives names to the connections that the data path has counted, and stores them |
+//! | `delivery` | asks the nodes whether they have the current policies |
+//! | `quarantine` | asks the nodes whether they have forgotten former containers |
+//! | `ends` | finds out who the ends are of the connections that the data path has counted |
+//! | `recorder` | reads these connections, and stores them |
+//! | `open` | reads the connections that containers have open |
 //! | `talks` | collects the records of all nodes |
 
+pub(crate) mod delivery;
+mod ends;
+pub(crate) mod quarantine;
+pub(crate) mod open;
 pub(crate) mod recorder;
 pub(crate) mod talks;

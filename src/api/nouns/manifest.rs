@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::routes;
 use crate::model::{Name, text_enum};
+use crate::{PendingNode, PolicyImpact};
 
 routes! {
     /// Makes networks, services and policies as a manifest says.
@@ -55,6 +56,12 @@ pub struct AppliedManifest {
     /// The same for its floating addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<AppliedChange>,
+    /// What the change of policies does. There is none if no policy changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub impact: Option<PolicyImpact>,
+    /// The nodes that may not enforce the manifest's policies yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending_nodes: Vec<PendingNode>,
 }
 
 /// What has happened to one object.
@@ -71,7 +78,7 @@ pub struct AppliedChange {
 
 impl From<Applied> for AppliedManifest {
     fn from(applied: Applied) -> Self {
-        Self { applied, policies: Vec::new(), addresses: Vec::new() }
+        Self { applied, policies: Vec::new(), addresses: Vec::new(), impact: None, pending_nodes: Vec::new() }
     }
 }
 

@@ -4,9 +4,11 @@ mod capture;
 mod cluster;
 mod connection;
 mod dashboard;
+mod delivery;
 mod deployment;
 mod docker;
 mod doctor;
+mod egress;
 mod encryption;
 mod endpoint;
 mod event;
@@ -14,6 +16,7 @@ mod exposure;
 mod floating;
 mod flow;
 mod hold;
+mod impact;
 mod manifest;
 mod network;
 mod node;
@@ -22,6 +25,9 @@ mod service;
 mod stats;
 mod status;
 mod trace;
+
+pub use delivery::{PendingNode, PendingState};
+pub use egress::EgressAddress;
 
 macro_rules! export {
     ($($noun:ident),+) => {
@@ -41,5 +47,5 @@ macro_rules! export {
 
 export!(
     capture, cluster, connection, dashboard, deployment, docker, doctor, encryption, endpoint, event,
-    exposure, flow, floating, hold, manifest, network, node, policy, service, stats, status, trace
+    exposure, flow, floating, hold, impact, manifest, network, node, policy, service, stats, status, trace
 );

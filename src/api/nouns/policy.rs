@@ -33,14 +33,23 @@ pub struct PolicyRow {
     pub policy: Policy,
     /// The number of containers that it selects.
     pub containers: usize,
-    /// Its selectors that match nothing, one line each.
+    /// Its selectors that match nothing, and its pending nodes, one line each.
     pub warnings: Vec<String>,
+    /// The nodes with containers of it on which it is not known to hold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending_nodes: Vec<crate::PendingNode>,
 }
 
 impl PolicyRow {
+    /// Sets the pending nodes, and adds their warnings.
+    pub fn set_pending(&mut self, nodes: Vec<crate::PendingNode>) {
+        self.warnings.extend(crate::PendingNode::warnings(&nodes));
+        self.pending_nodes = nodes;
+    }
+
     /// Makes a row.
     pub const fn new(policy: Policy, containers: usize, warnings: Vec<String>) -> Self {
-        Self { policy, containers, warnings }
+        Self { policy, containers, pending_nodes: Vec::new(), warnings }
     }
 }
 
@@ -85,6 +94,15 @@ pub struct PolicyCheck {
     pub verdict: Verdict,
     /// The verdicts of the ends that are containers. Backends that get the same one stand there once.
     pub ends: Vec<EndVerdict>,
+    /// The nodes of these containers, which enforce the verdict.
+    #[serde(default)]
+    pub nodes: std::collections::BTreeSet<crate::model::NodeId>,
+    /// Those of them on which the verdict may not hold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending_nodes: Vec<crate::PendingNode>,
+    /// Why the verdict may not hold, one line each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What the policies of one container say about a connection.
@@ -118,8 +136,8 @@ pub struct SuggestionQuery {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct Suggestion {
-    /// A manifest. Its comments have the numbers of connections, the period, and the warnings.
+    /// A manifest, which is the same for the same traffic. Its comments mark what is new, wider than seen, or missing.
     pub manifest: String,
-    /// Why it may lack rules, one line each.
+    /// What it leaves out, and why it may lack rules, one line each.
     pub warnings: Vec<String>,
 }

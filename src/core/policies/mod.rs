@@ -5,13 +5,19 @@
 //! |---|---|
 //! | `identity` | says who a container is, and whether a selector matches it |
 //! | `selection` | finds a container's policies, and judges one connection by them |
-//! | `names` | keeps the DNS names that have led a container to an address |
+//! | `delivery` | tells whether a node has the current policies |
+//! | `names` | decides which addresses the DNS names of a container open, and for how long |
 //! | `rulebook` | compiles policies into the classes and rules that the data path looks up |
 //! | `unmatched` | warns of selectors that match nothing |
 //! | `talks` | records who has talked to whom, and merges the records of the nodes |
 //! | `suggestion` | writes the policies that allow what was recorded |
+//! | `edits` | decides which command carries out a change of policies |
+//! | `impact` | tells which connections a change denies and allows, and how to take it back |
 
+mod delivery;
+mod edits;
 mod identity;
+mod impact;
 mod names;
 mod rulebook;
 mod selection;
@@ -21,10 +27,19 @@ mod talks;
 mod tests;
 mod unmatched;
 
+pub use self::delivery::{Delivery, HeldPolicies, Lag, Pending, Placement};
+pub use self::edits::{EditPlan, check_audit};
 pub use self::identity::{Identity, announced};
-pub use self::names::{MAX_NAMED, NameList, is_opened_by_name, name_id};
+pub use self::impact::{Evidence, OpenConnection, OpenReport, PolicyDifference, RunningContainer, impact};
+pub(crate) use self::names::METADATA;
+pub use self::names::{
+    Answer, Answers, LookupOutcome, MAX_NAMED, NameList, NameRules, NamedEntry, NamedTable, Question,
+    ResolvedNames, Searches, Tenure, Upkeep, Upstream, WILDCARD_CAVEAT, exact_name, has_exact_names,
+    is_free_reverse_lookup, is_opened_by_name, is_reverse, name_id, name_warnings, new_exact_names,
+};
 pub use self::rulebook::{Class, Id, PortPrefix, RuleEntry, Rulebook};
+pub(crate) use self::selection::{GROUPS, is_group};
 pub use self::selection::{Judgement, OtherEnd, Selection};
 pub use self::suggestion::{name_for, suggest};
-pub use self::talks::{Talk, TalkLedger, TalkReport, merge};
+pub use self::talks::{Outcome, Sighting, Talk, TalkLedger, TalkReport, merge, odd_name_warnings};
 pub use self::unmatched::Population;

@@ -6,10 +6,12 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use overlay_api::Verdict;
-use overlay_api::model::{Direction, Peer, Policy, PolicyMode, Rule};
+use overlay_api::model::{Direction, DnsPattern, Peer, Policy, PolicyMode, Rule};
 
 use super::identity::Identity;
 use crate::cluster::intent::Intent;
+
+pub(super) const DIRECTIONS: [Direction; 2] = [Direction::In, Direction::Out];
 
 /// The policies of a container. Those for fewer containers come first.
 #[derive(Debug, Clone, Default)]
@@ -59,6 +61,11 @@ impl<'a> Selection<'a> {
     /// Whether any policy is for the container.
     pub const fn is_watched(&self) -> bool {
         !self.certain.is_empty() || !self.possible.is_empty()
+    }
+
+    /// Whether one of its policies learns.
+    pub fn is_learning(&self) -> bool {
+        self.certain.iter().any(|policy| policy.mode == PolicyMode::Learn)
     }
 
     /// The strictest mode among the policies that name a direction.
@@ -119,19 +126,24 @@ impl<'a> Selection<'a> {
 }
 
 /// Multicast and broadcast addresses. Their packets go to containers, so `outside` does not mean them.
-pub(super) const GROUPS: [IpNet; 3] = [
+pub(crate) const GROUPS: [IpNet; 3] = [
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(224, 0, 0, 0)), 4),
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::BROADCAST), 32),
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xff00, 0, 0, 0, 0, 0, 0, 0)), 8),
 ];
 
-pub(super) fn is_group(prefix: IpNet) -> bool {
+pub(crate) fn is_group(prefix: IpNet) -> bool {
     GROUPS.iter().any(|groups| groups.contains(&prefix))
+}
+
+/// The pattern that matches this name and no other, if there is one. A query may have any bytes, also `*`.
+pub fn exact_name(name: &str) -> Option<DnsPattern> {
+    name.parse().ok().filter(|_| !name.contains('*'))
 }
 
 impl OtherEnd<'_> {
     /// Whether a rule in this direction means it.
-    fn is(self, peer: &Peer, direction: Direction) -> bool {
+    pub(super) fn is(self, peer: &Peer, direction: Direction) -> bool {
         match (peer, self) {
             (Peer::Any, _) | (Peer::Host, Self::Host(_)) => true,
             (Peer::Outside, Self::Outside(address, _)) => !address.is_some_and(|it| is_group(it.into())),
@@ -154,7 +166,7 @@ impl OtherEnd<'_> {
             Self::Endpoint(identity, _) => Peer::Containers(identity.workload()),
             Self::Host(_) => Peer::Host,
             Self::Outside(address, name) => {
-                let named = name.and_then(|name| name.parse().ok()).map(Peer::Dns);
+                let named = name.and_then(exact_name).map(Peer::Dns);
                 named.or(address.map(Peer::address)).unwrap_or(Peer::Outside)
             }
         }

@@ -125,7 +125,10 @@ static FEATURES: &[Feature] = &[
     row(V0_2_0, "a wildcard in --alias", &[EndpointLabel(WILDCARDS_LABEL), WildcardName]),
     row(V0_2_0, "a manager's DNS name", &[Route(FIND_MANAGER.info)]),
 
+    row(V0_3_0, "`address move`", &[Route(MOVE_FLOATING.info)]),
+    row(V0_3_0, "`address update`", &[Route(UPDATE_FLOATING.info)]),
     row(V0_3_0, "holding connections", &[Route(CHANGE_HOLD.info), Route(INSPECT_HOLD.info)]),
+    row(V0_3_0, "a dry run of policies, or such a change of them", &[Route(EDIT_POLICIES.info)]),
 ];
 
 impl Feature {

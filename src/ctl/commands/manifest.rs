@@ -29,7 +29,7 @@ pub(crate) struct ApplyArgs {
     /// Remove what a manifest of this name has created, if the file no longer has it
     #[arg(long)]
     prune: bool,
-    /// Show the differences, and change nothing
+    /// Show the differences, and what they do to connections; change nothing
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -71,9 +71,14 @@ pub(crate) fn apply(
     // Mistakes in the file show without an agent too.
     manifest::read(&file, &content)?;
     let request = Apply { file, content, name: args.name.clone(), prune: args.prune, dry_run: args.dry_run };
-    let all = client.call(routes::APPLY.request(&request))?;
+    let mut all = client.call(routes::APPLY.request(&request))?;
     let applied = &all.applied;
     warn(&applied.warnings, progress)?;
+    match &mut all.impact {
+        Some(impact) => policy::impact::show(client, impact, args.dry_run, progress)?,
+        None if all.policies.iter().all(|it| it.result == ApplyResult::Unchanged) => {}
+        None => warn(&[policy::impact::UNTOLD.to_owned()], progress)?,
+    }
     if !args.dry_run && applied.objects.iter().any(|object| object.result == ApplyResult::Changed) {
         warn_of_ignored(client, progress)?;
     }

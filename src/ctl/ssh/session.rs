@@ -186,7 +186,7 @@ fn ssh(flags: &[&str], options: &[String], destination: &Destination) -> Command
 }
 
 /// Quotes a word for the host's shell. Backslashes stand outside of the quotes, where fish reads them as `sh` does.
-fn quote(word: &str) -> String {
+pub(crate) fn quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:,+".contains(it)) {
         return word.to_owned();
     }

@@ -145,3 +145,19 @@ fn an_option_without_a_level_warns_of_older_nodes() {
     outcome.result.unwrap();
     assert!(outcome.progress.contains("has no effect on web-2 so far"), "{}", outcome.progress);
 }
+
+#[test]
+fn an_agent_that_cannot_tell_what_a_change_of_policies_does_makes_it_but_no_dry_run() {
+    let row = http(200, r#"{"name":"db","for":"service=db","in":[],"containers":1,"warnings":[]}"#);
+    let lacks_route = || vec![refusal("not_found"), status_of(OF_173ED4E)];
+    for line in
+        ["policy create db --for service=db --in none", "policy update db --mode audit", "policy rm db"]
+    {
+        let outcome = run(line, [lacks_route(), vec![row.clone()]].concat());
+        outcome.result.unwrap();
+        assert_eq!(outcome.stdout, "db\n");
+        assert!(outcome.progress.contains("it is unknown which connections"), "{}", outcome.progress);
+        let error = run(&format!("{line} --dry-run"), lacks_route()).result.unwrap_err();
+        assert!(error.to_string().contains("needs 0.3.0"), "{error}");
+    }
+}

@@ -7,9 +7,18 @@ mod connections;
 mod cyclonus;
 mod explanations;
 mod forgotten;
+mod impact;
 mod learning;
+#[cfg(feature = "long")]
+mod long_manual;
+#[cfg(feature = "long")]
+mod long_names;
+#[cfg(feature = "long")]
+mod long_stale;
 mod names;
 mod paths;
+mod slips;
+mod stale;
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use overlay_api::model::Publish;
-use overlay_api::{ApiError, Applied, AppliedManifest, Apply, ErrorCode};
-use overlay_core::cluster::intent::{Batch, Command};
+use overlay_api::{ApiError, Applied, AppliedManifest, Apply, ErrorCode, PendingNode, PolicyImpact};
+use overlay_core::cluster::intent::{Batch, Command, Intent};
 use overlay_core::containers::removal::Keep;
 use overlay_core::services::declared::Members;
 use overlay_core::services::manifest::{self, Manifest, Plan};
@@ -15,9 +15,10 @@ use crate::addresses::inspection;
 use crate::error::internal;
 use crate::localapi::containers::{networks, ports};
 use crate::localapi::level::warning_of_rise;
-use crate::localapi::policies::population;
+use crate::localapi::policies::{edits, population};
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
+use crate::policies::delivery;
 
 /// How often the changes are planned, if others change the cluster at the same time.
 const ATTEMPTS: usize = 3;
@@ -43,6 +44,11 @@ pub(crate) async fn apply(
             plan.warnings.extend(warning_of_rise(member.intent().level(), plan.batch.level()));
         }
         let Plan { batch, objects, policies, floating, mut warnings, .. } = plan;
+        let before = member.intent();
+        let impact = impact(&context, &member, &before, &batch).await;
+        let touched = batch.put_policies.iter().map(|policy| &policy.name).chain(&batch.remove_policies);
+        let former = touched.filter_map(|name| before.policies.get(name));
+        let versions = Vec::from_iter(former.chain(&manifest.policies).cloned());
         if changed && !dry_run {
             match member.log.propose(Command::Batch(batch)).await {
                 // The next plan finds the work done, or names the line that is in conflict now.
@@ -65,10 +71,31 @@ pub(crate) async fn apply(
                 manifest.policies.iter().flat_map(|policy| population.warnings(policy)).take(MAX_UNMATCHED),
             );
         }
+        let pending =
+            if dry_run { Vec::new() } else { delivery::pending(&context.state(), &member, &versions).await };
+        warnings.extend(PendingNode::warnings(&pending));
         let mut applied = AppliedManifest::from(Applied { changed, dry_run, objects, warnings });
         (applied.policies, applied.addresses) = (policies, floating);
+        applied.impact = impact;
+        applied.pending_nodes = pending;
         return Ok(applied);
     }
+}
+
+/// What the batch's policies do to connections. A batch without any costs nothing.
+async fn impact(
+    context: &Context,
+    member: &MemberHandle,
+    before: &Intent,
+    batch: &Batch,
+) -> Option<PolicyImpact> {
+    if batch.put_policies.is_empty() && batch.remove_policies.is_empty() {
+        return None;
+    }
+    let mut after = before.clone();
+    after.policies.retain(|name, _| !batch.remove_policies.contains(name));
+    after.policies.extend(batch.put_policies.iter().map(|policy| (policy.name.clone(), policy.clone())));
+    edits::impact(context, member, before, &after).await
 }
 
 async fn plan(

@@ -34,6 +34,14 @@ text_enum! {
 }
 
 impl Protocol {
+    /// The protocol's number in IP.
+    pub const fn number(self) -> u8 {
+        match self {
+            Self::Tcp => crate::model::Ports::TCP,
+            Self::Udp => crate::model::Ports::UDP,
+        }
+    }
+
     /// The protocol's name in upper case, for messages.
     pub const fn upper(self) -> &'static str {
         match self {

@@ -62,6 +62,9 @@ pub enum BatchPart {
 }
 
 impl Batch {
+    /// The size of the largest batch. The managers take requests of up to 1 MiB.
+    pub const MAX_BYTES: usize = 1_000_000;
+
     /// Returns the intent after this batch.
     ///
     /// # Errors

@@ -1,8 +1,8 @@
 //! Creates, changes and removes policies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_api::model::{Name, Policy};
+use overlay_api::model::{Direction, Name, Policy};
 use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyChange};
 use serde::{Deserialize, Serialize};
 
@@ -30,10 +30,30 @@ impl PolicyCommand {
         match self {
             Self::Create(policy) => intent.policies.get(&policy.name) == Some(policy),
             Self::Update(name, change) => {
-                intent.policies.get(name).is_some_and(|it| changed(it.clone(), change) == *it)
+                intent.policies.get(name).is_some_and(|it| Self::changed(it.clone(), change) == *it)
             }
             Self::Remove(name) => !intent.policies.contains_key(name),
         }
+    }
+
+    /// A policy after a change.
+    pub fn changed(mut policy: Policy, change: &PolicyChange) -> Policy {
+        policy.selector = change.selector.clone().unwrap_or(policy.selector);
+        policy.mode = change.mode.unwrap_or(policy.mode);
+        let removed = BTreeSet::from_iter(change.rules_rm.iter().map(|it| (it.direction, &it.rule)));
+        for direction in [Direction::In, Direction::Out] {
+            if let Some(rules) = policy.rules_mut(direction) {
+                rules.retain(|rule| !removed.contains(&(direction, rule)));
+            }
+        }
+        let mut present =
+            BTreeSet::from_iter(policy.all_rules().map(|(direction, rule)| (direction, rule.clone())));
+        for DirectedRule { direction, rule, .. } in &change.rules_add {
+            if present.insert((*direction, rule.clone())) {
+                policy.rules_mut(*direction).get_or_insert_default().push(rule.clone());
+            }
+        }
+        policy
     }
 
     /// Checks that a policy has the rules that a change removes. Otherwise a typing error would leave open what its user thinks closed.
@@ -41,8 +61,8 @@ impl PolicyCommand {
     /// # Errors
     /// It lacks one.
     pub fn check_removals(policy: &Policy, change: &PolicyChange) -> Result<(), ApiError> {
-        let is_missing =
-            |it: &&DirectedRule| !policy.rules(it.direction).is_some_and(|rules| rules.contains(&it.rule));
+        let present = BTreeSet::from_iter(policy.all_rules());
+        let is_missing = |it: &&DirectedRule| !present.contains(&(it.direction, &it.rule));
         let Some(DirectedRule { direction, rule, .. }) = change.rules_rm.iter().find(is_missing) else {
             return Ok(());
         };
@@ -73,26 +93,13 @@ pub(super) fn execute(intent: &mut Intent, command: &PolicyCommand) -> Result<bo
             return Err(PolicyError::Exists { name: policy.name.clone() }.into());
         }
         PolicyCommand::Create(policy) => policy.clone(),
-        PolicyCommand::Update(name, change) => changed(intent.policy(name.as_str())?.clone(), change),
+        PolicyCommand::Update(name, change) => {
+            PolicyCommand::changed(intent.policy(name.as_str())?.clone(), change)
+        }
     };
     check(&policy)?;
     check_limits(intent.policies.values().filter(|it| it.name != policy.name).chain([&policy]))?;
     Ok(intent.policies.insert(policy.name.clone(), policy.clone()) != Some(policy))
-}
-
-fn changed(mut policy: Policy, change: &PolicyChange) -> Policy {
-    policy.selector = change.selector.clone().unwrap_or(policy.selector);
-    policy.mode = change.mode.unwrap_or(policy.mode);
-    for DirectedRule { direction, rule, .. } in &change.rules_rm {
-        policy.rules_mut(*direction).iter_mut().for_each(|rules| rules.retain(|it| it != rule));
-    }
-    for DirectedRule { direction, rule, .. } in &change.rules_add {
-        let rules = policy.rules_mut(*direction).get_or_insert_default();
-        if !rules.contains(rule) {
-            rules.push(rule.clone());
-        }
-    }
-    policy
 }
 
 /// Creates or replaces policies. Returns the one that is refused, and why.

@@ -1,4 +1,6 @@
+mod impact;
 mod learning;
+mod names;
 mod selection;
 
 use overlay_api::model::{Direction, Endpoint, IDENTITY_LABEL, Policy, PolicyMode};

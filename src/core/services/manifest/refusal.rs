@@ -7,9 +7,8 @@ use super::file::{Manifest, invalid};
 use crate::cluster::codec;
 use crate::cluster::intent::{Batch, BatchPart, Intent, IntentError, ServiceError};
 
-/// The limits of one batch. The managers execute nothing else meanwhile, and take requests of up to 1 MiB.
+/// The limit of one batch. The managers execute nothing else meanwhile.
 const MAX_CHANGES: usize = 2000;
-const MAX_BATCH_BYTES: usize = 1_000_000;
 
 impl Manifest {
     /// Adds the line of a floating address to an error about it.
@@ -23,8 +22,8 @@ impl Manifest {
             return Ok(());
         }
         let changes = batch.create_networks.len() + batch.update_networks.len() + batch.put_services.len();
-        if changes > MAX_CHANGES || codec::encode(batch).is_ok_and(|bytes| bytes.len() > MAX_BATCH_BYTES) {
-            let (file, megabytes) = (&self.source.file, MAX_BATCH_BYTES / 1_000_000);
+        if changes > MAX_CHANGES || codec::encode(batch).is_ok_and(|bytes| bytes.len() > Batch::MAX_BYTES) {
+            let (file, megabytes) = (&self.source.file, Batch::MAX_BYTES / 1_000_000);
             let cause = format!(
                 "{file}: one run changes at most {MAX_CHANGES} networks and services, and {megabytes} MB"
             );

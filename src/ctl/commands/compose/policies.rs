@@ -1,17 +1,21 @@
 //! Puts a project's policies into the cluster, and takes them out.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
 use std::time::Duration;
 
 use overlay_api::model::{Name, Policy};
-use overlay_api::{Apply, PolicyRow, routes};
+use overlay_api::{Apply, PendingNode, PolicyEdits, PolicyRow, routes};
 use overlay_core::services::manifest;
 use overlay_deploy::compose::{POLICIES_KEY, PROJECT_LABEL, PolicyPlan};
 
 use super::hosts::Host;
 use super::steps::Reporter;
+use crate::commands::policy::impact;
 use crate::commands::wait::confirm_latest;
 use crate::error::Error;
 use crate::list::unless_gone;
+use crate::output::warn;
 
 /// How long all nodes may take to enforce a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,17 +27,44 @@ pub(super) fn all(manager: &Host) -> Result<Vec<PolicyRow>, Error> {
 
 /// Checks that the managers will accept the policies, before anything changes.
 pub(super) fn check(manager: &Host, plan: &PolicyPlan) -> Result<(), Error> {
-    if plan.before.is_empty() { Ok(()) } else { send(manager, &plan.before, true) }
+    if plan.before.is_empty() { Ok(()) } else { send(manager, &plan.before, &[], true).map(drop) }
+}
+
+/// Prints what these plans do to connections, if they change a policy. The later plans prevail.
+pub(super) fn preview<'a>(
+    manager: &Host,
+    plans: impl IntoIterator<Item = &'a PolicyPlan>,
+    is_dry_run: bool,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut outcome = BTreeMap::new();
+    for plan in plans {
+        outcome.extend(plan.before.iter().chain(&plan.after).map(|policy| (&policy.name, Some(policy))));
+        outcome.extend(plan.removed.iter().map(|name| (name, None)));
+    }
+    if outcome.is_empty() {
+        return Ok(());
+    }
+    let mut edits = PolicyEdits::default();
+    edits.dry_run = true;
+    for (name, policy) in outcome {
+        match policy {
+            Some(policy) => edits.put.push(policy.clone()),
+            None => edits.remove.push(name.clone()),
+        }
+    }
+    match unless_gone(manager.call(routes::EDIT_POLICIES.request(&edits))) {
+        Ok(Some(edited)) => edited
+            .impact
+            .map_or(Ok(()), |mut it| impact::show(manager.agent(), &mut it, is_dry_run, progress)),
+        Ok(None) => warn(&[impact::UNTOLD.to_owned()], progress),
+        Err(error) => warn(&[format!("it is unknown what the change of policies does: {error}")], progress),
+    }
 }
 
 /// Creates or changes policies, all at once, and waits until all nodes enforce them.
 pub(super) fn apply(manager: &Host, policies: &[Policy], reporter: &Reporter) -> Result<(), Error> {
-    if policies.is_empty() {
-        return Ok(());
-    }
-    policies.iter().for_each(|it| reporter.say("cluster", format!("applying the policy {}", it.name)));
-    send(manager, policies, false)?;
-    await_nodes(manager)
+    change_and_wait(manager, policies, &[], reporter)
 }
 
 /// Takes away what only the old containers have needed, and warns of the selectors that match none of the new ones.
@@ -43,12 +74,9 @@ pub(super) fn finish(
     plan: &PolicyPlan,
     reporter: &Reporter,
 ) -> Result<(), Error> {
-    apply(manager, &plan.after, reporter)?;
-    if !plan.removed.is_empty() {
-        plan.removed.iter().try_for_each(|name| remove(manager, name, reporter))?;
-        await_nodes(manager)?;
-    }
-    own(manager, project)?.iter().flat_map(|row| &row.warnings).for_each(|warning| reporter.warn(warning));
+    change_and_wait(manager, &plan.after, &plan.removed, reporter)?;
+    let warnings = BTreeSet::from_iter(own(manager, project)?.into_iter().flat_map(|row| row.warnings));
+    warnings.iter().for_each(|warning| reporter.warn(warning));
     Ok(())
 }
 
@@ -58,18 +86,54 @@ pub(super) fn own(manager: &Host, project: &str) -> Result<Vec<PolicyRow>, Error
     Ok(all(manager)?.into_iter().filter(is_own).collect())
 }
 
-pub(super) fn remove(manager: &Host, name: &Name, reporter: &Reporter) -> Result<(), Error> {
-    unless_gone(manager.call(routes::REMOVE_POLICY.request(name.as_str())))?;
-    reporter.say("cluster", format!("removed the policy {name}"));
+/// Changes and removes policies in one step. Otherwise a policy without rules would close what the removed ones have opened.
+pub(super) fn change(
+    manager: &Host,
+    put: &[Policy],
+    remove: &[Name],
+    reporter: &Reporter,
+) -> Result<(), Error> {
+    if put.is_empty() && remove.is_empty() {
+        return Ok(());
+    }
+    put.iter().for_each(|it| reporter.say("cluster", format!("applying the policy {}", it.name)));
+    let pending = send(manager, put, remove, false)?;
+    remove.iter().for_each(|name| reporter.say("cluster", format!("removed the policy {name}")));
+    PendingNode::warnings(&pending).into_iter().for_each(|warning| reporter.warn(warning));
     Ok(())
 }
 
-/// The answer's warnings are left out: selectors match nothing before their containers start.
-fn send(manager: &Host, policies: &[Policy], dry_run: bool) -> Result<(), Error> {
-    let (file, content) = (POLICIES_KEY.to_owned(), manifest::of_policies(policies));
-    manager.call(routes::APPLY.request(&Apply { file, content, name: None, prune: false, dry_run })).map(drop)
+fn change_and_wait(
+    manager: &Host,
+    put: &[Policy],
+    remove: &[Name],
+    reporter: &Reporter,
+) -> Result<(), Error> {
+    if put.is_empty() && remove.is_empty() {
+        return Ok(());
+    }
+    change(manager, put, remove, reporter)?;
+    confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())
 }
 
-fn await_nodes(manager: &Host) -> Result<(), Error> {
-    confirm_latest(manager.agent(), CONFIRM_TIMEOUT, &mut std::io::sink())
+/// Returns the nodes that may lack the change. Other warnings are left out: selectors match nothing before their containers start.
+fn send(manager: &Host, put: &[Policy], remove: &[Name], dry_run: bool) -> Result<Vec<PendingNode>, Error> {
+    let mut edits = PolicyEdits::default();
+    edits.put = put.to_vec();
+    edits.remove = remove.to_vec();
+    edits.dry_run = dry_run;
+    edits.without_impact = true;
+    if let Some(edited) = unless_gone(manager.call(routes::EDIT_POLICIES.request(&edits)))? {
+        return Ok(edited.policies.into_iter().next().map(|row| row.pending_nodes).unwrap_or_default());
+    }
+    // An agent of 0.2.0 needs several requests.
+    if !put.is_empty() {
+        let content = manifest::of_policies(put);
+        let file = POLICIES_KEY.to_owned();
+        manager.call(routes::APPLY.request(&Apply { file, content, name: None, prune: false, dry_run }))?;
+    }
+    for name in remove {
+        unless_gone(manager.call(routes::REMOVE_POLICY.request(name.as_str())))?;
+    }
+    Ok(Vec::new())
 }

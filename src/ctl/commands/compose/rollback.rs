@@ -13,12 +13,12 @@ use overlay_deploy::compose::{
 };
 
 use super::clients::Clients;
-use super::failure;
 use super::history::{Archive, Renames};
 use super::lock::ProjectLock;
 use super::source::{Source, SourceArgs};
 use super::steps::Reporter;
 use super::up::{Deployer, Deployment, text};
+use super::{failure, policies};
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::printable;
@@ -87,6 +87,7 @@ pub(super) fn run(
     }
     out.write_all(consequences(&removed, &staying).as_bytes())?;
     out.flush()?;
+    policies::preview(&deployer.manager, plans.iter().map(|plan| &plan.policies), args.dry_run, progress)?;
     let Some(lock) = &deployer.lock else { return Ok(()) };
 
     let entry = archive.entry(archive.history.around_rollback(target), &hosts, &Vec::from_iter(&plans));

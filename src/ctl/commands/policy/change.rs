@@ -1,52 +1,27 @@
-//! `overlayctl policy create`, `update` and `rm`
+//! `overlayctl policy create`, `update`, `rm` and `restore`
 
-use std::io::Write;
+use std::io::{self, Write};
+use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{Direction, Name, Policy, PolicyMode, Rule, Selector};
-use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyChange, PolicyRow, routes};
+use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyEdits, routes};
+use overlay_core::config::SizeLimit;
 
+use super::edit::{EditArgs, untold};
 use crate::client::Client;
 use crate::commands::for_each;
-use crate::commands::wait::{WaitArgs, wait_for_latest};
 use crate::error::Error;
-use crate::output::{StatusFormat, json, warn};
+use crate::files;
 use crate::parse::{self, words};
-
-/// The options of a command that prints the policy that it has made or changed.
-#[derive(Debug, Args)]
-pub(crate) struct OutcomeArgs {
-    #[command(flatten)]
-    wait: WaitArgs,
-    /// Output format; the text is the policy's name
-    #[arg(short = 'o', long, alias = "output", value_enum, default_value_t)]
-    format: StatusFormat,
-}
-
-impl OutcomeArgs {
-    pub(super) fn show(
-        &self,
-        client: &Client,
-        row: &PolicyRow,
-        out: &mut dyn Write,
-        progress: &mut dyn Write,
-    ) -> Result<(), Error> {
-        warn(&row.warnings, progress)?;
-        wait_for_latest(client, self.wait, progress)?;
-        match self.format {
-            StatusFormat::Text => Ok(writeln!(out, "{}", row.policy.name)?),
-            StatusFormat::Json => Ok(out.write_all(json(row)?.as_bytes())?),
-        }
-    }
-}
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateArgs {
     /// Name of the policy: letters, digits, "_", "." and "-"
     name: Name,
     /// Containers that it is for, such as service=db or project=shop,tag.tier=back
-    #[arg(long = "for", value_name = "SELECTOR")]
+    #[arg(long = "for", value_name = "SELECTOR", value_parser = selector)]
     selector: Selector,
     /// Who may connect to them, or "none"; may be repeated
     #[arg(long = "in", value_name = "RULE", value_parser = rule_or_none)]
@@ -61,7 +36,7 @@ pub(crate) struct CreateArgs {
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse::label)]
     labels: Vec<(String, String)>,
     #[command(flatten)]
-    outcome: OutcomeArgs,
+    edit: EditArgs,
 }
 
 /// A rule, or "none".
@@ -73,6 +48,15 @@ fn rule_or_none(text: &str) -> Result<Given, String> {
 }
 
 fn rule(text: &str) -> Result<Rule, String> {
+    Rule::read(text).map_err(|error| format!("{error:#}"))
+}
+
+pub(super) fn selector(text: &str) -> Result<Selector, String> {
+    Selector::read(text).map_err(|error| format!("{error:#}"))
+}
+
+/// A stored rule may have a spelling that a new one must not have.
+fn stored_rule(text: &str) -> Result<Rule, String> {
     text.parse::<Rule>()
         .map_err(|error| parse::with_hint(error.to_string(), "write it as in 'service=api port 80,443'"))
 }
@@ -83,6 +67,7 @@ selector, a subnet, dns:NAME, host, outside or any. A selector has conditions on
 and tag.KEY, with commas between them.
 
 Examples:
+  overlayctl policy create db --for service=db --in 'service=api port 5432' --out none --dry-run
   overlayctl policy create db --for service=db --in 'service=api port 5432' --out none
   overlayctl policy create build --for tag.role=build --out 'dns:*.debian.org port 80,443'
   overlayctl policy create front --for network=front --out network=front --mode audit";
@@ -104,44 +89,54 @@ pub(super) fn create(
         }
         *policy.rules_mut(direction) = (!given.is_empty()).then_some(rules);
     }
-    args.outcome.show(client, &client.call(routes::CREATE_POLICY.request(&policy))?, out, progress)
+    let mut edits = PolicyEdits::default();
+    edits.create = Some(policy);
+    args.edit.run(client, edits, out, progress)
 }
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
 pub(crate) struct UpdateArgs {
-    /// Name of the policy
-    #[arg(value_name = "POLICY", value_parser = NonEmptyStringValueParser::new())]
-    name: String,
+    /// Name of a policy; several change in one step
+    #[arg(required = true, value_name = "POLICY", value_parser = NonEmptyStringValueParser::new())]
+    policies: Vec<String>,
     /// Containers that it is for
-    #[arg(long = "for", value_name = "SELECTOR", group = "change")]
+    #[arg(long = "for", value_name = "SELECTOR", value_parser = selector, group = "change")]
     selector: Option<Selector>,
     /// Let somebody connect to them; may be repeated
     #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
     in_add: Vec<Rule>,
     /// Remove such a rule; may be repeated
-    #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
+    #[arg(long, value_name = "RULE", value_parser = stored_rule, group = "change")]
     in_rm: Vec<Rule>,
+    /// No longer restrict who connects to them
+    #[arg(long, group = "change", conflicts_with_all = ["in_add", "in_rm"])]
+    in_open: bool,
     /// Let them connect to somebody; may be repeated
     #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
     out_add: Vec<Rule>,
     /// Remove such a rule; may be repeated
-    #[arg(long, value_name = "RULE", value_parser = rule, group = "change")]
+    #[arg(long, value_name = "RULE", value_parser = stored_rule, group = "change")]
     out_rm: Vec<Rule>,
+    /// No longer restrict whom they connect to
+    #[arg(long, group = "change", conflicts_with_all = ["out_add", "out_rm"])]
+    out_open: bool,
     /// With "audit", it drops nothing, and reports what it would drop
     #[arg(long, value_parser = words::<PolicyMode>(PolicyMode::VALUES), group = "change")]
     mode: Option<PolicyMode>,
     #[command(flatten)]
-    outcome: OutcomeArgs,
+    edit: EditArgs,
 }
 
 pub(super) const UPDATE_EXAMPLES: &str = "\
-A direction that loses its last rule stays closed.
+The first rule of a direction closes it for all others. A direction that loses its last rule stays closed, until --in-open or \
+--out-open.
 
 Examples:
   overlayctl policy update db --in-add 'service=backup port 5432'
-  overlayctl policy update db --in-rm 'service=api port 5432' --wait
-  overlayctl policy update front --mode enforce";
+  overlayctl policy update db --in-rm 'service=api port 5432' --dry-run
+  overlayctl policy update front --mode enforce --wait
+  overlayctl policy update --mode audit $(overlayctl policy ls --filter for=project=shop --quiet)";
 
 pub(super) fn update(
     client: &Client,
@@ -156,29 +151,29 @@ pub(super) fn update(
             .chain(outgoing.iter().map(|rule| (Direction::Out, rule)));
         all.map(|(direction, rule)| DirectedRule::new(direction, rule.clone())).collect()
     };
-    let mut change = PolicyChange::default();
-    (change.selector, change.mode) = (args.selector.clone(), args.mode);
-    (change.rules_add, change.rules_rm) =
-        (directed(&args.in_add, &args.out_add), directed(&args.in_rm, &args.out_rm));
-    args.outcome.show(
-        client,
-        &client.call(routes::UPDATE_POLICY.request(&args.name, &change))?,
-        out,
-        progress,
-    )
+    let mut edits = PolicyEdits::default();
+    edits.update.clone_from(&args.policies);
+    edits.change.selector.clone_from(&args.selector);
+    edits.change.mode = args.mode;
+    edits.change.rules_add = directed(&args.in_add, &args.out_add);
+    edits.change.rules_rm = directed(&args.in_rm, &args.out_rm);
+    edits.open.extend(args.in_open.then_some(Direction::In));
+    edits.open.extend(args.out_open.then_some(Direction::Out));
+    args.edit.run(client, edits, out, progress)
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RmArgs {
-    /// Name of a policy
+    /// Name of a policy; several go in one step
     #[arg(required = true, value_name = "POLICY", value_parser = NonEmptyStringValueParser::new())]
     policies: Vec<String>,
     #[command(flatten)]
-    wait: WaitArgs,
+    edit: EditArgs,
 }
 
 pub(super) const RM_EXAMPLES: &str = "\
 Examples:
+  overlayctl policy rm db --dry-run
   overlayctl policy rm db
   overlayctl policy rm $(overlayctl policy ls --filter for=project=shop --quiet)";
 
@@ -188,9 +183,66 @@ pub(super) fn rm(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let (_, result) = for_each(&args.policies, |policy| {
-        client.call(routes::REMOVE_POLICY.request(policy))?;
-        Ok(writeln!(out, "{policy}")?)
-    });
-    result.and_then(|()| wait_for_latest(client, args.wait, progress))
+    let mut edits = PolicyEdits::default();
+    edits.remove = args.policies.iter().filter_map(|name| name.parse().ok()).collect();
+    let (mut edited, result) = match args.edit.send(client, edits) {
+        Err(error) if args.edit.may_fall_back(&error) => {
+            let (rows, result) =
+                for_each(&args.policies, |name| client.call(routes::REMOVE_POLICY.request(name)));
+            (untold(rows), result)
+        }
+        edited => {
+            let edited = edited?;
+            let is_missing =
+                |name: &&String| edited.policies.iter().all(|row| row.policy.name.as_str() != *name);
+            let missing = Vec::from_iter(args.policies.iter().filter(is_missing).cloned());
+            // The agent has the error for each of them.
+            let (_, result) = for_each(&missing, |name| client.call(routes::INSPECT_POLICY.request(name)));
+            (edited, result)
+        }
+    };
+    args.edit.explain(client, &mut edited, progress)?;
+    args.edit.print(&edited, out)?;
+    result.and_then(|()| args.edit.wait(client, progress))
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("former").required(true).multiple(true))]
+pub(crate) struct RestoreArgs {
+    /// A policy as it was, in the JSON of "policy inspect"
+    #[arg(value_name = "JSON", value_parser = policy_of_json, group = "former")]
+    policies: Vec<Policy>,
+    /// A policy that did not exist; may be repeated
+    #[arg(long, value_name = "POLICY", group = "former")]
+    rm: Vec<Name>,
+    /// File that a large change has written, or "-" for the standard input
+    #[arg(short, long, value_name = "FILE", group = "former", conflicts_with_all = ["policies", "rm"])]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    edit: EditArgs,
+}
+
+fn policy_of_json(text: &str) -> Result<Policy, String> {
+    serde_json::from_str(text)
+        .map_err(|error| parse::with_hint(error.to_string(), "run the command as the change has printed it"))
+}
+
+pub(super) const RESTORE_EXAMPLES: &str = r#"Examples:
+  overlayctl policy restore --rm shop-db '{"name":"shop","for":"project=shop","mode":"learn"}'"#;
+
+pub(super) fn restore(
+    client: &Client,
+    args: &RestoreArgs,
+    out: &mut dyn Write,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    let mut edits = PolicyEdits::default();
+    if let Some(file) = &args.file {
+        let read = files::open(file, SizeLimit::FILE_REQUEST)
+            .and_then(|content| serde_json::from_reader(content).map_err(io::Error::from));
+        edits = read.map_err(|source| files::read_error(file, source))?;
+    }
+    edits.put.extend(args.policies.iter().cloned());
+    edits.remove.extend(args.rm.iter().cloned());
+    args.edit.run(client, edits, out, progress)
 }

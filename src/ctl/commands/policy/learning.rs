@@ -4,11 +4,11 @@ use std::io::Write;
 
 use clap::Args;
 use overlay_api::model::{Policy, PolicyMode, Selector};
-use overlay_api::{SuggestionQuery, routes};
+use overlay_api::{EditedPolicies, PolicyEdits, SuggestionQuery, routes};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::policies::name_for;
 
-use super::change::OutcomeArgs;
+use super::edit::EditArgs;
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::{StatusFormat, json, warn};
@@ -17,10 +17,10 @@ use crate::parse::words;
 #[derive(Debug, Args)]
 pub(crate) struct LearnArgs {
     /// Containers to watch, such as project=shop, service=db, network=front or tag.KEY=VALUE
-    #[arg(value_name = "SELECTOR")]
+    #[arg(value_name = "SELECTOR", value_parser = super::change::selector)]
     selector: Selector,
     #[command(flatten)]
-    outcome: OutcomeArgs,
+    edit: EditArgs,
 }
 
 pub(super) const LEARN_EXAMPLES: &str = "\
@@ -38,15 +38,22 @@ pub(super) fn learn(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     let (rows, selector) = (super::all(client)?, &args.selector);
-    let row = if let Some(row) = rows.iter().find(|row| row.policy.selector == *selector) {
+    let edited = if let Some(row) = rows.iter().find(|row| row.policy.selector == *selector) {
         writeln!(progress, "unchanged: the policy {} watches {selector} already", row.policy.name)?;
-        row.clone()
+        let mut unchanged = EditedPolicies::default();
+        unchanged.policies.push(row.clone());
+        unchanged
     } else {
         let policies = rows.into_iter().map(|row| (row.policy.name.clone(), row.policy)).collect();
         let name = name_for(selector, &Intent { policies, ..Intent::default() });
-        client.call(routes::CREATE_POLICY.request(&Policy::new(name, selector.clone(), PolicyMode::Learn)))?
+        let mut edits = PolicyEdits::default();
+        edits.create = Some(Policy::new(name, selector.clone(), PolicyMode::Learn));
+        args.edit.send(client, edits)?
     };
-    args.outcome.show(client, &row, out, progress)?;
+    args.edit.show(client, edited, out, progress)?;
+    if args.edit.dry_run {
+        return Ok(());
+    }
     Ok(writeln!(progress, "Use the application, and then run: overlayctl policy suggest '{selector}'")?)
 }
 
@@ -64,6 +71,10 @@ pub(crate) struct SuggestArgs {
 }
 
 pub(super) const SUGGEST_EXAMPLES: &str = "\
+The same traffic gives the same file. Its comments mark a rule NEW if an audit has reported it, and
+WIDER if it allows more than was seen. MISSING says what no rule can express. What was denied,
+refused or not answered gets no rule, and a warning.
+
 Examples:
   overlayctl policy suggest project=shop > shop-policy.yaml
   overlayctl policy suggest project=shop --mode audit | overlayctl apply -f -";

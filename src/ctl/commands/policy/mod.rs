@@ -2,9 +2,13 @@
 
 mod change;
 pub(crate) mod connections;
+mod edit;
+pub(super) mod impact;
 mod learning;
+mod undo;
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io::Write;
 
 use clap::builder::NonEmptyStringValueParser;
@@ -43,9 +47,10 @@ pub(crate) enum PolicyCommand {
     /// pass. Both ends of a connection must allow it.
     #[command(after_help = change::CREATE_EXAMPLES)]
     Create(change::CreateArgs),
-    /// Change a policy
+    /// Change policies
     ///
-    /// Open connections that are no longer allowed end.
+    /// Open connections that are no longer allowed end. Like each command that changes policies, it prints which connections that
+    /// denies and allows, and the command that takes the change back.
     #[command(after_help = change::UPDATE_EXAMPLES)]
     Update(change::UpdateArgs),
     /// List policies
@@ -59,6 +64,12 @@ pub(crate) enum PolicyCommand {
     /// Prints each policy that was removed. If one cannot be removed, the command continues with the others.
     #[command(visible_alias = "remove", after_help = change::RM_EXAMPLES)]
     Rm(change::RmArgs),
+    /// Take a change of policies back
+    ///
+    /// A change prints this command with its arguments, unless "policy update" or "policy rm" takes it back. It makes the policies
+    /// exactly as they were, in one step.
+    #[command(after_help = change::RESTORE_EXAMPLES)]
+    Restore(change::RestoreArgs),
 }
 
 pub(crate) fn run(
@@ -76,6 +87,7 @@ pub(crate) fn run(
         PolicyCommand::Ls(args) => ls(client, args, out, progress),
         PolicyCommand::Inspect(args) => args.shown.show(client, &args.policies, out, progress),
         PolicyCommand::Rm(args) => change::rm(client, args, out, progress),
+        PolicyCommand::Restore(args) => change::restore(client, args, out, progress),
     }
 }
 
@@ -115,6 +127,9 @@ fn ls(
         let titles = ["NAME", "FOR", "MODE", "IN", "OUT", "CONTAINERS"];
         Ok(listing(&rows, list, titles, |row| row.policy.name.to_string(), |row, _| cells(row))?)
     })?;
+    // A node that is pending stands in the row of each of its policies.
+    let mut seen = BTreeSet::new();
+    warnings.borrow_mut().retain(|warning: &String| seen.insert(warning.clone()));
     warn(&warnings.take(), progress)
 }
 
@@ -159,10 +174,10 @@ impl Inspected for PolicyRow {
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// Client: a container, a service, a selector, an address, "host" or "outside"
+    /// Client: a container, a service, a selector, an address, a prefix, "host" or "outside"
     #[arg(value_name = "FROM", value_parser = NonEmptyStringValueParser::new())]
     from: String,
-    /// Server: the same or a DNS name, with ":PORT" for TCP or ":PORT/udp"; ":PORT" alone is a published port
+    /// Server: the same, a DNS name or a multicast group, with ":PORT" for TCP or ":PORT/udp"; ":PORT" alone is a published port
     #[arg(value_name = "TO[:PORT]", value_parser = NonEmptyStringValueParser::new())]
     to: String,
     /// Output format
@@ -171,12 +186,14 @@ pub(crate) struct CheckArgs {
 }
 
 const CHECK_EXAMPLES: &str = "\
-The exit code is 0 if the connection passes, and 1 if it is denied.
+The exit code is 0 if the connection passes, and 1 if it is denied. A prefix is denied if any of its addresses is.
 
 Examples:
   overlayctl policy check web db:5432
   overlayctl policy check web api.example.com:443
   overlayctl policy check outside :8080
+  overlayctl policy check 2001:db8::/32 web:80
+  overlayctl policy check web 239.1.1.1:5000/udp
   overlayctl policy check web db             without a port, it is about a ping";
 
 fn check(client: &Client, args: &CheckArgs, out: &mut dyn Write) -> Result<(), Error> {
@@ -195,6 +212,7 @@ fn check(client: &Client, args: &CheckArgs, out: &mut dyn Write) -> Result<(), E
 fn report(CheckArgs { from, to, .. }: &CheckArgs, check: &PolicyCheck) -> String {
     let mut text = format!("{}: {}\n", check.verdict, printable(&format!("{from} -> {to}")));
     text.extend(check.ends.iter().map(|end| format!("  {}\n", printable(&end.message))));
+    text.extend(check.warnings.iter().map(|warning| format!("warning: {}\n", printable(warning))));
     text.extend(
         check.ends.iter().filter_map(cure).map(|command| output::hint(&format!("allow it with `{command}`"))),
     );

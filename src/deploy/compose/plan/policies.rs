@@ -1,6 +1,8 @@
 //! Brings a project's policies into the cluster in two steps. Before any container starts, the new ones hold, so it is closed from its
 //! first packet. What the file no longer allows goes in the end, when no old container needs it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use overlay_api::model::{Direction, Name, Policy, SelectorKey};
 
 use super::Planner;
@@ -51,8 +53,9 @@ impl Planner<'_> {
     pub(super) fn policies(self, notes: &mut Vec<String>) -> Result<PolicyPlan, ComposeError> {
         let is_whole = self.selected().count() == self.project.services.len();
         let (mut plan, mut outdated) = (PolicyPlan::default(), Vec::new());
+        let stored = BTreeMap::from_iter(self.cluster.policies.iter().map(|it| (&it.name, it)));
         for (keys, wanted) in &self.project.policies {
-            let present = self.cluster.policies.iter().find(|it| it.name == wanted.name);
+            let present = stored.get(&wanted.name).copied();
             let mut wanted = wanted.clone();
             if let Some(present) = present {
                 self.check_takeover(keys, present)?;
@@ -75,8 +78,8 @@ impl Planner<'_> {
             }
         }
         let is_own = |it: &&Policy| it.labels.get(PROJECT_LABEL) == Some(&self.project.name);
-        let is_wanted = |name: &Name| self.project.policies.values().any(|it| it.name == *name);
-        for policy in self.cluster.policies.iter().filter(is_own).filter(|it| !is_wanted(&it.name)) {
+        let wanted = BTreeSet::from_iter(self.project.policies.values().map(|it| &it.name));
+        for policy in self.cluster.policies.iter().filter(is_own).filter(|it| !wanted.contains(&it.name)) {
             let name = policy.name.clone();
             if !is_whole {
                 outdated.push(name);
@@ -134,7 +137,9 @@ fn with_former_rules(wanted: &Policy, present: &Policy) -> Policy {
         for direction in [Direction::In, Direction::Out] {
             if let Some((rules, former)) = policy.rules_mut(direction).as_mut().zip(present.rules(direction))
             {
-                rules.extend(Vec::from_iter(former.iter().filter(|it| !rules.contains(it)).cloned()));
+                let kept = BTreeSet::from_iter(rules.iter());
+                let lost = Vec::from_iter(former.iter().filter(|it| !kept.contains(it)).cloned());
+                rules.extend(lost);
             }
         }
     }

@@ -46,7 +46,7 @@ impl ClusterTeardown {
     }
 
     pub(super) fn carry_out(&self, manager: &Host, reporter: &Reporter) -> Result<(), Error> {
-        self.policies.iter().try_for_each(|name| policies::remove(manager, name, reporter))?;
+        policies::change(manager, &[], &self.policies, reporter)?;
         let going = self.networks.iter().filter(|(_, fate)| *fate == Fate::Goes);
         let mut networks = Vec::from_iter(going.map(|(network, _)| network));
         let deadline = Instant::now() + FORGET_TIMEOUT;

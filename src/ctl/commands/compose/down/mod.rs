@@ -14,7 +14,8 @@ use std::io::{self, Write};
 use clap::Args;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
-    Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, Placing, SurveyedHost, Teardown,
+    Access, ComposeContainer, Fate, HostTeardown, Inventory, KnownFile, Placing, PolicyPlan, SurveyedHost,
+    Teardown,
 };
 
 use self::cluster::ClusterTeardown;
@@ -24,7 +25,7 @@ use super::lock::ProjectLock;
 use super::source::SourceArgs;
 use super::steps::{self, Reporter};
 use super::up::hooks;
-use super::{failure, history};
+use super::{failure, history, policies};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -97,6 +98,11 @@ pub(super) fn run(
     let plans = Vec::from_iter(sites.iter().map(|site| (site.surveyed.name(), &site.plan)));
     out.write_all(text::plan(&project, &plans, &in_cluster, &absences).as_bytes())?;
     out.flush()?;
+    // The policies go after the containers, so that concerns only those that stay.
+    if absences.is_empty() && sites.iter().any(|site| site.keeps_copies || !site.plan.foreign.is_empty()) {
+        let plan = PolicyPlan { removed: in_cluster.policies.clone(), ..PolicyPlan::default() };
+        policies::preview(&manager, [&plan], args.dry_run, progress)?;
+    }
     let Some(lock) = &lock else { return Ok(()) };
 
     let footprints =

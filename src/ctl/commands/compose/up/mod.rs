@@ -41,6 +41,7 @@ pub(super) use self::deployer::Deployer;
 pub(super) use self::deployment::Deployment;
 use super::clients::Clients;
 use super::history::{self, Archive};
+use super::policies;
 use super::source::Source;
 use super::steps::Reporter;
 use crate::client::Client;
@@ -124,6 +125,7 @@ pub(super) fn run(
     let first_plan = deployer.plan(source, project, &cluster, &options)?;
     out.write_all(text::plan(project, &cluster, &first_plan, &orphans, args.remove_orphans).as_bytes())?;
     out.flush()?;
+    policies::preview(&deployer.manager, [&first_plan.policies], args.dry_run, progress)?;
     let Some(lock) = &deployer.lock else { return Ok(()) };
 
     let summary = Reporter::show(progress, |reporter| {
