@@ -1,23 +1,24 @@
-//! The addresses that containers have got from DNS. The agent and its standby both write them.
+//! The addresses that containers know by DNS names. The agent and its standby both write them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Map, MapData};
-use overlay_abi::policies::{MAX_NAME_IDS, MAX_NAMES_LENGTH, NAME_LIFETIME, Named, NamedKey};
-use overlay_core::policies::{MAX_NAMED, NameList};
+use overlay_abi::policies::{MAX_NAME_IDS, MAX_NAMES_LENGTH, Named, NamedKey};
+use overlay_core::policies::{MAX_NAMED, NameList, NamedEntry, NamedTable, Tenure};
 use parking_lot::Mutex;
 
 use super::encode::Encode as _;
 use crate::clock;
 
-/// The longest time to live that counts, in seconds.
-const MAX_TTL: u32 = 86_400;
 /// A container gets so many addresses more than it keeps, before its oldest go all at once.
 const SURPLUS: usize = MAX_NAMED / 4;
+/// [`Named::expires`] for [`Tenure::Resolved`], and what it adds to the time of [`Tenure::Used`]. Both lie decades after a boot, so
+/// the data path lets no such address expire.
+const RESOLVED: u32 = 1 << 30;
+const USED: u32 = 1 << 31;
 
 /// A handle to the map NAMED.
 pub struct NamedAddresses {
@@ -27,16 +28,8 @@ pub struct NamedAddresses {
 
 struct State {
     trie: LpmTrie<MapData, NamedKey, Named>,
-    /// How many addresses each container has got from this process since the last sweep.
+    /// How many addresses each container has got from this process since the last trimming.
     added: BTreeMap<u32, usize>,
-}
-
-/// The names of an address.
-pub struct Names {
-    /// The names, the latest first.
-    pub names: Vec<String>,
-    /// Whether a rule for one of them opens the address.
-    pub opens: bool,
 }
 
 impl NamedAddresses {
@@ -66,31 +59,63 @@ impl NamedAddresses {
     /// # Errors
     /// The map is full.
     pub fn add(&self, container: u32, name: &str, address: IpAddr, ttl: u32, opens: bool) -> Result<()> {
-        let (key, state) = (key(container, address), &mut *self.state.lock());
-        let earlier = state.trie.get(&key, 0).ok();
-        let list = NameList::with(name, earlier.as_ref().map_or("", text), (MAX_NAME_IDS, MAX_NAMES_LENGTH));
-        let expires = (seconds(clock::since_boot()) + ttl.clamp(NAME_LIFETIME, MAX_TTL))
-            .max(earlier.map_or(0, |it| it.expires));
-        let mut named = Named { expires, ids: [0; _], names: [0; _] };
-        named.ids.iter_mut().zip(list.ids).filter(|_| opens).for_each(|(place, id)| *place = id);
-        named.names.iter_mut().zip(list.text.bytes()).for_each(|(place, byte)| *place = byte);
-        let added = state.added.entry(container).or_default();
-        *added += usize::from(earlier.is_none());
-        if *added >= SURPLUS {
-            state.sweep(|_| true);
+        let key = key(container, address);
+        let mut state = self.state.lock();
+        let mut entry =
+            NamedEntry { names: vec![name.to_owned()], opens, tenure: Tenure::after_use(now(), ttl) };
+        match state.get(&key) {
+            Some(earlier) => {
+                entry.names.extend(earlier.names);
+                entry.tenure = entry.tenure.max(earlier.tenure);
+            }
+            None => state.make_room(container),
         }
-        state.trie.insert(&key, named, 0).context("writing to the BPF map NAMED")
+        state.put(&key, &entry)
+    }
+
+    /// Records that a container has connected to an address, if that has a name.
+    pub fn note_use(&self, container: u32, address: IpAddr) {
+        let key = key(container, address);
+        let mut state = self.state.lock();
+        if let Some(entry) = state.get(&key) {
+            let tenure = entry.tenure.max(Tenure::after_use(now(), 0));
+            // A full map refuses this on some kernels. The entry then stays as it is.
+            drop(state.put(&key, &NamedEntry { tenure, ..entry }));
+        }
     }
 
     /// The names under which a container knows an address.
-    pub fn names(&self, container: u32, address: IpAddr) -> Option<Names> {
-        let named = self.state.lock().trie.get(&key(container, address), 0).ok()?;
-        Some(Names { names: text(&named).split(' ').map(str::to_owned).collect(), opens: named.ids[0] != 0 })
+    pub fn names(&self, container: u32, address: IpAddr) -> Option<NamedEntry> {
+        self.state.lock().get(&key(container, address))
     }
 
-    /// Removes the addresses that have expired, and those of containers that are not kept. This blocks.
-    pub fn sweep(&self, is_kept: impl Fn(u32) -> bool) {
-        self.state.lock().sweep(is_kept);
+    /// Reads all entries. This blocks.
+    pub fn observe(&self) -> NamedTable {
+        let mut table = NamedTable::new();
+        for (key, named) in self.state.lock().trie.iter().flatten() {
+            let NamedKey { container, address } = key.data();
+            table.entry(container).or_default().insert(address.into(), decode(&named));
+        }
+        table
+    }
+
+    /// Changes what differs between the tables. Returns false if it has left an entry alone, because that has changed since it was
+    /// observed. This blocks.
+    ///
+    /// # Errors
+    /// The map is full.
+    pub fn change(&self, observed: &NamedTable, desired: &NamedTable) -> Result<bool> {
+        let kept = BTreeSet::from_iter(keys(desired));
+        // Removals come first, and make room.
+        let removed = keys(observed).filter(|key| !kept.contains(key));
+        let mut is_complete = true;
+        for (container, address) in removed.chain(kept.iter().copied()) {
+            let [before, after] = [observed, desired].map(|table| table.get(&container)?.get(&address));
+            if before != after {
+                is_complete &= self.state.lock().swap(&key(container, address), before, after)?;
+            }
+        }
+        Ok(is_complete)
     }
 
     /// Adds all entries of another such map.
@@ -106,20 +131,46 @@ impl NamedAddresses {
 }
 
 impl State {
-    fn sweep(&mut self, is_kept: impl Fn(u32) -> bool) {
-        let (now, mut containers) = (seconds(clock::since_boot()), BTreeMap::<u32, Vec<_>>::new());
+    fn get(&self, key: &Key<NamedKey>) -> Option<NamedEntry> {
+        self.trie.get(key, 0).ok().as_ref().map(decode)
+    }
+
+    fn put(&mut self, key: &Key<NamedKey>, entry: &NamedEntry) -> Result<()> {
+        self.trie.insert(key, encode(entry), 0).context("writing to the BPF map NAMED")
+    }
+
+    /// Returns false, and changes nothing, unless the entry is still `before`.
+    fn swap(
+        &mut self,
+        key: &Key<NamedKey>,
+        before: Option<&NamedEntry>,
+        after: Option<&NamedEntry>,
+    ) -> Result<bool> {
+        if self.get(key).as_ref() != before {
+            return Ok(false);
+        }
+        match after {
+            Some(entry) => self.put(key, entry)?,
+            // The other process may have been faster.
+            None => drop(self.trie.remove(key)),
+        }
+        Ok(true)
+    }
+
+    /// Counts a new address. A container may get many between two upkeeps, and the standby does no upkeep at all.
+    fn make_room(&mut self, container: u32) {
+        let added = self.added.entry(container).or_default();
+        *added += 1;
+        if *added < SURPLUS {
+            return;
+        }
+        let mut containers = BTreeMap::<u32, Vec<_>>::new();
         for (key, named) in self.trie.iter().flatten() {
             containers.entry(key.data().container).or_default().push((named.expires, key));
         }
-        for (container, mut entries) in containers {
+        for mut entries in containers.into_values() {
             entries.sort_by_key(|(expires, _)| std::cmp::Reverse(*expires));
-            let kept = if is_kept(container) {
-                entries.partition_point(|(expires, _)| *expires >= now).min(MAX_NAMED)
-            } else {
-                0
-            };
-            // The other process may have been faster.
-            entries[kept..].iter().for_each(|(_, key)| drop(self.trie.remove(key)));
+            entries.iter().skip(MAX_NAMED).for_each(|(_, key)| drop(self.trie.remove(key)));
         }
         self.added.clear();
     }
@@ -129,10 +180,33 @@ fn key(container: u32, address: IpAddr) -> Key<NamedKey> {
     Key::new(8 * size_of::<NamedKey>() as u32, NamedKey { container, address: address.encode() })
 }
 
-fn text(named: &Named) -> &str {
-    str::from_utf8(&named.names).unwrap_or_default().trim_end_matches('\0')
+fn keys(table: &NamedTable) -> impl Iterator<Item = (u32, IpAddr)> {
+    table.iter().flat_map(|(container, addresses)| addresses.keys().map(|address| (*container, *address)))
 }
 
-const fn seconds(time: Duration) -> u32 {
-    time.as_secs() as u32
+fn encode(entry: &NamedEntry) -> Named {
+    let expires = match entry.tenure {
+        Tenure::Until(time) => time,
+        Tenure::Resolved => RESOLVED,
+        Tenure::Used(time) => USED + time,
+    };
+    let list = NameList::of(entry.names.iter().map(String::as_str), (MAX_NAME_IDS, MAX_NAMES_LENGTH));
+    let mut named = Named { expires, ids: [0; _], names: [0; _] };
+    named.ids.iter_mut().zip(list.ids).filter(|_| entry.opens).for_each(|(place, id)| *place = id);
+    named.names.iter_mut().zip(list.text.bytes()).for_each(|(place, byte)| *place = byte);
+    named
+}
+
+fn decode(named: &Named) -> NamedEntry {
+    let tenure = match named.expires {
+        ..RESOLVED => Tenure::Until(named.expires),
+        RESOLVED..USED => Tenure::Resolved,
+        USED.. => Tenure::Used(named.expires - USED),
+    };
+    let text = str::from_utf8(&named.names).unwrap_or_default().trim_end_matches('\0');
+    NamedEntry { names: text.split(' ').map(str::to_owned).collect(), opens: named.ids[0] != 0, tenure }
+}
+
+fn now() -> u32 {
+    clock::since_boot().as_secs() as u32
 }

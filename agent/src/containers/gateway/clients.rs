@@ -49,6 +49,8 @@ pub(super) struct Client {
     pub(super) has_egress: bool,
     /// See [`overlay_core::containers::names::DockerContainer::has_own_resolvers`].
     pub(super) has_own_resolvers: bool,
+    /// Whether it has Docker's resolver.
+    pub(super) is_of_docker: bool,
     /// Docker describes a container only after it has started it. Until then, its names, its links and its bridges are unknown.
     pub(super) is_introduced: bool,
     /// Who its container is, if a policy selects that.
@@ -79,6 +81,10 @@ impl Clients {
 
     pub(super) fn get(&self, id: ClientId) -> Option<&Client> {
         self.clients.get(&id)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Client> {
+        self.clients.values()
     }
 
     pub(super) fn are_introduced(&self) -> bool {
@@ -149,6 +155,7 @@ impl Clients {
             asker_in_docker: Asker::in_docker(me, endpoints, &self.intent, &self.docker),
             has_egress: !is_host && networks.any(|network| !network.options.internal),
             has_own_resolvers: container.is_some_and(|container| container.has_own_resolvers),
+            is_of_docker: container.is_some(),
             is_introduced: id.is_none() || (container.is_some() && !endpoints.iter().any(lacks_names)),
             usage,
         }

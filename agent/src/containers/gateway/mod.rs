@@ -35,6 +35,7 @@ use tracing::{info, warn};
 
 use self::health::HealthChecks;
 pub use self::lookups::{suspect_lookups, try_resolvers};
+pub(crate) use self::policy::{Journal, Renewal, resolve_names};
 pub(crate) use self::resolver::Live;
 use self::resolver::{Resolver, Source};
 use self::server::{MAX_FRAME, Server};

@@ -11,6 +11,7 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::containers::names::{Directory, DockerContainers, Knowledge};
 use overlay_core::datapath::reconcile::desired::container_id;
+use overlay_core::policies::LookupOutcome;
 use overlayd_kernel::bpf::NamedAddresses;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -21,12 +22,11 @@ use tracing::warn;
 use super::clients::{Client, ClientId, Clients, Permit};
 use super::counters::Outcome;
 use super::dns::{Response, Transport, Zone};
-use super::policy::Lookup;
+use super::policy::{Journal, Lookup};
 use super::{lookups, report, upstream};
 use crate::datapath::events::Events;
 use crate::node::resolv_conf;
 use crate::node::state::AgentState;
-use crate::policies::recorder::Ledger;
 
 /// Answers from what this node knows at the moment of the query.
 pub(super) struct Resolver {
@@ -64,7 +64,7 @@ pub(crate) struct Live {
     /// This host's containers.
     pub(crate) docker: watch::Receiver<Arc<DockerContainers>>,
     pub(crate) events: Arc<Events>,
-    pub(crate) ledger: Ledger,
+    pub(crate) journal: Arc<Journal>,
     pub(crate) named: Arc<NamedAddresses>,
 }
 
@@ -269,7 +269,12 @@ impl Resolver {
         origin: Origin,
         query: &[u8],
     ) -> Option<Vec<u8>> {
-        let (lookup, code) = (draft.lookup.take(), reply.as_ref().map(upstream::Reply::code));
+        let lookup = draft.lookup.take();
+        let outcome = match &reply {
+            Some(reply) => reply.outcome(),
+            None if draft.asks_host || draft.docker.is_some() => LookupOutcome::Failed,
+            None => LookupOutcome::NotAsked,
+        };
         if let (Some(lookup), Some(reply), Some(named)) = (&lookup, &reply, &self.named) {
             lookup.note_addresses(&reply.bytes, named);
         }
@@ -282,7 +287,7 @@ impl Resolver {
                     .extend(lookup.as_ref().and_then(|lookup| lookup.denial()).map(|why| format!(": {why}")));
                 Some(described)
             });
-            lookup.into_iter().for_each(|lookup| lookup.record(code, &live.ledger));
+            lookup.into_iter().for_each(|lookup| live.journal.note(*lookup, outcome));
         }
         response
     }
@@ -306,6 +311,7 @@ impl Resolver {
                     container_id(&client.netns),
                     identity,
                     &knowledge.intent,
+                    self.named.as_deref(),
                 ))
             });
             if lookup.as_ref().is_some_and(|lookup| lookup.is_denied()) {

@@ -17,6 +17,7 @@ use nix::net::if_::if_nametoindex;
 use overlay_api::model::NetnsRef;
 use overlay_core::containers::names::{NameServer, ResolvConf};
 use overlay_core::diagnosis::doctor::LookupFailure;
+use overlay_core::policies::LookupOutcome;
 use overlayd_kernel::{docker_dns, netns};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpSocket, UdpSocket};
@@ -194,6 +195,16 @@ impl Reply {
 
     pub(super) const fn code(&self) -> ResponseCode {
         self.header.metadata.response_code
+    }
+
+    /// What the client learns from it.
+    pub(super) fn outcome(&self) -> LookupOutcome {
+        match self.code() {
+            ResponseCode::NXDomain => LookupOutcome::NoSuchName,
+            ResponseCode::NoError if self.header.counts.answers > 0 => LookupOutcome::Found,
+            ResponseCode::NoError if self.lookup_failure().is_none() => LookupOutcome::Empty,
+            _ => LookupOutcome::Failed,
+        }
     }
 
     /// Why the reply is no answer. A type of query that the resolver does not implement is no fault of its.
