@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use overlay_api::model::{Direction, Endpoint, Network, NodeId, Ports, Protocol, Rule, Service};
+use overlay_api::model::{Direction, Endpoint, Network, NodeId, Peer, Ports, Protocol, Rule, Service};
 use overlay_api::text::list;
 use overlay_api::{EndVerdict, Event, EventKind, PolicyCheck, Verdict};
 
@@ -11,7 +11,7 @@ use super::roster::Roster;
 use crate::cluster::intent::Intent;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::datapath::attempts::{Attempt, Fate, Spot, Way};
-use crate::policies::{Identity, Judgement, OtherEnd, Selection, Talk};
+use crate::policies::{Identity, Judgement, OtherEnd, Selection, Talk, exact_name};
 
 /// The name of the drop reason.
 pub const DENIED: &str = "policy";
@@ -48,14 +48,15 @@ impl<'a> Roster<'a> {
     /// What the policies say about these connections.
     pub fn judge(&self, pairs: impl IntoIterator<Item = Pair<'a>>) -> PolicyCheck {
         let mut ends = BTreeSet::new();
+        let mut check = PolicyCheck::default();
         for pair in pairs {
+            check.nodes.extend([pair.client, pair.server].into_iter().filter_map(Party::node));
             ends.extend(
                 [Direction::Out, Direction::In]
                     .into_iter()
                     .filter_map(|direction| self.judge_end(&pair, direction)),
             );
         }
-        let mut check = PolicyCheck::default();
         check.verdict = ends.iter().map(|end| end.verdict).max().unwrap_or_default();
         check.ends = ends.into_iter().collect();
         check
@@ -85,7 +86,7 @@ impl<'a> Roster<'a> {
         let (node, own) = (self.node_at(to.ip()), client.node());
         let server =
             if node.is_some() && node == own { Party::Host } else { Party::Outside(Some(to.ip()), None) };
-        let transport = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| number(*it) == protocol);
+        let transport = [Protocol::Tcp, Protocol::Udp].into_iter().find(|it| it.number() == protocol);
         let published =
             transport.filter(|_| node.is_some() || own.is_none()).and_then(|it| self.publisher(it, to));
         // An endpoint asks a published port from its node's address.
@@ -174,14 +175,6 @@ impl Party<'_> {
     }
 }
 
-/// The number of a protocol in IP.
-pub const fn number(protocol: Protocol) -> u8 {
-    match protocol {
-        Protocol::Tcp => Ports::TCP,
-        Protocol::Udp => Ports::UDP,
-    }
-}
-
 fn address(endpoint: &Endpoint, is_ipv6: bool) -> Option<IpAddr> {
     endpoint.addresses().min_by_key(|address| address.is_ipv6() != is_ipv6)
 }
@@ -216,11 +209,17 @@ pub fn explain(
     end
 }
 
-/// Why a container's policies deny it a name outside, if they do. The name is in lower case.
-pub fn of_lookup(container: &Identity, intent: &Intent, name: &str) -> Option<EndVerdict> {
+/// Why a container's policies deny it a name outside, if they do. The name is in lower case. `ports` are those that it wants to
+/// connect to, if that is known.
+pub fn of_lookup(
+    container: &Identity,
+    intent: &Intent,
+    name: &str,
+    ports: Option<Ports>,
+) -> Option<EndVerdict> {
     let judgement = Selection::of(container, intent).judge_lookup(name);
-    // The ports are not known yet, and a rule without any would open all.
-    let cure = Rule::new(OtherEnd::Outside(None, Some(name)).as_peer(), Some(BTreeSet::new()));
+    // A rule without a list of ports would open all.
+    let cure = Rule::new(Peer::Dns(exact_name(name)?), Some(ports.into_iter().collect()));
     (judgement.verdict == Verdict::Denied && name.contains('.'))
         .then(|| explain(container, Direction::Out, &judgement, cure))
 }

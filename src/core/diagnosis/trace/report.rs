@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use overlay_api::model::{Endpoint, NodeId};
-use overlay_api::{Trace, TraceStage, TraceStep, TraceVerdict};
+use overlay_api::{EgressAddress, Trace, TraceStage, TraceStep, TraceVerdict};
 
 use super::sender::{DOWN_HINT, Sender, down_nodes};
 use crate::diagnosis::doctor::DeadEnd;
@@ -16,10 +16,12 @@ pub struct Report<'a> {
     /// What messages call the sender.
     pub(super) from: String,
     /// The destination as the user wrote it.
-    to: String,
+    pub(super) to: String,
     /// The name that the sender has looked up, in lower case.
     pub(super) looked_up: Option<String>,
     steps: Vec<TraceStep>,
+    /// See [`Report::find_egress`].
+    pub(super) egress: Option<EgressAddress>,
     /// What is wrong with the [way out](Report::way_out).
     pub dead_end: Option<DeadEnd>,
 }
@@ -64,6 +66,7 @@ impl<'a> Report<'a> {
             sender,
             to: to.to_owned(),
             steps: Vec::new(),
+            egress: None,
             dead_end: None,
         }
     }
