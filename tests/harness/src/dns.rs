@@ -12,6 +12,8 @@ use anyhow::{Context as _, Result, ensure};
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::netns::Netns;
 use crate::socket::retry_on_eintr;
@@ -111,6 +113,15 @@ impl Dnsmasq {
             "--bind-interfaces",
         ]);
         Ok(Self(netns.start(dnsmasq.args(options))?))
+    }
+
+    /// Stops or continues the process. Queries wait meanwhile.
+    ///
+    /// # Errors
+    /// It has ended.
+    pub fn freeze(&self, frozen: bool) -> Result<()> {
+        let signal = if frozen { Signal::SIGSTOP } else { Signal::SIGCONT };
+        Ok(kill(Pid::from_raw(self.0.id().try_into()?), signal)?)
     }
 }
 
