@@ -69,6 +69,16 @@ impl EventLoop {
         self.groups.follow(&intent, self.attachments.present()).await
     }
 
+    /// Takes note of the addresses that the gateway has opened for names.
+    fn follow_names(&mut self) {
+        if self.names.read_progress() {
+            self.reconciler.judge_again();
+        }
+        if self.member.is_none() {
+            self.names.forget();
+        }
+    }
+
     /// Runs one pass of the reconciler, and announces this node's facts.
     async fn pass(&mut self) {
         self.find_underlay().await;
@@ -77,8 +87,12 @@ impl EventLoop {
             self.attachments.choose_primaries(member.node(), &member.intent());
         }
         self.follow_holds();
+        self.follow_quarantine();
+        self.save_quarantine();
+        self.follow_names();
         if let Some(member) = &self.member {
-            let (intent, snapshot, now) = (member.intent(), member.snapshot(), clock::since_epoch());
+            let intent = self.names.admit(member.node(), member.intent(), self.attachments.present());
+            let (snapshot, now) = (member.snapshot(), clock::since_epoch());
             self.last_input = Some((Arc::clone(&intent), Arc::clone(&snapshot.view), snapshot.settled));
             self.unused_grants.forget_released(&intent);
             let peers = self.peers(member.node(), &snapshot.view);
@@ -133,6 +147,9 @@ impl EventLoop {
                 member.applied(intent.version);
                 self.is_serving |=
                     reachability.unknown.is_empty() && reachability.liveness.len() == peers.len();
+            }
+            if self.reconciler.has_policies() {
+                self.enforced = Some(Arc::clone(&intent));
             }
             self.addresses.act();
             let election = if self.is_serving == was_serving || intent.floating.is_empty() {
@@ -252,7 +269,7 @@ impl EventLoop {
             private: private.filter(|address| *address != underlay.advertised).take(MAX_PRIVATE).collect(),
             ejected: self.verdicts.ejected.clone(),
             troubles: self.verdicts.troubles.clone(),
-            stances: self.addresses.stances(),
+            advertisements: self.addresses.advertisements(),
             report: self.examined.history.announced(),
             groups: self.groups.memberships.announced(),
             ..node_fact(underlay, self.monitor.unreached_since())
@@ -268,11 +285,13 @@ impl EventLoop {
             missing: Arc::clone(self.attachments.missing()),
             shown: Arc::clone(&self.shown.endpoints),
             holds: self.holds.clone(),
+            quarantine: Arc::clone(&self.quarantine),
             local: LocalState {
                 underlay: self.underlay.clone(),
                 underlay_error: self.underlay_error.clone(),
                 failures: self.reconciler.failures(),
                 firewall: self.reconciler.firewall_problems(),
+                host_access: self.reconciler.host_access().cloned(),
                 mesh: self.reconciler.mesh().clone(),
                 encryption: self.encryption,
                 tunnel: self.reconciler.tunnel().cloned(),
@@ -282,7 +301,9 @@ impl EventLoop {
                 shuts_down: self.shuts_down,
                 examined: Arc::clone(&self.examined),
                 in_too_many_groups: self.groups.memberships.with_too_many(),
+                enforced: self.enforced.clone(),
                 guarded: Arc::clone(self.reconciler.guarded()),
+                address_moves: self.addresses.moves(),
             },
         };
         self.state.send_replace(Arc::new(state));
