@@ -157,11 +157,7 @@ impl<'a> Roster<'a> {
         };
         identity = self.identity(own);
         let judgement = Selection::of(&identity, self.intent).judge(direction, other, pair.service);
-        let peer = match other {
-            OtherEnd::Outside(..) if direction == Direction::In => OtherEnd::Outside(None, None).as_peer(),
-            other => other.as_peer(),
-        };
-        let cure = Rule::new(peer, Some([Ports::one(pair.service.0, pair.service.1)].into()));
+        let cure = Rule::new(other.as_peer(), Some([Ports::one(pair.service.0, pair.service.1)].into()));
         Some(explain(&identity, direction, &judgement, cure))
     }
 }

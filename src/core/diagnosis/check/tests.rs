@@ -76,6 +76,13 @@ fn a_prefix_is_allowed_only_if_all_of_its_addresses_are() {
 }
 
 #[test]
+fn the_advice_for_one_client_lets_no_other_in() {
+    let advice = |from| checked(from, "c2:5432").unwrap().ends[0].rule.clone().unwrap().to_string();
+    assert_eq!(advice("198.51.100.7"), "198.51.100.7 port 5432");
+    assert_eq!(advice("outside"), "outside port 5432");
+}
+
+#[test]
 fn a_container_is_judged_by_the_address_that_it_uses() {
     assert_eq!([verdict("fd00:2::3", "c2:80"), verdict("10.2.0.3", "c2:80")], [Allowed, Denied]);
     assert!(checked("c3", "c2:80").unwrap().warnings[0].contains("over IPv6, it is allowed"));
