@@ -11,11 +11,13 @@ use anyhow::{Context as _, Result};
 use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, MapError};
 use nix::sys::socket::{setsockopt, sockopt};
+use overlay_abi::floating::{self, Takeover};
 use overlay_abi::map::{DIRECT_REPLIES, ECHO_REPLIES, PROBES};
 use overlay_abi::{Address, VtepKey, mark_to_route};
 use overlay_api::model::TunnelStage;
 use overlay_api::text::Hinted;
 use overlay_core::cluster::reachability::{Reply, Requests};
+use overlay_core::datapath::reconcile::floating::Notice;
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI};
 use overlay_packet::{ethernet, vxlan};
@@ -124,6 +126,32 @@ impl EchoClient {
         let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
         let packet = packet(EchoKind::Request, underlay.vtep.encode(), peer.encode(), data_port, id, size);
         Ok(self.send(device, peer.is_ipv4(), &packet)?)
+    }
+
+    /// Tells a peer's data path that this node holds an exit.
+    ///
+    /// # Errors
+    /// The kernel refuses the packet.
+    pub fn notify(
+        &self,
+        underlay: &Underlay,
+        data_port: u16,
+        mark: u32,
+        peer: IpAddr,
+        notice: Notice,
+    ) -> Result<()> {
+        let frame = Takeover { exit: notice.exit.0.get(), term: notice.term }.frame();
+        let outer = vxlan::OuterHeaders {
+            source: underlay.vtep.encode(),
+            destination: peer.encode(),
+            source_port: vxlan::source_port(rand::random()),
+            destination_port: data_port,
+            vni: floating::VNI,
+            ecn: 0,
+            inner_length: frame.len(),
+        };
+        let device = self.prepare(underlay, mark, peer)?;
+        Ok(self.send(device, peer.is_ipv4(), &encap(&outer, &frame))?)
     }
 
     /// Sends a small probe past the tunnel, by the host's routes.
@@ -241,7 +269,12 @@ fn packet(kind: EchoKind, from: Address, to: Address, data_port: u16, id: u64, s
         ecn: 0,
         inner_length: usize::from(size).saturating_sub(overhead).max(LEN),
     };
-    let headers: Vec<u16> = if from.is_v4() {
+    encap(&outer, &frame)
+}
+
+/// Builds the IP packet that carries a frame, which it pads to the length in the headers.
+fn encap(outer: &vxlan::OuterHeaders, frame: &[u8]) -> Vec<u8> {
+    let headers: Vec<u16> = if outer.source.is_v4() {
         outer.v4(&ethernet::Header::EMPTY).to_vec()
     } else {
         outer.v6(&ethernet::Header::EMPTY).to_vec()
@@ -251,6 +284,6 @@ fn packet(kind: EchoKind, from: Address, to: Address, data_port: u16, id: u64, s
     let headers = headers[ethernet::LEN / 2..headers.len() - ethernet::LEN / 2].iter();
     let mut packet: Vec<u8> = headers.flat_map(|word| word.to_ne_bytes()).collect();
     packet.extend(frame);
-    packet.resize(packet.len() - LEN + outer.inner_length, 0);
+    packet.resize(packet.len() - frame.len() + outer.inner_length, 0);
     packet
 }

@@ -1,6 +1,8 @@
 //! What the programs know of floating addresses.
 
-use crate::{Address, Mac};
+use overlay_packet::{echo, ethernet};
+
+use crate::{Address, HOST_MAC, Mac};
 
 /// Names and sizes of the maps.
 pub mod map {
@@ -15,11 +17,25 @@ pub mod map {
         GUESTS;
     }
 
+    /// Trie from [`super::CandidateKey`] to [`super::Candidate`]. It is not pinned.
+    pub const CANDIDATES: &str = "CANDIDATES";
+
+    /// Exits times nodes.
+    pub const CANDIDATES_SIZE: u32 = 1 << 17;
     /// IP addresses. During a change, the former ones are there, too.
     pub const FLOATING_SIZE: u32 = 64;
     /// Endpoints of all nodes that leave through this one.
     pub const GUESTS_SIZE: u32 = 8192;
 }
+
+/// The VNI of what nodes send each other about exits. No network has it.
+pub const VNI: u32 = 1;
+
+/// The source of the packets that a node relays to the holder. No exit has the number 0.
+pub const RELAY_MAC: Mac = exit_mac(0);
+
+/// The hop limit of the empty datagram with which an agent lets the holder pick up a UDP flow. It passes the holder, but no router.
+pub const UDP_KEEPALIVE_HOPS: u8 = 2;
 
 /// The MAC address that stands for the exit with this number. A packet on its way out is from this address to
 /// [`crate::HOST_MAC`]. One on its way back has it at both ends, because the VXLAN device drops what comes from its own address.
@@ -38,7 +54,64 @@ pub const fn exit_of(mac: Mac) -> Option<u32> {
     }
 }
 
+/// The notice by which a node tells another one's data path that it holds an exit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Takeover {
+    /// The number of the exit.
+    pub exit: u32,
+    /// The term of the sender's claim.
+    pub term: u64,
+}
+
+impl Takeover {
+    /// The length of its frame.
+    pub const LEN: usize = ethernet::LEN + 8;
+
+    /// The frame: from the exit's MAC address, with the ethertype of echoes.
+    pub fn frame(self) -> [u8; Self::LEN] {
+        let mut frame = [0; Self::LEN];
+        frame[..6].copy_from_slice(&HOST_MAC);
+        frame[6..12].copy_from_slice(&exit_mac(self.exit));
+        frame[12..14].copy_from_slice(&echo::ETHERTYPE.to_be_bytes());
+        frame[14..].copy_from_slice(&self.term.to_be_bytes());
+        frame
+    }
+
+    /// Reads a frame. Returns `None` if it is anything else.
+    #[inline(always)]
+    pub fn read(frame: &[u8; Self::LEN]) -> Option<Self> {
+        let [_, _, _, _, _, _, a, b, c, d, e, f, high, low, term @ ..] = *frame;
+        if u16::from_be_bytes([high, low]) != echo::ETHERTYPE {
+            return None;
+        }
+        Some(Self { exit: exit_of([a, b, c, d, e, f])?, term: u64::from_be_bytes(term) })
+    }
+}
+
+impl CandidateKey {
+    /// Its length as a prefix.
+    pub const BITS: u32 = 8 * size_of::<Self>() as u32;
+}
+
 shared! {
+    /// An exit, and a peer that may come to hold it.
+    CandidateKey: 20 {
+        /// The number of the exit.
+        exit: u32 = 0,
+        /// The peer's VTEP.
+        vtep: Address = 4,
+    }
+
+    /// What such a peer takes over.
+    Candidate: 40 {
+        /// The exit's IPv4 address, or [`Address::NONE`].
+        ip4: Address = 0,
+        /// Its IPv6 address, or [`Address::NONE`].
+        ip6: Address = 16,
+        /// The term of the latest claim that this node knows. The programs raise it when they follow the peer.
+        term: u64 = 32,
+    }
+
     /// One IP address of a floating address.
     Floating: 32 {
         /// The VTEP of the node that has it, which may be this one. With BGP, it is [`Address::NONE`].

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use anyhow::Result;
-use overlay_abi::floating::map::{EXITS, FLOATING};
-use overlay_abi::floating::{Exit, Floating};
+use anyhow::{Context as _, Result};
+use aya::maps::lpm_trie::Key;
+use overlay_abi::floating::map::{CANDIDATES, EXITS, FLOATING};
+use overlay_abi::floating::{Candidate, CandidateKey, Exit, Floating, exit_mac};
 use overlay_abi::{Address, VtepKey};
 use overlay_core::addresses::ExitId;
-use overlay_core::datapath::reconcile::floating::{ExitEntry, FloatingEntry};
+use overlay_core::datapath::reconcile::floating::{CandidateEntry, Candidates, ExitEntry, FloatingEntry};
 
 use super::entries;
 use crate::bpf::DataPath;
 use crate::bpf::encode::Encode;
+
+const _: () = assert!(matches!(exit_mac(0).first_chunk(), Some(&ExitId::MAC_PREFIX)));
 
 impl DataPath {
     /// Reads the floating addresses. The programs change them too.
@@ -41,13 +44,51 @@ impl DataPath {
     /// The kernel refuses.
     pub fn set_exits(&mut self, desired: &BTreeMap<ExitId, ExitEntry>) -> Result<()> {
         let mut observed = entries(&self.ebpf, EXITS, |id: &u32| Ok(*id), |raw: &Exit| Ok(*raw))?;
-        for (ExitId(id), ExitEntry { holder, families: [v4, v6] }) in desired {
+        for (ExitId(id), ExitEntry { holder, families: [v4, v6], .. }) in desired {
             let wanted = Exit { holder: holder.encode(), has_v4: (*v4).into(), has_v6: (*v6).into() };
             if observed.remove(&id.get()) != Some(wanted) {
                 self.insert(EXITS, id.get(), wanted)?;
             }
         }
         observed.into_keys().try_for_each(|id| self.remove::<_, Exit>(EXITS, id))
+    }
+
+    /// Reads the nodes whose notices the programs follow. The programs raise their terms.
+    ///
+    /// # Errors
+    /// The map cannot be read.
+    pub fn observe_candidates(&mut self) -> Result<Candidates> {
+        let mut all = Candidates::new();
+        for entry in self.trie::<CandidateKey, Candidate>(CANDIDATES)?.iter() {
+            let (key, Candidate { ip4, ip6, term }) = entry.context("reading the BPF map CANDIDATES")?;
+            let CandidateKey { exit, vtep } = key.data();
+            let ips =
+                [ip4, ip6].iter().filter(|ip| !ip.is_none()).map(IpAddr::decode).collect::<Result<_>>()?;
+            all.insert((ExitId(exit.try_into()?), IpAddr::decode(&vtep)?), CandidateEntry { ips, term });
+        }
+        Ok(all)
+    }
+
+    /// Makes these the candidates, and no others.
+    ///
+    /// # Errors
+    /// The kernel refuses.
+    pub fn set_candidates(&mut self, desired: &Candidates) -> Result<()> {
+        let observed = self.observe_candidates()?;
+        let mut trie = self.trie::<CandidateKey, Candidate>(CANDIDATES)?;
+        let raw = |(ExitId(id), vtep): &(ExitId, IpAddr)| {
+            Key::new(CandidateKey::BITS, CandidateKey { exit: id.get(), vtep: vtep.encode() })
+        };
+        for (key, entry) in desired.iter().filter(|(key, entry)| observed.get(key) != Some(entry)) {
+            let of_family =
+                |v4| entry.ips.iter().find(|ip| ip.is_ipv4() == v4).map_or(Address::NONE, |ip| ip.encode());
+            let wanted = Candidate { ip4: of_family(true), ip6: of_family(false), term: entry.term };
+            trie.insert(&raw(key), wanted, 0).context("writing to the BPF map CANDIDATES")?;
+        }
+        for key in observed.keys().filter(|key| !desired.contains_key(key)) {
+            trie.remove(&raw(key)).context("removing from the BPF map CANDIDATES")?;
+        }
+        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@ use anyhow::Result;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::reconcile::floating::{DesiredFloating, FloatingEntry, Lan};
 
-use super::{Pass, Reconciler};
+use super::{Pass, ReconcileInput, Reconciler};
 
 const ROUTES_STEP: &str = "set the routes of the floating addresses";
 
@@ -46,8 +46,13 @@ impl Reconciler {
     }
 
     /// Runs after the services, so that an address is served before it is announced.
-    pub(super) async fn floating(&mut self, desired: &DesiredFloating, pass: &mut Pass) -> Result<()> {
+    pub(super) async fn floating(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Result<()> {
+        let desired = input.floating;
         if self.floating.as_ref() == Some(desired) && *desired == DesiredFloating::default() {
+            return Ok(());
+        }
+        // An agent that starts has yet to hear of a move that the data path has followed without it.
+        if !input.complete && desired.is_behind(&self.data_path.observe_candidates()?) {
             return Ok(());
         }
         let observed = self.data_path.observe_floating()?;
@@ -66,6 +71,7 @@ impl Reconciler {
             }
         }
         pass.record(&"write the exits", self.data_path.set_exits(&desired.exits));
+        self.takeovers(input, pass);
         if self.is_resync() || self.floating.as_ref() != Some(desired) {
             let set = self.netlink.set_floating(desired).await;
             self.floating = set.is_ok().then(|| desired.clone());

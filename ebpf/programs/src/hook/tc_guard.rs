@@ -41,6 +41,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     if skb::origin(ctx) == skb::FOR_EXIT {
         exit::check_leaving(ctx, packet)?;
+        if exit::is_udp_keepalive(packet.ip()) {
+            return Ok(Verdict::Consumed);
+        }
     }
     check::<{ ethernet::LEN }>(ctx, node, packet.ip())
 }

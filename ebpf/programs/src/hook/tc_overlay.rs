@@ -41,7 +41,7 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
     }
     packet.set_arrival();
     if vni == exit::VNI {
-        return exit::receive(ctx, node, packet, peer);
+        return service::receive_for_exit(ctx, node, packet, peer);
     }
     packet.vni = vni;
     let inner = match decap::check(ctx, packet, 0, vni, peer) {

@@ -95,11 +95,18 @@ pub fn set_origin(ctx: &TcContext, origin: u32) {
     unsafe { (*ctx.skb.skb).tc_index = origin };
 }
 
+const PACKET_HOST: u32 = 0;
+
+/// Whether the frame is for the MAC address of the device on which it has arrived.
+#[inline(always)]
+pub fn is_for_host(ctx: &TcContext) -> bool {
+    metadata(ctx).pkt_type == PACKET_HOST
+}
+
 /// Makes the network stack that gets the packet take it for its own, whatever the destination MAC address is.
 #[inline(always)]
 pub fn accept(ctx: &TcContext) {
-    const PACKET_HOST: u32 = 0;
-    if metadata(ctx).pkt_type != PACKET_HOST {
+    if !is_for_host(ctx) {
         // SAFETY: the context is valid.
         unsafe { bpf_skb_change_type(ctx.skb.skb, PACKET_HOST) };
     }

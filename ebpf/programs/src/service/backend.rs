@@ -280,7 +280,8 @@ fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) {
     let is_repeated = is_repeated_syn(found, &packet.transport);
     flow::track(found, &packet.transport);
     let via = if is_repeated { &packet.ingress } else { via };
-    if (is_repeated || !via.is_none()) && found.via != *via {
+    // With SNAT, replies must go to the node that has the client now, also if that is this one.
+    if found.via != *via && (!via.is_none() || is_repeated || snat::is_translated(packet)) {
         found.flow.via = via.copy_by_words();
         flow_table::put(&packet.key, found);
     }

@@ -8,10 +8,12 @@ use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{HashMap, LruHashMap};
 use aya_ebpf::programs::TcContext;
+pub use overlay_abi::floating::VNI;
 use overlay_abi::floating::map::{FLOATING_SIZE, GUESTS_SIZE};
-use overlay_abi::floating::{Exit, Guest, exit_mac, exit_of};
+use overlay_abi::floating::{Exit, Guest, UDP_KEEPALIVE_HOPS, exit_mac, exit_of};
 use overlay_abi::node_local::{self, FIRST_GUEST};
 use overlay_abi::{Address, DropReason, HOST_MAC, LocalEndpoint, Node};
+use overlay_packet::{ip, vxlan};
 
 use super::floating;
 use crate::packet::context::{Change, End, PacketContext};
@@ -25,9 +27,6 @@ use crate::{maps, policy};
 static EXITS: HashMap<u32, Exit> = HashMap::pinned(FLOATING_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static GUESTS: LruHashMap<u32, Guest> = LruHashMap::pinned(GUESTS_SIZE, 0);
-
-/// The VNI of the packets between a guest's node and the holder. No network has it.
-pub const VNI: u32 = 1;
 
 /// How many numbers a guest tries.
 const TRIES: u32 = 3;
@@ -73,10 +72,9 @@ pub fn send(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoin
     encap::send(ctx, packet, VNI, holder, passage).map(|()| Verdict::Redirect)
 }
 
-/// Handles a packet with that [`VNI`] behind the VXLAN device: the host gets a guest's packet, and an endpoint gets its reply.
+/// Handles a packet from a peer whose headers have been read: the host gets a guest's packet, and an endpoint gets its reply.
 #[inline(always)]
 pub fn receive(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &Address) -> Outcome {
-    packet.read(ctx, 0)?;
     let ethernet = &packet.headers.ethernet;
     if let Some(exit) = exit_of(ethernet.destination) {
         check_reply(packet, peer, exit)?;
@@ -147,6 +145,23 @@ pub fn check_leaving(ctx: &TcContext, packet: &PacketContext) -> Result<(), Drop
     // A tunnel of the host forgets the device on which its content has come.
     let is_forwarded = skb::metadata(ctx).ingress_ifindex != 0;
     if !is_forwarded || floating::has(&packet.ip().source()) { Ok(()) } else { Err(DropReason::NoExit) }
+}
+
+/// Whether a guest's packet that leaves the host is an agent's keepalive for UDP. A partner on the holder's LAN must not get it.
+#[inline(always)]
+pub fn is_udp_keepalive(header: &ip::Header) -> bool {
+    header.hop_limit() == UDP_KEEPALIVE_HOPS - 1
+        && header.protocol() == ip::protocol::UDP
+        && header.total_length() == header.length() + vxlan::UDP_LEN
+}
+
+/// Lets an exit lead to another node.
+#[inline(always)]
+pub fn set_holder(exit: u32, holder: &Address) {
+    if let Some(exit) = EXITS.get_ptr_mut(exit) {
+        // SAFETY: the map is not preallocated, so the entry stays whole until the program ends.
+        unsafe { (*exit).holder = holder.copy_by_words() };
+    }
 }
 
 #[inline(always)]

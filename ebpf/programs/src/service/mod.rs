@@ -18,6 +18,8 @@
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
 //! | `floating` | answers for the addresses that belong to the cluster | ingress node |
 //! | `exit` | lets containers leave from such an address | endpoint's node, holder |
+//! | `relay` | sends the replies to those containers on to the holder | former holder, holder |
+//! | `takeover` | follows such an address to its new holder | a node whose agent is away |
 //! | `vip` | sends an endpoint's packet for a virtual address to a backend | endpoint's node |
 //! | `collision` | keeps an endpoint's connections to one backend apart | endpoint's node |
 
@@ -28,11 +30,14 @@ pub mod exit;
 pub mod floating;
 pub mod ingress;
 mod loopback;
+mod relay;
 pub mod select;
 pub mod snat;
+mod takeover;
 pub mod vip;
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::floating::RELAY_MAC;
 use overlay_abi::services::node_flag;
 use overlay_abi::{Address, DropReason, Node};
 
@@ -67,6 +72,20 @@ pub fn forward_reply(
         snat::apply_reverse(ctx, packet)?;
     }
     route_out::send(ctx, packet)
+}
+
+/// Handles what a peer sends with the VNI of exits, behind the VXLAN device.
+#[inline(always)]
+pub fn receive_for_exit(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &Address) -> Outcome {
+    match packet.read(ctx, 0) {
+        Err(DropReason::NotIp) => return takeover::receive(ctx, peer),
+        read => read?,
+    }
+    if packet.headers.ethernet.source == RELAY_MAC {
+        let entry = floating::of_destination(packet).ok_or(DropReason::NoExit)?;
+        return relay::receive(ctx, node, entry, peer);
+    }
+    exit::receive(ctx, node, packet, peer)
 }
 
 /// Handles a packet to this host from outside the overlay. It passes if it is not for a published port.

@@ -29,11 +29,12 @@ const CLIENTS_SIZE: u32 = 1 << 15;
 static PEER_HOPS: Array<PeerNextHop> = Array::with_max_entries(PEERS_SIZE, 0);
 #[map]
 static CLIENT_HOPS: Array<ClientNextHop> = Array::with_max_entries(CLIENTS_SIZE, 0);
-/// When a lookup last found no fresh entry; 0 if that never happened.
+/// It also has the element [`LATEST_MISS`], because a program may use only 64 maps.
 #[map]
-static LATEST_MISS: Array<u64> = Array::with_max_entries(1, 0);
-#[map]
-static ROUTE_CHANGES: Array<u64> = Array::with_max_entries(1, 0);
+static ROUTE_CHANGES: Array<u64> = Array::with_max_entries(LATEST_MISS + 1, 0);
+
+/// The index of the time when a lookup last found no fresh entry; 0 if that never happened. It is in another cache line than the count.
+const LATEST_MISS: u32 = 16;
 
 /// How long an entry is used.
 const LIFETIME: u64 = 500 * MILLISECOND;
@@ -119,7 +120,7 @@ fn client(hash: u32) -> Option<&'static mut ClientNextHop> {
 #[inline(always)]
 fn latest_miss() -> Option<&'static mut u64> {
     // SAFETY: any bytes are a valid value, and it does not matter which CPU writes last.
-    LATEST_MISS.get_ptr_mut(0).map(|miss| unsafe { &mut *miss })
+    ROUTE_CHANGES.get_ptr_mut(LATEST_MISS).map(|miss| unsafe { &mut *miss })
 }
 
 impl<To: Copy + PartialEq, const WORDS: usize> NextHop<To, WORDS> {

@@ -3,13 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::addresses::ExitId;
+use overlay_api::model::NodeId;
+
+use crate::addresses::{ExitId, is_candidate};
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
 
 /// A card of the host, in whose subnet an address is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lan {
     /// The card's index.
     pub device: u32,
+    /// The host's address there, with the length of the subnet's prefix.
+    pub net: ipnet::IpNet,
     /// Its MAC address.
     pub mac: [u8; 6],
     /// Whether it has a link.
@@ -34,7 +40,30 @@ pub struct ExitEntry {
     pub holder: IpAddr,
     /// Whether it has an IPv4 address, and an IPv6 address.
     pub families: [bool; 2],
+    /// The term of the holder's claim.
+    pub term: u64,
 }
+
+/// What the holder of an exit tells the data path of a node whose agent is away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Notice {
+    /// The exit.
+    pub exit: ExitId,
+    /// The term of the holder's claim.
+    pub term: u64,
+}
+
+/// What the data path knows of another node that may come to hold an exit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CandidateEntry {
+    /// The IP addresses that its [`Notice`] moves.
+    pub ips: BTreeSet<IpAddr>,
+    /// The term of the latest claim that is known. A notice with an earlier one is ignored.
+    pub term: u64,
+}
+
+/// The candidates, by the exit and their VTEP.
+pub type Candidates = BTreeMap<(ExitId, IpAddr), CandidateEntry>;
 
 /// The entries, and the kernel's routes and multicast groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -49,6 +78,42 @@ pub struct DesiredFloating {
     pub for_bgp: BTreeSet<IpAddr>,
     /// The groups in which solicitations arrive, with the indexes of their cards.
     pub groups: BTreeSet<(u32, Ipv6Addr)>,
+}
+
+impl DesiredFloating {
+    /// The IP addresses that this node, which has this VTEP, translates its guests to.
+    pub fn held_by(&self, vtep: IpAddr) -> BTreeSet<IpAddr> {
+        let is_held = |exit| self.exits.get(exit).is_some_and(|it| it.holder == vtep);
+        self.sources.iter().filter(|(_, exit)| is_held(*exit)).map(|(ip, _)| *ip).collect()
+    }
+
+    /// What the node with this VTEP must tell, each with the VTEP of the receiver.
+    pub fn notices(&self, vtep: IpAddr, intent: &Intent, view: &View) -> Vec<(IpAddr, Notice)> {
+        let mut notices = Vec::new();
+        for (exit, entry) in self.exits.iter().filter(|(_, entry)| entry.holder == vtep) {
+            let unattended = intent.nodes.values().filter(|node| view.is_unattended(node.id));
+            notices.extend(unattended.map(|node| (node.addr, Notice { exit: *exit, term: entry.term })));
+        }
+        notices
+    }
+
+    /// The nodes whose notices the node `me` follows.
+    pub fn candidates(&self, intent: &Intent, me: NodeId) -> Candidates {
+        let mut all = Candidates::new();
+        for address in intent.floating.values() {
+            let exit = ExitId::of(address);
+            let Some(ExitEntry { term, .. }) = self.exits.get(&exit) else { continue };
+            let entry = CandidateEntry { ips: address.ips.clone(), term: *term };
+            let nodes = intent.nodes.values().filter(|node| node.id != me && is_candidate(address, node));
+            all.extend(nodes.map(|node| ((exit, node.addr), entry.clone())));
+        }
+        all
+    }
+
+    /// Whether the data path, which has these candidates, has followed a later claim.
+    pub fn is_behind(&self, observed: &Candidates) -> bool {
+        observed.iter().any(|((exit, _), it)| self.exits.get(exit).is_some_and(|known| known.term < it.term))
+    }
 }
 
 /// The group to which the solicitations for an address go (RFC 4291, section 2.7.1).

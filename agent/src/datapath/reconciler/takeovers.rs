@@ -1,0 +1,68 @@
+//! The reconciler's step that lets floating addresses move past agents that are away. The holder tells the data paths of those nodes, and
+//! each data path knows whom it may believe.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use anyhow::Result;
+use overlay_core::addresses::ExitId;
+use overlay_core::datapath::reconcile::floating::{ExitEntry, Notice};
+use overlay_core::datapath::reconcile::links::Underlay;
+use tokio::task::JoinSet;
+use tracing::debug;
+
+use super::{Pass, ReconcileInput, Reconciler};
+
+/// The pause between two notices. No answer tells whether one has arrived.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What the step remembers.
+#[derive(Default)]
+pub(super) struct Takeovers {
+    /// The version of the intent and the exits whose candidates the data path has.
+    candidates_of: Option<(u64, BTreeMap<ExitId, ExitEntry>)>,
+    /// What the task sends, to which VTEPs, and by which device.
+    notices: Option<(Vec<(IpAddr, Notice)>, Underlay)>,
+    task: JoinSet<()>,
+}
+
+impl Reconciler {
+    pub(super) fn takeovers(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) {
+        let basis = Some((input.intent.version, input.floating.exits.clone()));
+        if self.takeovers.candidates_of != basis {
+            let written = self.data_path.set_candidates(&input.floating.candidates(input.intent, input.me));
+            self.takeovers.candidates_of = basis.filter(|_| written.is_ok());
+            pass.record(&"write the candidates for the floating addresses", written);
+        }
+        pass.record(&"tell nodes without an agent of the floating addresses", self.send_notices(input));
+    }
+
+    fn send_notices(&mut self, input: &ReconcileInput<'_>) -> Result<()> {
+        let wanted = input.underlay.and_then(|underlay| {
+            let notices = input.floating.notices(underlay.vtep, input.intent, input.view);
+            (!notices.is_empty()).then(|| (notices, underlay.clone()))
+        });
+        if wanted == self.takeovers.notices {
+            return Ok(());
+        }
+        self.takeovers.task = JoinSet::new();
+        self.takeovers.notices = None;
+        let Some((notices, underlay)) = wanted.clone() else { return Ok(()) };
+        let client = self.data_path.echo_client()?;
+        let data_port = self.config.data_port;
+        let mark = self.mark;
+        self.takeovers.task.spawn(async move {
+            loop {
+                for (peer, notice) in &notices {
+                    if let Err(error) = client.notify(&underlay, data_port, mark, *peer, *notice) {
+                        debug!(%peer, error = format!("{error:#}"), "cannot tell a node of a floating address");
+                    }
+                }
+                tokio::time::sleep(NOTICE_INTERVAL).await;
+            }
+        });
+        self.takeovers.notices = wanted;
+        Ok(())
+    }
+}
