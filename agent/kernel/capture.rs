@@ -40,6 +40,22 @@ struct Timestamp {
     time: libc::timeval,
 }
 
+/// Binds a packet socket to an interface, on which it then receives this ethertype; with 0, it only sends.
+pub(crate) fn bind(socket: &Socket, ifindex: u32, ethertype: u16) -> Result<()> {
+    // SAFETY: a `sockaddr_ll` of zeros is valid.
+    let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
+    address.sll_family = libc::AF_PACKET as u16;
+    address.sll_protocol = ethertype.to_be();
+    address.sll_ifindex = ifindex.cast_signed();
+    // SAFETY: the pointer is valid for the given length.
+    if unsafe { libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size_of_val(&address) as u32) }
+        < 0
+    {
+        return Err(io::Error::last_os_error()).context("binding a packet socket");
+    }
+    Ok(())
+}
+
 impl PacketSocket {
     /// Opens a socket on the far end of a veth pair, whatever name the container's runtime has given it. Returns `None` if
     /// the pair does not exist.
@@ -55,19 +71,13 @@ impl PacketSocket {
         setsockopt(&socket, sockopt::RcvBufForce, &(QUEUE_BYTES / 2))
             .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &(QUEUE_BYTES / 2)))?;
         setsockopt(&socket, sockopt::ReceiveTimestamp, &true)?;
-        // SAFETY: a `sockaddr_ll` of zeros is valid.
-        let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
-        address.sll_family = libc::AF_PACKET as u16;
-        address.sll_protocol = (libc::ETH_P_ALL as u16).to_be();
-        address.sll_ifindex = ifindex.cast_signed();
-        // SAFETY: the pointer is valid for the given length.
-        if unsafe {
-            libc::bind(socket.as_raw_fd(), (&raw const address).cast(), size_of_val(&address) as u32)
-        } < 0
-        {
-            return Err(io::Error::last_os_error()).context("binding a packet socket");
-        }
+        bind(&socket, ifindex, libc::ETH_P_ALL as u16)?;
         Ok(Some(Self { socket, dropped: 0 }))
+    }
+
+    /// Sends a frame as if the container had. This socket gets no copy.
+    pub(crate) fn send(&self, frame: &[u8]) -> io::Result<()> {
+        self.socket.send(frame).map(drop)
     }
 
     /// Blocks until a packet is queued, for at most `timeout`.

@@ -47,6 +47,7 @@ use overlay_core::datapath::reconcile::host_access::HostAccess;
 use tokio::sync::watch;
 
 use keeper::{Report, Request, Wanted};
+pub(crate) use own_table::is_node_local;
 pub use own_table::refused_connections;
 pub use ports::closed_ports;
 pub use source_ports::SourcePorts;
@@ -87,7 +88,8 @@ pub struct Firewall {
     thread: Option<(mpsc::Sender<Request>, watch::Receiver<Report>)>,
     /// The latest request.
     request: Request,
-    /// The number of the first request since nothing was wanted for endpoints, or since other machines were let in or shut out.
+    /// The number of the first request since nothing was wanted for endpoints, or since the exits or the machines that are let in
+    /// have changed.
     first: u64,
     /// Whether the kernel had the table for source ports when this handle first looked.
     had_source_ports: Option<bool>,
@@ -112,8 +114,8 @@ impl Firewall {
         if self.request.wanted.egress == egress {
             return Ok(());
         }
-        let routed = |egress: Option<&Egress>| egress.map(|it| it.access.routed.clone());
-        if routed(self.egress()) != routed(egress.as_ref()) {
+        let awaited = |egress: Option<&Egress>| egress.map(|it| (it.access.routed.clone(), it.access.exits.clone()));
+        if awaited(self.egress()) != awaited(egress.as_ref()) {
             self.first = self.request.number + 1;
         }
         self.send(Wanted { egress, ..self.request.wanted.clone() }, devices.collect())

@@ -2,7 +2,7 @@
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 
-use crate::netlink::exchange::{Exchange, Message, attributes};
+use crate::netlink::exchange::{Exchange, Message, attribute};
 
 /// Types of attributes: of a generation, of an object, and in the data of a counter.
 const GEN_ID: u16 = 1;
@@ -34,7 +34,7 @@ impl Generation {
         let socket = self.socket.take().or_else(open)?;
         let answer = get(&socket, libc::NFT_MSG_GETGEN, libc::NFPROTO_UNSPEC, &[])?;
         self.socket = Some(socket);
-        Some(u32::from_be_bytes(find(answer.body().get(PREFIX..)?, GEN_ID)?.try_into().ok()?))
+        Some(u32::from_be_bytes(attribute(answer.body().get(PREFIX..)?, GEN_ID)?.try_into().ok()?))
     }
 }
 
@@ -44,8 +44,8 @@ pub(super) fn counted_packets(table: &str, name: &str) -> Option<u64> {
     let request =
         [(OBJ_TABLE, table.as_bytes()), (OBJ_NAME, name.as_bytes()), (OBJ_TYPE, &COUNTER.to_be_bytes())];
     let answer = get(&open()?, libc::NFT_MSG_GETOBJ, libc::NFPROTO_INET, &request)?;
-    let data = find(answer.body().get(PREFIX..)?, OBJ_DATA)?;
-    Some(u64::from_be_bytes(find(data, COUNTER_PACKETS)?.try_into().ok()?))
+    let data = attribute(answer.body().get(PREFIX..)?, OBJ_DATA)?;
+    Some(u64::from_be_bytes(attribute(data, COUNTER_PACKETS)?.try_into().ok()?))
 }
 
 fn open() -> Option<Exchange> {
@@ -61,8 +61,4 @@ fn get(socket: &Exchange, kind: i32, family: i32, attributes: &[(u16, &[u8])]) -
     }
     let kind = (libc::NFNL_SUBSYS_NFTABLES << 8 | kind).try_into().ok()?;
     socket.get(kind, &body).ok()
-}
-
-fn find(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    attributes(bytes).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }

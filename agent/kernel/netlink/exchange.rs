@@ -67,7 +67,7 @@ impl Exchange {
     }
 
     /// Asks for a list, and keeps only the messages whose bodies are `wanted`.
-    pub(super) fn dump_where(&self, kind: u16, body: &[u8], wanted: Filter<'_>) -> io::Result<Vec<Message>> {
+    pub(crate) fn dump_where(&self, kind: u16, body: &[u8], wanted: Filter<'_>) -> io::Result<Vec<Message>> {
         self.repeat(wanted, || self.send(kind, NLM_F_DUMP, body))
     }
 
@@ -156,6 +156,11 @@ pub(crate) fn device_names() -> io::Result<Vec<String>> {
         _ => None,
     };
     Ok(messages.into_iter().filter_map(name).collect())
+}
+
+/// The value of the first attribute of this type in these bytes.
+pub(crate) fn attribute(bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+    attributes(bytes).find_map(|(kind, value)| (kind == wanted).then_some(value))
 }
 
 /// The attributes in these bytes, each with its type.

@@ -5,11 +5,13 @@
 //! | [`reconcile`] | the desired state of the kernel, and the steps from the observed state to it |
 //! | [`tunnel`] | the WireGuard device of an encrypted cluster: its peers, and where they are |
 //! | [`firewall`] | what the host's firewall does to endpoints' packets, and where the agent's rules belong |
+//! | [`egress`] | what becomes of connections to the outside when their way changes |
 //! | [`flows`] | the entries of a node's flow table: their backends, and filters |
 //! | [`traffic`] | the traffic counters of services |
 
 //! | [`attempts`] | what becomes of attempts to connect: figures, lasting harm, and the backends to eject |
 pub mod attempts;
+pub mod egress;
 pub mod firewall;
 pub mod flows;
 pub mod reconcile;

@@ -1,15 +1,18 @@
 //! Floating addresses as the source of what containers send to the outside.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::process::Command;
 
 use anyhow::{Result, ensure};
 use overlay_api::model::Protocol;
+use overlay_api::{ListedService, TraceReport};
 use overlay_harness::client::{Conversation, ExpectedSource, is_closed};
 use overlay_harness::firewall::{enable_ufw, load_nftables};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::traffic::{Ping, tcp_transfer};
 use overlay_harness::{Capture, EchoServer, ExternalNetwork, Lab, Netns, Topology, World, eventually};
 
+use super::connections::{Connection, Fate, expect};
 use super::lan::{CREATE, IPS};
 use super::{Site, others, wait_for_finding, wait_for_holder};
 use crate::steps::{TIMEOUT, create_network, expect_error};
@@ -130,6 +133,75 @@ fn a_partner_sees_one_address_from_a_containers_first_packet_and_across_a_failov
 }
 
 #[test]
+fn a_listening_connection_outlasts_a_drain_and_is_reset_when_its_source_changes() {
+    Lab::run(Topology::of(2), |lab| {
+        let [n1, _] = lab.nodes();
+        let site = Site::start(lab)?;
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        n1.ctl(&CREATE)?;
+        let holder = wait_for_holder(lab, n1, "new", None)?;
+        n1.ctl(&["service", "create", "api", "--network=blue", "--health=none", "--egress=front"])?;
+        let api = lab.attach(holder, "blue", "api1", &["--service", "api"])?;
+        partner.comes_to_serve(&api.netns)?;
+        let mut connections = Connection::all_to_partner(&api.netns, &site.external)?;
+        let mut to_host = [Connection::to_server(Protocol::Tcp, &api.netns, holder.netns(), holder.addr())?];
+
+        n1.ctl(&["node", "update", holder.name(), "--availability", "drain"])?;
+        let next = wait_for_holder(lab, n1, "handed-over", Some(holder))?;
+        // Otherwise the holder would forget them after five idle minutes.
+        eventually("the new holder has picked the idle connections up for good", TIMEOUT, || {
+            let list = ["-L", "-p", "tcp", "--state", "ESTABLISHED", "--reply-dst", IPS[0]];
+            let table = next.netns().output(Command::new("conntrack").args(list))?;
+            ensure!(table.matches("ASSURED").count() == 2, "{table}");
+            Ok(())
+        })?;
+        expect(&mut connections, Fate::GoesOn)?;
+
+        let shown = format!("front ({}) on {}", IPS.join(", "), next.name());
+        let target = format!("{}:{PORT}", site.external.address(false));
+        let traced: TraceReport = n1.ctl_json(&["trace", "api1", &target])?;
+        let listed: Vec<ListedService> = n1.ctl_json(&["service", "ls"])?;
+        ensure!(traced.egress.is_some() && traced.egress == listed[0].egress, "{traced:?} {listed:?}");
+        for text in [n1.ctl(&["service", "ls"])?, n1.ctl(&["trace", "api1", &target])?] {
+            ensure!(text.contains(&shown), "{text}");
+        }
+
+        n1.ctl(&["service", "update", "api", "--egress", "none"])?;
+        connections.retain(|it| it.protocol == Protocol::Tcp && !it.asks);
+        expect(&mut connections, Fate::IsReset)?;
+        expect(&mut to_host, Fate::GoesOn)
+    });
+}
+
+#[test]
+fn doctor_names_the_egress_ports_that_have_run_out() {
+    Lab::run(Topology::of(1), |lab| {
+        let [node] = lab.nodes();
+        let site = Site::start(lab)?;
+        // The largest range between these has 999 ports.
+        let ports = Vec::from_iter((2..=65).map(|thousand| format!("--publish={thousand}000:80/udp")));
+        let create = ["service", "create", "many", "--network=blue"].into_iter();
+        node.ctl(&Vec::from_iter(create.chain(ports.iter().map(String::as_str))))?;
+        node.ctl(&CREATE)?;
+        let app = lab.attach(node, "blue", "app", &LABEL)?;
+        let partner = Partner::start(lab, &site.external, IPS)?;
+        partner.comes_to_serve(&app.netns)?;
+        let server = SocketAddr::new(site.external.address(false), PORT);
+        app.netns.run(|| {
+            for port in 20_000..21_200 {
+                UdpSocket::bind(("0.0.0.0", port))?.send_to(b"?", server)?;
+            }
+            Ok(())
+        })?;
+        eventually("doctor names the address and the server", TIMEOUT, || {
+            let text = String::from_utf8(node.ctl_output(&["doctor"])?.stdout)?;
+            ensure!(text.contains(&format!("egress ports of {} towards {server}/udp", IPS[0])), "{text}");
+            Ok(())
+        })
+    });
+}
+
+#[test]
 fn nothing_leaves_while_the_address_or_the_holders_rules_are_missing() {
     Lab::run(Topology::of(2), |lab| {
         let ([n1, n2], site) = (lab.nodes(), Site::start(lab)?);
@@ -172,7 +244,7 @@ fn a_bridge_is_no_way_past_the_address_but_serves_its_neighbours_and_clients() {
             "address add 172.17.0.3/16 dev bridged\nlink set bridged up\nroute add default via 172.17.0.1\n",
         )?;
         external.route_via("172.17.0.3".parse()?, node)?;
-        node.netns().output(std::process::Command::new("iptables").args([
+        node.netns().output(Command::new("iptables").args([
             "-I",
             "FORWARD",
             "-d",

@@ -1,0 +1,106 @@
+//! The connections that the host translates for endpoints and guests, from the kernel's connection tracking
+//! (linux/netfilter/nfnetlink_conntrack.h).
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr};
+
+use netlink_sys::protocols::NETLINK_NETFILTER;
+use overlay_api::model::{Ports, Protocol};
+use overlay_core::diagnosis::doctor::PortPool;
+
+use crate::firewall::is_node_local;
+use crate::netlink::exchange::{Exchange, attribute};
+
+/// The messages `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
+const GET: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 1;
+const DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
+
+/// A `struct nfgenmsg` for all address families. One precedes the attributes of each message.
+const ALL_FAMILIES: [u8; 4] = [0; 4];
+
+/// Types of attributes: of a connection, of its tuples, and of their two parts.
+const TUPLE_ORIG: u16 = 1;
+const TUPLE_REPLY: u16 = 2;
+const TUPLE_IP: u16 = 1;
+const TUPLE_PROTO: u16 = 2;
+const IP_SRC: [u16; 2] = [1, 3];
+const IP_DST: [u16; 2] = [2, 4];
+const PROTO_NUM: u16 = 1;
+const PROTO_SRC_PORT: u16 = 2;
+
+/// A connection that an endpoint or a guest has opened.
+struct Translated {
+    /// The address that its partner sees.
+    source: IpAddr,
+    protocol: u8,
+    partner: SocketAddr,
+}
+
+/// Makes the host forget the connections that it translates to one of these addresses.
+///
+/// # Errors
+/// The kernel lacks `CONFIG_NF_CT_NETLINK`, or refuses.
+pub fn forget(sources: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let socket = Exchange::open(NETLINK_NETFILTER)?;
+    let is_stale = |body: &[u8]| Translated::read(body).is_some_and(|it| sources.contains(&it.source));
+    for entry in socket.dump_where(GET, &ALL_FAMILIES, &is_stale)? {
+        match socket.command(DELETE, entry.body()) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// How many source ports are in use towards each server.
+///
+/// # Errors
+/// As for [`forget`].
+pub fn ports_in_use() -> io::Result<BTreeMap<PortPool, u64>> {
+    let counts = RefCell::new(BTreeMap::new());
+    // The table may be large, so the filter counts and keeps nothing.
+    let count = |body: &[u8]| {
+        if let Some(pool) = Translated::read(body).and_then(|it| it.pool()) {
+            *counts.borrow_mut().entry(pool).or_default() += 1;
+        }
+        false
+    };
+    Exchange::open(NETLINK_NETFILTER)?.dump_where(GET, &ALL_FAMILIES, &count)?;
+    Ok(counts.into_inner())
+}
+
+impl Translated {
+    fn read(body: &[u8]) -> Option<Self> {
+        let attributes = body.get(ALL_FAMILIES.len()..)?;
+        let sender = address(attribute(attributes, TUPLE_ORIG)?, IP_SRC)?;
+        let reply = attribute(attributes, TUPLE_REPLY)?;
+        let transport = attribute(reply, TUPLE_PROTO)?;
+        let port = attribute(transport, PROTO_SRC_PORT).and_then(|port| port.try_into().ok());
+        let translated = Self {
+            source: address(reply, IP_DST)?,
+            protocol: *attribute(transport, PROTO_NUM)?.first()?,
+            partner: (address(reply, IP_SRC)?, port.map_or(0, u16::from_be_bytes)).into(),
+        };
+        (is_node_local(sender) && translated.source != sender).then_some(translated)
+    }
+
+    fn pool(&self) -> Option<PortPool> {
+        let protocol = match self.protocol {
+            Ports::TCP => Protocol::Tcp,
+            Ports::UDP => Protocol::Udp,
+            _ => return None,
+        };
+        Some(PortPool { source: self.source, protocol, server: self.partner })
+    }
+}
+
+/// An address of a tuple, by the types of its attribute for IPv4 and for IPv6.
+fn address(tuple: &[u8], [v4, v6]: [u16; 2]) -> Option<IpAddr> {
+    let addresses = attribute(tuple, TUPLE_IP)?;
+    match attribute(addresses, v4) {
+        Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+        None => <[u8; 16]>::try_from(attribute(addresses, v6)?).ok().map(IpAddr::from),
+    }
+}

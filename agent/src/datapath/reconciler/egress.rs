@@ -1,0 +1,131 @@
+//! The reconciler's step that keeps connections to the outside from hanging when their way there changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use futures_util::future::join_all;
+use ipnet::IpNet;
+use overlay_api::model::{Attachment, EndpointId};
+use overlay_core::datapath::egress::{self, EgressFilter, EgressPaths, PathChange, Probing, ROUND_INTERVAL};
+use overlayd_kernel::keepalive::EgressConnections;
+use overlayd_kernel::{clock, conntrack};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+use tracing::{debug, warn};
+
+use super::{ReconcileInput, Reconciler};
+
+/// The time after a move in which packets may still come from the former holder.
+const SETTLE_TIME: Duration = Duration::from_millis(50);
+/// How many keepalives a UDP socket gets. Nothing shows whether the new holder was ready for one.
+const UDP_ROUNDS: usize = 5;
+
+/// What the step remembers.
+#[derive(Default)]
+pub(super) struct Egress {
+    paths: EgressPaths,
+    /// The keepalives of each endpoint. They end with its next change.
+    keepalives: BTreeMap<EndpointId, JoinSet<()>>,
+    /// The floating IP addresses that this node holds; `None` before the first pass.
+    held: Option<BTreeSet<IpAddr>>,
+}
+
+impl Reconciler {
+    /// Runs when the data path has the new ways.
+    pub(super) async fn egress(&mut self, input: &ReconcileInput<'_>) -> Result<()> {
+        self.forget_former_guests(input);
+        let ReconcileInput { me, intent, view, attachments, floating, .. } = *input;
+        self.egress.keepalives.retain(|id, _| attachments.contains_key(id));
+        let changes = self.egress.paths.update(attachments, intent, &floating.exits, (me, view));
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let addresses = self.host_addresses().await?.into_keys().map(IpNet::from);
+        let inside = egress::inside(intent, addresses.chain(self.interfaces().await?.bridge_subnets()));
+        let select = |attachment: &Attachment, own: Vec<IpAddr>| {
+            let vni = intent.networks.get(&attachment.endpoint.network).filter(|_| !own.is_empty())?.vni;
+            let filter = EgressFilter::new(attachment, own, Arc::clone(&inside), intent);
+            Some(EgressConnections::new(
+                attachment,
+                attachment.host_ifname(&self.config.veth_prefix),
+                vni,
+                filter,
+            ))
+        };
+        let mut endings = Vec::new();
+        for PathChange { attachment, ended, moved, is_certain } in changes {
+            endings.extend(select(attachment, ended).map(end));
+            let mut tasks = JoinSet::new();
+            if let Some(connections) = select(attachment, moved) {
+                tasks.spawn(logged(keep_tcp(connections.clone(), is_certain)));
+                tasks.spawn(logged(keep_udp(connections)));
+            }
+            self.egress.keepalives.insert(attachment.endpoint.id, tasks);
+        }
+        join_all(endings.into_iter().map(logged)).await;
+        Ok(())
+    }
+
+    /// The host's entries for an address that it has lost become outdated. If the address came back, they would reject the connections'
+    /// packets. If it has changed, they would keep translating to it.
+    fn forget_former_guests(&mut self, input: &ReconcileInput<'_>) {
+        let Some(underlay) = input.underlay else { return };
+        let held = input.floating.held_by(underlay.vtep);
+        let before =
+            self.egress.held.take().unwrap_or_else(|| input.floating.sources.keys().copied().collect());
+        let lost = &before - &held;
+        self.egress.held = Some(held);
+        if lost.is_empty() {
+            return;
+        }
+        let rules_written = self.firewall.prepared();
+        tokio::spawn(async move {
+            rules_written.await;
+            if let Ok(Err(error)) = spawn_blocking(move || conntrack::forget(&lost)).await {
+                warn!(%error, "cannot remove the connections of a floating address; they may hang if it comes back");
+            }
+        });
+    }
+}
+
+/// Lists the connections at once, so that none is hit which is opened after the pass, and resets them in the background.
+async fn end(connections: EgressConnections) -> Result<()> {
+    let probing = Probing::of_ended(connections.tcp().await?.iter().map(|socket| socket.id));
+    tokio::spawn(logged(probe(connections, probing)));
+    Ok(())
+}
+
+async fn keep_tcp(connections: EgressConnections, is_certain: bool) -> Result<()> {
+    sleep(SETTLE_TIME).await;
+    let moved_at = clock::since_boot();
+    let probing =
+        Probing::of_moved(connections.tcp().await?.iter().map(|socket| socket.id), moved_at, is_certain);
+    probe(connections, probing).await
+}
+
+async fn probe(connections: EgressConnections, mut probing: Probing) -> Result<()> {
+    while probing.begin_round() && connections.probe_tcp(&mut probing).await? {
+        sleep(ROUND_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn keep_udp(connections: EgressConnections) -> Result<()> {
+    for _ in 0..UDP_ROUNDS {
+        if !connections.probe_udp().await? {
+            break;
+        }
+        sleep(ROUND_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Such work mostly fails because the container has just stopped.
+async fn logged(work: impl Future<Output = Result<()>>) {
+    if let Err(error) = work.await {
+        debug!(error = format!("{error:#}"), "cannot look after a container's connections to the outside");
+    }
+}

@@ -1,0 +1,112 @@
+//! The way of each endpoint to the outside, and its changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use overlay_api::model::{Attachment, Endpoint, EndpointId, NetnsId, NodeId};
+
+use crate::addresses::{ExitId, wanted_exit};
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
+use crate::datapath::reconcile::floating::ExitEntry;
+
+/// The ways of this node's endpoints, as of the last update.
+#[derive(Debug, Default)]
+pub struct EgressPaths {
+    paths: BTreeMap<EndpointId, Path>,
+    /// The latest [`Path::exit`] that each endpoint has had.
+    exits: BTreeMap<EndpointId, ExitEntry>,
+}
+
+/// What a change means for the connections of one endpoint. An address of the endpoint stands for the connections from it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PathChange<'a> {
+    /// The endpoint.
+    pub attachment: &'a Attachment,
+    /// Partners see another source than before, so these connections cannot go on.
+    pub ended: Vec<IpAddr>,
+    /// These can go on, but the holder may not know them.
+    pub moved: Vec<IpAddr>,
+    /// Whether the address is known to have moved. It is not when an agent starts, or when a silent holder answers again.
+    pub is_certain: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Path {
+    /// The IP addresses of the exit; `None` if the endpoint leaves from its host's address.
+    sources: Option<BTreeSet<IpAddr>>,
+    /// The exit, while its holder answers. One that comes back may have rebooted, and so has lost the connections too.
+    exit: Option<ExitEntry>,
+}
+
+impl EgressPaths {
+    /// Returns what has changed since the last call. An endpoint with an exit counts as moved when it is first seen, because the
+    /// address may have moved while no agent ran.
+    pub fn update<'a>(
+        &mut self,
+        attachments: &'a TypedMap<EndpointId, Attachment>,
+        intent: &Intent,
+        exits: &BTreeMap<ExitId, ExitEntry>,
+        (me, view): (NodeId, &View),
+    ) -> Vec<PathChange<'a>> {
+        let answers = |node| node == me || view.node(node).is_some() && view.presence(node).answers();
+        let mut exits = exits.clone();
+        exits.retain(|_, exit| intent.nodes.values().any(|it| it.addr == exit.holder && answers(it.id)));
+        self.paths.retain(|id, _| attachments.contains_key(id));
+        self.exits.retain(|id, _| attachments.contains_key(id));
+        let mut changes = Vec::new();
+        for container in containers(attachments) {
+            let endpoints = Vec::from_iter(container.iter().map(|it| &it.endpoint));
+            if let Some(path) = Path::of(&endpoints, attachments, intent, &exits) {
+                changes.extend(container.into_iter().filter_map(|attachment| self.set(attachment, &path)));
+            }
+        }
+        changes
+    }
+
+    fn set<'a>(&mut self, attachment: &'a Attachment, path: &Path) -> Option<PathChange<'a>> {
+        let id = attachment.endpoint.id;
+        let is_certain =
+            path.exit.is_some_and(|exit| self.exits.insert(id, exit).is_some_and(|it| it != exit));
+        let before = self.paths.insert(id, path.clone());
+        let before = before.unwrap_or_else(|| Path { exit: None, ..path.clone() });
+        if before == *path {
+            return None;
+        }
+        let (mut moved, ended): (Vec<_>, _) =
+            attachment.endpoint.addresses().partition(|own| before.source(*own) == path.source(*own));
+        moved.retain(|_| path.exit.is_some());
+        Some(PathChange { attachment, ended, moved, is_certain })
+    }
+}
+
+impl Path {
+    /// `None` while Docker has not told the container's labels.
+    fn of(
+        endpoints: &[&Endpoint],
+        attachments: &TypedMap<EndpointId, Attachment>,
+        intent: &Intent,
+        exits: &BTreeMap<ExitId, ExitEntry>,
+    ) -> Option<Self> {
+        let Some(id) = ExitId::of_container(endpoints, attachments, intent) else {
+            return Some(Self { sources: None, exit: None });
+        };
+        let address = intent.egress_address(wanted_exit(endpoints, attachments, intent)?);
+        let sources = address.map(|it| it.ips.clone()).unwrap_or_default();
+        Some(Self { sources: Some(sources), exit: exits.get(&id).copied() })
+    }
+
+    /// [`Path::sources`] for the family of one address.
+    fn source(&self, own: IpAddr) -> Option<Option<&IpAddr>> {
+        Some(self.sources.as_ref()?.iter().find(|ip| ip.is_ipv4() == own.is_ipv4()))
+    }
+}
+
+fn containers(attachments: &TypedMap<EndpointId, Attachment>) -> impl Iterator<Item = Vec<&Attachment>> {
+    let mut by_netns = BTreeMap::<NetnsId, Vec<_>>::new();
+    for attachment in attachments.values().filter(|it| !it.endpoint.is_of_host()) {
+        by_netns.entry(attachment.netns.id).or_default().push(attachment);
+    }
+    by_netns.into_values()
+}
