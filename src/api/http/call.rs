@@ -104,6 +104,13 @@ impl<T: DeserializeOwned, InAgent> Call<Json<T, InAgent>> {
     }
 }
 
+impl<T, InAgent> Call<Json<T, InAgent>> {
+    /// The same request for a client that wants the response as the agent has it, with the fields that `T` cannot get.
+    pub fn in_full(self) -> Call<Json<InAgent>> {
+        Call { method: self.method, target: self.target, body: self.body, response: PhantomData }
+    }
+}
+
 impl<T: DeserializeOwned> Call<JsonLines<T>> {
     /// Reads a line of the response.
     ///

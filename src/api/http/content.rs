@@ -21,7 +21,7 @@ pub enum Empty {}
 impl Content for Empty {}
 
 /// One JSON value. Clients have it as a `T`. The agent has it as an `InAgent`, which is another type only if the JSON also has
-/// a [former](crate::former) form.
+/// a [former](crate::former) form, or [later fields](super::Call::in_full).
 pub struct Json<T, InAgent = T>(PhantomData<(T, InAgent)>);
 
 impl<T, InAgent: JsonSchema> Content for Json<T, InAgent> {

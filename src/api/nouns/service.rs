@@ -15,7 +15,7 @@ use crate::model::{
 
 routes! {
     /// Lists the services.
-    LIST_SERVICES: GET "/v1/services", gives Json<Vec<ServiceRow>>;
+    LIST_SERVICES: GET "/v1/services", gives Json<Vec<ServiceRow>, Vec<ListedService>>;
     /// Creates a service.
     CREATE_SERVICE: POST "/v1/services",
         takes Json<ServiceCreate, ServiceCreateBody>, gives Json<ServiceChanged>;
@@ -119,6 +119,24 @@ pub struct ServiceRow {
     pub backends: usize,
     /// The number of backends that take new flows. An ejected one does not count.
     pub backends_active: usize,
+}
+
+/// A service in the list, with its egress address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ListedService {
+    /// The service, and the numbers of its backends.
+    #[serde(flatten)]
+    pub row: ServiceRow,
+    /// The floating address from which its backends reach the outside, if they have one in common.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<super::EgressAddress>,
+}
+
+impl From<ServiceRow> for ListedService {
+    fn from(row: ServiceRow) -> Self {
+        Self { row, egress: None }
+    }
 }
 
 /// The details of a service.

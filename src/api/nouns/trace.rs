@@ -3,12 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::EgressAddress;
 use crate::http::routes;
 use crate::model::text_enum;
 
 routes! {
     /// Sends one packet, and returns its way. A packet that does not arrive is no error.
-    TRACE: POST "/v1/trace", takes Json<TraceQuery>, gives Json<Trace>;
+    TRACE: POST "/v1/trace", takes Json<TraceQuery>, gives Json<Trace, TraceReport>;
 }
 
 /// Sends one packet, and follows it.
@@ -70,6 +71,24 @@ pub struct Trace {
     pub hint: Option<String>,
     /// The evidence, in the order of the packet's way.
     pub steps: Vec<TraceStep>,
+}
+
+/// What became of a packet, and from which address it was to leave.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct TraceReport {
+    /// The verdict and the steps.
+    #[serde(flatten)]
+    pub trace: Trace,
+    /// The sender's egress address, if the packet needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub egress: Option<EgressAddress>,
+}
+
+impl From<Trace> for TraceReport {
+    fn from(trace: Trace) -> Self {
+        Self { trace, egress: None }
+    }
 }
 
 /// One step of a packet.

@@ -6,13 +6,16 @@ use overlay_api::model::{Attachment, Endpoint, EndpointId, FloatingAddress, IDEN
 use siphasher::sip::SipHasher13;
 
 use crate::cluster::intent::Intent;
-use crate::cluster::typed::{Egress, TypedMap};
+use crate::cluster::typed::{Egress, TrafficOptions, TypedEndpoint, TypedMap};
 
 /// The number by which the data path knows an exit. It is a hash of the name, so a container has it before the address exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ExitId(pub NonZeroU32);
 
 impl ExitId {
+    /// How the MAC addresses begin by which the data path names exits.
+    pub const MAC_PREFIX: [u8; 2] = [0x02, 0x6e];
+
     /// The exit of a floating address.
     pub fn of(address: &FloatingAddress) -> Self {
         Self::named(address.name.as_str())
@@ -47,13 +50,26 @@ pub fn wanted_exit<'a>(
     attachments: &'a TypedMap<EndpointId, Attachment>,
     intent: &'a Intent,
 ) -> Option<&'a Egress> {
-    let services = endpoints.iter().filter_map(|endpoint| {
+    let own = || endpoints.iter().find_map(|endpoint| chosen(&attachments.typed(endpoint.id).traffic));
+    exit_of_services(endpoints, intent).or_else(own)
+}
+
+/// The same for a container on any node.
+pub fn announced_exit(endpoints: &[&Endpoint], intent: &Intent) -> Option<Egress> {
+    let own = || endpoints.iter().find_map(|it| chosen(&TypedEndpoint::of(&it.labels).traffic).cloned());
+    exit_of_services(endpoints, intent).cloned().or_else(own)
+}
+
+fn exit_of_services<'a>(endpoints: &[&Endpoint], intent: &'a Intent) -> Option<&'a Egress> {
+    let mut services = endpoints.iter().filter_map(|endpoint| {
         let member = endpoint.service.as_ref().map(|it| &it.service);
         intent.service_named(member.or(endpoint.declaration().map(|it| &it.service))?)
     });
-    let of_services = services.map(|service| &intent.services.typed(service.id).traffic);
-    let own = endpoints.iter().map(|endpoint| &attachments.typed(endpoint.id).traffic);
-    of_services.chain(own).find_map(|traffic| traffic.egress.as_ref().filter(|egress| !egress.is_off))
+    services.find_map(|service| chosen(&intent.services.typed(service.id).traffic))
+}
+
+fn chosen(traffic: &TrafficOptions) -> Option<&Egress> {
+    traffic.egress.as_ref().filter(|egress| !egress.is_off)
 }
 
 #[cfg(test)]

@@ -35,11 +35,12 @@ Examples:
   overlayctl trace 203.0.113.9 :8080         a client outside, and a published port";
 
 pub(crate) fn run(client: &Client, args: &TraceArgs, out: &mut dyn Write) -> Result<(), Error> {
-    let trace =
-        client.call(routes::TRACE.request(&TraceQuery { from: args.from.clone(), to: args.to.clone() }))?;
+    let query = TraceQuery { from: args.from.clone(), to: args.to.clone() };
+    let whole = client.call(routes::TRACE.request(&query).in_full())?;
+    let trace = &whole.trace;
     let text = match args.format {
-        StatusFormat::Text => report(&trace),
-        StatusFormat::Json => json(&trace)?,
+        StatusFormat::Text => report(trace),
+        StatusFormat::Json => json(&whole)?,
     };
     out.write_all(text.as_bytes())?;
     // The output has the reason.

@@ -105,6 +105,11 @@ impl Reconciler {
         self.firewall.prepared()
     }
 
+    /// What the host's network stack is to do for endpoints.
+    pub fn host_access(&self) -> Option<&HostAccess> {
+        self.firewall.egress().map(|egress| &egress.access)
+    }
+
     /// Waits until there is news about the host's firewall.
     pub async fn firewall_changed(&mut self) {
         self.firewall.changed().await;

@@ -15,7 +15,9 @@ use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
 use overlay_core::config::SizeLimit;
 use overlay_core::containers::names::ResolvConf;
-use overlay_core::diagnosis::doctor::{Depth, Disk, FindingKind, HeldPort, HostObservation, Usage};
+use overlay_core::diagnosis::doctor::{
+    Depth, Disk, FindingKind, HeldPort, HostObservation, Usage, lack_of_ports, may_lack_ports,
+};
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
 use overlayd_kernel::bpf::Observer;
 use overlayd_kernel::firewall;
@@ -28,6 +30,9 @@ use crate::node::state::AgentState;
 
 /// How often a routine asks the host's resolvers, while they answer.
 const RESOLVER_INTERVAL: Duration = Duration::from_secs(120);
+
+/// How long an observation waits for the table of connections.
+const CONNTRACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Observes the host.
 pub(super) struct Host {
@@ -65,6 +70,7 @@ impl Host {
         HostObservation {
             disk,
             conntrack,
+            egress_ports: egress_ports(state, conntrack, before, depth).await,
             held_ports,
             closed_ports: closed_ports.unwrap_or_default(),
             overlaps: self.overlaps(state, before, depth).await.unwrap_or_default(),
@@ -138,6 +144,24 @@ fn conntrack() -> Option<Usage> {
         fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok()
     };
     Some(Usage { used: read("count")?, size: read("max")? })
+}
+
+/// The table of connections may be large, so a routine reads it only while ports are short.
+async fn egress_ports(
+    state: &AgentState,
+    table: Option<Usage>,
+    before: &Report,
+    depth: Depth,
+) -> Option<Symptom> {
+    let were_short =
+        before.symptoms.iter().any(|symptom| FindingKind::EgressPortsExhausted.is(&symptom.kind));
+    let access = state.local.host_access.as_ref().filter(|_| were_short || depth == Depth::Thorough)?;
+    if !may_lack_ports(table?.used, access) {
+        return None;
+    }
+    let reading = tokio::task::spawn_blocking(overlayd_kernel::conntrack::ports_in_use);
+    let in_use = tokio::time::timeout(CONNTRACK_TIMEOUT, reading).await.ok()?.ok()?.ok()?;
+    lack_of_ports(&in_use, access)
 }
 
 fn held_ports(intent: &Intent, state: &AgentState) -> Vec<HeldPort> {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use overlay_api::model::NodeId;
-use overlay_api::{ApiError, Trace, TraceQuery};
+use overlay_api::{ApiError, TraceQuery, TraceReport};
 use overlay_core::diagnosis::events::Roster;
 use overlay_core::diagnosis::trace::{Path, Plan, Report, Sender, Sent, Sightings, Target};
 use overlay_core::services::lb::BackendSlot;
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     state: &AgentState,
     query: &TraceQuery,
     backend: Option<BackendSlot>,
-) -> Result<Trace, ApiError> {
+) -> Result<TraceReport, ApiError> {
     let member = state.member.as_ref().ok_or_else(not_member)?;
     let target: Target = query.to.parse()?;
     let (intent, snapshot) = (member.intent(), member.snapshot());
@@ -64,7 +64,7 @@ pub(crate) async fn run(
             ask(member, node, TRACE_LOOK_UP, LookUpRequest { endpoint, name: name.to_owned() }).await;
         match report.look_up(node, name, lookup) {
             Ok(found) => address = Some(found),
-            Err(trace) => return Ok(trace),
+            Err(trace) => return Ok(trace.into()),
         }
     }
     let plan = report.plan(&target, address, rand::random())?;
@@ -76,10 +76,13 @@ pub(crate) async fn run(
     let questions =
         path.suspects().into_iter().map(|(node, endpoint)| (endpoint, node, InspectRequest { endpoint }));
     let inspections = ask_all(member, TRACE_INSPECT, questions.collect()).await;
+    let egress = report.find_egress(&path);
     if let Some((node, address)) = report.way_out(&path) {
         report.dead_end = ask(member, node, TRACE_WAY_OUT, WayOutRequest { address }).await.ok().flatten();
     }
-    Ok(report.conclude(&path, &inspections))
+    let mut whole = TraceReport::from(report.conclude(&path, &inspections));
+    whole.egress = egress;
+    Ok(whole)
 }
 
 async fn send_and_watch(member: &MemberHandle, plan: &Plan<'_>) -> (Result<Sent, String>, Sightings) {

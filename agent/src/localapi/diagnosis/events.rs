@@ -2,7 +2,7 @@
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream};
-use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, Trace, TraceQuery};
+use overlay_api::{ApiError, ErrorCode, Event, EventKind, EventQuery, TraceQuery, TraceReport};
 use overlay_core::diagnosis::events::{Filter, Roster};
 use overlayd_kernel::clock;
 
@@ -10,7 +10,7 @@ use crate::datapath::events::{Outlet, peers};
 use crate::diagnosis::trace;
 use crate::localapi::Context;
 
-pub(crate) async fn trace(context: Context, query: TraceQuery) -> Result<Trace, ApiError> {
+pub(crate) async fn trace(context: Context, query: TraceQuery) -> Result<TraceReport, ApiError> {
     trace::run(&context.events, &context.state(), &query, None).await
 }
 

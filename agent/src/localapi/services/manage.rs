@@ -5,8 +5,9 @@ use overlay_api::former::{ServiceBody, ServiceCreateBody, ServiceUpdateBody};
 use overlay_api::model::{Labels, NetworkId, Node, Publish, Service, ServiceId};
 use overlay_api::{
     ApiError, BackendUpdate, ConfirmRequest, ConfirmResponse, EndpointRow, ErrorCode, IntentVersion,
-    ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
+    ListedService, ServiceChanged, ServiceCreate, ServiceDetail, ServiceRow, ServiceUpdate, UnconfirmedNode,
 };
+use overlay_core::addresses::{describe_egress, egress_of_service};
 use overlay_core::cluster::intent::{self, Command, CreateService, Intent, Reply, ServiceChange, apply};
 use overlay_core::cluster::typed::TypedService;
 use overlay_core::containers::attach;
@@ -23,7 +24,7 @@ use crate::localapi::containers::{declared, endpoints, ports};
 use crate::localapi::{Context, consistency};
 use crate::node::state::MemberHandle;
 
-pub(crate) async fn list(context: Context) -> Result<Vec<ServiceRow>, ApiError> {
+pub(crate) async fn list(context: Context) -> Result<Vec<ListedService>, ApiError> {
     let member = context.member()?;
     let (intent, rows) = (member.intent(), endpoints::rows(&context, &member));
     let members = members(&intent, &rows);
@@ -31,14 +32,18 @@ pub(crate) async fn list(context: Context) -> Result<Vec<ServiceRow>, ApiError> 
     let row = |service: &Service| {
         let backends = backends::rows(&intent, &snapshot.view, &rows, service);
         let active = backends.iter().filter(|backend| backend.is_serving()).count();
-        ServiceRow {
+        let mut listed = ListedService::from(ServiceRow {
             service: members.as_declared(service),
             backends: backends.len(),
             backends_active: active,
-        }
+        });
+        let endpoints = rows.iter().map(|row| &row.endpoint).filter(|it| service.is_backend(it));
+        let egress = egress_of_service(service, endpoints, &intent);
+        listed.egress = egress.map(|egress| describe_egress(&egress, &intent, &snapshot.view));
+        listed
     };
     let mut services: Vec<_> = intent.services.values().map(row).collect();
-    services.sort_by(|one, other| one.service.name.cmp(&other.service.name));
+    services.sort_by(|one, other| one.row.service.name.cmp(&other.row.service.name));
     Ok(services)
 }
 

@@ -29,6 +29,8 @@ pub struct HostObservation {
     pub failed_lookups: Option<Symptom>,
     /// The kernel's table of tracked connections.
     pub conntrack: Option<Usage>,
+    /// The symptom of source ports that run out for containers' connections to the outside.
+    pub egress_ports: Option<Symptom>,
     /// How many flows a full table has evicted or refused since the last observation.
     pub lost_flows: u64,
     /// The host's Docker.
@@ -102,6 +104,7 @@ impl HostObservation {
             // A resolver on the host or in its LAN may have lost the same way out.
             self.failed_lookups.clone().filter(|_| self.surroundings.dead_ends[0].is_none()),
             self.conntrack(),
+            self.egress_ports.clone(),
             self.flow_table(),
             self.docker(),
             self.tables(),

@@ -12,9 +12,11 @@
 //! | `plan` | the packet, and the nodes that may see it |
 //! | `listeners` | whether a program listens where the packet arrives |
 //! | `path` | the packet's way, from the events of the nodes |
+//! | `egress` | the floating address from which it is to leave |
 //! | `policy` | the policy that stops the packet or its name |
 //! | `verdict` | why the way ends where it does |
 
+mod egress;
 mod evidence;
 mod listeners;
 mod name;

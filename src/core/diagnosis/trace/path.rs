@@ -9,6 +9,7 @@ use overlay_api::model::{EndpointId, NodeId};
 
 use super::evidence::{ProbeSource, Sent, Sightings};
 use super::plan::{Goal, Plan};
+use crate::addresses::ExitId;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, Roster, tcp};
 
@@ -57,6 +58,8 @@ pub(super) enum End<'a> {
     Answered,
     /// The packet has left the overlay.
     Left,
+    /// The packet has gone to the holder of its sender's exit.
+    ToHolder,
     /// The node's programs have not taken it for a packet to a published port.
     Passed,
     /// The node has not seen it, although this one has sent it there through the tunnel.
@@ -216,6 +219,10 @@ impl<'a, 'e> Walk<'a, 'e> {
                 return Next::End(End::Dropped { reason: reason.clone(), meaning: meaning.clone() });
             }
             Fate::Passed => return Next::End(End::Passed),
+            Fate::ToHost(left) if left.source_mac.starts_with(&ExitId::MAC_PREFIX) => {
+                add(TraceStage::Node, format!("{hostname} hands {it} to the holder of the egress address"));
+                return Next::End(End::ToHolder);
+            }
             Fate::ToHost(_) => {
                 add(TraceStage::Node, format!("{hostname} hands {it} to the host, which routes it"));
                 return match self.plan.goal {

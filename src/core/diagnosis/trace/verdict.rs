@@ -44,6 +44,9 @@ impl Report<'_> {
         self.step(TraceStage::Send, plan.node, Some(std::time::Duration::ZERO), message);
         self.hops(path, &path.request);
         let node = path.request.node;
+        if let Some(fault) = self.egress_step(path) {
+            return self.fail(TraceStage::Node, node, fault);
+        }
         if let End::Delivered(receiver, at) = path.request.end {
             return self.after_delivery(path, sent, (receiver, at), inspections);
         }
@@ -109,7 +112,7 @@ impl Report<'_> {
     pub fn way_out(&self, path: &Path<'_>) -> Option<(NodeId, IpAddr)> {
         match (path.plan.source, path.plan.goal) {
             (ProbeSource::Client(client), _) => Some((path.reply.as_ref()?.node, client)),
-            (_, Goal::Outside) => Some((path.plan.node, path.plan.probe.to.ip())),
+            (_, Goal::Outside) => Some((self.last_node(path.plan), path.plan.probe.to.ip())),
             _ => None,
         }
     }
@@ -227,11 +230,12 @@ impl Report<'_> {
 
     /// The end of a packet that nobody could follow to its destination.
     fn unanswered(&mut self, plan: &Plan<'_>, sent: &Sent) -> Trace {
-        let (to, hostname) = (plan.probe.to, self.hostname(plan.node));
+        let last = self.last_node(plan);
+        let (to, hostname) = (plan.probe.to, self.hostname(last));
         let networks = self.sender.networks(self.roster);
         let is_isolated = !networks.is_empty() && networks.iter().all(|network| network.options.internal);
-        if let Some(fault) = self.dead_end(plan.node).filter(|_| !is_isolated) {
-            return self.fail(TraceStage::Node, plan.node, fault);
+        if let Some(fault) = self.dead_end(last).filter(|_| !is_isolated) {
+            return self.fail(TraceStage::Node, last, fault);
         }
         let hint = match plan.goal {
             Goal::Outside | Goal::Node(..) if is_isolated => {

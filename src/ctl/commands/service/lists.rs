@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use overlay_api::model::{EndpointMode, Name, Publish, PublishMode, Seconds};
-use overlay_api::{BackendRow, BackendState, ServiceDetail, ServiceRow, routes};
+use overlay_api::{BackendRow, BackendState, EgressAddress, ListedService, ServiceDetail, routes};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -24,37 +24,37 @@ Examples:
 /// A service as filters see it.
 #[derive(Debug)]
 pub(crate) struct ServiceInNetworks {
-    row: ServiceRow,
+    listed: ListedService,
     network_names: Vec<Name>,
 }
 
 impl Filtered for ServiceInNetworks {
     const KEYS: &[Key<Self>] = &[
-        Key("id", Start, |it| texts([it.row.service.id])),
-        Key("name", Part, |it| texts([&it.row.service.name])),
+        Key("id", Start, |it| texts([it.listed.row.service.id])),
+        Key("name", Part, |it| texts([&it.listed.row.service.name])),
         Key("network", Whole, |it| {
-            let ids = it.row.service.networks.iter().flat_map(|id| [id.to_string(), id.short()]);
+            let ids = it.listed.row.service.networks.iter().flat_map(|id| [id.to_string(), id.short()]);
             ids.chain(texts(&it.network_names)).collect()
         }),
-        Key("mode", Word(EndpointMode::VALUES), |it| texts([it.row.service.options.endpoint_mode])),
+        Key("mode", Word(EndpointMode::VALUES), |it| texts([it.listed.row.service.options.endpoint_mode])),
         Key("port", Whole, |it| {
-            let ranges = it.row.service.publish.iter().map(Publish::published);
+            let ranges = it.listed.row.service.publish.iter().map(Publish::published);
             texts(ranges.flat_map(|range| range.first()..=range.last()))
         }),
-        Key("label", Label, |it| labels(&it.row.service.labels)),
+        Key("label", Label, |it| labels(&it.listed.row.service.labels)),
     ];
 }
 
-fn select(client: &Client, filters: &Filters<ServiceInNetworks>) -> Result<Vec<ServiceRow>, Error> {
-    let rows = client.call(routes::LIST_SERVICES.request())?;
+fn select(client: &Client, filters: &Filters<ServiceInNetworks>) -> Result<Vec<ListedService>, Error> {
+    let rows = client.call(routes::LIST_SERVICES.request().in_full())?;
     // The list has only the ids of the networks.
     let networks =
         filters.have("network").then(|| client.call(routes::LIST_NETWORKS.request())).transpose()?;
-    let services = rows.into_iter().map(|row| {
-        let own = networks.iter().flatten().filter(|network| row.service.networks.contains(&network.id));
-        ServiceInNetworks { network_names: own.map(|network| network.name.clone()).collect(), row }
+    let services = rows.into_iter().map(|listed| {
+        let own = networks.iter().flatten().filter(|it| listed.row.service.networks.contains(&it.id));
+        ServiceInNetworks { network_names: own.map(|network| network.name.clone()).collect(), listed }
     });
-    Ok(filters.select(services).into_iter().map(|service| service.row).collect())
+    Ok(filters.select(services).into_iter().map(|service| service.listed).collect())
 }
 
 pub(super) fn ls(
@@ -66,25 +66,34 @@ pub(super) fn ls(
     args.show(client, out, progress, || Ok(services(&select(client, &args.filters)?, args.list)?))
 }
 
-/// `service ls`.
-pub(in crate::commands) fn services(services: &[ServiceRow], list: ListArgs) -> io::Result<String> {
-    let titles = ["ID", "NAME", "MODE", "BACKENDS", "PORTS"];
-    listing(
-        services,
-        list,
-        titles,
-        |row| row.service.id.to_string(),
-        |row, id| {
-            let ports: Vec<String> = row.service.publish.iter().map(ports).collect();
-            [
-                id,
-                row.service.name.to_string(),
-                row.service.options.endpoint_mode.to_string(),
-                format!("{}/{}", row.backends_active, row.backends),
-                ports.join(", "),
-            ]
-        },
-    )
+/// `service ls`. The column of the egress addresses is there only if a service has one.
+pub(in crate::commands) fn services(services: &[ListedService], list: ListArgs) -> io::Result<String> {
+    let id = |it: &ListedService| it.row.service.id.to_string();
+    if services.iter().all(|it| it.egress.is_none()) {
+        return listing(services, list, ["ID", "NAME", "MODE", "BACKENDS", "PORTS"], id, service_cells);
+    }
+    listing(services, list, ["ID", "NAME", "MODE", "BACKENDS", "PORTS", "EGRESS"], id, |it, id| {
+        let [id, name, mode, backends, ports] = service_cells(it, id);
+        [
+            id,
+            name,
+            mode,
+            backends,
+            ports,
+            it.egress.as_ref().map(EgressAddress::to_string).unwrap_or_default(),
+        ]
+    })
+}
+
+fn service_cells(ListedService { row, .. }: &ListedService, id: String) -> [String; 5] {
+    let ports: Vec<String> = row.service.publish.iter().map(ports).collect();
+    [
+        id,
+        row.service.name.to_string(),
+        row.service.options.endpoint_mode.to_string(),
+        format!("{}/{}", row.backends_active, row.backends),
+        ports.join(", "),
+    ]
 }
 
 /// A published port in Docker's format. In host mode, `host` takes the place of `*`, as the port is not open on every
@@ -238,7 +247,7 @@ impl Inspected for ServiceInNetworks {
     type Detail = ServiceDetail;
 
     fn ids(client: &Client, filters: &Filters<Self>) -> Result<Vec<String>, Error> {
-        Ok(texts(select(client, filters)?.iter().map(|row| row.service.id)))
+        Ok(texts(select(client, filters)?.iter().map(|it| it.row.service.id)))
     }
 
     fn inspect(client: &Client, reference: &str) -> Result<(String, ServiceDetail), Error> {
