@@ -12,13 +12,8 @@ const MAX_HEADERS: usize = 6;
 
 /// The length of the fragment header (section 4.5).
 pub const FRAGMENT_LEN: usize = 8;
-
-/// Reads the fragment header at an offset: the protocol behind it, and the bytes of payload in the earlier fragments.
-#[inline(always)]
-pub fn read_fragment(ctx: &TcContext, at: usize) -> Option<(u8, u16)> {
-    let [protocol, _, high, low] = skb::load(ctx, at).ok()?;
-    Some((protocol, u16::from_be_bytes([high, low]) & 0xfff8))
-}
+/// The bits of its second 16-bit word that count the bytes of payload in the earlier fragments.
+pub const FRAGMENT_OFFSET: u16 = 0xfff8;
 
 /// The header behind the extension headers.
 pub struct UpperLayer {
@@ -65,10 +60,10 @@ pub fn follow<const START: usize>(
         }
         let Ok([next, length, high, low]) = skb::load(ctx, at) else { return Ok(None) };
         if protocol == ip::protocol::FRAGMENT {
-            if u16::from_be_bytes([high, low]) & 0xfff8 != 0 {
+            if u16::from_be_bytes([high, low]) & FRAGMENT_OFFSET != 0 {
                 return Ok(None);
             }
-            at += 8;
+            at += FRAGMENT_LEN;
         } else {
             at += (usize::from(length) + 1) * 8;
         }

@@ -36,7 +36,10 @@ pub fn read(ctx: &TcContext, packet: &mut PacketContext) -> bool {
     to.at = at + quoted.length();
     // No router fragments an IPv6 fragment further, so its sender has to learn the path's MTU.
     if !quoted.is_v4() && to.protocol == ip::protocol::FRAGMENT {
-        let Some((protocol, 0)) = extension::read_fragment(ctx, to.at) else { return false };
+        let Ok([protocol, _, high, low]) = skb::load(ctx, to.at) else { return false };
+        if u16::from_be_bytes([high, low]) & extension::FRAGMENT_OFFSET != 0 {
+            return false;
+        }
         to.protocol = protocol;
         to.at += extension::FRAGMENT_LEN;
     }

@@ -146,8 +146,8 @@ fn earlier_fragments(ctx: &TcContext, header: &ip::Header, offset: usize) -> usi
     if header.is_v4() {
         return header.length() + header.fragment_offset();
     }
-    let fragment = extension::read_fragment(ctx, offset + ethernet::LEN + ip::V6_LEN);
-    fragment.map_or(0, |(_, earlier)| ip::V6_LEN + extension::FRAGMENT_LEN + usize::from(earlier))
+    let word = skb::load(ctx, offset + ethernet::LEN + ip::V6_LEN + 2).map_or(0, u16::from_be_bytes);
+    ip::V6_LEN + extension::FRAGMENT_LEN + usize::from(word & extension::FRAGMENT_OFFSET)
 }
 
 #[inline(never)]

@@ -1,4 +1,4 @@
-//! Nodes whose addresses are on a VPN. `worlds.rs` checks all kinds of traffic there.
+//! Nodes whose addresses are on a VPN. `worlds` checks all kinds of traffic there.
 
 #[cfg(feature = "long")]
 mod long;
