@@ -247,8 +247,7 @@ impl Tended {
         advertisement.is_exit = is_exit_here;
         if let Some(test) = &mut advertisement.self_test {
             test.lost_routes = routes.lost(&self.address.ips);
-            test.card = card;
-            test.is_sure_of_lan = self.lan_test.is_sure();
+            self.lan_test.report(card, test);
         }
         // A holder whose agent has just started would seem to hand over.
         let is_informed = situation.is_settled || !is_holder;

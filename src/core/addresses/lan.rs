@@ -12,7 +12,7 @@ use overlay_api::model::NodeId;
 
 use super::circle::{Circle, Fellow};
 use super::fitness::TestResult;
-use crate::cluster::facts::{Card, Obstacle};
+use crate::cluster::facts::{Card, Obstacle, SelfTest};
 
 /// How many other candidates a node asks at most.
 const MAX_ASKED: usize = 8;
@@ -87,9 +87,11 @@ impl LanTest {
         }
     }
 
-    /// Whether this node has proof that it is on the address's LAN.
-    pub fn is_sure(&self) -> bool {
-        self.place == Place::Sure
+    /// Adds the result to what this node tells the others.
+    pub fn report(&self, card: Option<Card>, test: &mut SelfTest) {
+        test.card = card;
+        test.is_sure_of_lan = self.place == Place::Sure;
+        test.guesses_lan = self.place == Place::Unopposed;
     }
 
     /// The cards that this node should keep asking.

@@ -65,8 +65,11 @@ impl Election {
         let Situation { me, circle, fitness, announce, is_settled, .. } = *situation;
         let serves = self.is_holder(me) && (self.announces || self.seen.silenced_at.is_some());
         let is_backed = 2 * situation.backers() >= circle.witnesses().len();
-        let is_fitter =
-            circle.without(me).any(|it| it.node.id == claim.holder && fitness.exceeds(&it.fitness));
+        let Some(rival) = circle.without(me).find(|it| it.node.id == claim.holder) else { return false };
+        // A node that has started while it was cut off may be on another LAN.
+        let may_be_astray =
+            claim.reason != MoveReason::HandedOver && rival.self_test().is_some_and(|it| it.guesses_lan);
+        let is_fitter = fitness.exceeds(&rival.fitness) || may_be_astray && fitness.is_fit();
         announce == Announcement::Arp && is_settled && serves && is_backed && is_fitter
     }
 

@@ -107,8 +107,7 @@ impl Agent {
         election.step(&situation);
         let mut advertisement = election.advertisement(&situation);
         if let Some(test) = &mut advertisement.self_test {
-            test.card = lan.map(|lan| lan.card);
-            test.is_sure_of_lan = lan_test.is_sure();
+            lan_test.report(lan.map(|lan| lan.card), test);
         }
         (advertisement, election.take_calls())
     }

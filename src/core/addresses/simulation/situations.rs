@@ -151,6 +151,17 @@ fn a_user_moves_an_address_to_a_node_of_either_version() {
 }
 
 #[test]
+fn a_node_at_home_that_starts_while_it_is_cut_off_takes_nothing_from_the_office() {
+    for is_anchored in [false, true] {
+        let mut cluster = Cluster::new(World { at_home: 1, is_anchored, ..World::of(2, Arp, 1) });
+        cluster.run_with(&[Fault::PowerCut(1)], 10);
+        cluster.run_with(&[Fault::CutOff(1)], 100);
+        cluster.run_with(&[], 100);
+        assert!(cluster.works() && cluster.harms.is_empty(), "{:?}", cluster.harms);
+    }
+}
+
+#[test]
 fn nodes_at_home_get_no_address_of_the_office_even_if_that_fails() {
     for (size, at_home) in [(2, 1), (3, 1), (3, 2), (4, 2), (5, 2)] {
         for is_anchored in [false, true] {

@@ -26,6 +26,8 @@ pub struct SelfTest {
     pub card: Option<Card>,
     /// Whether it has proof that this card is on the address's LAN.
     pub is_sure_of_lan: bool,
+    /// Whether it takes its LAN for the address's only because nothing speaks against that.
+    pub guesses_lan: bool,
     /// How its hook fares.
     pub hook: HookReport,
 }
