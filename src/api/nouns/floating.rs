@@ -44,6 +44,9 @@ pub struct FloatingRow {
     /// What is wrong with it, or would be if its node failed, one line each.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Whether a drained node still announces it, although another node should take it.
+    #[serde(default)]
+    pub is_leaving: bool,
 }
 
 /// Changes a floating address. Removals come before additions, and fields that are left out do not change.
@@ -92,6 +95,7 @@ impl From<FloatingAddress> for FloatingRow {
             obstacles: BTreeMap::new(),
             rival: None,
             warnings: Vec::new(),
+            is_leaving: false,
         }
     }
 }

@@ -50,6 +50,7 @@ pub struct LanInput<'a> {
 pub struct LanTest {
     place: Place,
     neighbours: Vec<Neighbour>,
+    unheard_holder: Option<NodeId>,
     /// Until when it waits for nodes that have not said anything yet.
     waits_until: Option<Duration>,
 }
@@ -90,6 +91,7 @@ impl LanTest {
     /// Adds the result to what this node tells the others.
     pub fn report(&self, card: Option<Card>, test: &mut SelfTest) {
         test.card = card;
+        test.unheard_holder = self.unheard_holder;
         test.is_sure_of_lan = self.place == Place::Sure;
         test.guesses_lan = self.place == Place::Unopposed;
     }
@@ -107,6 +109,7 @@ impl LanTest {
     /// Decides anew.
     pub fn step(&mut self, input: &LanInput<'_>) {
         self.neighbours.clear();
+        self.unheard_holder = None;
         let Some(me) = input.circle.get(input.me).filter(|me| me.is_candidate) else { return };
         if input.card.net.contains(&me.node.addr) {
             self.place = Place::Sure;
@@ -122,6 +125,9 @@ impl LanTest {
         };
         let references = Vec::from_iter(others.into_iter().take(MAX_ASKED).map(reference));
         self.place = self.proven(me, &references).unwrap_or_else(|| self.presumed(&references, input));
+        let is_silent =
+            |node| references.iter().any(|it| it.fellow.node.id == node && it.answer == Some(TestResult::No));
+        self.unheard_holder = input.holder.filter(|holder| self.is_inside() && is_silent(*holder));
     }
 
     fn ask(&mut self, fellow: &Fellow<'_>, is_anchor: bool, input: &LanInput<'_>) -> Option<TestResult> {

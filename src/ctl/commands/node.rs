@@ -11,7 +11,7 @@ use overlay_api::{
     ShutdownPrepared, routes,
 };
 
-use super::wait::{WaitArgs, wait_for_nodes};
+use super::wait::{WaitArgs, wait_for_handover, wait_for_nodes};
 use super::{for_each, warn_of_ignored};
 use crate::client::Client;
 use crate::error::Error;
@@ -267,6 +267,9 @@ fn update(
         warn_of_ignored(client, progress)?;
     }
     wait_for_nodes(client, changed, args.wait, progress)?;
+    if request.availability == Some(Availability::Drain) {
+        wait_for_handover(client, &args.node, args.wait, progress)?;
+    }
     Ok(writeln!(out, "{}", args.node)?)
 }
 

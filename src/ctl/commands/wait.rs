@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use overlay_api::model::Seconds;
-use overlay_api::{ConfirmRequest, IntentVersion, routes};
+use overlay_api::{ApiError, ConfirmRequest, ErrorCode, IntentVersion, routes};
 
+use super::address;
 use crate::client::Client;
 use crate::error::Error;
+use crate::output::warn;
 use crate::parse;
 
 /// How long the agent may wait for confirmations before it responds. Between two requests, the progress is printed.
@@ -46,6 +48,35 @@ pub(super) fn wait_for_latest(
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
     if args.wait { confirm_latest(client, args.timeout, progress) } else { Ok(()) }
+}
+
+/// With `--wait`, waits until a drained node has handed over the floating addresses that another node should take.
+pub(super) fn wait_for_handover(
+    client: &Client,
+    node: &str,
+    args: WaitArgs,
+    progress: &mut dyn Write,
+) -> Result<(), Error> {
+    if !args.wait || address::all(client)?.is_empty() {
+        return Ok(());
+    }
+    let hostname = client.call(routes::INSPECT_NODE.request(node))?.row.hostname;
+    let start = Instant::now();
+    loop {
+        let mut held = address::all(client)?;
+        held.retain(|row| row.nodes.contains(&hostname));
+        let still_has = |name| format!("{hostname} still has the floating address {name}");
+        let Some(leaving) = held.iter().find(|row| row.is_leaving) else {
+            return warn(&Vec::from_iter(held.iter().map(|row| still_has(&row.address.name))), progress);
+        };
+        if start.elapsed() >= args.timeout {
+            let error = ApiError::new(ErrorCode::Unavailable, still_has(&leaving.address.name));
+            return Err(error
+                .hint("keep the host running; `overlayctl address ls` says what the other nodes lack")
+                .into());
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Calls [`confirm`] for all changes that this node has.

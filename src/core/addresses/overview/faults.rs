@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Announcement, Endpoint, FloatingAddress};
+use overlay_api::model::{Announcement, Availability, Endpoint, FloatingAddress};
 use overlay_api::text::list;
 
 use super::{MAX_CAUSES, NOTABLE_FAILURES, Overview};
@@ -51,7 +51,7 @@ impl AddressFaultKind {
     pub fn summary(self, what: &str) -> String {
         match self {
             Self::Unannounced => format!("no node announces {what}"),
-            Self::Broken | Self::Impaired => format!("{what} is on a node where not all works"),
+            Self::Broken | Self::Impaired => format!("{what} is on a node where it may not work"),
             Self::WithoutStandby => format!("no other node could take over {what}"),
         }
     }
@@ -61,6 +61,10 @@ impl<'a> Overview<'a> {
     /// What is wrong, the worst first.
     pub fn faults(&self) -> Vec<AddressFault> {
         if self.announcers().next().is_none() {
+            // A rival silences the holder for seconds at a time, and is a fault of its own.
+            if self.rival().is_some() {
+                return Vec::new();
+            }
             let mut causes = self.handicaps(self.candidates());
             causes.extend(unmet_constraints(self.address, self.intent));
             return vec![AddressFault { kind: AddressFaultKind::Unannounced, causes }];
@@ -92,12 +96,25 @@ impl<'a> Overview<'a> {
             if is_cut_off || lacks.contains(&Ability::RouteV4) {
                 fault.kind = AddressFaultKind::Broken;
             }
+            let is_drained = holder.node.availability == Availability::Drain && self.intent.nodes.len() > 1;
+            let obstacle = obstacle.or(is_drained.then_some(Obstacle::Drained));
             let hook = (holder.hook().failures >= NOTABLE_FAILURES).then_some(Obstacle::HookFails);
             let texts =
                 obstacle.iter().chain(&hook).map(ToString::to_string).chain(lacks.iter().map(Ability::lack));
             fault.causes.extend(texts.map(|text| format!("{} {text}", holder.node.hostname)));
+            fault.causes.extend(self.split_from(holder));
         }
         (!fault.causes.is_empty()).then_some(fault)
+    }
+
+    /// Without a router or a third node on the LAN, nothing tells which of two nodes is cut off.
+    fn split_from(&self, holder: &Fellow<'_>) -> Option<String> {
+        let misses_it = |test: &SelfTest| test.unheard_holder == Some(holder.node.id);
+        let other = self.candidates().find(|it| it.is_able() && it.self_test().is_some_and(misses_it))?;
+        Some(format!(
+            "{} no longer hears {} on the address's LAN, so one of them is cut off there",
+            other.node.hostname, holder.node.hostname
+        ))
     }
 
     /// A host that has never had a default route may well serve only its LAN, unless containers leave from the address.
@@ -145,5 +162,62 @@ impl<'a> Overview<'a> {
             return None;
         };
         Some(AddressFault { kind: AddressFaultKind::WithoutStandby, causes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_api::FloatingRow;
+    use overlay_api::model::{MoveReason, Name};
+
+    use super::*;
+    use crate::addresses::{key, overview};
+    use crate::cluster::facts::{Advertisement, Claim, View};
+    use crate::fixtures::{cluster, fact, node_id};
+
+    /// The first of two nodes has the address, until `change` alters the intent or their advertisements.
+    fn row_with(change: impl FnOnce(&mut Intent, &mut [Advertisement; 2])) -> FloatingRow {
+        let address = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 50].into()], Announcement::Arp);
+        let claim = Some(Claim { term: 1, holder: node_id(1), reason: MoveReason::New, since: 0 });
+        let standby =
+            Advertisement { claim, self_test: Some(SelfTest::default()), ..Advertisement::default() };
+        let mut advertisements = [Advertisement { announces: true, ..standby.clone() }, standby];
+        let mut intent = cluster(2);
+        change(&mut intent, &mut advertisements);
+        let mut view = View::default();
+        for (n, advertisement) in (1..).zip(advertisements) {
+            let mut fact = fact(n, 1500);
+            fact.advertisements.insert(key(&address), advertisement);
+            view.node_view_mut(node_id(n)).fact = Some(fact);
+        }
+        overview(&address, &intent, &view)
+    }
+
+    #[test]
+    fn users_hear_of_a_split_lan_a_drained_holder_and_a_rival() {
+        let says = |row: &FloatingRow, text| matches!(&row.warnings[..], [only] if only.contains(text));
+        let sound = row_with(|_, _| {});
+        assert!(sound.warnings.is_empty() && !sound.is_leaving, "{sound:?}");
+
+        let split =
+            row_with(|_, [_, standby]| standby.self_test.as_mut().unwrap().unheard_holder = Some(node_id(1)));
+        assert!(says(&split, "host-2 no longer hears host-1"), "{split:?}");
+
+        let drain = |intent: &mut Intent| {
+            intent.nodes.get_mut(&node_id(1)).unwrap().availability = Availability::Drain
+        };
+        let drained = row_with(|intent, _| drain(intent));
+        assert!(says(&drained, "host-1 is drained") && drained.is_leaving, "{drained:?}");
+        let last = row_with(|intent, [_, standby]| {
+            drain(intent);
+            standby.obstacle = Some(Obstacle::NoLink);
+        });
+        assert!(!last.is_leaving);
+
+        let silenced = row_with(|_, [holder, _]| {
+            holder.announces = false;
+            holder.rival = Some([2; 6]);
+        });
+        assert!(says(&silenced, "another machine answers for front"), "{silenced:?}");
     }
 }

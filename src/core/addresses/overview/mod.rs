@@ -9,7 +9,7 @@ mod faults;
 mod moving;
 
 use overlay_api::FloatingRow;
-use overlay_api::model::{FloatingAddress, MacAddr};
+use overlay_api::model::{Availability, FloatingAddress, MacAddr};
 
 pub use self::faults::{AddressFault, AddressFaultKind, unmet_constraints};
 use super::circle::{Circle, Fellow};
@@ -56,8 +56,10 @@ impl<'a> Overview<'a> {
         row.reason = self.claim.map(|claim| claim.reason);
         row.moved_at = self.claim.map(|claim| claim.since);
         row.nodes = self.nodes();
-        let rival = self.announcers().find_map(|it| MacAddr::new(it.last?.rival?).ok());
-        row.rival = rival.map(|mac| mac.to_string());
+        row.rival = self.rival().map(|mac| mac.to_string());
+        let is_drained = |it: &Fellow<'_>| it.node.availability == Availability::Drain;
+        row.is_leaving =
+            self.announcers().any(is_drained) && self.candidates().any(|it| it.is_able() && !is_drained(it));
         let obstacles =
             self.candidates().filter_map(|it| Some((it.node.hostname.clone(), self.handicap(it)?)));
         row.obstacles = obstacles.collect();
@@ -67,6 +69,8 @@ impl<'a> Overview<'a> {
             parts.join(": ")
         };
         row.warnings = self.faults().into_iter().map(warning).collect();
+        let name = &self.address.name;
+        row.warnings.extend(self.rival().map(|mac| format!("another machine answers for {name}: {mac}")));
         row
     }
 
@@ -80,6 +84,12 @@ impl<'a> Overview<'a> {
     /// Whether a candidate announces the address, and all candidates have tested themselves.
     pub fn is_in_place(&self) -> bool {
         self.announcers().any(|it| it.is_candidate) && !self.candidates().any(|it| self.is_undecided(it))
+    }
+
+    /// Another machine that the holder has heard answer for the address.
+    fn rival(&self) -> Option<MacAddr> {
+        let holder = self.circle.get(self.claim?.holder).filter(|it| it.answers == Some(true))?;
+        MacAddr::new(holder.last?.rival?).ok()
     }
 
     fn candidates(&self) -> impl Iterator<Item = &Fellow<'a>> {

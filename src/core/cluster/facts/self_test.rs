@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use overlay_api::model::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::RecordKey;
@@ -28,6 +29,8 @@ pub struct SelfTest {
     pub is_sure_of_lan: bool,
     /// Whether it takes its LAN for the address's only because nothing speaks against that.
     pub guesses_lan: bool,
+    /// The holder, if this node is on the address's LAN and no longer hears it there.
+    pub unheard_holder: Option<NodeId>,
     /// How its hook fares.
     pub hook: HookReport,
 }

@@ -31,7 +31,7 @@ fn of_address(address: &FloatingAddress, overview: &Overview<'_>) -> Vec<Finding
     findings.extend(row.rival.map(|rival| Finding {
         summary: format!("another machine answers for {what}"),
         affected: "some clients reach that machine, and not the cluster".to_owned(),
-        evidence: vec![format!("{} has heard the MAC address {rival}", list(&place.nodes))],
+        evidence: vec![format!("its holder has heard the MAC address {rival}")],
         hint: "take the address away from that machine, and out of the range of any DHCP server".to_owned(),
         ..FindingKind::AddressContested.finding(place.clone())
     }));
@@ -43,19 +43,17 @@ fn finding(AddressFault { kind, causes }: AddressFault, what: &str, place: Place
         AddressFaultKind::Unannounced => (
             FindingKind::AddressUnannounced,
             "clients do not reach the published ports there",
-            "let a node meet its constraints and be able to announce it, and let most nodes reach each other",
+            "mend what the evidence names on one node, and let most nodes reach each other",
         ),
         AddressFaultKind::Broken | AddressFaultKind::Impaired => (
             FindingKind::AddressImpaired,
             "the address's clients, and the containers that leave from it, as far as they need that",
-            "mend that on any node that meets the address's constraints: the address moves to a node that can do all that \
-             its holder can, and more",
+            "mend what the evidence names, on the holder or on another node; `overlayctl address move` moves the address",
         ),
         AddressFaultKind::WithoutStandby => (
             FindingKind::AddressWithoutStandby,
             "nobody yet; if its node fails, the address stops working, wholly or in part",
-            "let a second node meet its constraints, and do all that its holder does; `overlayctl address update` changes \
-             the constraints",
+            "mend what the evidence names, so that a second node can do all that the holder does",
         ),
     };
     Finding {

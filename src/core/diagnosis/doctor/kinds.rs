@@ -185,7 +185,7 @@ kinds! {
             "A backend that is not drained fails its checks for another reason, or nothing listens on its port.";
         AddressUnannounced = "address_unannounced", Error, "No node announces a floating address.";
         AddressImpaired = "address_impaired", Error,
-            "A floating address is on a node that lacks its link, its way out, a backend for a port with `mode=host`, or a working hook.",
+            "A floating address is on a node that is drained, or that lacks its link, its way out, a backend for a port with `mode=host`, or a working hook.",
             mild if "the node has its link and its route for IPv4";
         AddressWithoutStandby = "address_without_standby", Warning,
             "No other node could take over a floating address, and do all that its holder does.";
