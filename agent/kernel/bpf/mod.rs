@@ -50,7 +50,7 @@ pub use echo::{EchoClient, Probes};
 pub use events::{PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
 pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
-pub use named::{NamedAddresses, Names};
+pub use named::NamedAddresses;
 pub use next_hops::NextHops;
 use object::{RUN_BY_AGENT, load, load_apart};
 pub use observer::{MapUsage, Observer};

@@ -114,7 +114,8 @@ impl Firewall {
         if self.request.wanted.egress == egress {
             return Ok(());
         }
-        let awaited = |egress: Option<&Egress>| egress.map(|it| (it.access.routed.clone(), it.access.exits.clone()));
+        let awaited =
+            |egress: Option<&Egress>| egress.map(|it| (it.access.routed.clone(), it.access.exits.clone()));
         if awaited(self.egress()) != awaited(egress.as_ref()) {
             self.first = self.request.number + 1;
         }

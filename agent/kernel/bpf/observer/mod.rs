@@ -217,7 +217,10 @@ impl Observer {
     }
 
     /// Calls `visit` for every flow of a policy, also for expired ones.
-    pub(super) fn for_each_guarded_flow(&self, mut visit: impl FnMut(&FlowKey, &Flow) -> Result<()>) -> Result<()> {
+    pub(super) fn for_each_guarded_flow(
+        &self,
+        mut visit: impl FnMut(&FlowKey, &Flow) -> Result<()>,
+    ) -> Result<()> {
         flow_table::for_each_entry(&self.maps().flows, |entry| {
             let (key, flow) = entry.read();
             if key.scope == scope::GUARDED { visit(&key, &flow) } else { Ok(()) }

@@ -6,8 +6,8 @@ use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::Address;
 use overlay_abi::policies::map::{NAMED_SIZE, TRIE_SIZE};
 use overlay_abi::policies::{
-    ANYBODY, Class, ClassKey, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, direction,
-    id_of_name, judged, mode,
+    ANYBODY, Class, ClassKey, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, direction, id_of_name,
+    judged, mode,
 };
 
 use super::{ends, openings};
