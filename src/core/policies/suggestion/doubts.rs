@@ -7,6 +7,7 @@ use overlay_api::text::list;
 
 use super::needs::Needs;
 use crate::cluster::intent::Intent;
+use crate::policies::identity::Identity;
 use crate::policies::names::is_opened_by_name;
 use crate::policies::talks::Talk;
 
@@ -70,6 +71,20 @@ pub(super) fn gaps<'a>(own: &'a Selector, needs: &'a Needs) -> impl Iterator<Ite
         };
         format!("no rule can express {}: {cause}", describe(own, talk))
     })
+}
+
+/// The running containers that a selector matches, and of whose workloads no node has sent a record.
+pub(super) fn unreported<'a>(
+    selector: &Selector,
+    reported: impl Iterator<Item = &'a Identity>,
+    running: &[Identity],
+) -> Option<String> {
+    let reported = BTreeSet::from_iter(reported.map(Identity::workload));
+    let matching = running.iter().filter(|it| it.matches(selector) == Some(true)).map(Identity::workload);
+    let missing = listed(matching.filter(|it| !reported.contains(it)).map(|it| it.to_string()))?;
+    Some(format!(
+        "no node has sent the connections of {missing}, which these policies would close; ask again when all nodes answer"
+    ))
 }
 
 fn listed(items: impl Iterator<Item = String>) -> Option<String> {

@@ -60,6 +60,9 @@ pub fn suggest(
 
     let mut gaps = odd_name_warnings(reports);
     gaps.extend(needs.iter().flat_map(|(own, needs)| doubts::gaps(own, needs)));
+    if !warnings.is_empty() {
+        gaps.extend(doubts::unreported(&query.selector, watched.keys().copied(), running));
+    }
     let mut suggestion = Suggestion::default();
     suggestion.manifest = text::manifest(query, &needs, &gaps, &workloads, intent);
     warnings.extend(doubts::of(&needs, period, intent).chain(gaps));

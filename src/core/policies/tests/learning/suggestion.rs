@@ -9,7 +9,7 @@ use serde_json::json;
 use super::Party::{Container, Node, Outside, Site};
 use super::{DB, IDENTITIES, JOB, Model, SCANNER, WEB, WEB2, for_db, tcp, udp};
 use crate::fixtures::{create_service, service};
-use crate::policies::tests::{endpoint, intent_with, policy};
+use crate::policies::tests::{endpoint, identity, intent_with, policy};
 use crate::policies::{Identity, OtherEnd, Outcome, Sighting, TalkLedger, TalkReport, suggest};
 use crate::services::manifest;
 
@@ -209,6 +209,22 @@ fn a_container_without_a_service_does_not_share_its_rights_with_those_that_have_
     let selector = of_job.split('"').nth(1).unwrap().parse().unwrap();
     let matched = IDENTITIES[6..].iter().map(|it| it.matches(&selector) == Some(true));
     assert_eq!(Vec::from_iter(matched), [true, false, false], "{text}");
+}
+
+#[test]
+fn the_file_names_the_containers_of_a_node_that_has_not_answered() {
+    let intent = intent_with([]);
+    let [web, db] = [identity(2, "shop/web"), identity(3, "shop/db")];
+    let mut ledger = TalkLedger::default();
+    ledger.add_lookup(&intent, &web, "example.com", Verdict::Allowed, 0);
+    let query = SuggestionQuery::default();
+    let lacks = vec!["the connections on n3 are missing".to_owned()];
+    let text =
+        suggest(&query, &intent, &[ledger.report(&query.selector)], &[web, db], lacks, 0).unwrap().manifest;
+    assert!(
+        text.contains("# MISSING: no node has sent the connections of project=shop,service=db,"),
+        "{text}"
+    );
 }
 
 #[test]
