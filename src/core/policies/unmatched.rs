@@ -97,7 +97,7 @@ impl Population {
     /// `service!=wbe` lets `web` in. What is excluded need not run, so only a name that is almost the same counts.
     fn misspelt_exclusion(&self, selector: &Selector) -> Option<String> {
         selector.terms().filter(|term| term.is_negated).find_map(|term| {
-            let known = self.values.get(&term.key)?;
+            let Some(known) = self.values.get(&term.key) else { return self.misspelt_tag(&term.key) };
             let unknown = term.values.iter().filter(|value| !known.contains_key(*value));
             unknown.take_while(|_| self.may_search()).find_map(|value| {
                 let is_meant = |name: &&String| !term.values.contains(*name) && is_typo(value, name);
@@ -106,6 +106,14 @@ impl Population {
                 Some(format!("{key}!={value} excludes no running container; did you mean {key}!={name}?"))
             })
         })
+    }
+
+    /// No container has this key, so a condition that negates it holds for all.
+    fn misspelt_tag(&self, key: &SelectorKey) -> Option<String> {
+        let SelectorKey::Tag(written) = key else { return None };
+        let is_meant = |it: &&SelectorKey| matches!(it, SelectorKey::Tag(known) if is_typo(written, known));
+        let meant = self.may_search().then(|| self.values.keys().find(is_meant))??;
+        Some(format!("no running container has {key}, so it excludes none; did you mean {meant}?"))
     }
 
     /// The user may also have mistaken the key.

@@ -75,8 +75,10 @@ fn an_address_keeps_its_latest_names() {
 #[test]
 fn a_selector_that_matches_nothing_gets_the_nearest_name() {
     let mut view = View::default();
+    let mut tagged = endpoint(3, "blog/web");
+    tagged.labels.insert("overlay.tag.tier".to_owned(), "front".to_owned());
     view.node_view_mut(node_id(2)).endpoints =
-        [endpoint(2, "shop/postgres"), endpoint(3, "blog/web")].into_iter().map(|it| (it.id, it)).collect();
+        [endpoint(2, "shop/postgres"), tagged].into_iter().map(|it| (it.id, it)).collect();
     let population = Population::new((node_id(1), &[].into()), &intent_with([]), &view);
     for (selector, ending) in [
         ("service=postgress", Some("did you mean service=postgres?")),
@@ -93,6 +95,7 @@ fn a_selector_that_matches_nothing_gets_the_nearest_name() {
         );
     }
     let warnings = |rules| population.warnings(&policy("p", "all", Enforce, [rules, "-"]));
+    assert!(warnings("tag.teir!=front")[0].ends_with("did you mean tag.tier?"));
     assert!(warnings("service!=wbe")[0].ends_with("did you mean service!=web?"));
     assert!(warnings("service!=WEB")[0].ends_with("did you mean service!=web?"));
     assert_eq!(warnings("service!=intruder;service!=web2;project!=shop|ship"), [""; 0]);
