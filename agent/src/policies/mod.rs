@@ -11,7 +11,7 @@
 
 pub(crate) mod delivery;
 mod ends;
-pub(crate) mod quarantine;
 pub(crate) mod open;
+pub(crate) mod quarantine;
 pub(crate) mod recorder;
 pub(crate) mod talks;

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{Direction, Name, Policy, PolicyMode, Selector, Term};
 use overlay_api::text::list;
-use overlay_api::{
-    AffectedConnection, ApiError, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, Verdict,
-};
+use overlay_api::{ApiError, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, Verdict};
 
 use super::selection::DIRECTIONS;
 use crate::cluster::codec;
@@ -78,19 +76,27 @@ impl EditPlan {
     }
 }
 
-/// Checks that a request which only turns policies off drops nothing that has passed. The rules of a policy that audits do not
-/// count in a direction that another one enforces.
+/// Checks that a request which only turns policies off, or only opens their directions, drops nothing that has passed. It takes
+/// their rules out of force, so another policy that goes on enforcing may deny more than before.
 ///
 /// # Errors
-/// It does. The hint has the command that turns those others off, too.
-pub fn check_audit(edits: &PolicyEdits, impact: &PolicyImpact) -> Result<(), ApiError> {
-    let mut only_audit = PolicyChange::default();
-    only_audit.mode = Some(PolicyMode::Audit);
-    let is_dropped = |it: &&AffectedConnection| it.after == Verdict::Denied;
-    let dropped = Vec::from_iter(impact.denied.iter().filter(is_dropped));
-    let Some(example) = dropped.first().filter(|_| edits.change == only_audit) else { return Ok(()) };
+/// It does. The hint has the command that does what the user means.
+pub fn check_opening(edits: &PolicyEdits, impact: &PolicyImpact) -> Result<(), ApiError> {
+    let dropped = Vec::from_iter(impact.denied.iter().filter(|it| it.after == Verdict::Denied));
+    let Some(example) = dropped.first() else { return Ok(()) };
     let others = BTreeSet::from_iter(dropped.iter().flat_map(|it| &it.policies).map(Name::to_string));
     let others = Vec::from_iter(others);
+    let named = edits.update.join(" ");
+    let mut only_audit = PolicyChange::default();
+    only_audit.mode = Some(PolicyMode::Audit);
+    let hint = if edits.change == only_audit {
+        format!("turn them off together: overlayctl policy update {named} {} --mode audit", others.join(" "))
+    } else if edits.change == PolicyChange::default() && !edits.open.is_empty() {
+        let flags = String::from_iter(edits.open.iter().map(|direction| format!(" --{direction}-add any")));
+        format!("allow everybody instead: overlayctl policy update {named}{flags}")
+    } else {
+        return Ok(());
+    };
     let cause = format!(
         "{} would still enforce, and would deny connections that only {} allows, such as {} -> {}",
         list(&others, MAX_NAMED),
@@ -98,8 +104,6 @@ pub fn check_audit(edits: &PolicyEdits, impact: &PolicyImpact) -> Result<(), Api
         example.from,
         example.to
     );
-    let all = [&edits.update[..], &others].concat().join(" ");
-    let hint = format!("turn them off together: overlayctl policy update {all} --mode audit");
     Err(ApiError::new(ErrorCode::Conflict, cause).hint(hint))
 }
 
@@ -142,7 +146,9 @@ fn warning_of_closing(present: &Policy, policy: &Policy, direction: Direction) -
     };
     let has_both = policy.incoming.is_some() && policy.outgoing.is_some();
     let command = if has_both { format!("update {name} --{direction}-open") } else { format!("rm {name}") };
-    Some(format!("`{direction}` of the policy {name} {state}; `overlayctl policy {command}` opens it"))
+    Some(format!(
+        "`{direction}` of the policy {name} {state}; `overlayctl policy {command}` opens it, unless another policy closes it"
+    ))
 }
 
 /// A file may have a *catch-all*: a policy without rules that closes what its other policies do not open. It would close the

@@ -7,7 +7,8 @@ use overlay_api::text::list;
 use overlay_api::{ApiError, EditedPolicies, ErrorCode, PolicyChange, PolicyEdits, PolicyImpact, PolicyRow};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::policies::{
-    self, EditPlan, Evidence, OpenConnection, PolicyDifference, RunningContainer, check_audit, name_warnings,
+    self, EditPlan, Evidence, OpenConnection, PolicyDifference, RunningContainer, check_opening,
+    name_warnings,
 };
 use overlayd_cluster::peers::table::OPEN_CONNECTIONS;
 use overlayd_cluster::peers::wire::OpenConnectionsRequest;
@@ -67,7 +68,7 @@ pub(crate) async fn edit(context: Context, edits: PolicyEdits) -> Result<EditedP
         let before = member.intent();
         let plan = block_in_place(|| EditPlan::new(&edits, &before))?;
         edited.impact = impact(&context, &member, &before, &plan.after).await;
-        edited.impact.iter().try_for_each(|impact| check_audit(&edits, impact))?;
+        edited.impact.iter().try_for_each(|impact| check_opening(&edits, impact))?;
     }
     // Others may have changed the policies while the nodes were asked.
     let before = member.intent();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::{Name, Policy, PolicyMode, Selector};
+use overlay_api::model::{Direction, Name, Policy, PolicyMode, Selector};
 use overlay_api::{DirectedRule, PolicyEdits};
 
 use crate::cluster::intent::Intent;
@@ -49,9 +49,12 @@ impl<'a> PolicyDifference<'a> {
     }
 
     /// The request that restores exactly the former policies. It is an update if that can, because people can read it.
-    /// `was_enforced` says whether a policy has enforced for one of the containers: then an update to the mode audit may be refused.
-    pub(super) fn undo(&self, was_enforced: bool) -> PolicyEdits {
-        let is_sure = |edits: &PolicyEdits| !was_enforced || edits.change.mode != Some(PolicyMode::Audit);
+    /// `enforced` has the directions that were enforced for one of the containers: an update that opens these may be refused.
+    pub(super) fn undo(&self, enforced: &[Direction]) -> PolicyEdits {
+        let is_sure = |edits: &PolicyEdits| {
+            let audits = edits.change.mode == Some(PolicyMode::Audit);
+            !enforced.iter().any(|direction| audits || edits.open.contains(direction))
+        };
         let restores = |edits: &PolicyEdits| {
             EditPlan::new(edits, self.after).is_ok_and(|plan| plan.after.policies == self.before.policies)
         };

@@ -19,7 +19,7 @@ mod ruling;
 
 use std::collections::BTreeSet;
 
-use overlay_api::model::PolicyMode;
+use overlay_api::model::{Direction, Policy, PolicyMode};
 use overlay_api::text::list;
 use overlay_api::{AffectedConnection, PolicyImpact, Verdict};
 
@@ -82,10 +82,10 @@ pub fn impact(difference: &PolicyDifference<'_>, evidence: &Evidence<'_>) -> Pol
         )
     }));
     impact.warnings.extend(still_enforced(&affected, &impact.denied));
-    let was_enforced = |party: &&Party<'_>| {
-        DIRECTIONS.into_iter().any(|way| party.before().mode(way) == Some(PolicyMode::Enforce))
-    };
-    impact.undo = difference.undo(affected.iter().any(was_enforced));
+    impact.warnings.extend(without_effect(&affected, difference));
+    let was_enforced =
+        |way: &Direction| affected.iter().any(|it| it.before().mode(*way) == Some(PolicyMode::Enforce));
+    impact.undo = difference.undo(&Vec::from_iter(DIRECTIONS.into_iter().filter(was_enforced)));
     impact
 }
 
@@ -142,4 +142,35 @@ fn still_enforced(affected: &[&Party<'_>], denied: &[AffectedConnection]) -> Opt
             list(&Vec::from_iter(silenced), MAX_NAMED)
         )
     })
+}
+
+/// Beside a policy that enforces already, a new one that audits reports nothing, and a new one without rules closes nothing.
+fn without_effect(affected: &[&Party<'_>], difference: &PolicyDifference<'_>) -> Vec<String> {
+    let is_new = |policy: &&Policy| !difference.before.policies.contains_key(&policy.name);
+    let created = Vec::from_iter(difference.after.policies.values().filter(is_new));
+    let mut warnings = BTreeSet::new();
+    for (party, direction) in affected.iter().flat_map(|party| DIRECTIONS.map(|way| (party, way))) {
+        if [party.before(), party.after()].iter().any(|it| it.mode(direction) != Some(PolicyMode::Enforce)) {
+            continue;
+        }
+        let has_rules = |policy: &Policy| policy.rules(direction).is_some_and(|rules| !rules.is_empty());
+        let former = party.after().in_force(direction).filter(|policy| !is_new(policy));
+        let Some(former) = former.max_by_key(|policy| has_rules(policy)) else { continue };
+        let other = &former.name;
+        for policy in created.iter().filter(|it| party.identity.matches(&it.selector) == Some(true)) {
+            let cause = match (policy.mode, policy.rules(direction)) {
+                (PolicyMode::Audit, Some(_)) => format!("{other} enforces it, so the audit reports nothing"),
+                (PolicyMode::Enforce, Some([])) if has_rules(former) => {
+                    format!("the rules of {other} still allow")
+                }
+                _ => continue,
+            };
+            let workload = party.identity.workload();
+            warnings.insert(format!(
+                "`{direction}` of the policy {} has no effect on {workload}: {cause}",
+                policy.name
+            ));
+        }
+    }
+    warnings.into_iter().take(MAX_NAMED).collect()
 }

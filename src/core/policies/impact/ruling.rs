@@ -10,7 +10,7 @@ use overlay_api::model::{Direction, Peer, Ports, Rule, Selector, SelectorKey, Te
 use super::parties::Party;
 use crate::cluster::intent::Intent;
 use crate::policies::identity::Identity;
-use crate::policies::names::{ResolvedNames, is_opened_by_name};
+use crate::policies::names::{ResolvedNames, exact_name, is_opened_by_name};
 use crate::policies::selection::{OtherEnd, Selection};
 use crate::policies::talks::overlap;
 
@@ -137,7 +137,9 @@ impl Question<'_> {
                 if self.resolved.names_of(seen.addr()).any(|name| name == pattern.as_str()) {
                     return Some(true);
                 }
-                (!is_opened_by_name(seen.addr(), self.intent)).then_some(false)
+                // A name may have had the address earlier, but that does not undo a denial.
+                let stays_denied = self.recorded == Verdict::Denied && exact_name(pattern.as_str()).is_some();
+                (stays_denied || !is_opened_by_name(seen.addr(), self.intent)).then_some(false)
             }
             (KnownEnd::Other(Peer::Subnet(seen, _)), _) => {
                 Some(is(OtherEnd::Outside(Some(seen.addr()), None)))

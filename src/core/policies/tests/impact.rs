@@ -13,7 +13,7 @@ use crate::cluster::intent::{Intent, MAX_POLICIES};
 use crate::fixtures::{apply, node_id};
 use crate::policies::{
     EditPlan, Evidence, Identity, OpenConnection, OtherEnd, PolicyDifference, RunningContainer, Selection,
-    Sighting, TalkLedger, check_audit, impact,
+    Sighting, TalkLedger, check_opening, impact,
 };
 use crate::services::manifest::OWNER;
 
@@ -202,8 +202,42 @@ fn an_audit_that_a_policy_of_another_origin_would_turn_into_an_outage_is_refused
     policies[0].labels.clear();
     let edits = audit("db-shop");
     let new = Vec::from_iter(after(&edits, &cluster_with(&policies)).policies.into_values());
-    let error = check_audit(&edits, &scene.impact(&policies, &new)).unwrap_err();
+    let error = check_opening(&edits, &scene.impact(&policies, &new)).unwrap_err();
     assert!(error.hint.unwrap().ends_with("policy update db-shop shop --mode audit"));
+}
+
+#[test]
+fn opening_a_direction_that_another_policy_would_then_close_is_refused() {
+    let mut scene = Scene::new();
+    scene.record_client(0, 1, 5432, Allowed);
+    let mut edits = PolicyEdits::default();
+    edits.update.push("db-shop".to_owned());
+    edits.open.push(In);
+    let new = Vec::from_iter(after(&edits, &cluster_with(&suggestion())).policies.into_values());
+    let error = check_opening(&edits, &scene.impact(&suggestion(), &new)).unwrap_err();
+    assert!(error.hint.unwrap().ends_with("policy update db-shop --in-add any"));
+    assert!(scene.impact(&new, &suggestion()).undo.open.is_empty());
+}
+
+#[test]
+fn a_new_policy_without_an_effect_gets_a_warning() {
+    let warnings = |mode, rules| {
+        let [present] = db("service=web");
+        let new = policy("tighter", "service=db", mode, [rules, "-"]);
+        Scene::new().impact(&db("service=web"), &[present, new]).warnings.join("\n")
+    };
+    assert!(warnings(Audit, "project=shop").ends_with("db enforces it, so the audit reports nothing"));
+    assert!(warnings(Enforce, "").ends_with("the rules of db still allow"));
+    assert_eq!(warnings(Enforce, "host"), "");
+}
+
+#[test]
+fn a_new_name_is_not_said_to_open_an_unrelated_address() {
+    let mut scene = Scene::new();
+    scene.record(1, (Out, OtherEnd::Outside(Some([198, 51, 100, 104].into()), None)), 443, Denied);
+    let out = |rules| [policy("db", "service=db", Enforce, ["-", rules])];
+    assert!(scene.impact(&out(""), &out("dns:api.example.com")).allowed.is_empty());
+    assert_eq!(scene.impact(&out(""), &out("198.51.100.104")).allowed.len(), 1);
 }
 
 #[test]
