@@ -204,7 +204,7 @@ mod tests {
         assert!(says(&split, "host-2 no longer hears host-1"), "{split:?}");
 
         let drain = |intent: &mut Intent| {
-            intent.nodes.get_mut(&node_id(1)).unwrap().availability = Availability::Drain
+            intent.nodes.get_mut(&node_id(1)).unwrap().availability = Availability::Drain;
         };
         let drained = row_with(|intent, _| drain(intent));
         assert!(says(&drained, "host-1 is drained") && drained.is_leaving, "{drained:?}");
