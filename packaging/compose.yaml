@@ -11,12 +11,16 @@ services:
     network_mode: host
     pid: host
     cap_drop: [ALL]
-    cap_add: [CHOWN, DAC_READ_SEARCH, NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_CHROOT, SYS_NICE, SYS_PTRACE]
+    # SYS_ADMIN loads BPF programs and enters network namespaces. NET_ADMIN and NET_RAW create devices and send packets.
+    # SYS_PTRACE, SYS_CHROOT and DAC_READ_SEARCH reach other containers and the host's programs.
+    # CHOWN is for socket_group, and SYS_NICE keeps a busy host from delaying the agent.
+    cap_add: [CHOWN, DAC_READ_SEARCH, NET_ADMIN, NET_BROADCAST, NET_RAW, SYS_ADMIN, SYS_CHROOT, SYS_NICE, SYS_PTRACE]
     security_opt:
       # Docker's AppArmor profile forbids to enter other containers' networks.
       - apparmor=unconfined
       # Otherwise the host's network settings in /proc/sys are read-only.
       - systempaths=unconfined
+    # The containers' DNS queries reach the agent through a TAP device.
     devices: [/dev/net/tun]
     volumes:
       # The data path stays here while no agent runs.
@@ -39,7 +43,7 @@ services:
     network_mode: host
     pid: host
     cap_drop: [ALL]
-    cap_add: [DAC_READ_SEARCH, SYS_ADMIN, SYS_NICE, SYS_PTRACE]
+    cap_add: [DAC_READ_SEARCH, NET_ADMIN, NET_BROADCAST, SYS_ADMIN, SYS_NICE, SYS_PTRACE]
     security_opt: [apparmor=unconfined]
     volumes:
       - /run/overlay:/run/overlay:ro

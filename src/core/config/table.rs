@@ -80,9 +80,8 @@ settings_with_flags! {
         dns_ttl: u32 = 1;
         /// The file that names the resolvers for all domains other than `dns_zone`.
         resolv_conf: PathBuf = "/etc/resolv.conf".into();
-        /// The seconds for which the other nodes show this node as `Restarting` after its agent was stopped properly. Nodes of
-        /// builds 3b8f79e and 98b5dfd keep its endpoints only for this time. A node whose agent is away for so long loses its floating
-        /// addresses.
+        /// The seconds for which the other nodes show this node as `Restarting` after its agent was stopped properly. A node whose
+        /// agent is away for so long loses its floating addresses.
         #[serde(deserialize_with = "time::seconds")]
         restart_hold: u16 = 120;
         /// How many copies of [broadcasts and multicasts](../how-to/multicast.md#limits) one container may cause on this node in a

@@ -1,4 +1,4 @@
-//! The dashboard in Chromium, and the metrics in Prometheus: `docs/how-to/prometheus.md`.
+//! The dashboard in Chromium, and the metrics in Prometheus: `docs/how-to/dashboard.md`.
 
 mod browser;
 mod page;

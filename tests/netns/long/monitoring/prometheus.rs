@@ -63,7 +63,7 @@ fn prometheus_gets_clean_metrics_fires_alerts_and_answers_grafanas_queries() {
 }
 
 fn start_prometheus(lab: &Lab) -> Result<Running> {
-    let manual = fs::read_to_string(binaries::workspace().join("docs/how-to/prometheus.md"))?;
+    let manual = fs::read_to_string(binaries::workspace().join("docs/how-to/dashboard.md"))?;
     let config =
         manual.split("```").find_map(|block| block.strip_prefix("yaml")).context("no configuration")?;
     let shipped = binaries::workspace().join("packaging/monitoring");
