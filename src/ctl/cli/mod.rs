@@ -2,10 +2,12 @@
 //! users read.
 
 mod completion;
+mod from_docker;
 mod target;
 #[cfg(test)]
 mod tests;
 
+use std::ffi::OsString;
 use std::io::Write;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -31,6 +33,13 @@ pub(crate) struct Cli {
     target: Target,
     #[command(subcommand)]
     command: Command,
+}
+
+impl Cli {
+    /// Parses a command line, which starts with the program's name.
+    pub(crate) fn from_words(words: &[OsString]) -> Result<Self, clap::Error> {
+        Self::try_parse_from(words).map_err(|error| from_docker::explain(Self::command(), words, error))
+    }
 }
 
 const FIRST_STEPS: &str = "\
