@@ -37,7 +37,7 @@ override export CYCLONUS_VERDICTS := $(abspath $(or $(CYCLONUS_VERDICTS),target/
 FUZZ_SECONDS ?= 20
 
 SCRIPTS := .ci/run netns-scripts/demo.sh netns-scripts/lab.sh netns-scripts/lib.sh scripts/setup scripts/check-deps \
-  scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
+  scripts/check-macos scripts/check-page scripts/check-programs scripts/only-listed scripts/fresh scripts/kernels scripts/arm64 scripts/vm.sh scripts/worlds-table examples/voting/run examples/etcd/run \
   scripts/release packaging/build tests/harness/src/machine/boot.sh packaging/version packaging/repack packaging/release packaging/install packaging/debian/postinst \
   tests/harness/src/machine/rented.sh tests/rehearsal/application/*.sh tests/rehearsal/application/orders/db.sh \
   tests/fixtures/make scripts/affected scripts/test-only
@@ -139,8 +139,9 @@ reference: ## Writes what is generated from the code: docs/reference
 	OVERLAY_WRITE_REFERENCE=1 cargo test --bin overlayctl --bin overlayd --test interface the_reference_is_current
 	OVERLAY_WRITE_REFERENCE=1 cargo test --package overlayd --lib the_reference_is_current
 
-sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, floating addresses, and deployments
+sim: setup ## Simulates the gossip of 1,000 nodes, managers with disk and network failures, floating addresses, spares, and deployments
 	ADDRESS_HISTORIES=5000 cargo test --release -p overlay-core --lib addresses::simulation
+	SPARE_HISTORIES=5000 cargo test --release -p overlay-core --lib spares::simulation
 	ROLLOUT_HISTORIES=10000 cargo test --release -p overlay-deploy --lib rollout::histories -- --nocapture
 	cargo test --release -p overlayd-cluster --lib a_thousand_nodes -- --test-threads 1 --nocapture
 	OVERLAY_SIM_SCHEDULES=$(SCHEDULES) \
@@ -154,17 +155,18 @@ fuzz: ## Runs each fuzz target for a while
 	    tests/fuzz/targets/corpus/$$target tests/fuzz/corpus/$$target -- -max_total_time=$(FUZZ_SECONDS); \
 	done
 
-bench: ## Measures the overlay beside the bare underlay, as ratios in one run (BESIDE=COMMIT: also that version; needs root)
+# Unlike tests, it finds all programs: it runs servers and their load generators, and a wireguard-go with offloads.
+BENCH = $(if $(filter 0,$(shell id -u)),,sudo --preserve-env) env OVERLAY_BIN_DIR=$(RELEASE) \
+  "PATH=$(RELEASE)/../machines/wireguard-go/usr/bin:$$PATH:/usr/sbin:/sbin" $(RELEASE)/bench
+bench: ## Measures the overlay beside bare hosts, as ratios in one run (ONLY=PART; BESIDE=COMMIT: also that version; needs root)
 	@scripts/setup bench
 	cargo build --release -p overlay -p overlayd -p overlay-bench --bins
-	OVERLAY_BIN_DIR=$(RELEASE) cargo run --quiet --release -p overlay-bench
-	cargo run --quiet --release -p overlay-bench reconcile
-	cargo run --quiet --release -p overlay-bench services
-	cargo run --quiet --release -p overlay-bench intent
-	cargo test --quiet --release -p overlayd-cluster --lib -- --nocapture --test-threads 1 \
+	$(BENCH) $(ONLY)
+	[ -n '$(ONLY)' ] || for part in reconcile services intent; do $(BENCH) $$part; done
+	[ -n '$(ONLY)' ] || cargo test --quiet --release -p overlayd-cluster --lib -- --nocapture --test-threads 1 \
 	  managers::tests::fanout gossip::simulation::joiner
 
-check: setup build ## Checks format, lints, scripts, links, dependencies, called programs, and that Linux 6.1 loads the BPF programs
+check: setup build ## Checks format, lints, scripts, links, dependencies, called programs, the client for macOS, and that Linux 6.1 loads the BPF programs
 	cargo fmt --all --check
 	cargo clippy --all-targets --features overlay-netns/long,overlay-netns/runtimes,overlay-netns/kernels -- -D warnings
 	shellcheck -x $(SCRIPTS)
@@ -174,6 +176,7 @@ check: setup build ## Checks format, lints, scripts, links, dependencies, called
 	scripts/check-links
 	scripts/check-deps
 	scripts/check-programs
+	scripts/check-macos
 	scripts/affected --check
 	scripts/kernels load
 

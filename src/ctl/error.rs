@@ -10,6 +10,7 @@ use overlay_api::{ApiError, ErrorCode, Severity};
 use overlay_deploy::stack::StackError;
 
 use crate::ssh::{self, Destination};
+use crate::system;
 
 /// The reason why a command failed. `Display` prints the cause without the hint.
 #[derive(Debug, thiserror::Error)]
@@ -142,6 +143,9 @@ impl Error {
                     )),
                     _ => error.hint().map(|hint| format!("on {host}, {hint}")),
                 };
+            }
+            Self::NotRunning { .. } if !system::IS_LINUX => {
+                "the agent runs only on Linux; name a server with `-H ssh://USER@HOST`"
             }
             Self::NotRunning { .. } => {
                 "start it with `systemctl start overlayd`; if it uses another socket, set --socket or OVERLAY_SOCKET"

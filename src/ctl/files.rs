@@ -9,6 +9,7 @@ use std::path::Path;
 use overlay_core::config::SizeLimit;
 
 use crate::error::Error;
+use crate::system;
 
 /// These paths are not opened: that would fail for a socket, and would empty a file that the shell appends to.
 const STDIN: [&str; 4] = ["-", "/dev/stdin", "/dev/fd/0", "/proc/self/fd/0"];
@@ -41,7 +42,7 @@ pub(crate) fn read(file: &Path, limit: usize) -> Result<Vec<u8>, Error> {
 /// Opens a file or the standard input for a parser that reads bit by bit. A file that is known to exceed `limit` is refused
 /// at once, and any other when it does.
 pub(crate) fn open(file: &Path, limit: SizeLimit) -> io::Result<impl BufRead> {
-    let metadata = fs::metadata(if is_stdin(file) { Path::new("/proc/self/fd/0") } else { file });
+    let metadata = if is_stdin(file) { system::metadata(io::stdin()) } else { fs::metadata(file) };
     limit.check(metadata.ok().filter(Metadata::is_file).map_or(0, |metadata| metadata.len()))?;
     Ok(BufReader::new(limit.guard(source(file)?)))
 }

@@ -12,6 +12,7 @@ mod parse;
 mod plugin;
 mod ssh;
 mod subprocess;
+mod system;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +20,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
-use clap::{CommandFactory, Parser};
+use clap::CommandFactory;
 use overlay_api::Severity;
 use overlay_api::model::Level;
 
@@ -35,7 +36,7 @@ fn main() -> ExitCode {
     if let Some(code) = overlay_man::write_if_asked(Cli::command, "1") {
         return code;
     }
-    let cli = Cli::parse();
+    let cli = Cli::from_words(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit());
     output::terminal::detect();
     let mut stdout = io::stdout().lock();
     let result = cli::run(&cli, &mut stdout, &mut io::stderr()).and_then(|()| Ok(stdout.flush()?));

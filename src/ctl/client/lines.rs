@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::Client;
 use crate::error::Error;
+use crate::system;
 
 /// The maximum length of a line in bytes.
 const MAX_LINE: u64 = 1 << 20;
@@ -23,7 +24,7 @@ impl Client {
     ) -> Result<(), Error> {
         let (mut reader, mut bytes) = (self.stream(call)?, Vec::new());
         let failed = |source| self.connection_error(source);
-        reader.get_ref().set_read_timeout(None).map_err(failed)?;
+        system::set_read_timeout(reader.get_ref(), None).map_err(failed)?;
         loop {
             bytes.clear();
             (&mut reader).take(MAX_LINE).read_until(b'\n', &mut bytes).map_err(failed)?;

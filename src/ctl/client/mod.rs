@@ -29,6 +29,7 @@ pub(crate) use self::release::V0_2_0;
 pub(crate) use self::remote::dial_stdio;
 use crate::error::Error;
 use crate::ssh::Session;
+use crate::system;
 
 /// The maximum length of a response in bytes. No agent sends more, so the limit protects from other servers on the
 /// socket.
@@ -107,9 +108,7 @@ impl Client {
     pub(crate) fn hostname(&self) -> String {
         match &self.session {
             Some(session) => session.destination().host.clone(),
-            None => {
-                std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-            }
+            None => system::hostname(),
         }
     }
 
@@ -200,7 +199,7 @@ impl Client {
     fn exchange(&self, request: &[u8]) -> Result<Vec<u8>, Error> {
         let interval = self.watch_interval.unwrap_or(self.timeout);
         let stream = self.send(request)?;
-        stream.set_read_timeout(Some(interval)).map_err(|source| self.connection_error(source))?;
+        system::set_read_timeout(&stream, Some(interval)).map_err(|source| self.connection_error(source))?;
         let (mut stream, mut response, mut waited) = (stream.take(MAX_RESPONSE + 1), Vec::new(), interval);
         loop {
             match stream.read_to_end(&mut response) {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::{Client, TIMEOUT, encode};
 use crate::error::Error;
 use crate::ssh::{Failure, Messages, Session, read_marked_line};
+use crate::system;
 
 const MARK: &str = "overlayctl dial-stdio: ";
 
@@ -47,9 +48,7 @@ impl Client {
                 .map_err(|error| failed(Failure::Program(error)))?;
             return match greeting.split_once(' ').map(|(errno, socket)| (errno.parse(), socket)) {
                 Some((Ok(0), _)) => Ok(stream),
-                Some((Ok(errno), socket)) => {
-                    Err(self.socket_error(socket.into(), io::Error::from_raw_os_error(errno)))
-                }
+                Some((Ok(errno), socket)) => Err(self.socket_error(socket.into(), system::error_from_linux(errno))),
                 _ => Err(failed(Failure::NoRelay(format!("it has answered {greeting:?}")))),
             };
         }

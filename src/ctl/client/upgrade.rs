@@ -8,6 +8,7 @@ use overlay_api::http::{Call, Upgrade};
 
 use super::{Client, HttpResponse, decode};
 use crate::error::Error;
+use crate::system;
 
 /// The most bytes of the response before the other protocol begins.
 const MAX_RESPONSE: usize = 8192;
@@ -30,7 +31,7 @@ impl Client {
                 stream.read_exact(&mut byte)?;
                 response.extend(byte);
             }
-            stream.set_read_timeout(Some(IDLE_TIMEOUT))
+            system::set_read_timeout(&stream, Some(IDLE_TIMEOUT))
         };
         read().map_err(|source| self.connection_error(source))?;
         let HttpResponse { status, body, .. } = decode(&response)?;

@@ -1,6 +1,5 @@
 //! `overlayctl cluster backup` and `restore`
 
-use std::fs;
 use std::io::{Read as _, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::files;
 use crate::output::json;
+use crate::system;
 
 /// Editors on Windows add this.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -50,7 +50,7 @@ pub(super) fn backup(
 
 /// The shell creates the file of a redirection, and its mode depends on the user's umask.
 fn others_can_read_stdout() -> bool {
-    fs::metadata("/proc/self/fd/1").is_ok_and(|file| file.is_file() && file.mode() & 0o044 != 0)
+    system::metadata(std::io::stdout()).is_ok_and(|file| file.is_file() && file.mode() & 0o044 != 0)
 }
 
 #[derive(Debug, Args)]

@@ -12,6 +12,7 @@ use overlay_api::{LockAction, LockRequest, routes};
 use super::failure;
 use super::hosts::{Host, with_recovery};
 use crate::error::Error;
+use crate::system;
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -31,14 +32,13 @@ struct Claim {
 impl ProjectLock {
     /// Waits as long as the lock of a command that was killed can last.
     pub(super) fn take(manager: &Arc<Host>, project: &str, progress: &mut dyn Write) -> Result<Self, Error> {
-        let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let time = chrono::DateTime::from_timestamp_millis(since.as_millis().try_into().unwrap_or_default())
             .unwrap_or_default();
         let holder = format!(
             "process {} on {}, since {}",
             std::process::id(),
-            machine.trim(),
+            system::hostname(),
             time.format("%T%.3f UTC")
         );
         let claim = Arc::new(Claim { manager: Arc::clone(manager), project: project.to_owned(), holder });

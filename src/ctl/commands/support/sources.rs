@@ -15,6 +15,7 @@ use overlay_core::diagnosis::redact;
 
 use crate::subprocess::{TIMEOUT, run};
 use crate::{VERSION, files};
+use crate::system;
 
 /// The files with the JSON of a command of `overlayctl`. Each is a process, which can be ended if the agent hangs.
 const OVERLAYCTL: &[(&str, &str)] = &[
@@ -123,8 +124,7 @@ pub(super) fn collect(socket: &Path, config: &Path, log: Option<&Path>) -> Vec<P
 }
 
 fn overlayctl(socket: &Path, line: &str) -> Command {
-    // This path also works after an upgrade has replaced the program's file.
-    let mut command = Command::new("/proc/self/exe");
+    let mut command = Command::new(system::own_program());
     command.arg0("overlayctl").arg("--socket").arg(socket).args(line.split(' '));
     command
 }

@@ -9,14 +9,15 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, OnceLock, Weak};
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{fs, thread};
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::process::{self, Feed, last_words};
 use crate::ssh::{Session, read_marked_line};
+use crate::system;
 
 /// What the host's shell prints when it starts comes before this mark, in both outputs. The id of the process follows.
 const MARK: &str = "overlayctl runs: ";
@@ -240,15 +241,7 @@ pub(in crate::commands::compose) fn kill_tree(child: &mut Child) {
     if !matches!(child.try_wait(), Ok(None)) {
         return;
     }
-    let parent_of = |id: u32| {
-        let stat = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-        stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse::<u32>().ok()
-    };
-    let ids = fs::read_dir("/proc")
-        .into_iter()
-        .flatten()
-        .filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok());
-    let parents = Vec::from_iter(ids.filter_map(|id| Some((id, parent_of(id)?))));
+    let parents = system::parents();
     let mut generation = BTreeSet::from([child.id()]);
     while !generation.is_empty() {
         for id in generation.iter().filter_map(|id| Pid::from_raw(i32::try_from(*id).ok()?)) {

@@ -15,6 +15,7 @@ use super::listing::{SUMS, walk};
 use crate::commands::compose::hosts::{Host, Logins, capture};
 use crate::commands::compose::steps;
 use crate::error::Error;
+use crate::system;
 
 /// A larger folder is not compared, since each run would read all of it on both sides.
 const MAX_BYTES: u64 = 256 << 20;
@@ -100,8 +101,9 @@ fn seed(origin: &Path) -> Seed {
     if entries.len() > MAX_FILES || entries.iter().map(|(_, it)| it.len()).sum::<u64>() > MAX_BYTES {
         return Seed::default();
     }
+    let function = SUMS.replace("sha256sum", system::SHA256SUM);
     let mut command = Command::new("sh");
-    command.args(["-ec", &format!("{SUMS}\nsums \"$1\""), "sh"]).arg(origin);
+    command.args(["-ec", &format!("{function}\nsums \"$1\""), "sh"]).arg(origin);
     let sums = capture(&mut command, &mut |_| Ok(())).ok().map(|text| FileSums::read(&text));
     let paths = sums.iter().flat_map(FileSums::paths);
     let binary = paths.filter(|path| !is_text(&path_in(origin, path))).map(Path::to_owned).collect();
