@@ -29,6 +29,7 @@
 //! | [`is_unanswered`] | tells silence from an attempt that went wrong |
 //! | [`wait`] | [`eventually`]: wait for a condition instead of a fixed time |
 
+mod acme;
 mod admission;
 pub mod binaries;
 mod cable;
@@ -66,6 +67,7 @@ mod verified;
 pub mod wait;
 pub mod world;
 
+pub use acme::Pebble;
 pub use cable::Cable;
 pub use capture::Capture;
 pub use external::ExternalNetwork;

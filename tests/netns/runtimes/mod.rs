@@ -15,6 +15,8 @@ mod docker;
 #[cfg(feature = "runtimes")]
 mod errors;
 #[cfg(feature = "runtimes")]
+pub(crate) mod https;
+#[cfg(feature = "runtimes")]
 mod labels;
 #[cfg(feature = "runtimes")]
 mod machines;

@@ -31,6 +31,24 @@ impl Machine {
         self.import("prom/prometheus", &changes)
     }
 
+    /// Makes the image `caddy:2`. Like the original, it has a shell, and keeps its data in `/data`. It trusts only the
+    /// certificate in the file `trusted`.
+    ///
+    /// # Errors
+    /// Caddy is not installed, or Docker fails.
+    pub fn import_caddy(&self, trusted: &Path) -> Result<()> {
+        self.copy_program(&binaries::target()?.join("machines/caddy/bin/caddy"), "runtimes")?;
+        self.run(
+            "cd /root/image; mkdir -p bin etc/ssl/certs; ln -s /program bin/caddy
+            cp $(type -P busybox) bin; chroot . /bin/busybox --install -s /bin",
+        )?;
+        self.copy(trusted, "/root/image/etc/ssl/certs/ca-certificates.crt")?;
+        let command = r#"CMD ["caddy", "run", "--config", "/etc/caddy/Caddyfile", "--adapter", "caddyfile"]"#;
+        let folders = "ENV XDG_DATA_HOME=/data XDG_CONFIG_HOME=/config";
+        let ports = "EXPOSE 80 443 443/udp 2019";
+        self.import("caddy:2", &format!("--change '{command}' --change '{folders}' --change '{ports}'"))
+    }
+
     /// Gives the machine itself the program `docker-registry`, without settings and without a service.
     ///
     /// # Errors
