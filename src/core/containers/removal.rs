@@ -109,7 +109,7 @@ pub fn commands(intent: &Intent, network: &Network) -> Result<Vec<Command>, Inte
         let change = ServiceChange { networks_rm: vec![network.id], ..ServiceChange::default() };
         Ok(Command::UpdateService { id: service.id, change })
     };
-    let services = intent.services.values().filter(|service| service.networks.contains(&network.id));
+    let services = intent.services_in(network.id);
     Ok(services
         .map(leave)
         .chain([Ok(Command::RemoveNetwork { id: network.id })])

@@ -6,7 +6,7 @@ use std::time::Duration;
 use overlay_api::model::{NodeId, Preference};
 
 use crate::cluster::facts::View;
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{Intent, ServiceKey};
 use crate::cluster::reachability::RoundTrips;
 
 /// Round trips within one site differ by less than this.
@@ -33,7 +33,7 @@ pub fn keep_preferred<T>(
 
 /// The nodes whose round trips matter: those with a backend of a service that prefers the nearest.
 pub fn nodes_to_measure(intent: &Intent, view: &View) -> BTreeSet<NodeId> {
-    let services = intent.services.values().filter(|service| service.options.prefer == Preference::Nearest);
+    let services = intent.services.with(ServiceKey::PrefersNearest);
     let names: BTreeSet<_> = services.map(|service| &service.name).collect();
     if names.is_empty() {
         return BTreeSet::new();

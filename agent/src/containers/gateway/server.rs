@@ -111,11 +111,11 @@ impl Server {
     /// Returns the TCP/IP stack of a network, which is made when it is needed first.
     pub(super) fn stack(&mut self, vni: u32) -> Option<Arc<Stack>> {
         let (intent, stacks) = (self.resolver.intent()?, &mut self.stacks);
-        let network = intent.networks.values().find(|network| network.vni.get() == vni)?;
+        let network = intent.network_with_vni(vni)?;
         let gateways: Vec<_> = network.subnets.iter().map(|subnet| subnet.gateway).collect();
         if stacks.get(&vni).is_none_or(|running| running.gateways != gateways) {
             // Those of removed networks go at this occasion.
-            stacks.retain(|vni, _| intent.networks.values().any(|network| network.vni.get() == *vni));
+            stacks.retain(|vni, _| intent.network_with_vni(*vni).is_some());
             let stack = Arc::new(Stack::new(vni, gateways.iter().copied(), Arc::clone(&self.tap)));
             let mut tasks = JoinSet::new();
             tasks.spawn(Arc::clone(&stack).run());

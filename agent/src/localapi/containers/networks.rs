@@ -161,7 +161,7 @@ async fn needs_of_nodes(
 }
 
 fn services_in(intent: &Intent, network: &Network) -> Vec<NetworkService> {
-    let attached = intent.services.values().filter(|service| service.networks.contains(&network.id));
+    let attached = intent.services_in(network.id);
     let mut services: Vec<_> = attached
         .map(|service| NetworkService {
             name: service.name.clone(),

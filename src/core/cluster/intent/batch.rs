@@ -79,7 +79,7 @@ impl Batch {
         );
         // What a service has had must not be in the way of the others.
         for (request, typed) in &puts {
-            if let Some(service) = intent.services.get_mut(&request.id) {
+            if let Some(mut service) = intent.services.get(&request.id).cloned() {
                 service.publish.clear();
                 service.networks.clear();
                 let chosen = services::chosen_vips(before, typed).unwrap_or_default();
@@ -90,6 +90,7 @@ impl Batch {
                         .any(|it| *it != vip.address && subnet.is_some_and(|subnet| subnet.net.contains(it)))
                 };
                 service.vips.retain(|vip| request.networks.contains(&vip.network) && !is_replaced(vip));
+                intent.services.insert(request.id, service);
             }
         }
         for &id in self.remove_networks.iter().filter(|id| before.networks.contains_key(id)) {
@@ -103,7 +104,7 @@ impl Batch {
             let part = || BatchPart::NewNetwork(request.name.clone());
             networks::create(&mut intent, request).map_err(|error| (part(), Box::new(error)))?;
         }
-        let mut taken = Taken::of(&intent);
+        let mut taken = Taken::default();
         // No other service must be given an address that one of these has chosen.
         let (choosing, others): (Vec<_>, Vec<_>) = puts.iter().partition(|(_, typed)| {
             services::chosen_vips(before, typed).is_ok_and(|chosen| !chosen.is_empty())
@@ -112,7 +113,9 @@ impl Batch {
             services::put(&mut intent, &mut taken, request)
                 .map_err(|error| (BatchPart::Service(request.name.clone()), Box::new(error)))?;
         }
-        intent.policies.retain(|name, _| !self.remove_policies.contains(name));
+        for name in &self.remove_policies {
+            intent.policies.remove(name);
+        }
         policies::put_all(&mut intent.policies, &self.put_policies)
             .map_err(|(name, error)| (BatchPart::Policy(name), Box::new(error.into())))?;
         for name in &self.remove_floating {

@@ -110,6 +110,15 @@ impl Grants {
         self.blocks[..after].last().filter(|block| block.contains(address))
     }
 
+    /// The blocks that `other` lacks.
+    pub fn blocks_not_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Block> {
+        let mut others = other.blocks.iter().peekable();
+        self.blocks.iter().filter(move |block| {
+            while others.next_if(|other| other.first < block.first).is_some() {}
+            others.peek() != Some(block)
+        })
+    }
+
     /// Picks an address of `subnet` that `node` can assign to an endpoint: it is in a block of the node and not in
     /// `used`.
     ///

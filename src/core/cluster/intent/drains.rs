@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Availability, Endpoint, EndpointId, Node, NodeId, PublishMode, Service};
 
-use super::Intent;
+use super::{Intent, ServiceKey};
 
 /// The shortest and the longest time for which a host drains before it shuts down. systemd waits 90 seconds for a unit.
 const SHUTDOWN_DRAIN: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(60);
@@ -72,7 +72,11 @@ impl Intent {
     /// The first end of a grace period after `now`. Both times count from the Unix epoch.
     pub fn next_grace_end(&self, now: Duration) -> Option<Duration> {
         let nodes: Vec<u64> = self.nodes.values().filter_map(drained_at).collect();
-        let ends = self.services.values().flat_map(|service| {
+        let services = match nodes.is_empty() {
+            true => Vec::from_iter(self.services.with(ServiceKey::Drains)),
+            false => Vec::from_iter(self.services.values()),
+        };
+        let ends = services.into_iter().flat_map(|service| {
             service.drained.values().chain(&nodes).map(|since| grace_end(service, *since))
         });
         ends.filter(|end| *end > now).min()

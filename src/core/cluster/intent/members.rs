@@ -140,7 +140,7 @@ pub(super) fn set_role(intent: &mut Intent, id: NodeId, manager: bool) -> Result
         }
         (false, false) | (true, true) => return Ok(false),
     }
-    intent.nodes.entry(id).and_modify(|node| node.manager = manager);
+    intent.nodes.insert(id, Node { manager, ..node.clone() });
     Ok(true)
 }
 

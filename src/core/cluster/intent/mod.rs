@@ -9,7 +9,8 @@
 //! | `command` | the commands and their arguments |
 //! | `apply`, `members`, `networks`, `services`, `policies`, `floating`, `trust` | the execution of the commands |
 //! | `batch` | several changes in one command |
-//! | `taken` | an index of the services' names, ports and virtual addresses |
+//! | `maps` | the maps that versions of the intent share, and their indexes |
+//! | `taken` | the ports and virtual addresses that one command's services cannot have |
 //! | `subnets` | the subnets of networks, and whether they overlap |
 //! | `multicast` | the shared addresses of networks |
 //! | `blocks`, `claims` | the address blocks that nodes are granted, and what their endpoints may claim |
@@ -36,6 +37,7 @@ mod error;
 mod floating;
 mod levels;
 mod limits;
+mod maps;
 mod members;
 mod multicast;
 mod networks;
@@ -48,7 +50,7 @@ mod subnets;
 mod taken;
 mod trust;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::FloatingAddress;
@@ -76,6 +78,7 @@ pub use error::policy::PolicyError;
 pub use error::service::ServiceError;
 pub use error::trust::TrustError;
 pub use floating::{FloatingCommand, MAX_FLOATING};
+pub use maps::{Change, Indexed, IndexedMap, NetworkKey, ServiceKey, SharedMap};
 pub use members::MAX_MANAGERS;
 pub use policies::{MAX_POLICIES, MAX_RULES, PolicyCommand};
 pub use recovery::{Leftovers, Recovered, Witness, recover};
@@ -83,9 +86,7 @@ pub use services::MAX_PUBLISHED;
 pub use state::{CaKeys, SecretString, Secrets, State};
 pub use subnets::warning_of_docker_pool;
 
-use crate::cluster::typed::TypedMap;
-
-/// Everything that users asked for, as of one version.
+/// Everything that users asked for, as of one version. A copy is cheap, because it shares its objects with the original.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Intent {
     /// The version. Each command that changes something raises it by one.
@@ -93,22 +94,22 @@ pub struct Intent {
     /// The cluster's id, CA certificates and gossip keys; `None` before [`Command::InitCluster`].
     pub cluster: Option<Cluster>,
     /// The nodes that are members of the cluster.
-    pub nodes: BTreeMap<NodeId, Node>,
+    pub nodes: SharedMap<NodeId, Node>,
     /// The ids of removed nodes. Such an id cannot become a member again, until its certificates have expired and the
     /// managers [forget](Command::ForgetNodes) it.
     pub removed: BTreeSet<NodeId>,
     /// The networks.
-    pub networks: TypedMap<NetworkId, Network>,
+    pub networks: IndexedMap<NetworkId, Network>,
     /// The address blocks that nodes were granted in each network.
-    pub grants: BTreeMap<NetworkId, Grants>,
+    pub grants: SharedMap<NetworkId, Grants>,
     /// The services.
-    pub services: TypedMap<ServiceId, Service>,
+    pub services: IndexedMap<ServiceId, Service>,
     /// The policies.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub policies: BTreeMap<Name, Policy>,
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub policies: SharedMap<Name, Policy>,
     /// The floating addresses.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub floating: BTreeMap<Name, FloatingAddress>,
+    #[serde(default, skip_serializing_if = "SharedMap::is_empty")]
+    pub floating: SharedMap<Name, FloatingAddress>,
 }
 
 impl Intent {
@@ -117,9 +118,9 @@ impl Intent {
     /// # Errors
     /// [`IntentError::NoSuchNetwork`], or [`IntentError::AmbiguousNetwork`] if several ids start with `reference`.
     pub fn network(&self, reference: &str) -> Result<&Network, IntentError> {
-        let has_name = |network: &Network| network.name.as_str() == reference;
+        let named = self.networks.with(NetworkKey::Name(reference.to_owned()));
         let id = |network: &Network| network.id.to_string();
-        find(self.networks.values(), has_name, id, reference).map_err(|is_ambiguous| {
+        find(named, self.networks.values(), id, reference).map_err(|is_ambiguous| {
             let reference = reference.to_owned();
             if is_ambiguous {
                 IntentError::AmbiguousNetwork { reference }
@@ -134,9 +135,9 @@ impl Intent {
     /// # Errors
     /// [`ServiceError::NoSuchService`], or [`ServiceError::AmbiguousService`] if several ids start with `reference`.
     pub fn service(&self, reference: &str) -> Result<&Service, ServiceError> {
-        let has_name = |service: &Service| service.name.as_str() == reference;
+        let named = self.namesakes(reference).filter(|service| service.name.as_str() == reference);
         let id = |service: &Service| service.id.to_string();
-        find(self.services.values(), has_name, id, reference).map_err(|is_ambiguous| {
+        find(named, self.services.values(), id, reference).map_err(|is_ambiguous| {
             let reference = reference.to_owned();
             if is_ambiguous {
                 ServiceError::AmbiguousService { reference }
@@ -152,8 +153,8 @@ impl Intent {
     /// [`IntentError::NodeNotFound`], or [`IntentError::AmbiguousNode`] if several nodes have that host name or an id
     /// that starts with `reference`.
     pub fn node(&self, reference: &str) -> Result<&Node, IntentError> {
-        let has_name = |node: &Node| node.hostname == reference;
-        find(self.nodes.values(), has_name, |node| node.id.to_string(), reference).map_err(|is_ambiguous| {
+        let named = self.nodes.values().filter(|node| node.hostname == reference);
+        find(named, self.nodes.values(), |node| node.id.to_string(), reference).map_err(|is_ambiguous| {
             let reference = reference.to_owned();
             if is_ambiguous {
                 IntentError::AmbiguousNode { reference }
@@ -180,7 +181,12 @@ impl Intent {
 
     /// The network called `name`.
     pub fn network_named(&self, name: &Name) -> Option<&Network> {
-        self.networks.values().find(|network| network.name == *name)
+        self.networks.with(NetworkKey::Name(name.to_string())).next()
+    }
+
+    /// The network with this VNI.
+    pub fn network_with_vni(&self, vni: u32) -> Option<&Network> {
+        self.networks.with(NetworkKey::Vni(vni)).next()
     }
 
     /// Whether the network exists and is internal.
@@ -190,7 +196,7 @@ impl Intent {
 
     /// The service called `name`.
     pub fn service_named(&self, name: &Name) -> Option<&Service> {
-        self.services.values().find(|service| service.name == *name)
+        self.namesakes(name.as_str()).find(|service| service.name == *name)
     }
 
     /// The granted block of `network` that contains `address`.
@@ -267,11 +273,11 @@ impl Intent {
     }
 }
 
-/// Finds the only item with the name `reference` or, if no item has that name, the only one whose id starts with
-/// `reference`. The error is `true` if several items match, and `false` if none does.
+/// Finds the only item that is `named` `reference` or, if no item has that name, the only one of all `items` whose id starts
+/// with `reference`. The error is `true` if several items match, and `false` if none does.
 fn find<'a, T>(
-    items: impl Iterator<Item = &'a T> + Clone,
-    has_name: impl Fn(&T) -> bool,
+    named: impl Iterator<Item = &'a T>,
+    items: impl Iterator<Item = &'a T>,
     id: impl Fn(&T) -> String,
     reference: &str,
 ) -> Result<&'a T, bool> {
@@ -279,7 +285,7 @@ fn find<'a, T>(
         Some(item) if found.is_empty() => Ok(item),
         last => Err(last.is_some()),
     };
-    let by_name: Vec<&T> = items.clone().filter(|item| has_name(item)).collect();
+    let by_name: Vec<&T> = named.collect();
     if !by_name.is_empty() {
         return exactly_one(by_name);
     }

@@ -36,7 +36,7 @@ pub(super) fn remove(intent: &mut Intent, id: NetworkId) -> Result<Reply, Intent
     let Some(network) = intent.networks.get(&id) else {
         return Err(IntentError::NoSuchNetwork { reference: id.to_string() });
     };
-    if let Some(service) = intent.services.values().find(|service| service.networks.contains(&id)) {
+    if let Some(service) = intent.services_in(id).next() {
         let (network, service) = (network.name.clone(), service.name.clone());
         return Err(ServiceError::NetworkInUse { network, service }.into());
     }

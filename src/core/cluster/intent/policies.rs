@@ -1,12 +1,12 @@
 //! Creates, changes and removes policies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use overlay_api::model::{Direction, Name, Policy};
 use overlay_api::{ApiError, DirectedRule, ErrorCode, PolicyChange};
 use serde::{Deserialize, Serialize};
 
-use super::{Intent, IntentError, PolicyError};
+use super::{Intent, IntentError, PolicyError, SharedMap};
 
 /// How many policies a cluster has at most.
 pub const MAX_POLICIES: usize = 2000;
@@ -104,7 +104,7 @@ pub(super) fn execute(intent: &mut Intent, command: &PolicyCommand) -> Result<bo
 
 /// Creates or replaces policies. Returns the one that is refused, and why.
 pub(super) fn put_all(
-    all: &mut BTreeMap<Name, Policy>,
+    all: &mut SharedMap<Name, Policy>,
     policies: &[Policy],
 ) -> Result<(), (Name, PolicyError)> {
     for policy in policies {

@@ -10,7 +10,9 @@ use overlay_api::model::{
 
 use super::error::service::PortUse;
 use super::taken::{Taken, ports_of_node};
-use super::{CreateService, Grants, Intent, IntentError, Reply, ServiceChange, ServiceError, constraints};
+use super::{
+    CreateService, Grants, Intent, IntentError, Reply, ServiceChange, ServiceError, ServiceKey, constraints,
+};
 use crate::cluster::typed::TypedService;
 
 /// The largest number of ports and ranges that a service can publish. There is a limit because each is compared with
@@ -19,7 +21,7 @@ pub const MAX_PUBLISHED: usize = 100;
 
 pub(super) fn create(intent: &mut Intent, request: &CreateService) -> Result<Reply, IntentError> {
     intent.check_egress(&TypedService::of(&request.labels))?;
-    create_beside(intent, &mut Taken::of(intent), request)
+    create_beside(intent, &mut Taken::default(), request)
 }
 
 fn create_beside(
@@ -31,10 +33,7 @@ fn create_beside(
         // Ids are random, so this is the same command again: the proposer did not get the first reply and retried.
         return Ok(Reply::Service(service.clone()));
     }
-    let has_same_name = |other: &&Service| other.name.as_str().eq_ignore_ascii_case(request.name.as_str());
-    if taken.has_name(&request.name)
-        && let Some(other) = intent.services.values().find(has_same_name)
-    {
+    if let Some(other) = intent.namesakes(request.name.as_str()).next() {
         return Err(ServiceError::ServiceExists { name: other.name.clone() }.into());
     }
     let service = Service {
@@ -87,7 +86,7 @@ pub(super) fn update(
     service.options.constraints.extend(change.constraints_add.iter().cloned());
     service.labels.retain(|key, _| !change.labels_rm.contains(key));
     service.labels.extend(change.labels_add.clone());
-    check_and_store(intent, &mut Taken::of(intent), service)
+    check_and_store(intent, &mut Taken::default(), service)
 }
 
 pub(super) fn remove(intent: &mut Intent, id: ServiceId) -> Result<Reply, IntentError> {
@@ -118,7 +117,7 @@ pub(super) fn drain(
 
 /// Adds a service of an earlier epoch. It keeps those of its virtual addresses that are still free.
 pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Reply, IntentError> {
-    if let Some(other) = intent.services.values().find(|other| other.name.eq_ignore_case(&service.name)) {
+    if let Some(other) = intent.namesakes(service.name.as_str()).next() {
         return Err(ServiceError::ServiceExists { name: other.name.clone() }.into());
     }
     service.networks = deduplicated(&service.networks);
@@ -133,12 +132,13 @@ pub(super) fn put_back(intent: &mut Intent, mut service: Service) -> Result<Repl
     {
         service.labels.remove(VIP_LABEL);
     }
-    check_and_store(intent, &mut Taken::of(intent), service)
+    check_and_store(intent, &mut Taken::default(), service)
 }
 
 /// Checks that no service publishes a port that the node's agent uses. The service would receive the agent's packets.
 pub(super) fn check_node_ports(intent: &Intent, node: &Node) -> Result<(), ServiceError> {
-    for service in intent.services.values() {
+    let keys = ports_of_node(node).map(|(protocol, port, _)| ServiceKey::ports(protocol, port..=port));
+    for service in intent.services.with_any(keys) {
         for publish in &service.publish {
             if let Some((protocol, port, purpose)) = port_of_node(node, publish) {
                 let (hostname, service) = (node.hostname.clone(), service.name.clone());
@@ -150,14 +150,34 @@ pub(super) fn check_node_ports(intent: &Intent, node: &Node) -> Result<(), Servi
 }
 
 impl Intent {
+    /// The services whose names differ from `name` in case at most.
+    pub(super) fn namesakes(&self, name: &str) -> std::vec::IntoIter<&Service> {
+        self.services.with(ServiceKey::name(name))
+    }
+
+    /// The services in `network`, in the order of their ids.
+    pub fn services_in(&self, network: NetworkId) -> std::vec::IntoIter<&Service> {
+        self.services.with(ServiceKey::Network(network))
+    }
+
+    /// The services that publish one of these ports, in the order of their ids.
+    pub fn services_publishing(&self, ports: &[Publish]) -> std::vec::IntoIter<&Service> {
+        let keys = ports
+            .iter()
+            .map(|it| ServiceKey::ports(it.protocol(), it.published().first()..=it.published().last()));
+        let near = self.services.with_any(keys);
+        Vec::from_iter(near.filter(|it| Publish::first_shared(ports, &it.publish).is_some())).into_iter()
+    }
+
     /// The virtual addresses of all services in `network`.
     pub fn vips_in(&self, network: NetworkId) -> BTreeSet<IpAddr> {
-        self.services.values().flat_map(|service| service.vips_in(network)).collect()
+        let address = |(key, _)| if let ServiceKey::Vip(_, address) = key { Some(address) } else { None };
+        self.services.search(ServiceKey::vips_in(network)).into_iter().filter_map(address).collect()
     }
 
     /// The service whose virtual address in `network` is `address`.
     pub fn service_with_vip(&self, network: NetworkId, address: IpAddr) -> Option<&Service> {
-        self.services.values().find(|service| service.vips.contains(&Vip { network, address }))
+        self.services.with(ServiceKey::Vip(network, address)).next()
     }
 }
 
@@ -188,7 +208,7 @@ fn check_and_store(
     constraints::check_count(&service.options.constraints)?;
     check_ports(intent, taken, &service)?;
     service.vips = vips(intent, taken, &service)?;
-    taken.store(intent.services.get(&service.id), &service);
+    taken.store(intent, &service);
     if intent.services.get(&service.id) != Some(&service) {
         intent.services.insert(service.id, service.clone());
         intent.version += 1;
@@ -215,19 +235,18 @@ fn remove_published(service: &mut Service, protocol: Protocol, ports: PortRange)
 }
 
 fn check_ports(intent: &Intent, taken: &Taken, service: &Service) -> Result<(), ServiceError> {
-    let others = || intent.services.values().filter(|other| other.id != service.id);
     for (index, publish) in service.publish.iter().enumerate() {
         let protocol = publish.protocol();
         if let Some(port) = service.publish[..index].iter().find_map(|other| publish.shared_port(other)) {
             return Err(ServiceError::PortTwice { protocol, port });
         }
-        if !taken.may_have(publish) {
-            continue;
-        }
-        for other in others() {
+        for other in intent.services_publishing(&[*publish]).filter(|other| other.id != service.id) {
             if let Some(port) = other.publish.iter().find_map(|theirs| publish.shared_port(theirs)) {
                 return Err(ServiceError::PortPublished { protocol, port, service: other.name.clone() });
             }
+        }
+        if !taken.is_port_of_a_node(intent, publish) {
+            continue;
         }
         for node in intent.nodes.values() {
             if let Some((protocol, port, purpose)) = port_of_node(node, publish) {
@@ -289,13 +308,13 @@ fn vips(intent: &Intent, taken: &mut Taken, service: &Service) -> Result<Vec<Vip
             let wanted = chosen.iter().find(|address| subnet.net.contains(*address));
             let wanted =
                 wanted.map(|address| check_vip(intent, service, (network, subnet), *address)).transpose()?;
-            let address =
-                wanted.or(kept).or_else(|| taken.free_vip(network.id, subnet, grants)).ok_or_else(|| {
-                    ServiceError::NoVipLeft {
-                        subnet: subnet.net,
-                        network: network.name.clone(),
-                        service: service.name.clone(),
-                    }
+            let address = wanted
+                .or(kept)
+                .or_else(|| taken.free_vip(intent, network.id, subnet, grants))
+                .ok_or_else(|| ServiceError::NoVipLeft {
+                    subnet: subnet.net,
+                    network: network.name.clone(),
+                    service: service.name.clone(),
                 })?;
             vips.push(Vip { network: network.id, address });
         }

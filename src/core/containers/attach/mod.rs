@@ -352,7 +352,7 @@ impl<'a> AttachContext<'a> {
             return Err(AttachError::PortsOfInternal { network: network.name.clone() });
         } else if !wanted.is_empty() {
             let members = Members::of(self.intent, self.view.endpoints_with(self.me, self.attachments));
-            for service in self.intent.services.values() {
+            for service in self.intent.services_publishing(&wanted) {
                 if let Some(port) = Publish::first_shared(&wanted, &members.open_ports(service)) {
                     return Err(AttachError::PortPublished { port, service: service.name.clone() });
                 }

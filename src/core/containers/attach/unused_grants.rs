@@ -11,7 +11,7 @@ use std::net::IpAddr;
 
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NetworkId, NodeId, Service};
 
-use crate::cluster::intent::{Block, Claim, Command, GrantBlock, GrantMac, Intent, ReleaseBlock};
+use crate::cluster::intent::{Block, Claim, Command, GrantBlock, GrantMac, Intent, ReleaseBlock, ServiceKey};
 
 /// The grants that this node no longer uses. Once this node has proposed to return a grant, it must not use the
 /// addresses again, because a manager may have given them to another node.
@@ -144,7 +144,8 @@ pub fn reclaim<'a>(me: NodeId, intent: &Intent, attachments: impl Attachments<'a
 /// Makes every service forget that a removed backend was drained. The caller proposes these commands once every node
 /// knows that the backend was removed.
 pub fn forget_drain(intent: &Intent, backend: EndpointId) -> Vec<Command> {
-    let services = intent.services.values().filter(|service| service.drained_since(backend).is_some());
+    let services =
+        intent.services.with(ServiceKey::Drains).filter(|service| service.drained_since(backend).is_some());
     let forget =
         |service: &Service| Command::DrainBackend { service: service.id, endpoint: backend, since: None };
     services.map(forget).collect()

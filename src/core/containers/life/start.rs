@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    Attachment, CONNECTION_LABEL, Endpoint, EndpointId, MacAddr, Name, NetnsRef, Network, NetworkId, Publish,
+    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Endpoint, EndpointId, MacAddr, Name, NetnsRef, Network, NetworkId, Publish,
     by_family,
 };
-use overlay_api::{ContainerAdmit, ContainerOffer, EndpointAttach};
+use overlay_api::{ContainerAdmit, ContainerOffer, ContainerSpec, EndpointAttach};
 
 use super::stage::{self, Lease, Stage};
 use super::{Halt, Machine, Need, StepError};
@@ -94,6 +94,26 @@ impl Machine<'_> {
             }
         }
         self.reserve(network, None, wish(lease.chosen.clone(), Vec::new()))
+    }
+
+    /// Gives a container that has never run the reservation that it would have after a stop.
+    pub(super) fn set_aside(&mut self, network: NetworkId, spec: &ContainerSpec) -> Result<EndpointId, Halt> {
+        let is_its = |it: &&Attachment| {
+            it.endpoint.network == network && stage::owner(&it.endpoint) == Some(spec.id.as_str())
+        };
+        if let Some(known) = self.present.values().chain(self.missing.values()).find(is_its) {
+            return Ok(known.endpoint.id);
+        }
+        let id = self.reserve_anew(self.network(network)?, &[], &Lease::default())?;
+        // Docker has one container of a name, so the one that had it before is gone.
+        let former = self.reservations_in(network).filter(|it| it.endpoint.name == spec.name);
+        self.forget(&Vec::from_iter(former.map(|it| it.endpoint.id)));
+        if let Some(Attachment { endpoint, .. }) = self.missing.get_mut(&id) {
+            endpoint.name.clone_from(&spec.name);
+            endpoint.labels.insert(CONTAINER_LABEL.to_owned(), spec.id.clone());
+        }
+        self.end_lease(id);
+        Ok(id)
     }
 
     pub(super) fn cancel(&mut self, network: NetworkId) {
@@ -204,7 +224,7 @@ impl Machine<'_> {
             return Ok(());
         }
         let members = Members::of(intent, view.endpoints_with(me, &self.present));
-        intent.services.values().try_for_each(|service| {
+        intent.services_publishing(ports).try_for_each(|service| {
             let port = Publish::first_shared(ports, &members.open_ports(service));
             port.map_or(Ok(()), |port| {
                 Err(StepError::PortPublished { port, service: service.name.clone() }.into())

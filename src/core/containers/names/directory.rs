@@ -27,7 +27,7 @@ pub struct Directory {
     pub(super) intent: Arc<Intent>,
     /// How far the other nodes are, for services that prefer the nearest backends.
     pub round_trips: Arc<RoundTrips>,
-    services: BTreeMap<Key, Vec<ServiceId>>,
+    services: BTreeSet<(Key, ServiceId)>,
     /// The facts of the other nodes, as of the last update.
     view: Arc<View>,
     nodes: BTreeMap<NodeId, Arc<NodeView>>,
@@ -53,16 +53,19 @@ impl Key {
 
 impl Directory {
     /// Takes over a newer state. `local` has the endpoints on this node, `me`, whose facts in `view` can be older. Only
-    /// nodes whose facts have changed cost anything.
+    /// services and nodes that have changed cost anything.
     pub fn update(&mut self, intent: &Arc<Intent>, view: &Arc<View>, me: NodeId, local: &Arc<NodeView>) {
         if me != self.me {
             *self = Self { me, ..Self::default() };
         }
         if !Arc::ptr_eq(&self.intent, intent) {
-            self.intent = Arc::clone(intent);
-            self.services.clear();
-            for service in intent.services.values() {
-                self.services.entry(Key::of(service.name.as_str())).or_default().push(service.id);
+            let before = std::mem::replace(&mut self.intent, Arc::clone(intent));
+            for (id, old, new) in intent.services.changes_since(&before.services) {
+                for (service, is_present) in
+                    old.map(|it| (it, false)).into_iter().chain(new.map(|it| (it, true)))
+                {
+                    set(&mut self.services, (Key::of(service.name.as_str()), *id), is_present);
+                }
             }
         }
         if self.nodes.get(&me).is_none_or(|old| !Arc::ptr_eq(old, local)) {
@@ -134,7 +137,8 @@ impl Directory {
     }
 
     pub(super) fn service(&self, network: NetworkId, name: &str) -> Option<&Service> {
-        self.service_among(self.services.get(&Key::of(name))?, network)
+        let key = Key::of(name);
+        self.first_service(network, &key, |other| *other == key)
     }
 
     /// Whether the name of an endpoint or a service ends with a dot and `name`.
@@ -142,13 +146,20 @@ impl Directory {
         let start = Key::below(name);
         let is_below = |key: &Key| key.0.starts_with(&start.0);
         let next = self.by_name.range((network, start.clone(), FIRST_HOLDER)..).next();
-        let mut services = self.services.range(&start..).take_while(|(key, _)| is_below(key));
         next.is_some_and(|(id, key, _)| *id == network && is_below(key))
-            || services.any(|(_, ids)| self.service_among(ids, network).is_some())
+            || self.first_service(network, &start, is_below).is_some()
     }
 
-    fn service_among(&self, ids: &[ServiceId], network: NetworkId) -> Option<&Service> {
-        let mut services = ids.iter().filter_map(|id| self.intent.services.get(id));
+    /// The first service of the network among those from `start` on, as long as their names match.
+    fn first_service(
+        &self,
+        network: NetworkId,
+        start: &Key,
+        matches: impl Fn(&Key) -> bool,
+    ) -> Option<&Service> {
+        let named =
+            self.services.range((start.clone(), ServiceId::default())..).take_while(|(key, _)| matches(key));
+        let mut services = named.filter_map(|(_, id)| self.intent.services.get(id));
         services.find(|service| service.networks.contains(&network))
     }
 

@@ -34,7 +34,7 @@ pub struct Knowledge {
     pub round_trips: Arc<RoundTrips>,
 }
 
-/// What has changed of a node's knowledge. It has no keys, and no endpoints of networks that the node has no part in.
+/// What has changed of a node's knowledge. It has no keys, and no endpoints or services of networks that the node has no part in.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Update {
     me: NodeId,
@@ -63,7 +63,8 @@ impl Knowledge {
         }
         let networks = self.networks();
         let mut nodes = self.view.changed_nodes(&before.map(|it| Arc::clone(&it.view)).unwrap_or_default());
-        if before.is_some_and(|before| before.networks() != networks) {
+        let has_other_networks = before.is_some_and(|before| before.networks() != networks);
+        if has_other_networks {
             nodes.extend(self.view.node_views().map(|(node, _)| node));
         }
         let names = |node| NodeNames {
@@ -76,19 +77,14 @@ impl Knowledge {
                 .collect(),
             ejected: self.view.node(node).map(|fact| fact.ejected.clone()).unwrap_or_default(),
         };
-        let without_keys = |Intent { nodes, networks, services, policies, .. }: &Intent| Intent {
-            policies: policies.clone(),
-            nodes: nodes.clone(),
-            networks: networks.clone(),
-            services: services.clone(),
-            ..Intent::default()
-        };
+        let has_other_intent = has_other_networks
+            || before.is_none_or(|before| names_differ(&before.intent, &self.intent, &networks));
         let presences = self.view.node_views().map(|(node, _)| (node, self.view.presence(node)));
         let attachments = changed(&self.attachments, before.map(|it| &it.attachments));
         let update = Update {
             me: self.me,
             host: self.host,
-            intent: changed(&self.intent, before.map(|it| &it.intent)).map(without_keys),
+            intent: has_other_intent.then(|| names_in(&self.intent, &networks)),
             attachments: attachments.map(|all| all.values().cloned().collect()),
             docker: changed(&self.docker, before.map(|it| &it.docker)).cloned(),
             round_trips: before
@@ -132,6 +128,7 @@ impl Update {
                 troubles: Default::default(),
                 advertisements: [].into(),
                 groups: Default::default(),
+                spares: Default::default(),
                 report,
             };
             let endpoints = endpoints.into_iter().map(|endpoint| (endpoint.id, endpoint)).collect();
@@ -153,6 +150,26 @@ impl Update {
     }
 }
 
+/// The part of the intent on which the names in these networks depend.
+fn names_in(intent: &Intent, networks: &BTreeSet<NetworkId>) -> Intent {
+    let services = networks.iter().flat_map(|network| intent.services_in(*network));
+    Intent {
+        policies: intent.policies.clone(),
+        nodes: intent.nodes.clone(),
+        networks: intent.networks.clone(),
+        services: services.map(|service| (service.id, service.clone())).collect(),
+        ..Intent::default()
+    }
+}
+
+/// Whether two intents differ in [that part](names_in).
+fn names_differ(before: &Intent, after: &Intent, networks: &BTreeSet<NetworkId>) -> bool {
+    let changes = after.services.changes_since(&before.services);
+    let mut services = changes.flat_map(|(_, old, new)| [old, new]).flatten();
+    (&before.policies, &before.nodes, &before.networks) != (&after.policies, &after.nodes, &after.networks)
+        || services.any(|service| service.networks.iter().any(|network| networks.contains(network)))
+}
+
 /// An endpoint without its container's labels, which are large and have no bearing on names.
 fn names_of(endpoint: &Endpoint) -> Endpoint {
     let mut endpoint = endpoint.clone();
@@ -165,7 +182,20 @@ mod tests {
     use super::*;
     use crate::cluster::codec;
     use crate::containers::names::{Asker, Directory};
-    use crate::fixtures::{World, attachment, node_id};
+    use crate::fixtures::{World, attachment, bare_service, create, network, node_id};
+
+    fn knowledge(world: &World) -> Knowledge {
+        Knowledge {
+            me: world.me,
+            host: [192, 0, 2, 1].into(),
+            intent: Arc::new(world.intent.clone()),
+            view: Arc::new(world.view.clone()),
+            lacks_facts: false,
+            attachments: Arc::new(world.attachments.clone()),
+            docker: Arc::default(),
+            round_trips: Arc::default(),
+        }
+    }
 
     #[test]
     fn a_copy_that_follows_the_updates_has_the_same_names() {
@@ -174,16 +204,7 @@ mod tests {
         let (own, other) = (attachment(1, &network, [10, 1, 0, 1]), attachment(2, &network, [10, 1, 0, 2]));
         let (mut before, mut copy): (Option<Knowledge>, _) = (None, None);
         let mut resolves = |world: &World| {
-            let now = Knowledge {
-                me: world.me,
-                host: [192, 0, 2, 1].into(),
-                intent: Arc::new(world.intent.clone()),
-                view: Arc::new(world.view.clone()),
-                lacks_facts: false,
-                attachments: Arc::new(world.attachments.clone()),
-                docker: Arc::default(),
-                round_trips: Arc::default(),
-            };
+            let now = knowledge(world);
             let bytes = codec::encode(&now.update_since(before.as_ref()).unwrap()).unwrap();
             let updated = codec::decode::<Update>(&bytes).unwrap().apply(copy.take());
             let Knowledge { intent, view, .. } = &*copy.insert(updated);
@@ -201,5 +222,24 @@ mod tests {
         assert!(resolves(&world));
         world.view.node_view_mut(node_id(2)).endpoints.clear();
         assert!(!resolves(&world));
+    }
+
+    #[test]
+    fn an_update_has_only_the_services_of_the_nodes_networks() {
+        let mut world = World::new();
+        let networks = [world.network("mynet"), network(&mut world.intent, create(2, "far", &[])).unwrap()];
+        world.add_local(attachment(1, &networks[0], [10, 1, 0, 1]));
+        let mut known = knowledge(&world);
+        let mut sent_after = |world: &World| {
+            let before = std::mem::replace(&mut known, knowledge(world));
+            known.update_since(Some(&before)).unwrap().intent.map(|intent| intent.services.len())
+        };
+        for (n, network, sent) in [(1, 1, None), (2, 0, Some(1))] {
+            let service = bare_service(n, &[&networks[network]]);
+            world.intent.services.insert(service.id, service);
+            assert_eq!(sent_after(&world), sent);
+        }
+        world.add_local(attachment(2, &networks[1], [10, 0, 0, 2]));
+        assert_eq!(sent_after(&world), Some(2));
     }
 }

@@ -7,7 +7,7 @@ use overlay_api::model::{ContainerState, Endpoint, HealthState, Node, NodeId, Se
 use overlay_api::{EncryptionState, Event, EventKind};
 
 use crate::cluster::facts::{NodeView, Presence, View};
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{Change, Intent, SharedMap};
 use crate::services::health::PortFaults;
 
 /// The cluster as one node knows it at one moment.
@@ -96,6 +96,13 @@ fn pairs<'a, K: Ord, V>(
     gone.chain(new.iter().map(|(key, value)| (key, old.get(key), Some(value))))
 }
 
+/// The same for the keys at which two maps of the intent differ.
+fn changed<'a, K: Ord, V: Eq>(old: &'a SharedMap<K, V>, new: &'a SharedMap<K, V>) -> Vec<Change<'a, K, V>> {
+    let mut changes = Vec::from_iter(new.changes_since(old));
+    changes.sort_by_key(|(_, _, new)| new.is_some());
+    changes
+}
+
 impl Changes<'_> {
     fn add(&mut self, message: String, describe: impl FnOnce(&mut Event)) {
         let mut event = Event::new(self.time_ms, EventKind::Change, message);
@@ -116,9 +123,8 @@ impl Changes<'_> {
     fn members(&mut self) {
         let role = |node: &Node| if node.manager { "manager" } else { "worker" };
         let key = |node: &Node| node.tunnel.as_ref().map(|tunnel| tunnel.key);
-        for (id, old, new) in pairs(&self.old.intent.nodes, &self.new.intent.nodes) {
+        for (id, old, new) in changed(&self.old.intent.nodes, &self.new.intent.nodes) {
             let whats = match (old, new) {
-                (Some(old), Some(new)) if old == new => continue,
                 (Some(old), Some(new)) => vec![
                     (old.manager != new.manager).then(|| format!("is a {} now", role(new))),
                     (old.availability != new.availability).then(|| format!("is set to {}", new.availability)),
@@ -149,12 +155,12 @@ impl Changes<'_> {
     }
 
     fn networks(&mut self) {
-        for (_, old, new) in pairs(&self.old.intent.networks, &self.new.intent.networks) {
+        for (_, old, new) in changed(&self.old.intent.networks, &self.new.intent.networks) {
             let (network, what) = match (old, new) {
                 (None, Some(new)) => (new, "created"),
                 (Some(old), None) => (old, "removed"),
-                (old, Some(new)) if old != Some(new) => (new, "changed"),
-                _ => continue,
+                (Some(_), Some(new)) => (new, "changed"),
+                (None, None) => continue,
             };
             let name = &network.name;
             self.add(format!("network {name} was {what}"), |event| event.networks.push(name.clone()));
@@ -162,12 +168,12 @@ impl Changes<'_> {
     }
 
     fn services(&mut self) {
-        for (_, old, new) in pairs(&self.old.intent.services, &self.new.intent.services) {
+        for (_, old, new) in changed(&self.old.intent.services, &self.new.intent.services) {
             match (old, new) {
                 (None, Some(new)) => self.add_for_service(new, "was created"),
                 (Some(old), None) => self.add_for_service(old, "was removed"),
-                (Some(old), Some(new)) if old != new => self.service(old, new),
-                _ => {}
+                (Some(old), Some(new)) => self.service(old, new),
+                (None, None) => {}
             }
         }
     }

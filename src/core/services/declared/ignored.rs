@@ -1,6 +1,6 @@
 //! Explains why a service is not as a running container declares it.
 
-use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Publish, Service, ServiceOptions};
+use overlay_api::model::{Endpoint, INHERITED_LABEL, ImageLabels, NodeId, Service, ServiceOptions};
 use overlay_api::text::Hinted;
 
 use super::identity;
@@ -110,8 +110,7 @@ fn of_service(intent: &Intent, me: NodeId, endpoint: &Endpoint) -> Option<Hinted
             ),
         ));
     }
-    let has_port = |other: &&Service| Publish::first_shared(&[*port], &other.publish).is_some();
-    Some(match intent.services.values().find(has_port) {
+    Some(match intent.services_publishing(&[*port]).next() {
         Some(other) if other.id == service.id => Hinted::new(
             format!("{lacks}, because a newer container has another target"),
             "update this container",

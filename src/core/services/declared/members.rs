@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_api::model::{Endpoint, Name, NetworkId, NodeId, Publish, Service, ServiceDeclaration};
 
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{Intent, ServiceKey};
 
 /// The endpoints that name a service, as one node knows them.
 pub struct Members<'a> {
@@ -15,7 +15,7 @@ pub struct Members<'a> {
 impl<'a> Members<'a> {
     /// Sorts all endpoints of the cluster. Those that constraints shut out are no members.
     pub fn of(intent: &'a Intent, endpoints: impl Iterator<Item = (NodeId, &'a Endpoint)>) -> Self {
-        Self::of_services(intent, intent.services.values(), endpoints)
+        Self::of_services(intent, intent.services.with(ServiceKey::Constraints), endpoints)
     }
 
     /// The same for questions about these services alone.

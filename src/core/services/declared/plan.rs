@@ -126,7 +126,12 @@ pub fn release(members: &Members<'_>, ports: &[Publish], taker: ServiceId) -> Ve
         let kept: Vec<Publish> = service.publish.iter().filter(is_kept).copied().collect();
         update(service, &kept, &service.networks.iter().copied().collect())
     };
-    members.intent.services.values().filter(|service| service.id != taker).filter_map(release_from).collect()
+    members
+        .intent
+        .services_publishing(ports)
+        .filter(|service| service.id != taker)
+        .filter_map(release_from)
+        .collect()
 }
 
 /// Returns the commands that give services back what the running containers of this node declare. Others remove it while they do
@@ -140,8 +145,7 @@ pub fn missing<'a>(intent: &Intent, local: impl Iterator<Item = &'a Endpoint>) -
             continue;
         };
         let is_free = |port: &Publish| {
-            !service.publish.contains(port)
-                && !intent.services.values().any(|any| overlaps(port, &any.publish))
+            !service.publish.contains(port) && intent.services_publishing(&[*port]).next().is_none()
         };
         let ports =
             service.publish.iter().copied().chain(ports_of(intent, declaration).into_iter().filter(is_free));

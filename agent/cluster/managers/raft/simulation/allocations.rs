@@ -42,8 +42,8 @@ impl Allocations {
 
     /// Panics if the intent contains anything else.
     pub(super) fn assert_same_as(&self, intent: &Intent) {
-        assert_eq!(self.networks, *intent.networks, "the intent has other networks than the replies");
-        assert_eq!(self.services, *intent.services, "the intent has other services than the replies");
+        assert!(self.networks.iter().eq(&intent.networks), "the intent has other networks than the replies");
+        assert!(self.services.iter().eq(&intent.services), "the intent has other services than the replies");
         let blocks = intent.grants.iter().flat_map(|(network, grants)| {
             grants.blocks.iter().map(|block| ((*network, block.first), *block))
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use overlay_api::model::{Attachment, ContainerInfo, EndpointId, Health, HealthState, Service};
+use overlay_api::model::{Attachment, ContainerInfo, EndpointId, Health, HealthState};
 use overlay_core::services::health::{self, Checks, Tracker, UdpChecks, UdpWatch};
 use overlay_core::services::stand_in::Awaited;
 use overlayd_kernel::{backend_sockets, clock, netns, ports};
@@ -87,13 +87,11 @@ impl HealthChecks {
     pub(super) fn update(&mut self, mut stack_of: impl FnMut(u32) -> Option<Arc<Stack>>) {
         let state = Arc::clone(&self.state.borrow());
         let intent = state.member.as_ref().map(crate::node::state::MemberHandle::intent).unwrap_or_default();
-        let services: HashMap<_, &Service> =
-            intent.services.values().map(|service| (&service.name, service)).collect();
         let mut before = std::mem::take(&mut self.running);
         for Attachment { endpoint, netns, .. } in state.attachments.values() {
             let Some(membership) = &endpoint.service else { continue };
             let (Some(service), Some(network), Some(address)) = (
-                services.get(&membership.service).filter(|service| service.is_backend(endpoint)),
+                intent.service_named(&membership.service).filter(|service| service.is_backend(endpoint)),
                 intent.networks.get(&endpoint.network),
                 endpoint.addresses().next(),
             ) else {

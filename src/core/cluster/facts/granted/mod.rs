@@ -18,7 +18,7 @@ use overlay_api::HoldRequest;
 use overlay_api::model::{Endpoint, NetworkId, NodeId};
 
 use super::{NodeView, View};
-use crate::cluster::intent::{Claim, Intent};
+use crate::cluster::intent::{Claim, Grants, Intent, NetworkKey};
 
 /// The granted view, and the intent and facts that it was computed from.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +65,6 @@ impl GrantedView {
                 checked.moving > 0 || closed_to(**node, &constrained, intent) != checked.closed
             };
             let mut nodes = nodes_with_other_blocks(&self.intent, intent);
-            nodes.extend(nodes_with_other_blocks(intent, &self.intent));
             nodes.extend(self.nodes.iter().filter(is_changed).map(|(node, _)| *node));
             nodes
         };
@@ -127,22 +126,21 @@ impl CheckedNode {
 }
 
 fn constrained_networks(intent: &Intent) -> Vec<NetworkId> {
-    intent.networks.values().filter(|it| !it.options.constraints.is_empty()).map(|it| it.id).collect()
+    intent.networks.with(NetworkKey::Constraints).map(|it| it.id).collect()
 }
 
 fn closed_to(node: NodeId, networks: &[NetworkId], intent: &Intent) -> BTreeSet<NetworkId> {
     networks.iter().copied().filter(|network| !intent.admits(node, *network)).collect()
 }
 
-/// The nodes that have a block in the intent `one` that does not exist in `other`.
-fn nodes_with_other_blocks(one: &Intent, other: &Intent) -> BTreeSet<NodeId> {
-    let changed = one.grants.iter().filter(|(network, grants)| other.grants.get(network) != Some(grants));
-    let blocks =
-        changed.flat_map(|(network, grants)| grants.blocks.iter().map(move |block| (*network, block)));
-    blocks
-        .filter(|(network, block)| other.block_of(*network, block.first) != Some(block))
-        .map(|(_, block)| block.node)
-        .collect()
+/// The nodes that have a block in only one of the two intents.
+fn nodes_with_other_blocks(before: &Intent, after: &Intent) -> BTreeSet<NodeId> {
+    let (mut nodes, none) = (BTreeSet::new(), Grants::default());
+    for (_, old, new) in after.grants.changes_since(&before.grants) {
+        let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+        nodes.extend(old.blocks_not_in(new).chain(new.blocks_not_in(old)).map(|block| block.node));
+    }
+    nodes
 }
 
 #[cfg(test)]

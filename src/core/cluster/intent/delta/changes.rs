@@ -1,10 +1,11 @@
 //! The differences between two maps and between two sets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::cluster::typed::{Labelled, TypedMap};
+use crate::cluster::intent::{Block, Change, Grants, Indexed, IndexedMap, SharedMap};
 
 /// The difference between two maps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,23 +24,33 @@ impl<K: Ord, V> Default for MapDelta<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: PartialEq + Clone> MapDelta<K, V> {
-    pub(super) fn between(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Self {
-        let put = new.iter().filter(|(key, value)| old.get(key) != Some(value));
-        let gone = old.keys().filter(|key| !new.contains_key(key));
-        Self {
-            put: put.map(|(key, value)| (key.clone(), value.clone())).collect(),
-            gone: gone.cloned().collect(),
-        }
-    }
-}
-
 impl<K: Ord, V> MapDelta<K, V> {
     pub(super) fn is_empty(&self) -> bool {
         self.put.is_empty() && self.gone.is_empty()
     }
+}
 
-    pub(super) fn apply_to(self, map: &mut BTreeMap<K, V>) {
+impl<K: Ord + Clone, V: Eq + Clone> MapDelta<K, V> {
+    pub(super) fn between(old: &SharedMap<K, V>, new: &SharedMap<K, V>) -> Self {
+        Self::of(new.changes_since(old))
+    }
+
+    fn of<'a>(changes: impl Iterator<Item = Change<'a, K, V>>) -> Self
+    where
+        K: 'a,
+        V: 'a,
+    {
+        let mut delta = Self::default();
+        for (key, _, new) in changes {
+            match new {
+                Some(value) => drop(delta.put.insert(key.clone(), value.clone())),
+                None => drop(delta.gone.insert(key.clone())),
+            }
+        }
+        delta
+    }
+
+    pub(super) fn apply_to(self, map: &mut SharedMap<K, V>) {
         for key in &self.gone {
             map.remove(key);
         }
@@ -47,12 +58,31 @@ impl<K: Ord, V> MapDelta<K, V> {
     }
 }
 
-impl<K: Ord + Copy, V: Labelled> MapDelta<K, V> {
-    pub(super) fn apply_to_typed(self, map: &mut TypedMap<K, V>) {
+impl<K: Ord + Copy + Default, V: Indexed> MapDelta<K, V> {
+    pub(super) fn apply_to_indexed(self, map: &mut IndexedMap<K, V>) {
         for key in &self.gone {
             map.remove(key);
         }
         map.extend(self.put);
+    }
+}
+
+/// The blocks of a network are a list, sorted by their first addresses.
+impl MapDelta<IpAddr, Block> {
+    pub(super) fn between_grants(old: &Grants, new: &Grants) -> Self {
+        let gone = old.blocks_not_in(new).map(|block| (&block.first, Some(block), None));
+        let mut delta =
+            Self::of(gone.chain(new.blocks_not_in(old).map(|block| (&block.first, None, Some(block)))));
+        delta.gone.retain(|first| !delta.put.contains_key(first));
+        delta
+    }
+
+    pub(super) fn apply_to_grants(self, grants: &mut Grants) {
+        grants
+            .blocks
+            .retain(|block| !self.gone.contains(&block.first) && !self.put.contains_key(&block.first));
+        grants.blocks.extend(self.put.into_values());
+        grants.blocks.sort_by_key(|block| block.first);
     }
 }
 
@@ -83,7 +113,9 @@ impl<K: Ord + Copy> SetDelta<K> {
     }
 
     pub(super) fn apply_to(self, set: &mut BTreeSet<K>) {
-        set.retain(|key| !self.gone.contains(key));
+        for key in &self.gone {
+            set.remove(key);
+        }
         set.extend(self.put);
     }
 }

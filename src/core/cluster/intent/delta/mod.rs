@@ -103,7 +103,7 @@ pub struct IntentDelta {
 }
 
 impl IntentDelta {
-    /// Computes the difference from `old` to `new`. The time is proportional to the size of both intents.
+    /// Computes the difference from `old` to `new`. What both share costs no time.
     pub fn between(old: &Intent, new: &Intent) -> Self {
         Self {
             from: Revision::of(old),
@@ -113,7 +113,11 @@ impl IntentDelta {
             removed: SetDelta::between(&old.removed, &new.removed),
             networks: MapDelta::between(&old.networks, &new.networks),
             grants: changed_grants(old, new),
-            grants_gone: old.grants.keys().filter(|id| !new.grants.contains_key(id)).copied().collect(),
+            grants_gone: new
+                .grants
+                .changes_since(&old.grants)
+                .filter_map(|(id, _, now)| now.is_none().then_some(*id))
+                .collect(),
             services: MapDelta::between(&old.services, &new.services),
             policies: MapDelta::between(&old.policies, &new.policies),
             floating: MapDelta::between(&old.floating, &new.floating),
@@ -140,17 +144,14 @@ impl IntentDelta {
         }
         self.nodes.apply_to(&mut intent.nodes);
         self.removed.apply_to(&mut intent.removed);
-        self.networks.apply_to_typed(&mut intent.networks);
+        self.networks.apply_to_indexed(&mut intent.networks);
         for id in self.grants_gone {
             intent.grants.remove(&id);
         }
         for (id, changes) in self.grants {
-            let grants = intent.grants.entry(id).or_default();
-            let mut blocks = blocks_by_first_address(grants);
-            changes.apply_to(&mut blocks);
-            grants.blocks = blocks.into_values().collect();
+            changes.apply_to_grants(intent.grants.entry(id).or_default());
         }
-        self.services.apply_to_typed(&mut intent.services);
+        self.services.apply_to_indexed(&mut intent.services);
         self.policies.apply_to(&mut intent.policies);
         self.floating.apply_to(&mut intent.floating);
         Ok(())
@@ -161,14 +162,8 @@ impl IntentDelta {
 /// usually only one of them changes.
 fn changed_grants(old: &Intent, new: &Intent) -> BTreeMap<NetworkId, MapDelta<IpAddr, Block>> {
     let empty = Grants::default();
-    let changed = new.grants.iter().filter(|(id, grants)| old.grants.get(id) != Some(grants));
-    let changes = changed.map(|(id, grants)| {
-        let before = old.grants.get(id).unwrap_or(&empty);
-        (*id, MapDelta::between(&blocks_by_first_address(before), &blocks_by_first_address(grants)))
-    });
-    changes.collect()
-}
-
-fn blocks_by_first_address(grants: &Grants) -> BTreeMap<IpAddr, Block> {
-    grants.blocks.iter().map(|block| (block.first, *block)).collect()
+    let changes = new.grants.changes_since(&old.grants);
+    changes
+        .filter_map(|(id, before, now)| Some((*id, MapDelta::between_grants(before.unwrap_or(&empty), now?))))
+        .collect()
 }

@@ -55,7 +55,7 @@ pub(super) fn recover(
             all.insert(network.id, grants);
         }
     }
-    intent.grants = all;
+    intent.grants = all.into_iter().collect();
 }
 
 /// The blocks of members that have some evidence, the best first.

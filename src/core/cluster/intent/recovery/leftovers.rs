@@ -31,7 +31,7 @@ impl Leftovers {
             revision: Revision::of(intent),
             networks: intent.networks.values().cloned().collect(),
             services: intent.services.values().cloned().collect(),
-            grants: intent.grants.clone(),
+            grants: intent.grants.iter().map(|(id, grants)| (*id, grants.clone())).collect(),
             since: now,
         }
     }

@@ -19,7 +19,7 @@ mod sources;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 pub use self::leftovers::Leftovers;
 pub use self::sources::Witness;
@@ -27,7 +27,7 @@ use overlay_api::model::{Level, Name, Network, NodeId, Service, Subnet};
 use overlay_api::{RecoveryReport, hex};
 
 use self::sources::{Candidate, Sources};
-use super::{Encryption, Intent, Revision, services, subnets};
+use super::{Encryption, Intent, Revision, SharedMap, services, subnets};
 
 /// The result of [`recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -226,8 +226,8 @@ fn add_conflict<T>(
 fn compare<K: Ord, T: PartialEq>(
     report: &mut RecoveryReport,
     kind: &str,
-    old: &BTreeMap<K, T>,
-    new: &BTreeMap<K, T>,
+    old: &SharedMap<K, T>,
+    new: &SharedMap<K, T>,
     name: impl Fn(&T) -> &Name,
 ) {
     for (id, item) in new {

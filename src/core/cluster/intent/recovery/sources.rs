@@ -8,7 +8,7 @@ use std::sync::Arc;
 use overlay_api::model::{Level, NodeId};
 
 use crate::cluster::intent::levels::NeedsLevel;
-use crate::cluster::intent::{Intent, Revision};
+use crate::cluster::intent::{Intent, Revision, SharedMap};
 
 /// The weight from which a statement counts as confirmed.
 pub(super) const CONFIRMED: usize = 2;
@@ -113,7 +113,7 @@ impl<'a> Sources<'a> {
     /// witnesses lack it, or the only one.
     pub(super) fn candidates<K: Ord + 'a, T: PartialEq>(
         &self,
-        things: impl Fn(&'a Intent) -> &'a BTreeMap<K, T>,
+        things: impl Fn(&'a Intent) -> &'a SharedMap<K, T>,
     ) -> Vec<Candidate<'a, T>> {
         let mut versions: BTreeMap<&K, Vec<Candidate<'a, T>>> = BTreeMap::new();
         for source in self.all() {
