@@ -38,6 +38,10 @@ pub(super) fn find_holder(protocol: Protocol, port: u16) -> Option<PortHolder> {
 
 /// Finds the lowest port of each published range that a socket uses, and the process behind it.
 pub fn lowest_ports_in_use(publish: &[Publish]) -> Vec<(Protocol, u16, PortHolder)> {
+    // Reading the sockets takes milliseconds, and most endpoints have no ports.
+    if publish.is_empty() {
+        return Vec::new();
+    }
     let all =
         [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, sockets(protocol).unwrap_or_default()));
     let lowest = |publish: &Publish| {

@@ -19,7 +19,7 @@ use overlay_core::datapath::reconcile::links::{
 };
 
 use super::routes::{Address, RoutedDevices};
-use super::{Device, Netlink, NetlinkEvent};
+use super::{Device, InsideChange, Netlink, NetlinkEvent};
 use crate::driver;
 
 /// The length of an Ethernet device's address.
@@ -70,7 +70,7 @@ impl Netlink {
                     let now = self.addresses().await?;
                     differs |= std::mem::replace(&mut interfaces.addresses, now) != interfaces.addresses;
                 }
-                NetlinkEvent::Routes(_) => {}
+                NetlinkEvent::Routes(_) | NetlinkEvent::Inside(_) => {}
                 NetlinkEvent::Everything => {
                     let now = self.interfaces().await?;
                     differs |= std::mem::replace(interfaces, now) != *interfaces;
@@ -203,14 +203,22 @@ impl Interfaces {
         })
     }
 
-    /// The veth pairs of others that lead into the same namespace as the one with this index.
-    pub fn bridges_beside(&self, index: u32, config: &Config) -> Vec<BridgePort> {
-        let netns = self.devices.get(&index).and_then(|device| device.peer_netns);
-        let beside =
-            self.devices.values().filter(|it| netns.is_some() && it.peer_netns == netns && it.is_veth());
-        let port =
-            |it: &Device| Some(BridgePort { name: it.name.clone(), ifindex: it.index, far_index: it.peer? });
-        beside.filter(|it| !is_overlays(&it.name, config)).filter_map(port).collect()
+    /// Finds the veth pairs of others that lead into the same namespace as the one with an index.
+    pub fn bridges_beside(&self, config: &Config) -> impl Fn(u32) -> Vec<BridgePort> + Sync {
+        let mut by_netns: BTreeMap<i32, Vec<BridgePort>> = BTreeMap::new();
+        for it in self.devices.values().filter(|it| it.is_veth() && !is_overlays(&it.name, config)) {
+            if let Some((netns, far_index)) = it.peer_netns.zip(it.peer) {
+                by_netns.entry(netns).or_default().push(BridgePort {
+                    name: it.name.clone(),
+                    ifindex: it.index,
+                    far_index,
+                });
+            }
+        }
+        move |index| {
+            let netns = self.devices.get(&index).and_then(|device| device.peer_netns);
+            netns.and_then(|netns| by_netns.get(&netns)).cloned().unwrap_or_default()
+        }
     }
 
     /// The ids of the namespaces that the endpoints' veth pairs lead into, by the indexes of their host ends. The host's own has none.
@@ -218,6 +226,14 @@ impl Interfaces {
         let veths =
             self.devices.values().filter(|it| Attachment::is_host_ifname(&it.name, &config.veth_prefix));
         veths.filter_map(|it| Some((it.index, it.peer_netns?.try_into().ok()?))).collect()
+    }
+
+    /// The names of the veth devices to whose other ends a change matters.
+    pub fn concerned_by(&self, change: InsideChange) -> impl Iterator<Item = &str> {
+        let is_concerned = move |it: &&Device| {
+            it.peer_netns.zip(it.peer).is_some_and(|(netns, index)| change.concerns(netns, index))
+        };
+        self.devices.values().filter(is_concerned).map(|it| it.name.as_str())
     }
 
     /// The index of the other end of a veth pair, in that end's namespace.

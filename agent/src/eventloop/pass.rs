@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::{Attachment, Name, Nat, NodeId};
-use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, View};
+use overlay_core::cluster::facts::{MAX_PRIVATE, NodeFact, SpareFacts, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Peer;
 use overlay_core::containers::attach;
@@ -102,9 +102,12 @@ impl EventLoop {
             let reachability = self.monitor.report();
             // Programs on former maps record the replies where this agent does not read them.
             let was_deaf = self.reconciler.data_path().needs_handover();
-            if !was_deaf {
-                member.gossip().set_liveness(reachability.liveness.clone());
+            let mut liveness = if was_deaf { BTreeMap::new() } else { reachability.liveness.clone() };
+            // Gossip waits for the verdicts on the nodes that are about to be asked.
+            for node in peers.keys().chain(intent.nodes.keys().filter(|_| !snapshot.settled)) {
+                liveness.entry(*node).or_default();
             }
+            member.gossip().set_liveness(liveness);
             let host = if intent.floating.is_empty() {
                 Ok(Surroundings::default())
             } else {
@@ -248,7 +251,7 @@ impl EventLoop {
             now: clock::since_epoch(),
         };
         if self.attachments.missing().values().any(is_replaced)
-            || !self.reconciler.follow_endpoints(&input, view, &nodes)
+            || !self.reconciler.follow_endpoints(&input, &nodes)
         {
             return false;
         }
@@ -272,6 +275,10 @@ impl EventLoop {
             advertisements: self.addresses.advertisements(),
             report: self.examined.history.announced(),
             groups: self.groups.memberships.announced(),
+            spares: SpareFacts {
+                states: self.spares.clone(),
+                asks_for_cover: self.cover_until.is_some_and(|end| Instant::now() < end),
+            },
             ..node_fact(underlay, self.monitor.unreached_since())
         };
         member.gossip().announce(fact, endpoints);

@@ -121,7 +121,7 @@ pub struct LocalState {
 #[derive(Default)]
 pub struct Guarded {
     /// The containers.
-    pub containers: Vec<GuardedContainer>,
+    pub containers: Vec<Arc<GuardedContainer>>,
     /// The subnets of the host's bridges, in which a container has another address after each start.
     pub bridge_subnets: Vec<IpNet>,
 }

@@ -93,7 +93,7 @@ impl Moment {
             let is_on_bridge = it.bridges.iter().any(|port| port.ifindex == device);
             let attachment =
                 it.endpoints.get(&device).or(it.endpoints.values().next().filter(|_| is_on_bridge))?;
-            Some((it, &attachment.endpoint))
+            Some((&**it, &attachment.endpoint))
         })
     }
 

@@ -4,6 +4,7 @@
 //! | module | does |
 //! |---|---|
 //! | `identity` | says who a container is, and whether a selector matches it |
+//! | `per_container` | keeps what was computed for each container, until a change concerns it |
 //! | `selection` | finds a container's policies, and judges one connection by them |
 //! | `delivery` | tells whether a node has the current policies |
 //! | `names` | decides which addresses the DNS names of a container open, and for how long |
@@ -19,6 +20,7 @@ mod edits;
 mod identity;
 mod impact;
 mod names;
+mod per_container;
 mod rulebook;
 mod selection;
 mod suggestion;
@@ -37,6 +39,7 @@ pub use self::names::{
     ResolvedNames, Searches, Tenure, Upkeep, Upstream, WILDCARD_CAVEAT, exact_name, has_exact_names,
     is_free_reverse_lookup, is_opened_by_name, is_reverse, name_id, name_warnings, new_exact_names,
 };
+pub use self::per_container::PerContainer;
 pub use self::rulebook::{Class, Id, PortPrefix, RuleEntry, Rulebook};
 pub(crate) use self::selection::{GROUPS, is_group};
 pub use self::selection::{Judgement, OtherEnd, Selection};

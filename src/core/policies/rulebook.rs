@@ -10,7 +10,7 @@ use std::hash::{Hash, Hasher as _};
 use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use overlay_api::model::{Direction, Peer, Policy, Ports, Rule, SelectorKey};
+use overlay_api::model::{Direction, Name, Peer, Policy, Ports, Rule, SelectorKey};
 use siphasher::sip::SipHasher13;
 
 use super::identity::Identity;
@@ -199,8 +199,14 @@ impl Rulebook {
 
     /// The subject of a container. The book must have the policies that are in force for it.
     pub fn subject(&self, selection: &Selection<'_>) -> Id {
-        let names = |direction| Vec::from_iter(selection.in_force(direction).map(|policy| &policy.name));
-        Id::of(&(self.epoch, names(Direction::In), names(Direction::Out)))
+        let names =
+            |direction| Vec::from_iter(selection.in_force(direction).map(|policy| policy.name.clone()));
+        self.subject_of(&names(Direction::In), &names(Direction::Out))
+    }
+
+    /// The same by the names of those policies.
+    pub fn subject_of(&self, incoming: &[Name], outgoing: &[Name]) -> Id {
+        Id::of(&(self.epoch, incoming, outgoing))
     }
 
     /// The rules of that subject for the classes so far. Some may come twice.

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use overlay_api::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, NetnsId, NetnsRef, NodeId};
+use overlay_api::model::{Attachment, CONTAINER_LABEL, Endpoint, EndpointId, NetnsRef, NodeId};
 use overlay_core::cluster::facts::NodeView;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::containers::names::{Asker, DockerContainers};
-use overlay_core::policies::{Identity, Selection};
+use overlay_core::policies::{Identity, PerContainer, Selection};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -35,7 +35,8 @@ pub(super) struct Clients {
     docker: Arc<DockerContainers>,
     /// The endpoints as other nodes see them.
     pub(super) facts: Arc<NodeView>,
-    clients: HashMap<ClientId, Client>,
+    containers: PerContainer<Vec<(ClientId, Arc<Client>)>>,
+    clients: HashMap<ClientId, Arc<Client>>,
     extra_queries: Arc<Semaphore>,
 }
 
@@ -75,16 +76,24 @@ pub(super) struct Permit {
 
 impl Clients {
     pub(super) fn new() -> Self {
-        let (attachments, intent, docker, facts, clients) = Default::default();
-        Self { attachments, intent, docker, facts, clients, extra_queries: semaphore(ALL_EXTRA_QUERIES) }
+        let (attachments, intent, docker, facts, containers, clients) = Default::default();
+        Self {
+            attachments,
+            intent,
+            docker,
+            facts,
+            containers,
+            clients,
+            extra_queries: semaphore(ALL_EXTRA_QUERIES),
+        }
     }
 
     pub(super) fn get(&self, id: ClientId) -> Option<&Client> {
-        self.clients.get(&id)
+        self.clients.get(&id).map(Arc::as_ref)
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Client> {
-        self.clients.values()
+        self.clients.values().map(Arc::as_ref)
     }
 
     pub(super) fn are_introduced(&self) -> bool {
@@ -115,23 +124,32 @@ impl Clients {
         {
             return;
         }
+        if !Arc::ptr_eq(&self.attachments, attachments) {
+            let endpoints = attachments.values().map(|it| (it.endpoint.id, it.endpoint.clone()));
+            self.facts = Arc::new(NodeView { endpoints: endpoints.collect(), ..NodeView::default() });
+        }
+        // A container also knows the names of the others on its bridges.
+        let is_same_docker = Arc::ptr_eq(&self.docker, docker);
+        let mut containers =
+            Some(std::mem::take(&mut self.containers)).filter(|_| is_same_docker).unwrap_or_default();
         (self.attachments, self.intent, self.docker) =
             (Arc::clone(attachments), Arc::clone(intent), Arc::clone(docker));
-        let endpoints =
-            attachments.values().map(|attachment| (attachment.endpoint.id, attachment.endpoint.clone()));
-        self.facts = Arc::new(NodeView { endpoints: endpoints.collect(), ..NodeView::default() });
-        let mut containers: HashMap<NetnsId, Vec<&Endpoint>> = HashMap::new();
-        for Attachment { endpoint, netns, .. } in attachments.values() {
-            containers.entry(netns.id).or_default().push(endpoint);
+        let outdated = containers.update(attachments.values(), intent, |all| self.clients_in(me, all));
+        if outdated.is_some() || !is_same_docker {
+            self.clients = containers.iter().flat_map(|(_, clients)| clients.iter().cloned()).collect();
         }
-        let client = |attachment: &Attachment| {
-            let Attachment { endpoint, netns, .. } = attachment;
-            let id = (intent.networks.get(&endpoint.network)?.vni.get(), endpoint.mac.bytes());
-            let mut endpoints = containers[&netns.id].clone();
+        self.containers = containers;
+    }
+
+    /// The clients in the container with `all` these endpoints.
+    fn clients_in(&self, me: NodeId, all: &[&Attachment]) -> Vec<(ClientId, Arc<Client>)> {
+        let client = |Attachment { endpoint, netns, .. }: &Attachment| {
+            let id = (self.intent.networks.get(&endpoint.network)?.vni.get(), endpoint.mac.bytes());
+            let mut endpoints = Vec::from_iter(all.iter().map(|it| &it.endpoint));
             endpoints.sort_by_key(|other| (other.id != endpoint.id, other.network));
-            Some((id, self.client(me, netns, &endpoints, self.usage(id, endpoint.id))))
+            Some((id, Arc::new(self.client(me, netns, &endpoints, self.usage(id, endpoint.id)))))
         };
-        self.clients = attachments.values().filter_map(client).collect();
+        all.iter().copied().filter_map(client).collect()
     }
 
     /// `endpoints` are those of the client's container, with its own first.

@@ -13,6 +13,7 @@ mod groups;
 mod hooks;
 mod host_stack;
 mod links;
+mod moves;
 mod observation;
 mod policies;
 mod tables;
@@ -32,6 +33,7 @@ use overlay_core::cluster::reachability::ReachabilityReport;
 use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::holds::Shown;
+use overlay_core::datapath::moves::Moves;
 use overlay_core::datapath::reconcile::desired;
 use overlay_core::datapath::reconcile::floating::DesiredFloating;
 use overlay_core::datapath::reconcile::groups::GroupTables;
@@ -123,7 +125,7 @@ pub struct Reconciler {
     services: Option<ServiceTables>,
     /// The attached programs, with the name and index of the device.
     hooks: Option<BTreeMap<(Program, String), u32>>,
-    /// For short passes, if the last whole pass has completed the service tables. With it come the devices' indexes.
+    /// The index of the service tables, if the last pass has completed them. With it come the devices' indexes.
     service_index: Option<(desired::ServiceIndex, BTreeMap<String, u32>)>,
     resyncs: Resyncs,
     policies: Policies,
@@ -131,6 +133,7 @@ pub struct Reconciler {
     floating: Option<DesiredFloating>,
     takeovers: Takeovers,
     egress: Egress,
+    moves: Moves,
     /// The multicast groups. Unless there are none, they are read again like the tables.
     groups: Option<GroupTables>,
     /// The ids of the endpoints' namespaces, as the data path has them.
@@ -194,6 +197,7 @@ impl Reconciler {
             floating: None,
             takeovers: Takeovers::default(),
             egress: Egress::default(),
+            moves: Moves::default(),
             groups: None,
             namespaces: None,
             bridges: None,
@@ -287,7 +291,6 @@ impl Reconciler {
     /// Runs one pass and returns whether the tables are complete. Steps that failed are in [`Reconciler::failures`]
     /// afterwards.
     pub async fn run(&mut self, input: &ReconcileInput<'_>) -> bool {
-        self.service_index = None;
         self.device_failures.clear();
         let mut pass = Pass { previous: std::mem::take(&mut self.failures), current: BTreeMap::new() };
         let complete = self.run_steps(input, &mut pass).await.unwrap_or_else(|error| {
@@ -323,9 +326,11 @@ impl Reconciler {
         self.mark_subnets(input, &observed.links, pass).await;
         self.host_stack(input, &observed.links, pass).await?;
         self.host_names(input);
+        self.translations(input, &observed, pass);
         self.programs(input, &observed, pass)?;
         self.gates();
         self.tunnel_peers(input, &observed, pass);
+        self.translations(input, &observed, pass);
         self.egress(input).await?;
         Ok(complete)
     }

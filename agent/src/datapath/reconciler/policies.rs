@@ -12,7 +12,7 @@ use overlay_core::datapath::reconcile::desired::{
     DesiredPolicies, GuardedContainer, MAX_COMPILED_RULES, PolicyHost, container_id,
 };
 use overlay_core::datapath::reconcile::links::BridgePort;
-use overlay_core::datapath::reconcile::plan::plan_policies;
+use overlay_core::datapath::reconcile::plan::PolicyPlanner;
 use overlay_core::datapath::reconcile::scope::Resyncs;
 use overlay_core::datapath::reconcile::tables::{PolicyAction, PolicyTables, Program};
 use overlayd_kernel::firewall::gate::{self, Gate};
@@ -28,6 +28,7 @@ const ON_BRIDGES: [Program; 2] = [Program::TcBridgeOut, Program::TcBridgeIn];
 /// What the reconciler knows of the tables of policies.
 pub(super) struct Policies {
     desired: DesiredPolicies,
+    planner: PolicyPlanner,
     /// See [`Reconciler::tables`], and [`super::Left`] for the next field.
     observed: Option<PolicyTables>,
     left: Option<PolicyTables>,
@@ -42,9 +43,10 @@ pub(super) struct Policies {
 
 impl Policies {
     pub(super) fn start() -> Self {
-        let (desired, observed, left, resyncs, guarded) = Default::default();
+        let (desired, planner, observed, left, resyncs, guarded) = Default::default();
         Self {
             desired,
+            planner,
             observed,
             left,
             resyncs,
@@ -123,7 +125,10 @@ impl Reconciler {
     ) -> Result<(bool, BTreeMap<String, u32>)> {
         let mut observed = match self.policies.observed.take() {
             Some(tables) => tables,
-            None => self.data_path.observe_policies().context("cannot read the data path's maps")?,
+            None => {
+                self.policies.planner.compare_all();
+                self.data_path.observe_policies().context("cannot read the data path's maps")?
+            }
         };
         if self.policies.left.take().is_some_and(|left| left != observed) {
             repairs::report("the BPF maps of policies");
@@ -162,7 +167,7 @@ impl Reconciler {
             return true;
         }
         let Some(mut observed) = self.policies.observed.take() else { return false };
-        let is_written = self.policies.desired.update_endpoints(input.me, input.intent, input.view)
+        let is_written = self.policies.desired.update_endpoints(input.intent, input.view)
             && self.write_policies(&mut observed, input.complete, pass);
         self.policies.observed = Some(observed);
         is_written
@@ -184,7 +189,7 @@ impl Reconciler {
             ifindexes,
             addresses,
             bridge_subnets: interfaces.bridge_subnets(),
-            bridges_beside: &|index| interfaces.bridges_beside(index, &self.config),
+            bridges_beside: &interfaces.bridges_beside(&self.config),
         };
         let host = input.host(&self.config, self.mark);
         self.policies.desired.update(&host, input.intent, input.view, &input.shown.endpoints, found);
@@ -196,9 +201,9 @@ impl Reconciler {
         // A class goes only after its endpoint's other entries have.
         let tables = self.tables.as_ref().or(self.left.tables.as_ref());
         let is_spared = |vni, address| tables.is_none_or(|it| it.neighbours.contains_key(&(vni, address)));
-        let desired = self.policies.desired.tables();
-        let mut plan = plan_policies(desired, observed, complete, is_spared);
-        if std::mem::take(&mut self.policies.needs_judging) && plan.is_empty() && desired.is_on {
+        let Policies { desired, planner, needs_judging, .. } = &mut self.policies;
+        let mut plan = planner.plan(desired, observed, complete, is_spared);
+        if std::mem::take(needs_judging) && plan.is_empty() && desired.tables().is_on {
             plan.push(PolicyAction::Judge(true));
         }
         let mut is_written = true;
@@ -219,7 +224,8 @@ impl Reconciler {
         let is_watched =
             |tables: &PolicyTables, device| tables.guards.get(device).is_some_and(|it| it.is_watched);
         let mut all = Vec::new();
-        for GuardedContainer { netns, endpoints, bridges, .. } in self.policies.desired.containers() {
+        for container in self.policies.desired.containers() {
+            let GuardedContainer { netns, endpoints, bridges, .. } = &**container;
             let is_running = |it: &Attachment| {
                 let ifname = it.host_ifname(&self.config.veth_prefix);
                 self.data_path.attached(Program::TcEndpoint, &ifname).unwrap_or(false)
@@ -262,7 +268,7 @@ impl Reconciler {
             let indexes = own.chain(bridges.iter().filter(is_guarded).map(|port| port.far_index)).collect();
             Some((netns.id, Gate { netns: netns.clone(), indexes }))
         };
-        gates.update(desired.containers().iter().filter_map(gate).collect());
+        gates.update(desired.containers().iter().filter_map(|it| gate(it)).collect());
     }
 
     /// Opens the gates of containers whose policies have gone while no agent ran.

@@ -2,18 +2,35 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::View;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::MeshHook;
-use overlay_core::datapath::reconcile::tables::{Program, ServiceAction, ServiceTables, Tables};
+use overlay_core::datapath::reconcile::tables::{
+    AddressEntry, Program, ServiceAction, ServiceTables, Tables,
+};
 use overlay_core::datapath::reconcile::{desired, plan};
 use overlayd_kernel::repairs;
 use tracing::debug;
 
 use super::{Pass, ReconcileInput, Reconciler};
+
+impl<'a> ReconcileInput<'a> {
+    fn observed_host(
+        &self,
+        ifindexes: &'a BTreeMap<String, u32>,
+        addresses: &'a BTreeMap<IpAddr, AddressEntry>,
+        tables: &'a ServiceTables,
+        lost_for: &'a BTreeMap<IpAddr, Duration>,
+    ) -> desired::ObservedHost<'a> {
+        let (direct, round_trips) = (&self.reachability.direct, &*self.reachability.round_trips);
+        desired::ObservedHost { ifindexes, addresses, tables, direct, lost_for, round_trips, now: self.now }
+    }
+}
 
 impl Reconciler {
     /// Checks the maps' pins whenever the hooks are read again, which does not wait for the turn of large tables.
@@ -49,40 +66,28 @@ impl Reconciler {
     }
 
     /// Runs a short pass, which writes only the entries of these nodes' endpoints and groups, and of the services that they are backends of.
-    /// Nothing else may have changed since the view `before` of the last pass; see [`overlay_core::datapath::reconcile::scope`].
+    /// Nothing else may have changed since the last pass; see [`overlay_core::datapath::reconcile::scope`].
     /// Returns false if a whole pass is needed all the same.
-    pub fn follow_endpoints(&mut self, input: &ReconcileInput<'_>, before: &View, nodes: &[NodeId]) -> bool {
+    pub fn follow_endpoints(&mut self, input: &ReconcileInput<'_>, nodes: &[NodeId]) -> bool {
         let Some(mut observed) = self.tables.take_if(|_| self.failures.is_empty()) else { return false };
         let mut pass = Pass::default();
         self.planner.update_endpoints(input.view, nodes);
         let is_written = self.follow_classes(input, &mut pass)
             && self.write_tables(&mut observed, input.intent, input.view, input.complete, &mut pass)
-            && self.follow_backends(input, before, nodes, &mut pass).is_some();
+            && self.follow_backends(input, &mut pass).is_some();
         self.tables = Some(observed);
         let is_written = is_written && self.groups(input, &mut pass);
         self.failures = pass.current;
         is_written
     }
 
-    fn follow_backends(
-        &mut self,
-        input: &ReconcileInput<'_>,
-        before: &View,
-        nodes: &[NodeId],
-        pass: &mut Pass,
-    ) -> Option<()> {
+    fn follow_backends(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> Option<()> {
         let (mut index, ifindexes) = self.service_index.take()?;
-        let found = desired::ObservedHost {
-            ifindexes: &ifindexes,
-            addresses: &BTreeMap::new(),
-            tables: self.services.as_ref()?,
-            direct: &input.reachability.direct,
-            lost_for: &input.lost_for(),
-            round_trips: &input.reachability.round_trips,
-            now: input.now,
-        };
-        let (host, change) = (input.host(&self.config, self.mark), ([before, input.view], nodes));
-        let (desired, observed) = index.follow(&host, input.intent, change, &input.shown.endpoints, found)?;
+        let (addresses, lost_for) = (BTreeMap::new(), input.lost_for());
+        let found = input.observed_host(&ifindexes, &addresses, self.services.as_ref()?, &lost_for);
+        let host = input.host(&self.config, self.mark);
+        let (desired, observed) =
+            index.follow_backends(&host, input.intent, input.view, &input.shown.endpoints, found)?;
         let mut all = self.services.take()?;
         let is_written = self.write_services(plan::plan_services(&desired, &observed), &mut all, pass);
         self.services = Some(all);
@@ -133,13 +138,15 @@ impl Reconciler {
         is_written
     }
 
-    /// Writes the service tables.
+    /// Writes the service tables. It computes only the services that have changed, unless it reads the tables again or audits them.
     pub(super) async fn services(
         &mut self,
         input: &ReconcileInput<'_>,
         ifindexes: &BTreeMap<String, u32>,
         pass: &mut Pass,
     ) -> anyhow::Result<bool> {
+        let may_follow = self.services.is_some() && self.audit.is_none() && input.complete;
+        let index = self.service_index.take().filter(|_| may_follow);
         let mut now = match self.services.take() {
             Some(services) => services,
             None => self.data_path.observe_services().context("cannot read the data path's maps")?,
@@ -151,22 +158,21 @@ impl Reconciler {
         for ip in input.floating.entries.keys() {
             addresses.insert(*ip, self.entry_of_floating(*ip).await?);
         }
-        let host = input.host(&self.config, self.mark);
-        let found = desired::ObservedHost {
-            ifindexes,
-            addresses: &addresses,
-            tables: &now,
-            direct: &input.reachability.direct,
-            lost_for: &input.lost_for(),
-            round_trips: &input.reachability.round_trips,
-            now: input.now,
-        };
+        let (host, lost_for) = (input.host(&self.config, self.mark), input.lost_for());
+        let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
         let ReconcileInput { intent, view, shown, complete, .. } = *input;
-        let desired = desired::services(&host, intent, view, &shown.endpoints, found, complete);
+        let part = index.and_then(|(mut index, _)| {
+            Some((index.follow(&host, intent, view, &shown.endpoints, found)?, index))
+        });
+        let (part, index) = part.unzip();
+        let (desired, observed) = match part {
+            Some((desired, observed)) => (desired, Some(observed)),
+            None => (desired::services(&host, intent, view, &shown.endpoints, found, complete), None),
+        };
         for shortage in &desired.shortages {
             pass.record_failure(shortage.action(), &anyhow::Error::new(shortage.clone()));
         }
-        if !desired.tables.ports.is_empty() {
+        if !desired.tables.ports.is_empty() || observed.is_some() && !now.ports.is_empty() {
             // Verifying them takes a while, and a port should open on all hooks at once.
             let has_xdp = self.config.mesh_hook == MeshHook::Xdp && !intent.encryption().needs_tunnel();
             let xdp = has_xdp.then_some(Program::XdpUnderlay);
@@ -174,10 +180,17 @@ impl Reconciler {
                 pass.record(&format!("load {program}"), self.data_path.load_program(program));
             }
         }
-        let complete = self.write_services(plan::plan_services(&desired, &now), &mut now, pass);
+        let complete = self.write_services(
+            plan::plan_services(&desired, observed.as_ref().unwrap_or(&now)),
+            &mut now,
+            pass,
+        );
         if complete && input.complete && desired.shortages.is_empty() {
-            self.service_index =
-                Some((desired::ServiceIndex::of(input.me, intent, view, &now), ifindexes.clone()));
+            let host = input.host(&self.config, self.mark);
+            let found = input.observed_host(ifindexes, &addresses, &now, &lost_for);
+            let index = index
+                .unwrap_or_else(|| desired::ServiceIndex::of(&host, intent, view, &shown.endpoints, found));
+            self.service_index = Some((index, ifindexes.clone()));
         }
         self.services = Some(now);
         if complete {

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use self::review::{Answer, Question, Review};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
-use crate::policies::Identity;
+use crate::policies::{Identity, PerContainer};
 
 /// How long the addresses of other nodes stay noted while all agents are there, and how many at most.
 const FOREIGN_MEMORY: Duration = Duration::from_secs(60);
@@ -43,6 +43,7 @@ pub type Address = (NetworkId, IpAddr);
 pub struct Quarantine {
     occupants: BTreeMap<Address, Occupant>,
     entries: BTreeMap<Address, Entry>,
+    identities: PerContainer<Identity>,
     /// Counts the calls of [`Quarantine::follow`]. It orders events, whatever the clock does.
     step: u64,
     /// The nodes whose agents are away, each with the step since which.
@@ -152,20 +153,29 @@ impl Quarantine {
     }
 
     fn follow_own<'a>(&mut self, known: &Knowledge<'_>, own: impl IntoIterator<Item = &'a Attachment>) {
-        let mut before = std::mem::take(&mut self.occupants);
-        for (identity, attachments) in Identity::of_local(own, known.intent) {
+        let identify = |all: &[&Attachment]| Identity::of(all.iter().map(|it| &it.endpoint), known.intent);
+        // In the first step, the occupants are those that an earlier run has stored.
+        if self.identities.update(own, known.intent, identify).is_none() && self.step > 1 {
+            return;
+        }
+        let mut current = BTreeMap::new();
+        for (attachments, identity) in self.identities.iter() {
             for Attachment { endpoint, .. } in attachments {
-                for address in addresses(endpoint) {
-                    let same = before.get(&address).filter(|it| it.id == endpoint.id);
-                    let since = same.map_or(self.step, |it| it.since);
-                    self.has_news |= same.is_none_or(|it| it.identity != identity);
-                    let occupant = Occupant { id: endpoint.id, identity: identity.clone(), since };
-                    self.occupants.insert(address, occupant);
-                }
+                current.extend(addresses(endpoint).map(|address| (address, (endpoint.id, identity))));
             }
         }
-        before.retain(|address, former| self.occupants.get(address).is_none_or(|it| it.id != former.id));
-        for (address, Occupant { identity, since, .. }) in before {
+        let has_left =
+            |address: &Address, it: &mut Occupant| current.get(address).is_none_or(|(id, _)| *id != it.id);
+        let left = Vec::from_iter(self.occupants.extract_if(.., has_left));
+        for (address, (id, identity)) in current {
+            let same = self.occupants.get(&address);
+            if same.is_none_or(|it| it.identity != *identity) {
+                let since = same.map_or(self.step, |it| it.since);
+                self.occupants.insert(address, Occupant { id, identity: identity.clone(), since });
+                self.has_news = true;
+            }
+        }
+        for (address, Occupant { identity, since, .. }) in left {
             // A node that has missed this occupant may know the one before.
             let known_since = self.entries.get(&address).map_or(since, |it| it.known_since.min(since));
             let entry =

@@ -10,13 +10,14 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use overlay_api::model::{
-    Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, TunnelStage, UnderlayFamily, Vni,
+    Attachment, Endpoint, EndpointId, MacAddr, Network, NetworkId, NodeId, Service, ServiceId, TunnelStage,
+    UnderlayFamily, Vni,
 };
 
 use super::claims::{Claimant, Claims};
 use super::{Host, NO_DEVICE, effective_mtu};
 use crate::cluster::facts::{NodeFact, NodeView, View};
-use crate::cluster::intent::Intent;
+use crate::cluster::intent::{IndexedMap, Intent};
 use crate::datapath::reconcile::tables::{
     Destination, Keys, NetworkEntry, NodeEntry, Source, Tables, TunnelEntry, VtepEntry,
 };
@@ -30,6 +31,8 @@ pub struct DesiredTables {
     neighbours: Claims<(Vni, IpAddr), MacAddr>,
     /// The networks that have a local endpoint. Only endpoints in these have claims.
     networks: Vnis,
+    /// The services whose virtual addresses have claims in these networks.
+    services: IndexedMap<ServiceId, Service>,
     local_claims: LocalClaims,
     peers: BTreeMap<NodeId, Peer>,
     /// What has changed since [`DesiredTables::take_changes`].
@@ -38,12 +41,11 @@ pub struct DesiredTables {
 
 type Vnis = BTreeMap<NetworkId, Vni>;
 
-/// The claims of this node: those of its endpoints, and those of its networks' gateways. A gateway also claims the
-/// virtual addresses of services, because it answers ARP and ND requests for them.
+/// The claims of this node: those of its endpoints, and those of its networks' gateways.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct LocalClaims {
-    fdb: Vec<((Vni, MacAddr), Claimant, Destination)>,
-    neighbours: Vec<((Vni, IpAddr), Claimant, MacAddr)>,
+    fdb: BTreeMap<((Vni, MacAddr), Claimant), Destination>,
+    neighbours: BTreeMap<((Vni, IpAddr), Claimant), MacAddr>,
 }
 
 /// The state of another node from which its claims are computed.
@@ -97,8 +99,10 @@ impl DesiredTables {
             self.update_local_claims(LocalClaims::default());
             self.update_peer(host.me, None);
         }
-        self.update_local_claims(LocalClaims::of(host.me, intent, &networks, &local_endpoints));
-        self.update_networks(networks.values().map(|network| (network.id, network.vni)).collect());
+        self.update_local_claims(LocalClaims::of(host.me, &networks, &local_endpoints));
+        let vnis = networks.values().map(|network| (network.id, network.vni)).collect();
+        self.update_vips(intent, &vnis);
+        self.update_networks(vnis);
         let gone: Vec<NodeId> = self.peers.keys().filter(|node| !peers.contains_key(node)).copied().collect();
         gone.into_iter().for_each(|node| self.update_peer(node, None));
         peers.iter().for_each(|(node, peer)| self.update_peer(*node, Some(peer)));
@@ -150,16 +154,31 @@ impl DesiredTables {
     }
 
     fn update_local_claims(&mut self, claims: LocalClaims) {
-        if claims == self.local_claims {
-            return;
+        self.fdb.replace(&self.local_claims.fdb, &claims.fdb);
+        self.neighbours.replace(&self.local_claims.neighbours, &claims.neighbours);
+        self.local_claims = claims;
+    }
+
+    /// Replaces the claims of the services that have changed, or of all if this node will be in other `networks`.
+    fn update_vips(&mut self, intent: &Intent, networks: &Vnis) {
+        let before = std::mem::replace(&mut self.services, intent.services.clone());
+        let services: Vec<&Service> = if *networks == self.networks {
+            intent.services.changes_since(&before).flat_map(|(_, old, new)| [old, new]).flatten().collect()
+        } else {
+            before.values().chain(intent.services.values()).collect()
+        };
+        let vips = || services.iter().flat_map(|service| &service.vips);
+        for (vni, address) in vips().filter_map(|vip| Some((*self.networks.get(&vip.network)?, vip.address)))
+        {
+            self.neighbours.remove((vni, address), Claimant::Service);
         }
-        let before = std::mem::replace(&mut self.local_claims, claims);
-        before.fdb.iter().for_each(|(key, claimant, _)| self.fdb.remove(*key, *claimant));
-        before.neighbours.iter().for_each(|(key, claimant, _)| self.neighbours.remove(*key, *claimant));
-        self.local_claims.fdb.iter().for_each(|(key, claimant, to)| self.fdb.add(*key, *claimant, *to));
-        self.local_claims.neighbours.iter().for_each(|(key, claimant, mac)| {
-            self.neighbours.add(*key, *claimant, *mac);
-        });
+        for vip in vips() {
+            if let Some(&vni) = networks.get(&vip.network)
+                && intent.service_with_vip(vip.network, vip.address).is_some()
+            {
+                self.neighbours.add((vni, vip.address), Claimant::Service, MacAddr::gateway(vni));
+            }
+        }
     }
 
     /// Removes the peers' claims in the networks that this node has left, and adds those in the networks that it has joined.
@@ -246,30 +265,27 @@ impl LocalEndpoint<'_> {
 impl LocalClaims {
     fn of(
         me: NodeId,
-        intent: &Intent,
         networks: &BTreeMap<NetworkId, &Network>,
         local_endpoints: &[LocalEndpoint<'_>],
     ) -> Self {
         let gateways = networks
             .values()
             .flat_map(|network| network.subnets.iter().map(|subnet| (network.vni, subnet.gateway)));
-        let vips = intent.services.values().flat_map(|service| &service.vips);
-        let vips = vips.filter_map(|vip| Some((networks.get(&vip.network)?.vni, vip.address)));
         let mut neighbours: Vec<_> = gateways
-            .chain(vips)
-            .map(|(vni, address)| ((vni, address), Claimant::Gateway, MacAddr::gateway(vni)))
+            .map(|(vni, address)| (((vni, address), Claimant::Gateway), MacAddr::gateway(vni)))
             .collect();
         let mut fdb = Vec::new();
         for LocalEndpoint { network, endpoint, ifindex, .. } in local_endpoints {
             let claimant = Claimant::Endpoint(me, endpoint.id);
-            neighbours
-                .extend(endpoint.addresses().map(|address| ((network.vni, address), claimant, endpoint.mac)));
+            neighbours.extend(
+                endpoint.addresses().map(|address| (((network.vni, address), claimant), endpoint.mac)),
+            );
             if let Some(ifindex) = *ifindex {
                 let to = Destination::Local { ifindex };
-                fdb.push(((network.vni, endpoint.mac), Claimant::LocalEndpoint(endpoint.id), to));
+                fdb.push((((network.vni, endpoint.mac), Claimant::LocalEndpoint(endpoint.id)), to));
             }
         }
-        Self { fdb, neighbours }
+        Self { fdb: fdb.into_iter().collect(), neighbours: neighbours.into_iter().collect() }
     }
 }
 

@@ -8,7 +8,7 @@ mod policies;
 mod services;
 
 pub use planner::Planner;
-pub use policies::plan_policies;
+pub use policies::{PolicyPlanner, plan_policies};
 pub use services::plan_services;
 
 use std::collections::BTreeMap;
@@ -158,7 +158,7 @@ pub fn spare_peers(
     is_spared: impl Fn(&IpAddr) -> bool,
 ) {
     let is_admitted = |vni: Vni, vtep: IpAddr| {
-        let network = intent.networks.values().find(|network| network.vni == vni);
+        let network = intent.network_with_vni(vni.get());
         network.is_none_or(|network| intent.is_met_at(vtep, &network.options.constraints))
     };
     let is_theirs = |key: (Vni, MacAddr)| match observed.fdb.get(&key) {

@@ -27,6 +27,7 @@ impl Planner {
             fdb: differences(&desired.fdb, &observed.fdb),
             neighbours: differences(&desired.neighbours, &observed.neighbours),
             small_tables: true,
+            ..Keys::default()
         };
     }
 
@@ -49,7 +50,7 @@ impl Planner {
 
     /// Returns the steps from the observed tables to the desired ones. See [`super::plan_tables`].
     pub fn plan(&mut self, observed: &Tables, complete: bool) -> Vec<TableAction> {
-        let Keys { fdb, neighbours, small_tables } = self.desired.take_changes();
+        let Keys { fdb, neighbours, small_tables, .. } = self.desired.take_changes();
         let (desired, keys) = (self.desired.tables(), &mut self.unsettled);
         keys.fdb.extend(fdb);
         keys.fdb.retain(|key| desired.fdb.get(key) != observed.fdb.get(key));

@@ -5,7 +5,48 @@ use std::net::IpAddr;
 
 use overlay_api::model::Vni;
 
-use crate::datapath::reconcile::tables::{PolicyAction, PolicyTables, Steps};
+use crate::datapath::reconcile::desired::DesiredPolicies;
+use crate::datapath::reconcile::tables::{Keys, PolicyAction, PolicyTables, Steps, differences};
+
+/// Plans from one pass to the next. Its plans equal those of [`plan_policies`], but it compares only the rules and classes that have
+/// changed.
+#[derive(Debug, Default)]
+pub struct PolicyPlanner {
+    /// A key stays until both sides agree, so a step that has failed or was left out is planned again. `None` stands for all keys.
+    unsettled: Option<Keys>,
+}
+
+impl PolicyPlanner {
+    /// Makes the next plan compare all entries. Call this whenever the observed tables have changed by anything but the steps of a plan.
+    pub fn compare_all(&mut self) {
+        self.unsettled = None;
+    }
+
+    /// See [`plan_policies`].
+    pub fn plan(
+        &mut self,
+        desired: &mut DesiredPolicies,
+        observed: &PolicyTables,
+        complete: bool,
+        is_spared: impl Fn(Vni, IpAddr) -> bool,
+    ) -> Vec<PolicyAction> {
+        let changes = desired.take_changes();
+        let desired = desired.tables();
+        let mut keys = Keys { small_tables: true, ..Keys::default() };
+        if let Some((old, new)) = self.unsettled.take().zip(changes) {
+            let rules = old.rules.union(&new.rules).copied();
+            keys.rules = rules.filter(|key| desired.rules.get(key) != observed.rules.get(key)).collect();
+            let classes = old.classes.union(&new.classes).copied();
+            keys.classes =
+                classes.filter(|key| desired.classes.get(key) != observed.classes.get(key)).collect();
+        } else {
+            keys.rules = differences(&desired.rules, &observed.rules);
+            keys.classes = differences(&desired.classes, &observed.classes);
+        }
+        let steps = desired.steps(observed, Some(self.unsettled.insert(keys)));
+        select(steps, desired, observed, complete, is_spared)
+    }
+}
 
 /// Returns the steps from the observed tables to the desired ones.
 ///
@@ -20,7 +61,17 @@ pub fn plan_policies(
     complete: bool,
     is_spared: impl Fn(Vni, IpAddr) -> bool,
 ) -> Vec<PolicyAction> {
-    let Steps { mut puts, mut deletes } = desired.steps(observed, None);
+    select(desired.steps(observed, None), desired, observed, complete, is_spared)
+}
+
+/// Returns those of the steps that may be taken now.
+fn select(
+    Steps { mut puts, mut deletes }: Steps<PolicyAction>,
+    desired: &PolicyTables,
+    observed: &PolicyTables,
+    complete: bool,
+    is_spared: impl Fn(Vni, IpAddr) -> bool,
+) -> Vec<PolicyAction> {
     puts.retain(|step| match step {
         PolicyAction::PutGuard(device, new) if !complete => {
             observed.guards.get(device).is_none_or(|old| old.epoch == new.epoch || old.modes == [None; 2])

@@ -2,6 +2,7 @@
 
 mod planner;
 mod policies;
+mod policy_changes;
 mod services;
 
 use std::collections::BTreeMap;

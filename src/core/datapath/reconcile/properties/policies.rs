@@ -41,7 +41,7 @@ enum Other {
 type PlainRule = (Other, Option<(bool, u16, u16)>);
 
 #[derive(Debug, Clone)]
-struct PlainPolicy {
+pub(super) struct PlainPolicy {
     selector: Vec<Condition>,
     audits: bool,
     /// Out, and then in.
@@ -55,7 +55,7 @@ fn selector() -> impl Strategy<Value = Vec<Condition>> {
     prop::collection::vec((0..2_usize, any::<bool>(), 0..4_u8), 0..3)
 }
 
-fn plain_policy() -> impl Strategy<Value = PlainPolicy> {
+pub(super) fn plain_policy() -> impl Strategy<Value = PlainPolicy> {
     let subnet = || select(&SUBNETS[..]).prop_map(|text| text.parse::<IpNet>().unwrap());
     let other = prop_oneof![
         1 => select(vec![Other::Any, Other::Host, Other::Outside]),
@@ -84,7 +84,7 @@ fn selector_text(conditions: &[Condition]) -> String {
         .unwrap_or_else(|| "all".to_owned())
 }
 
-fn real_policy(number: usize, plain: &PlainPolicy) -> Policy {
+pub(super) fn real_policy(number: usize, plain: &PlainPolicy) -> Policy {
     let mode = if plain.audits { PolicyMode::Audit } else { PolicyMode::Enforce };
     let mut policy = Policy::new(
         format!("p{number}").parse().unwrap(),

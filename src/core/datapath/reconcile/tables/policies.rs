@@ -28,12 +28,14 @@ tables! {
     rules: Rules(rule: RuleEntry) {
         PutRule("write a rule of a policy"),
         DeleteRule("remove a rule of a policy"),
+        differs_at(rules),
     }
 
     /// The classes in each epoch: of the endpoints in each network, and of all other addresses.
     classes: Classes(epoch: u32, vni: Option<Vni>, prefix: IpNet) -> class: Class {
         PutClass("write what the policies say about {prefix}"),
         DeleteClass("remove what the policies say about {prefix}"),
+        differs_at(classes),
     }
 
     /// The limits of containers in bits per second, for what they send and for what they get. 0 is none.

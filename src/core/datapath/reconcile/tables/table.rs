@@ -5,7 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use overlay_api::model::{MacAddr, Vni};
+
+use crate::policies::RuleEntry;
 
 /// A table that the reconciler keeps in the BPF maps.
 pub trait Table {
@@ -59,6 +62,8 @@ pub trait Set<V> {
 pub(in crate::datapath::reconcile) struct Keys {
     pub(in crate::datapath::reconcile) fdb: BTreeSet<(Vni, MacAddr)>,
     pub(in crate::datapath::reconcile) neighbours: BTreeSet<(Vni, IpAddr)>,
+    pub(in crate::datapath::reconcile) rules: BTreeSet<RuleEntry>,
+    pub(in crate::datapath::reconcile) classes: BTreeSet<(u32, Option<Vni>, IpNet)>,
     /// Whether all other tables belong to it.
     pub(in crate::datapath::reconcile) small_tables: bool,
 }

@@ -1,167 +1,250 @@
-//! Knows the backends and the entries of each service, so that a changed backend on another node costs what its own service costs.
+//! Knows the backends and the entries of each service, so that a change of a service or of a backend costs what that service costs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use overlay_api::model::{Attachment, Endpoint, EndpointId, Name, NodeId, Preference, ServiceId, Vni};
+use ipnet::IpNet;
+use overlay_api::model::{
+    Attachment, Endpoint, EndpointId, Name, NodeId, Preference, Publish, Service, ServiceId, Vni,
+};
 
+use super::basis::Basis;
 use super::{DesiredServices, ObservedHost, Part, Room, local_backends, of_part};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::desired::Host;
+use crate::datapath::reconcile::scope;
 use crate::datapath::reconcile::tables::{PortKey, ServiceTables};
 use crate::services::lb::{BackendSlot, ServiceSlot, Slot as _};
 
-/// The index of service tables that are as desired. It holds as long as nothing but other nodes' endpoints changes.
+/// The index of service tables that are as desired, with all that they were computed from.
+///
+/// Its methods return the desired and the observed entries of the services that a change concerns, and the caller must make them
+/// equal. They return `None` if other entries may change too. The index is void then, and the caller needs [`super::services`].
 #[derive(Debug, PartialEq, Eq)]
 pub struct ServiceIndex {
+    basis: Basis,
+    view: View,
+    /// The endpoints on other nodes that name a service, whether it exists or not.
+    remote: BTreeMap<Name, BTreeSet<(NodeId, EndpointId)>>,
     /// The services that are in the tables.
-    services: BTreeMap<Name, Indexed>,
+    entries: BTreeMap<ServiceId, EntryKeys>,
     room: Room,
 }
 
+/// The keys of a service's entries.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Indexed {
-    id: ServiceId,
-    /// The endpoints on other nodes that name the service.
-    remote: BTreeSet<(NodeId, EndpointId)>,
-    /// The keys of its entries.
+struct EntryKeys {
     slots: Vec<ServiceSlot>,
     backends: Vec<BackendSlot>,
     vips: Vec<(Vni, IpAddr)>,
+    clients: Vec<(ServiceSlot, IpNet)>,
     ports: Vec<PortKey>,
 }
 
 impl ServiceIndex {
-    /// Indexes the tables of the node `me`.
-    pub fn of(me: NodeId, intent: &Intent, view: &View, tables: &ServiceTables) -> Self {
-        let indexed = |slot, id| Indexed { id, slots: vec![slot], ..Indexed::default() };
-        let mut by_slot: BTreeMap<_, _> =
-            tables.services.iter().map(|(slot, entry)| (*slot, indexed(*slot, entry.service))).collect();
+    /// Indexes the tables in `found`, which must be those that [`super::services`] wants for the same arguments and complete facts.
+    pub fn of(
+        host: &Host<'_>,
+        intent: &Intent,
+        view: &View,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        found: ObservedHost<'_>,
+    ) -> Self {
+        let mut index = Self {
+            basis: Basis::of(host, intent, attachments, found),
+            view: view.clone(),
+            remote: BTreeMap::new(),
+            entries: EntryKeys::by_service(found.tables),
+            room: Room::beside(found.tables),
+        };
+        for (node, endpoint) in view.backends().filter(|(node, _)| *node != host.me) {
+            index.note(node, endpoint, true);
+        }
+        index
+    }
+
+    /// Follows any change, for a whole pass.
+    pub fn follow(
+        &mut self,
+        host: &Host<'_>,
+        intent: &Intent,
+        view: &View,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        found: ObservedHost<'_>,
+    ) -> Option<(DesiredServices, ServiceTables)> {
+        let basis = Basis::of(host, intent, attachments, found);
+        let mut ids = basis.concerned(&self.basis, intent)?;
+        ids.extend(self.follow_facts(host.me, intent, view)?);
+        let part = self.compute(&ids, host, intent, attachments, found)?;
+        self.basis = basis;
+        Some(part)
+    }
+
+    /// Follows the endpoints of other nodes, for a short pass. Nothing else may have changed. It returns `None` also if the pass's other
+    /// steps have something to do.
+    pub fn follow_backends(
+        &mut self,
+        host: &Host<'_>,
+        intent: &Intent,
+        view: &View,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        found: ObservedHost<'_>,
+    ) -> Option<(DesiredServices, ServiceTables)> {
+        let ids = self.follow_facts(host.me, intent, view)?;
+        // For such a service, the agent measures the round trips to its backends' nodes.
+        if ids
+            .iter()
+            .filter_map(|id| intent.services.get(id))
+            .any(|it| it.options.prefer == Preference::Nearest)
+        {
+            return None;
+        }
+        let part = self.compute(&ids, host, intent, attachments, found);
+        part.filter(|(desired, observed)| desired.tables.ports == observed.ports)
+    }
+
+    /// Returns the services in the tables that the changed endpoints name, or have named.
+    fn follow_facts(&mut self, me: NodeId, intent: &Intent, view: &View) -> Option<BTreeSet<ServiceId>> {
+        let before = std::mem::replace(&mut self.view, view.clone());
+        let mut ids = BTreeSet::new();
+        for node in scope::only_endpoints(me, &before, view)? {
+            let (old, new) = before.node_view(node).zip(view.node_view(node))?;
+            let gone = old.endpoints_not_in(new).map(|endpoint| (endpoint, false));
+            for (endpoint, is_there) in gone.chain(new.endpoints_not_in(old).map(|endpoint| (endpoint, true)))
+            {
+                self.note(node, endpoint, is_there);
+                let service = service_of(endpoint).and_then(|name| intent.service_named(name));
+                ids.extend(service.map(|it| it.id).filter(|id| self.entries.contains_key(id)));
+            }
+        }
+        Some(ids)
+    }
+
+    fn note(&mut self, node: NodeId, endpoint: &Endpoint, is_there: bool) {
+        let Some(name) = service_of(endpoint) else { return };
+        let backends = self.remote.entry(name.clone()).or_default();
+        if is_there {
+            backends.insert((node, endpoint.id));
+        } else if backends.remove(&(node, endpoint.id)) && backends.is_empty() {
+            self.remote.remove(name);
+        }
+    }
+
+    /// Computes these services again. They may be new or removed.
+    fn compute(
+        &mut self,
+        ids: &BTreeSet<ServiceId>,
+        host: &Host<'_>,
+        intent: &Intent,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        found: ObservedHost<'_>,
+    ) -> Option<(DesiredServices, ServiceTables)> {
+        if ids.is_empty() {
+            return Some(Default::default());
+        }
+        let services = Vec::from_iter(ids.iter().filter_map(|id| intent.services.get(id)));
+        let mut versions =
+            services.iter().copied().chain(ids.iter().filter_map(|id| self.basis.services.get(id)));
+        if versions.any(|service| has_rival(service, ids, intent, attachments)) {
+            return None;
+        }
+        let mut observed = ServiceTables::default();
+        for keys in ids.iter().filter_map(|id| self.entries.remove(id)) {
+            keys.copy_entries(found.tables, &mut observed);
+        }
+        observed.local_backends = local_backends(intent, &observed.backends);
+        let mut remote = Vec::new();
+        for (node, id) in services.iter().filter_map(|service| self.remote.get(&service.name)).flatten() {
+            remote.push((*node, self.view.node_view(*node)?.endpoints.get(id)?));
+        }
+        let part = Part { services, remote, room: &mut self.room };
+        let found_in_part = ObservedHost { tables: &observed, ..found };
+        let desired = of_part(host, intent, &self.view, attachments, found_in_part, true, part);
+        if !desired.shortages.is_empty() || !leaves_the_rest(&desired.tables, &observed, found.tables) {
+            return None;
+        }
+        self.entries.extend(EntryKeys::by_service(&desired.tables));
+        self.room.give_back(&observed, &desired.tables);
+        Some((desired, observed))
+    }
+}
+
+/// Whether something besides the services `ids` wants a port of this one, or stands for one of its backends.
+fn has_rival(
+    service: &Service,
+    ids: &BTreeSet<ServiceId>,
+    intent: &Intent,
+    attachments: &TypedMap<EndpointId, Attachment>,
+) -> bool {
+    let is_rival = |it: &Attachment| {
+        service_of(&it.endpoint) == Some(&service.name)
+            || Publish::first_shared(&it.ports, &service.publish).is_some()
+    };
+    attachments.values().filter(|it| !it.ports.is_empty()).any(is_rival)
+        || intent.services_publishing(&service.publish).any(|other| !ids.contains(&other.id))
+}
+
+/// Whether the rest of `all` tables stays as it is when their part `observed` becomes `desired`. The lookups, the host's addresses
+/// and the limits of some maps depend on all services.
+fn leaves_the_rest(desired: &ServiceTables, observed: &ServiceTables, all: &ServiceTables) -> bool {
+    let after = |count: fn(&ServiceTables) -> usize| count(all) + count(desired) - count(observed);
+    let bound = |tables: &ServiceTables| {
+        Vec::from_iter(tables.ports.keys().filter(|it| it.address.is_some()).copied())
+    };
+    let mut macs = desired.local_backends.keys().chain(observed.local_backends.keys());
+    (after(|it| it.vips.len()) > 0) == all.lookups.vips
+        && (after(|it| it.ports.len()) > 0) == all.lookups.ports
+        && after(|it| it.clients.len()) <= ServiceTables::CLIENTS_MAX
+        && bound(desired) == bound(observed)
+        && desired.detours.is_empty()
+        && !all.detours.keys().any(|(slot, _)| observed.backends.contains_key(slot))
+        && macs.all(|mac| all.local_backends.get(mac) == observed.local_backends.get(mac))
+}
+
+impl Room {
+    /// Frees what the tables `old` use, and the `new` ones do not.
+    fn give_back(&mut self, old: &ServiceTables, new: &ServiceTables) {
+        for slot in old.services.keys().filter(|slot| !new.services.contains_key(slot)) {
+            self.services.give_back(slot.range());
+        }
+        for slot in old.backends.keys().filter(|slot| !new.backends.contains_key(slot)) {
+            self.backends.give_back(slot.range());
+        }
+        let [old, new] = [old, new].map(|tables| BTreeSet::from_iter(tables.maglev()));
+        for table in old.difference(&new) {
+            self.maglev.give_back(table.region.range());
+        }
+    }
+}
+
+impl EntryKeys {
+    fn by_service(tables: &ServiceTables) -> BTreeMap<ServiceId, Self> {
+        let of_slot = |slot: &ServiceSlot| (*slot, Self { slots: vec![*slot], ..Self::default() });
+        let mut by_slot = BTreeMap::from_iter(tables.services.keys().map(of_slot));
         for (slot, backend) in &tables.backends {
             by_slot.entry(backend.service).or_default().backends.push(*slot);
         }
         for (key, vip) in &tables.vips {
             by_slot.entry(vip.service).or_default().vips.push(*key);
         }
+        for key in tables.clients.keys() {
+            by_slot.entry(key.0).or_default().clients.push(*key);
+        }
         for (key, port) in &tables.ports {
+            // A slot with the tables of one port belongs to the port's service.
+            let own_tables = port.own_tables.filter(|slot| by_slot.remove(slot).is_some());
             let service = by_slot.entry(port.service).or_default();
             service.ports.push(*key);
-            service.slots.extend(port.own_tables.filter(|slot| service.slots.last() != Some(slot)));
+            service.slots.extend(own_tables);
         }
-        let named = |indexed: Indexed| Some((intent.services.get(&indexed.id)?.name.clone(), indexed));
-        let mut index =
-            Self { services: by_slot.into_values().filter_map(named).collect(), room: Room::beside(tables) };
-        for (node, endpoint) in view.backends().filter(|(node, _)| *node != me) {
-            if let Some(service) = service_of(endpoint).and_then(|name| index.services.get_mut(name)) {
-                service.remote.insert((node, endpoint.id));
-            }
-        }
-        index
+        by_slot
+            .into_iter()
+            .filter_map(|(slot, keys)| Some((tables.services.get(&slot)?.service, keys)))
+            .collect()
     }
 
-    /// Follows the endpoints of `nodes` from one view to the next. Returns the desired and the observed entries of the services
-    /// whose backends have changed, and the caller must make them equal.
-    ///
-    /// `None` if more than their backends and Maglev tables may change. The index is void then.
-    pub fn follow(
-        &mut self,
-        host: &Host<'_>,
-        intent: &Intent,
-        ([before, view], nodes): ([&View; 2], &[NodeId]),
-        attachments: &TypedMap<EndpointId, Attachment>,
-        found: ObservedHost<'_>,
-    ) -> Option<(DesiredServices, ServiceTables)> {
-        let names = self.follow_endpoints(before, view, nodes);
-        let (mut services, mut remote, mut observed) = (Vec::new(), Vec::new(), ServiceTables::default());
-        for indexed in names.iter().filter_map(|name| self.services.get(*name)) {
-            // For such a service, the agent measures the round trips to its backends' nodes.
-            services.push(
-                intent.services.get(&indexed.id).filter(|it| it.options.prefer != Preference::Nearest)?,
-            );
-            for (node, id) in &indexed.remote {
-                remote.push((*node, view.node_view(*node)?.endpoints.get(id)?));
-            }
-            indexed.copy_entries(found.tables, &mut observed);
-        }
-        if services.is_empty() {
-            return Some(Default::default());
-        }
-        // An endpoint with ports of its own may stand for another service.
-        let with_ports = attachments.values().filter(|attachment| !attachment.ports.is_empty());
-        if with_ports.filter_map(|it| service_of(&it.endpoint)).any(|name| names.contains(name)) {
-            return None;
-        }
-        services.sort_by_key(|service| service.id);
-        observed.local_backends = local_backends(&observed.backends);
-        let found_detours = &found.tables.detours;
-        let (part, found) =
-            (Part { services, remote, room: &mut self.room }, ObservedHost { tables: &observed, ..found });
-        let mut desired = of_part(host, intent, view, attachments, found, true, part);
-        desired.tables.clients.clear();
-        let tables = &desired.tables;
-        let has_same_keys = tables.services.keys().eq(observed.services.keys())
-            && tables.vips.keys().eq(observed.vips.keys());
-        let had_detours = found_detours.keys().any(|(slot, _)| observed.backends.contains_key(slot));
-        if had_detours || !tables.detours.is_empty() {
-            return None;
-        }
-        if !desired.shortages.is_empty() || !has_same_keys || tables.ports != observed.ports {
-            return None;
-        }
-        self.follow_tables(&names, tables, &observed);
-        Some((desired, observed))
-    }
-
-    /// Returns the names of the services that the changed endpoints name, or have named.
-    fn follow_endpoints<'a>(
-        &mut self,
-        before: &'a View,
-        view: &'a View,
-        nodes: &[NodeId],
-    ) -> BTreeSet<&'a Name> {
-        let mut names = BTreeSet::new();
-        for &node in nodes {
-            let (Some(old), Some(new)) = (before.node_view(node), view.node_view(node)) else { continue };
-            let gone = old.endpoints_not_in(new).map(|endpoint| (endpoint, false));
-            for (endpoint, is_there) in gone.chain(new.endpoints_not_in(old).map(|endpoint| (endpoint, true)))
-            {
-                let Some(name) = service_of(endpoint) else { continue };
-                let Some(Indexed { remote, .. }) = self.services.get_mut(name) else { continue };
-                if is_there {
-                    remote.insert((node, endpoint.id));
-                } else {
-                    remote.remove(&(node, endpoint.id));
-                }
-                names.insert(name);
-            }
-        }
-        names
-    }
-
-    fn follow_tables(&mut self, names: &BTreeSet<&Name>, desired: &ServiceTables, observed: &ServiceTables) {
-        for slot in observed.backends.keys().filter(|slot| !desired.backends.contains_key(slot)) {
-            self.room.backends.give_back(slot.range());
-        }
-        let [old, new] = [observed, desired].map(|tables| tables.maglev().collect::<BTreeSet<_>>());
-        for table in old.difference(&new) {
-            self.room.maglev.give_back(table.region.range());
-        }
-        let mut backends: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (slot, backend) in &desired.backends {
-            backends.entry(backend.service).or_default().push(*slot);
-        }
-        for name in names {
-            if let Some(service) = self.services.get_mut(*name) {
-                service.backends =
-                    service.slots.first().and_then(|slot| backends.remove(slot)).unwrap_or_default();
-            }
-        }
-    }
-}
-
-impl Indexed {
     fn copy_entries(&self, from: &ServiceTables, to: &mut ServiceTables) {
         fn copy<K: Ord + Copy, V: Copy>(keys: &[K], from: &BTreeMap<K, V>, to: &mut BTreeMap<K, V>) {
             to.extend(keys.iter().filter_map(|key| Some((*key, *from.get(key)?))));
@@ -169,6 +252,7 @@ impl Indexed {
         copy(&self.slots, &from.services, &mut to.services);
         copy(&self.backends, &from.backends, &mut to.backends);
         copy(&self.vips, &from.vips, &mut to.vips);
+        copy(&self.clients, &from.clients, &mut to.clients);
         copy(&self.ports, &from.ports, &mut to.ports);
     }
 }

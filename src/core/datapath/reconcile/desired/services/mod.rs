@@ -1,6 +1,7 @@
 //! Computes the service tables that a node should have.
 
 mod backends;
+mod basis;
 mod builder;
 mod detours;
 mod host_ports;
@@ -80,6 +81,8 @@ pub struct MaglevInputs {
 ///
 /// `complete` tells whether the facts of all nodes are known. Until they are, remote backends that are already in the
 /// tables are kept.
+///
+/// A [`ServiceIndex`] does the same for the services that a change concerns. So a new input must also go into its basis.
 pub fn services(
     host: &Host<'_>,
     intent: &Intent,
@@ -216,7 +219,7 @@ fn of_part(
         builder.add_clients();
         desired.tables.backends.extend(by_slot.into_iter().map(|(slot, backend)| (slot, backend.entry)));
     }
-    desired.tables.local_backends = local_backends(&desired.tables.backends);
+    desired.tables.local_backends = local_backends(intent, &desired.tables.backends);
     desired
 }
 
@@ -238,12 +241,15 @@ fn lookups(host: &Host<'_>, intent: &Intent, tables: &ServiceTables, observed: &
     }
 }
 
-fn local_backends(backends: &BTreeMap<BackendSlot, BackendEntry>) -> BTreeMap<(Vni, MacAddr), BackendSlot> {
-    let entries = backends.iter().filter_map(|(slot, backend)| match backend.location {
-        BackendLocation::Local { .. } => Some(((backend.vni, backend.mac), *slot)),
-        BackendLocation::Remote { .. } => None,
-    });
-    entries.collect()
+/// The new holder of a floating address gets replies from backends that it would not have selected, and has to recognize these.
+fn local_backends(
+    intent: &Intent,
+    backends: &BTreeMap<BackendSlot, BackendEntry>,
+) -> BTreeMap<(Vni, MacAddr), BackendSlot> {
+    let remote = backends.iter().filter(|(_, it)| !builder::is_local(it) && !intent.floating.is_empty());
+    // A local backend comes last, so it keeps its MAC address against a remote one.
+    let local = backends.iter().filter(|(_, it)| builder::is_local(it));
+    remote.chain(local).map(|(slot, backend)| ((backend.vni, backend.mac), *slot)).collect()
 }
 
 impl DesiredServices {

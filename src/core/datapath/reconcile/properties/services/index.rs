@@ -1,55 +1,103 @@
-//! A short pass for changed backends does what a whole pass does.
+//! A pass that computes only the services that a change concerns does what one does that computes all.
 
 use proptest::prelude::*;
 
 use super::events::{Event, apply_event, event, initial_world};
-use crate::cluster::facts::View;
 use crate::datapath::reconcile::desired::ServiceIndex;
 use crate::datapath::reconcile::plan::plan_services;
-use crate::datapath::reconcile::scope;
 use crate::datapath::reconcile::tables::{ServiceAction, ServiceTables};
 use crate::datapath::reconcile::tests::services::{desired, on_host};
-use crate::fixtures::{World, bare_service, publish};
+use crate::fixtures::{World, attachment, bare_service, create, network, publish};
+
+/// An event, or one that only the index has to tell from the others.
+#[derive(Debug, Clone)]
+enum Step {
+    Event(Event),
+    /// A service with ports that no other one has, for all clients or for some.
+    ServeApart(u8, bool),
+    /// A local endpoint gets this port of its own, or none.
+    OwnPort(Option<u16>),
+    /// A network becomes internal, or the opposite.
+    Internal,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        20 => event().prop_map(Step::Event),
+        6 => (1u8..6, any::<bool>()).prop_map(|(n, is_restricted)| Step::ServeApart(n, is_restricted)),
+        1 => prop::option::of(prop::sample::select(&[2, 8001, 9000][..])).prop_map(Step::OwnPort),
+        1 => Just(Step::Internal),
+    ]
+}
+
+fn take(world: &mut World, step: &Step) {
+    match *step {
+        Step::Event(ref event) => apply_event(world, event),
+        Step::ServeApart(n, is_restricted) => {
+            apply_event(world, &Event::Remove { service: n });
+            let mut service = bare_service(n, &[&world.network("dual")]);
+            service.publish.push(publish(&format!("{}", 8000 + u16::from(n)), 80));
+            if is_restricted {
+                service.options.allow_from = "192.0.2.0/24".parse().unwrap();
+            }
+            world.intent.services.insert(service.id, service);
+        }
+        Step::OwnPort(port) => {
+            let mut own = attachment(50, &world.network("mynet"), [10, 1, 0, 50]);
+            own.ports.extend(port.map(|port| publish(&port.to_string(), 80)));
+            world.add_local(own);
+        }
+        Step::Internal => {
+            let mut network = world.network("mynet");
+            network.options.internal ^= true;
+            world.intent.networks.insert(network.id, network);
+        }
+    }
+}
 
 fn whole_plan(world: &World, tables: &ServiceTables) -> Vec<ServiceAction> {
     plan_services(&desired(world, tables, true), tables)
 }
 
 fn index_of(world: &World, tables: &ServiceTables) -> ServiceIndex {
-    ServiceIndex::of(world.me, &world.intent, &world.view, tables)
+    let World { intent, view, attachments, .. } = world;
+    on_host(world, tables, |host, found| ServiceIndex::of(host, intent, view, attachments, found))
 }
 
-/// The plan of a short pass, with the number of backends that it has looked at.
-fn short_plan(
+/// The plan for a part of the services, with the number of services that it has computed.
+fn small_plan(
     index: &mut ServiceIndex,
     world: &World,
-    before: &View,
     tables: &ServiceTables,
+    is_short: bool,
 ) -> Option<(Vec<ServiceAction>, usize)> {
-    let nodes = scope::only_endpoints(world.me, before, &world.view)?;
-    let (desired, observed) = on_host(world, tables, |host, found| {
-        index.follow(host, &world.intent, ([before, &world.view], &nodes), &world.attachments, found)
-    })?;
-    Some((plan_services(&desired, &observed), desired.tables.backends.len()))
+    let follow = if is_short { ServiceIndex::follow_backends } else { ServiceIndex::follow };
+    let World { intent, view, attachments, .. } = world;
+    let (desired, observed) =
+        on_host(world, tables, |host, found| follow(index, host, intent, view, attachments, found))?;
+    Some((plan_services(&desired, &observed), desired.tables.services.len()))
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn short_plans_equal_the_whole_plan(events in prop::collection::vec(event(), 1..60)) {
+    fn small_plans_equal_the_whole_plan(
+        passes in prop::collection::vec((prop::collection::vec(step(), 1..3), any::<bool>()), 1..40),
+    ) {
         let (mut world, mut tables) = (initial_world(), ServiceTables::default());
+        whole_plan(&world, &tables).iter().for_each(|action| tables.apply(action));
         let mut index = index_of(&world, &tables);
-        for event in events {
-            let (before, rest) = (world.view.clone(), (world.intent.clone(), world.attachments.clone(), world.now));
-            apply_event(&mut world, &event);
+        for (steps, may_be_short) in passes {
+            let rest = (world.intent.clone(), world.attachments.clone(), world.now);
+            steps.iter().for_each(|step| take(&mut world, step));
             let is_remote = rest == (world.intent.clone(), world.attachments.clone(), world.now);
-            let short = is_remote.then(|| short_plan(&mut index, &world, &before, &tables)).flatten();
+            let small = small_plan(&mut index, &world, &tables, is_remote && may_be_short);
             let whole = whole_plan(&world, &tables);
             whole.iter().for_each(|action| tables.apply(action));
-            match short {
-                Some((short, _)) => {
-                    prop_assert_eq!(short, whole);
+            match small {
+                Some((small, _)) => {
+                    prop_assert_eq!(small, whole);
                     prop_assert_eq!(&index, &index_of(&world, &tables));
                 }
                 None => index = index_of(&world, &tables),
@@ -59,16 +107,31 @@ proptest! {
 }
 
 #[test]
-fn one_more_backend_visits_only_those_of_its_service() {
+fn a_change_computes_only_the_service_that_it_concerns() {
     let (mut world, mut tables) = (initial_world(), ServiceTables::default());
-    for n in 1..=3 {
-        let mut service = bare_service(n, &[&world.network("dual")]);
-        service.publish.push(publish(&format!("800{n}"), 80));
-        world.intent.services.insert(service.id, service);
-        apply_event(&mut world, &Event::Attach { n: 10 + 2 * n, node: 2, service: n, weight: 1 });
+    for n in 1..=30 {
+        take(&mut world, &Step::ServeApart(n, false));
+        apply_event(&mut world, &Event::Attach { n: 2 * n, node: 1 + n % 2, service: n, weight: 1 });
     }
     whole_plan(&world, &tables).iter().for_each(|action| tables.apply(action));
-    let (before, mut index) = (world.view.clone(), index_of(&world, &tables));
-    apply_event(&mut world, &Event::Attach { n: 20, node: 2, service: 2, weight: 1 });
-    assert_eq!(short_plan(&mut index, &world, &before, &tables), Some((whole_plan(&world, &tables), 2)));
+    let mut index = index_of(&world, &tables);
+    let mut computed = |world: &World, is_short| {
+        let (plan, services) = small_plan(&mut index, world, &tables, is_short).unwrap();
+        assert_eq!(plan, whole_plan(world, &tables));
+        plan.iter().for_each(|action| tables.apply(action));
+        services
+    };
+    for (step, is_short, services) in [
+        (Step::Event(Event::Attach { n: 100, node: 2, service: 2, weight: 1 }), true, 1),
+        (Step::Event(Event::Attach { n: 102, node: 1, service: 3, weight: 1 }), false, 1),
+        (Step::ServeApart(31, false), false, 1),
+        (Step::ServeApart(4, true), false, 1),
+        (Step::Event(Event::Drain { service: 5, n: 10 }), false, 1),
+        (Step::Event(Event::Remove { service: 6 }), false, 0),
+    ] {
+        take(&mut world, &step);
+        assert_eq!(computed(&world, is_short), services, "{step:?}");
+    }
+    network(&mut world.intent, create(3, "other", &[])).unwrap();
+    assert_eq!(computed(&world, false), 0);
 }

@@ -1,0 +1,140 @@
+//! The classes of addresses in one epoch. A cluster may have 100,000 endpoints, so a change of one writes only the entries of its node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use overlay_api::model::{Attachment, Endpoint, Multicast, NetworkId, NodeId, Vni};
+
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::datapath::reconcile::desired::claims::{Claimant, Claims};
+use crate::policies::{Class, Identity, Rulebook};
+
+/// The epoch, the network, and the addresses.
+type Key = (u32, Option<Vni>, IpNet);
+
+/// The class that an endpoint gives an address.
+pub(super) type ClassClaim = (Key, Claimant, Class);
+
+/// What the classes depend on, besides the policies and the endpoints.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Scope {
+    me: NodeId,
+    /// The networks in which classes are needed.
+    networks: BTreeMap<NetworkId, (Vni, Option<Multicast>)>,
+    host_addresses: BTreeSet<IpAddr>,
+    bridge_subnets: Vec<IpNet>,
+}
+
+/// The claims of all endpoints. If two claim one address, that with the lowest ids wins, as it does in the neighbour table.
+#[derive(Debug, Default)]
+pub(super) struct Classes {
+    /// `None` before the first epoch.
+    scope: Option<Scope>,
+    claims: Claims<Key, Class>,
+    /// The claims of the other nodes, and the facts that they were computed from.
+    remote: BTreeMap<NodeId, Vec<ClassClaim>>,
+    view: View,
+}
+
+impl Scope {
+    pub(super) fn new(
+        me: NodeId,
+        networks: &BTreeSet<NetworkId>,
+        intent: &Intent,
+        host_addresses: BTreeSet<IpAddr>,
+        bridge_subnets: Vec<IpNet>,
+    ) -> Self {
+        let described = |id: &NetworkId| {
+            Some((*id, (intent.networks.get(id)?.vni, intent.networks.typed(*id).multicast.clone())))
+        };
+        Self { me, networks: networks.iter().filter_map(described).collect(), host_addresses, bridge_subnets }
+    }
+}
+
+impl Classes {
+    /// Begins an epoch. Its `table` gets the classes of all that is no endpoint.
+    pub(super) fn new(scope: Scope, book: &mut Rulebook, table: &mut BTreeMap<Key, Class>) -> Self {
+        let outside = book.classes_outside(&scope.host_addresses, &scope.bridge_subnets);
+        *table = outside.into_iter().map(|(prefix, class)| ((book.epoch(), None, prefix), class)).collect();
+        Self { scope: Some(scope), ..Self::default() }
+    }
+
+    pub(super) fn has_scope(&self, scope: &Scope) -> bool {
+        self.scope.as_ref() == Some(scope)
+    }
+
+    /// Adds the claims of a container on this node, and returns them.
+    pub(super) fn add_local(
+        &mut self,
+        all: &[Attachment],
+        intent: &Intent,
+        book: &mut Rulebook,
+    ) -> Vec<ClassClaim> {
+        let Some(me) = self.scope.as_ref().map(|scope| scope.me) else { return Vec::new() };
+        let endpoints = Vec::from_iter(all.iter().map(|it| &it.endpoint));
+        let identity = Identity::of(endpoints.iter().copied(), intent);
+        self.add(me, [(identity, endpoints)].into_iter(), intent, book)
+    }
+
+    pub(super) fn remove<'a>(&mut self, claims: impl Iterator<Item = &'a ClassClaim>) {
+        claims.for_each(|(key, claimant, _)| self.claims.remove(*key, *claimant));
+    }
+
+    /// Replaces the claims of the other nodes whose facts have changed.
+    pub(super) fn follow_facts(&mut self, intent: &Intent, view: &View, book: &mut Rulebook) {
+        let Some(me) = self.scope.as_ref().filter(|it| !it.networks.is_empty()).map(|it| it.me) else {
+            return;
+        };
+        let before = std::mem::replace(&mut self.view, view.clone());
+        for node in view.changed_nodes(&before).into_iter().filter(|node| *node != me) {
+            let former = self.remote.remove(&node);
+            self.remove(former.iter().flatten());
+            if let Some(facts) = view.node_view(node) {
+                let claims =
+                    self.add(node, Identity::of_node(facts.endpoints.values(), intent), intent, book);
+                self.remote.insert(node, claims);
+            }
+        }
+    }
+
+    /// Brings the epoch's `table` up to date, and returns the keys at which it has changed.
+    pub(super) fn resolve(&mut self, table: &mut BTreeMap<Key, Class>) -> BTreeSet<Key> {
+        let mut changed = BTreeSet::new();
+        self.claims.resolve(table, &mut changed);
+        changed
+    }
+
+    fn add<'a>(
+        &mut self,
+        node: NodeId,
+        containers: impl Iterator<Item = (Identity, Vec<&'a Endpoint>)>,
+        intent: &Intent,
+        book: &mut Rulebook,
+    ) -> Vec<ClassClaim> {
+        let mut added = Vec::new();
+        for (container, endpoints) in containers {
+            for endpoint in endpoints {
+                let network = self.scope.as_ref().and_then(|scope| scope.networks.get(&endpoint.network));
+                let Some((vni, multicast)) = network else { continue };
+                let identity = container.clone().through(endpoint, intent);
+                let further = multicast.iter().flat_map(|it| it.further_addresses(endpoint));
+                for address in endpoint.addresses().chain(further) {
+                    let class = if endpoint.is_of_host() {
+                        book.class_of_host(address)
+                    } else {
+                        book.class_of_endpoint(&identity, address)
+                    };
+                    added.push((
+                        (book.epoch(), Some(*vni), address.into()),
+                        Claimant::Endpoint(node, endpoint.id),
+                        class,
+                    ));
+                }
+            }
+        }
+        added.iter().for_each(|(key, claimant, class)| self.claims.add(*key, *claimant, *class));
+        added
+    }
+}

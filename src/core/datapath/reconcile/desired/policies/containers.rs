@@ -1,0 +1,139 @@
+//! What restricts each of this node's containers, and which devices it has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use overlay_api::model::{Attachment, Bandwidth, Direction, EndpointId, Name, NetnsRef, PolicyMode};
+
+use super::PolicyHost;
+use super::classes::ClassClaim;
+use crate::addresses::ExitId;
+use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
+use crate::datapath::reconcile::desired::Host;
+use crate::datapath::reconcile::links::BridgePort;
+use crate::policies::{Identity, Selection};
+
+/// The order of the directions in a guard, and in all pairs of this module.
+pub(super) const DIRECTIONS: [Direction; 2] = [Direction::Out, Direction::In];
+
+/// The names of the policies whose rules count for a container.
+pub(super) type InForce = [Vec<Name>; 2];
+
+/// A container with guarded devices.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GuardedContainer {
+    /// Its network namespace.
+    pub netns: NetnsRef,
+    /// Who it is.
+    pub identity: Identity,
+    /// Its endpoints, by the indexes of their host devices.
+    pub endpoints: BTreeMap<u32, Attachment>,
+    /// Its other veth pairs.
+    pub bridges: Vec<BridgePort>,
+}
+
+/// What was computed for the endpoints in one network namespace.
+#[derive(Debug)]
+pub(super) struct Container {
+    guarded: Option<(Arc<GuardedContainer>, Restrictions)>,
+    /// The host device of each endpoint that needs a guard, with the endpoint's place among all of them.
+    devices: Vec<(String, usize)>,
+    /// The classes of its addresses, once they are in the table.
+    pub(super) classes: Option<Vec<ClassClaim>>,
+}
+
+/// What a container gets a guard for.
+#[derive(Debug)]
+pub(super) struct Restrictions {
+    pub(super) in_force: InForce,
+    pub(super) modes: [Option<PolicyMode>; 2],
+    pub(super) is_watched: bool,
+    pub(super) rates: [u64; 2],
+    pub(super) exit: Option<ExitId>,
+}
+
+impl Container {
+    /// The container with `all` these endpoints. It has no devices before [`Container::find_devices`].
+    pub(super) fn of(
+        host: &Host<'_>,
+        all: &[&Attachment],
+        attachments: &TypedMap<EndpointId, Attachment>,
+        intent: &Intent,
+    ) -> Self {
+        // The placeholder of a held endpoint has a class, but nothing to guard.
+        let places =
+            (0..all.len()).filter(|at| !all[*at].netns.is_reservation() && !all[*at].endpoint.is_of_host());
+        let devices = Vec::from_iter(places.map(|at| (all[at].host_ifname(&host.config.veth_prefix), at)));
+        let own = Vec::from_iter(devices.iter().map(|(_, at)| all[*at]));
+        let endpoints = Vec::from_iter(own.iter().map(|it| &it.endpoint));
+        let identity = Identity::of(endpoints.iter().copied(), intent);
+        let selection = Selection::of(&identity, intent);
+        let restrictions = Restrictions {
+            in_force: DIRECTIONS
+                .map(|way| selection.in_force(way).map(|policy| policy.name.clone()).collect()),
+            modes: DIRECTIONS.map(|way| selection.mode(way)),
+            is_watched: selection.is_watched(),
+            rates: limits(&own, attachments, intent),
+            exit: ExitId::of_container(&endpoints, attachments, intent),
+        };
+        let needs_guard =
+            restrictions.is_watched || restrictions.rates != [0; 2] || restrictions.exit.is_some();
+        let guarded = own.first().filter(|_| needs_guard).map(|first| {
+            let (endpoints, bridges) = Default::default();
+            (
+                Arc::new(GuardedContainer { netns: first.netns.clone(), identity, endpoints, bridges }),
+                restrictions,
+            )
+        });
+        Self { guarded, devices, classes: None }
+    }
+
+    /// The container, if it needs a guard.
+    pub(super) fn guarded(&self) -> Option<(&Arc<GuardedContainer>, &Restrictions)> {
+        self.guarded.as_ref().map(|(container, restrictions)| (container, restrictions))
+    }
+
+    /// Follows the host's devices. `all` are the endpoints that the container was made of.
+    pub(super) fn find_devices(&mut self, all: &[Attachment], found: &PolicyHost<'_>) {
+        let Some((guarded, _)) = &mut self.guarded else { return };
+        let with_index = |(name, at): &(String, usize)| Some((*found.ifindexes.get(name)?, &all[*at]));
+        let endpoints = BTreeMap::from_iter(self.devices.iter().filter_map(with_index));
+        let bridges = BTreeSet::from_iter(endpoints.keys().copied().flat_map(found.bridges_beside));
+        let known = guarded.endpoints.iter().map(|(device, it)| (*device, it.endpoint.id));
+        if known.ne(endpoints.iter().map(|(device, it)| (*device, it.endpoint.id)))
+            || guarded.bridges.iter().ne(&bridges)
+        {
+            let guarded = Arc::make_mut(guarded);
+            guarded.endpoints = endpoints.into_iter().map(|(device, it)| (device, it.clone())).collect();
+            guarded.bridges = bridges.into_iter().collect();
+        }
+    }
+}
+
+impl GuardedContainer {
+    /// See [`crate::datapath::reconcile::tables::GuardEntry::container`].
+    pub const fn id(&self) -> u32 {
+        container_id(&self.netns)
+    }
+}
+
+/// The number under which the data path knows the container with this network namespace. The inodes of namespaces have 32 bits.
+pub const fn container_id(netns: &NetnsRef) -> u32 {
+    netns.id.ino as u32
+}
+
+/// The lowest limits among those of a container's endpoints and of their services.
+pub(super) fn limits(
+    container: &[&Attachment],
+    attachments: &TypedMap<EndpointId, Attachment>,
+    intent: &Intent,
+) -> [u64; 2] {
+    let services =
+        container.iter().filter_map(|it| intent.service_named(&it.endpoint.service.as_ref()?.service));
+    let of_services = services.map(|service| &intent.services.typed(service.id).traffic);
+    let own = container.iter().map(|it| &attachments.typed(it.endpoint.id).traffic);
+    let all = Vec::from_iter(own.chain(of_services));
+    DIRECTIONS
+        .map(|direction| all.iter().filter_map(|it| it.bandwidth(direction)).min().map_or(0, Bandwidth::bits))
+}

@@ -1,0 +1,255 @@
+//! Computes the tables of policies that a node should have. Only the policies of its own containers count, and only the endpoints in
+//! the networks of those. What was computed is kept: an update judges only the containers that a change concerns, and the endpoints of
+//! nodes whose facts have changed.
+//!
+//! | module | does |
+//! |---|---|
+//! | this one | compiles the rules, and gives each device its guard |
+//! | `containers` | finds out what restricts each container, and which devices it has |
+//! | `classes` | gives each address its class |
+
+mod classes;
+mod containers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use overlay_api::model::{Attachment, EndpointId, Name, PolicyMode};
+
+use self::classes::{Classes, Scope};
+use self::containers::{Container, DIRECTIONS, InForce, Restrictions, limits};
+pub use self::containers::{GuardedContainer, container_id};
+use super::Host;
+use crate::addresses::ExitId;
+use crate::cluster::facts::View;
+use crate::cluster::intent::Intent;
+use crate::cluster::typed::TypedMap;
+use crate::datapath::reconcile::links::BridgePort;
+use crate::datapath::reconcile::tables::{GuardEntry, Keys, PolicyTables, differences};
+use crate::policies::{Id, Identity, PerContainer, Rulebook, Selection};
+
+/// How many compiled rules a node has at most.
+pub const MAX_COMPILED_RULES: usize = 1 << 18;
+
+/// The tables that a node should have, and the state from which they were computed.
+#[derive(Debug, Default)]
+pub struct DesiredPolicies {
+    tables: PolicyTables,
+    /// Where the rules and classes have changed since [`DesiredPolicies::take_changes`]; `None` if that may be anywhere.
+    changes: Option<Keys>,
+    guarded: Vec<Arc<GuardedContainer>>,
+    containers: PerContainer<Container>,
+    book: Rulebook,
+    classes: Classes,
+    /// The subjects and the number of classes for which the rules were compiled.
+    compiled_for: (BTreeSet<Id>, usize),
+    /// The subjects whose rules have no room, with their policies.
+    too_large: BTreeMap<Id, BTreeSet<Name>>,
+}
+
+/// What a pass has found on the host.
+pub struct PolicyHost<'a> {
+    /// The indexes of Overlay's devices, by name.
+    pub ifindexes: &'a BTreeMap<String, u32>,
+    /// The host's addresses.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The subnets of the bridges that container runtimes have made.
+    pub bridge_subnets: Vec<IpNet>,
+    /// Finds the other veth pairs that lead into the same namespace as the one with this index.
+    pub bridges_beside: &'a (dyn Fn(u32) -> Vec<BridgePort> + Sync),
+}
+
+impl DesiredPolicies {
+    /// Whether any container may need a guard.
+    pub fn are_needed(intent: &Intent, attachments: &TypedMap<EndpointId, Attachment>) -> bool {
+        let needs_one = |it: &Attachment| {
+            it.endpoint.is_of_host()
+                || limits(&[it], attachments, intent) != [0; 2]
+                || ExitId::of_container(&[&it.endpoint], attachments, intent).is_some()
+        };
+        !intent.policies.is_empty() || attachments.values().any(needs_one)
+    }
+
+    /// Updates the tables. The result depends only on the arguments, but for rules of classes that nobody has any more.
+    pub fn update(
+        &mut self,
+        host: &Host<'_>,
+        intent: &Intent,
+        view: &View,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        found: PolicyHost<'_>,
+    ) {
+        let mut containers = std::mem::take(&mut self.containers);
+        let outdated = containers
+            .update(attachments.values(), intent, |all| Container::of(host, all, attachments, intent));
+        containers.iter_mut().for_each(|(all, container)| container.find_devices(all, &found));
+        let guarded = || containers.iter().filter_map(|(_, container)| container.guarded());
+        // Containers with the same policies in force have the same rules, so one stands for all of them.
+        let kinds = BTreeMap::from_iter(guarded().map(|(it, restrictions)| (&restrictions.in_force, it)));
+        let names = BTreeSet::from_iter(kinds.keys().copied().flatten().flatten());
+        let in_force = || names.iter().filter_map(|name| intent.policies.get(name));
+        let restricted = guarded().filter(|(_, restrictions)| restrictions.modes != [None; 2]);
+        let networks =
+            restricted.flat_map(|(it, _)| it.endpoints.values()).map(|it| it.endpoint.network).collect();
+        let scope = Scope::new(host.me, &networks, intent, found.addresses, found.bridge_subnets);
+        let is_new_epoch =
+            !self.classes.has_scope(&scope) || outdated.is_some() && !self.book.has(in_force());
+        if is_new_epoch {
+            *self = Self { book: Rulebook::new(in_force().cloned().collect()), ..Self::default() };
+            self.classes = Classes::new(scope, &mut self.book, &mut self.tables.classes);
+        }
+        let kinds =
+            Vec::from_iter(kinds.into_iter().map(|(in_force, it)| (in_force.clone(), Arc::clone(it))));
+
+        outdated
+            .iter()
+            .flatten()
+            .for_each(|container| self.classes.remove(container.classes.iter().flatten()));
+        for (all, container) in containers.iter_mut().filter(|(_, it)| is_new_epoch || it.classes.is_none()) {
+            container.classes = Some(self.classes.add_local(all, intent, &mut self.book));
+        }
+        self.follow_facts(intent, view);
+
+        let subjects = self.compile(kinds.iter().map(|(in_force, it)| (in_force, &it.identity)), intent);
+        (self.tables.guards, self.tables.limits, self.guarded) = Default::default();
+        for (container, restrictions) in containers.iter().filter_map(|(_, container)| container.guarded()) {
+            self.guard(container, restrictions, subjects[&restrictions.in_force], intent);
+            self.guarded.push(Arc::clone(container));
+        }
+        for attachment in
+            attachments.values().filter(|it| it.endpoint.is_of_host() && !it.netns.is_reservation())
+        {
+            if let Some(device) = found.ifindexes.get(&attachment.host_ifname(&host.config.veth_prefix)) {
+                self.guard_host(*device, attachment, intent);
+            }
+        }
+        self.tables.is_on = !self.tables.guards.is_empty();
+        self.containers = containers;
+    }
+
+    /// Follows the endpoints of other nodes. Returns false if there is a new class, for which it takes [`DesiredPolicies::update`].
+    pub fn update_endpoints(&mut self, intent: &Intent, view: &View) -> bool {
+        self.follow_facts(intent, view);
+        self.book.class_count() == self.compiled_for.1
+    }
+
+    /// The tables as of the last update.
+    pub const fn tables(&self) -> &PolicyTables {
+        &self.tables
+    }
+
+    /// The containers that have guards in them. One that has not changed keeps its `Arc`.
+    pub fn containers(&self) -> &[Arc<GuardedContainer>] {
+        &self.guarded
+    }
+
+    /// The policies whose rules have no room. Their containers are closed in the directions that they enforce.
+    pub fn too_large(&self) -> BTreeSet<&Name> {
+        self.too_large.values().flatten().collect()
+    }
+
+    /// Returns where the rules and classes have changed since the last call, if that is known.
+    pub(in crate::datapath::reconcile) fn take_changes(&mut self) -> Option<Keys> {
+        self.changes.replace(Keys::default())
+    }
+
+    fn follow_facts(&mut self, intent: &Intent, view: &View) {
+        self.classes.follow_facts(intent, view, &mut self.book);
+        let changed = self.classes.resolve(&mut self.tables.classes);
+        if let Some(changes) = &mut self.changes {
+            changes.classes.extend(changed);
+        }
+    }
+
+    /// Compiles the rules for these kinds of containers, and returns the subject of each. If the rules have no room, those of the
+    /// smallest subjects come first.
+    fn compile<'a>(
+        &mut self,
+        kinds: impl Iterator<Item = (&'a InForce, &'a Identity)>,
+        intent: &Intent,
+    ) -> BTreeMap<&'a InForce, Id> {
+        let with_subject = |(in_force, identity): (&'a InForce, &'a Identity)| {
+            let [outgoing, incoming] = in_force;
+            (in_force, identity, self.book.subject_of(incoming, outgoing))
+        };
+        let kinds = Vec::from_iter(kinds.map(with_subject));
+        let basis = (kinds.iter().map(|(.., subject)| *subject).collect(), self.book.class_count());
+        if std::mem::replace(&mut self.compiled_for, basis) != self.compiled_for {
+            let selections =
+                kinds.iter().map(|(_, identity, subject)| (*subject, Selection::of(identity, intent)));
+            self.compile_rules(&selections.collect());
+        }
+        kinds.into_iter().map(|(in_force, _, subject)| (in_force, subject)).collect()
+    }
+
+    fn compile_rules(&mut self, subjects: &BTreeMap<Id, Selection<'_>>) {
+        let size = |selection| self.book.rules(selection).take(MAX_COMPILED_RULES + 1).count();
+        let mut by_size = Vec::from_iter(
+            subjects.iter().map(|(subject, selection)| (size(selection), *subject, selection)),
+        );
+        by_size.sort_by_key(|(size, subject, _)| (*size, *subject));
+        let mut rules = Vec::new();
+        self.too_large.clear();
+        for (size, subject, selection) in by_size {
+            if rules.len() + size <= MAX_COMPILED_RULES {
+                rules.extend(self.book.rules(selection).map(|rule| (rule, ())));
+            } else {
+                let policies = DIRECTIONS.into_iter().flat_map(|direction| selection.in_force(direction));
+                self.too_large.insert(subject, policies.map(|policy| policy.name.clone()).collect());
+            }
+        }
+        let before = std::mem::replace(&mut self.tables.rules, rules.into_iter().collect());
+        if let Some(changes) = &mut self.changes {
+            changes.rules.extend(differences(&self.tables.rules, &before));
+        }
+    }
+
+    fn guard(
+        &mut self,
+        container: &GuardedContainer,
+        restrictions: &Restrictions,
+        subject: Id,
+        intent: &Intent,
+    ) {
+        let Restrictions { modes, is_watched, rates, exit, .. } = *restrictions;
+        let Some(&endpoint) = container.endpoints.keys().next() else { return };
+        let on_bridge = GuardEntry {
+            subject: if self.too_large.contains_key(&subject) { Id::ANYBODY } else { subject },
+            epoch: self.book.epoch(),
+            container: container.id(),
+            vni: None,
+            endpoint,
+            modes,
+            // On a bridge, only a connection's first packet tells a reply from a way out beside the exit.
+            is_watched: is_watched || exit.is_some(),
+            is_recorded: is_watched,
+            exit,
+            is_limited: rates != [0; 2],
+        };
+        for (&endpoint, attachment) in &container.endpoints {
+            let vni = intent.networks.get(&attachment.endpoint.network).map(|network| network.vni);
+            self.tables.guards.insert(endpoint, GuardEntry { vni, endpoint, is_watched, ..on_bridge });
+        }
+        self.tables.guards.extend(container.bridges.iter().map(|port| (port.ifindex, on_bridge)));
+        self.tables.limits.extend(on_bridge.is_limited.then_some((container.id(), rates)));
+    }
+
+    /// No policy selects a host's endpoint, and nobody opens a connection to it.
+    fn guard_host(&mut self, device: u32, attachment: &Attachment, intent: &Intent) {
+        let guard = GuardEntry {
+            subject: Id::ANYBODY,
+            epoch: self.book.epoch(),
+            container: container_id(&attachment.netns),
+            vni: intent.networks.get(&attachment.endpoint.network).map(|network| network.vni),
+            endpoint: device,
+            modes: [None, Some(PolicyMode::Enforce)],
+            is_watched: true,
+            is_recorded: false,
+            exit: None,
+            is_limited: false,
+        };
+        self.tables.guards.insert(device, guard);
+    }
+}

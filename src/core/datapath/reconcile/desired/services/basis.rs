@@ -1,0 +1,110 @@
+//! All that the service tables are computed from, besides other nodes' facts. It tells which services a change concerns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use overlay_api::model::{Attachment, EndpointId, Network, NetworkId, Node, NodeId, Service, ServiceId};
+
+use super::ObservedHost;
+use crate::cluster::intent::{IndexedMap, Intent, SharedMap};
+use crate::cluster::reachability::RoundTrips;
+use crate::cluster::typed::TypedMap;
+use crate::datapath::reconcile::desired::Host;
+use crate::datapath::reconcile::links::Underlay;
+use crate::datapath::reconcile::tables::AddressEntry;
+
+/// The input of one pass. Whatever [`super::services`] reads must be in here.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Basis {
+    common: Common,
+    networks: IndexedMap<NetworkId, Network>,
+    pub(super) services: IndexedMap<ServiceId, Service>,
+    /// The local endpoints that name a service.
+    backends: Endpoints,
+    /// From the pass until the next grace period ends.
+    period: Range<Duration>,
+}
+
+/// What may bear on any service.
+#[derive(Debug, PartialEq, Eq)]
+struct Common {
+    me: NodeId,
+    underlay: Option<Underlay>,
+    path_mtus: BTreeMap<IpAddr, u16>,
+    addresses: BTreeMap<IpAddr, AddressEntry>,
+    direct: BTreeSet<IpAddr>,
+    lost_for: BTreeMap<IpAddr, Duration>,
+    round_trips: RoundTrips,
+    nodes: SharedMap<NodeId, Node>,
+    has_floating: bool,
+    local_networks: BTreeMap<NetworkId, Option<Network>>,
+    /// The local endpoints with ports of their own.
+    with_ports: Endpoints,
+}
+
+/// Local endpoints, each with its device.
+type Endpoints = BTreeMap<EndpointId, (Attachment, Option<u32>)>;
+
+impl Basis {
+    pub(super) fn of(
+        host: &Host<'_>,
+        intent: &Intent,
+        attachments: &TypedMap<EndpointId, Attachment>,
+        found: ObservedHost<'_>,
+    ) -> Self {
+        let select = |is_meant: fn(&Attachment) -> bool| -> Endpoints {
+            let meant = attachments.iter().filter(|(_, it)| is_meant(it));
+            meant.map(|(id, it)| (*id, (it.clone(), host.device_of(it, found.ifindexes)))).collect()
+        };
+        let local_networks = BTreeSet::from_iter(attachments.values().map(|it| it.endpoint.network));
+        let common = Common {
+            me: host.me,
+            underlay: host.underlay.cloned(),
+            path_mtus: host.path_mtus.clone(),
+            addresses: found.addresses.clone(),
+            direct: found.direct.clone(),
+            lost_for: found.lost_for.clone(),
+            round_trips: found.round_trips.clone(),
+            nodes: intent.nodes.clone(),
+            has_floating: !intent.floating.is_empty(),
+            local_networks: local_networks
+                .into_iter()
+                .map(|id| (id, intent.networks.get(&id).cloned()))
+                .collect(),
+            with_ports: select(|it| !it.ports.is_empty()),
+        };
+        Self {
+            common,
+            networks: intent.networks.clone(),
+            services: intent.services.clone(),
+            backends: select(|it| it.endpoint.service.is_some()),
+            period: found.now..intent.next_grace_end(found.now).unwrap_or(Duration::MAX),
+        }
+    }
+
+    /// The services whose entries may differ from those for the basis `before`. `None` if that may be any. This basis must be that of
+    /// `intent`.
+    pub(super) fn concerned(&self, before: &Self, intent: &Intent) -> Option<BTreeSet<ServiceId>> {
+        if self.common != before.common || !before.period.contains(&self.period.start) {
+            return None;
+        }
+        let mut ids = BTreeSet::from_iter(self.services.changes_since(&before.services).map(|(id, ..)| *id));
+        for (network, old, new) in self.networks.changes_since(&before.networks) {
+            // Its endpoints may keep the ports of services in other networks open.
+            if old.is_some() && new.is_some() {
+                return None;
+            }
+            ids.extend(intent.services_in(*network).map(|service| service.id));
+        }
+        for (one, other) in [(self, before), (before, self)] {
+            let changed = one.backends.iter().filter(|(id, it)| other.backends.get(id) != Some(it));
+            let memberships = changed.filter_map(|(_, (it, _))| it.endpoint.service.as_ref());
+            ids.extend(
+                memberships.filter_map(|it| intent.service_named(&it.service)).map(|service| service.id),
+            );
+        }
+        Some(ids)
+    }
+}
