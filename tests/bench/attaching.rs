@@ -1,5 +1,5 @@
-//! What an endpoint costs the agent on a node with many endpoints: to attach it, and while nothing happens. A node with
-//! hundreds of endpoints and one with hardly any take turns.
+//! What an endpoint with a policy costs the agent: to attach it, and while nothing happens. A node with hundreds of endpoints and one
+//! with a tenth of them take turns.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -11,8 +11,12 @@ use crate::Effort;
 use crate::agent::cpu_time;
 use crate::report::{median, progress};
 
-/// The number of endpoints on the larger node.
-const MANY: usize = 300;
+/// The numbers of endpoints on the two nodes.
+const MANY: usize = 400;
+const FEW: usize = 40;
+
+/// The rule of the policy, for both directions.
+const RULE: &str = "all port 80";
 
 /// The number of endpoints that are attached in parallel, as when a host's containers start.
 const PARALLEL_ATTACHES: usize = 16;
@@ -27,10 +31,13 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     for node in nodes {
         lab.form_cluster_of(&[node])?;
         node.ctl(&["network", "create", "bench", "--subnet", "10.88.0.0/16"])?;
+        node.ctl(&["policy", "create", "bench", "--for", "all", "--in", RULE, "--out", RULE])?;
     }
     let [many, few] = nodes;
-    let (took, used) = attach_many(&lab, many)?;
-    println!("\n{:<56}{:>8}{:>8}{:>8}", "a node's endpoints in one network", MANY, 1, "ratio");
+    let (_, used_by_few) = attach_many(&lab, few, FEW)?;
+    let (took, used) = attach_many(&lab, many, MANY)?;
+    println!("\n{:<56}{MANY:>8}{FEW:>8}{:>8}", "a node's endpoints, with a policy", "ratio");
+    print_row("CPU time to attach all, s (goal: a ratio of 10)", used, used_by_few);
     let (mut with_many, mut with_few) = (Vec::new(), Vec::new());
     let netns = [lab.namespace("many")?, lab.namespace("few")?];
     for round in 1..=effort.attaches.div_ceil(5) {
@@ -53,7 +60,6 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     progress("");
     print_row("CPU while idle, % of one core", with_many, with_few);
     println!("{:<56}{took:>8.1}", format!("time to attach {MANY}, {PARALLEL_ATTACHES} at a time, s"));
-    println!("{:<56}{used:>8.1}", "the agent's CPU time for that, s");
     Ok(())
 }
 
@@ -62,9 +68,10 @@ fn print_row(title: &str, many: f64, few: f64) {
 }
 
 /// Attaches many endpoints. Returns how long that takes, and the agent's CPU time, in seconds.
-fn attach_many(lab: &Lab, node: &Node) -> Result<(f64, f64)> {
+fn attach_many(lab: &Lab, node: &Node, count: usize) -> Result<(f64, f64)> {
     progress("making namespaces");
-    let netns = (0..MANY).map(|number| lab.namespace(&format!("c{number}"))).collect::<Result<Vec<_>>>()?;
+    let netns =
+        (0..count).map(|number| lab.namespace(&format!("c{count}-{number}"))).collect::<Result<Vec<_>>>()?;
     progress("attaching all of them");
     let (next, began, before) = (AtomicUsize::new(0), Instant::now(), cpu_time(node)?);
     std::thread::scope(|scope| {

@@ -44,7 +44,7 @@ pub(crate) fn print() -> Result<()> {
     let read = median_time(|| serde_json::from_slice::<Intent>(&json));
     println!("{:<56}{:>10}{read:>10.1}", "reading that JSON", "");
     let copied = median_time(|| state.intent.clone());
-    println!("{:<56}{memory:>10.1}{copied:>10.1}", "memory, and the time to clone it");
+    println!("{:<56}{memory:>10.1}{copied:>10.3}", "memory, and the time to clone it");
     println!("{:<56}{:>10}{creation_time:>10.3}", "one command while the intent grew", "");
 
     println!(
@@ -123,7 +123,7 @@ impl ChangeTimes {
         progress("");
         let Self { applied, compared, delta_applied, sizes } = self;
         println!(
-            "{name:<36}{:>10.3}{:>10.3}{:>12.2}{:>12.3}{:>10.0}",
+            "{name:<36}{:>10.3}{:>10.3}{:>12.3}{:>12.3}{:>10.0}",
             percentile(applied, 50),
             percentile(applied, 99),
             percentile(compared, 50),

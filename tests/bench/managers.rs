@@ -7,16 +7,16 @@
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, Node, Topology};
 
-use crate::agent::milliseconds;
+use crate::agent::{cpu_time, milliseconds};
 use crate::report::{percentile, progress};
 
-/// The number of commands at each of two managers. Every other command removes what the one before it created.
+/// The number of commands at each of two managers. They create and remove a network and a service in turn.
 const COMMANDS: usize = 500;
 /// The size of a large cluster's intent.
 const NETWORKS: usize = 1_000;
@@ -29,8 +29,10 @@ pub(crate) fn print() -> Result<()> {
     progress("forming a cluster of three managers");
     let [leader, other, third, joiner] = lab.nodes::<4>();
     lab.form_managers_of(&[leader, other, third])?;
-    println!("\n{:<56}{:>8}{:>8}", format!("{COMMANDS} commands, three managers, ms"), "p50", "p99");
-    time_commands("almost no intent", leader, other)?;
+    let title = format!("{COMMANDS} commands, three managers, ms");
+    println!("\n{title:<56}{:>8}{:>8}{:>8}", "p50", "p99", "CPU");
+    send_request(leader, "POST /v1/networks", r#"{"name":"home"}"#)?;
+    let with_small = time_commands("almost no intent", [leader, other, third])?;
     let large = format!("{NETWORKS} networks, {SERVICES} services");
     let started = Instant::now();
     create_many(leader, NETWORKS, |number| ("POST /v1/networks", format!(r#"{{"name":"net{number}"}}"#)))?;
@@ -39,7 +41,9 @@ pub(crate) fn print() -> Result<()> {
         ("POST /v1/services", format!(r#"{{"name":"service{number}","networks":["net{network}"]}}"#))
     })?;
     let made = milliseconds(started) / 1_000.0;
-    time_commands(&large, leader, other)?;
+    let with_large = time_commands(&large, [leader, other, third])?;
+    let [time, cpu] = [0, 1].map(|figure| with_large[figure] / with_small[figure]);
+    println!("{:<56}{time:>8.2}{cpu:>16.2}", "large to small, at the leader (goal: 1)");
     println!("{:<56}{made:>8.1}", format!("creating them, {PARALLEL_REQUESTS} at a time, s"));
 
     progress("a node joins");
@@ -54,15 +58,21 @@ pub(crate) fn print() -> Result<()> {
     Ok(())
 }
 
-fn time_commands(intent: &str, leader: &Node, other: &Node) -> Result<()> {
+/// Returns the median time of a command at the leader, and the CPU time of all three managers for one.
+fn time_commands(intent: &str, managers @ [leader, other, _]: [&Node; 3]) -> Result<[f64; 2]> {
+    let used = || managers.into_iter().map(cpu_time).sum::<Result<Duration>>();
+    let mut figures = Vec::new();
     for (target, manager) in [("at the leader", leader), ("at another manager", other)] {
         let row = format!("{intent}, {target}");
         progress(&row);
+        let before = used()?;
         let times = commands(manager)?;
+        let cpu = (used()? - before).as_secs_f64() * 1e3 / COMMANDS as f64;
         progress("");
-        println!("{row:<56}{:>8.1}{:>8.1}", percentile(&times, 50), percentile(&times, 99));
+        println!("{row:<56}{:>8.1}{:>8.1}{cpu:>8.1}", percentile(&times, 50), percentile(&times, 99));
+        figures.push([percentile(&times, 50), cpu]);
     }
-    Ok(())
+    Ok(figures[0])
 }
 
 /// Creates `count` objects with parallel requests.
@@ -96,9 +106,11 @@ fn commands(manager: &Node) -> Result<Vec<f64>> {
     (0..COMMANDS)
         .map(|number| {
             let started = Instant::now();
-            match number % 2 {
+            match number % 4 {
                 0 => send_request(manager, "POST /v1/networks", r#"{"name":"bench"}"#)?,
-                _ => send_request(manager, "DELETE /v1/networks/bench", "")?,
+                1 => send_request(manager, "DELETE /v1/networks/bench", "")?,
+                2 => send_request(manager, "POST /v1/services", r#"{"name":"bench","networks":["home"]}"#)?,
+                _ => send_request(manager, "DELETE /v1/services/bench", "")?,
             }
             Ok(milliseconds(started))
         })

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::model::{
     Attachment, Availability, Endpoint, EndpointId, Labels, Level, MacAddr, NetnsId, NetnsRef, NetworkId,
-    NetworkOptions, Node, NodeId, ServiceId, ServiceMembership, ServiceOptions, Weight,
+    NetworkOptions, Node, NodeId, Policy, PolicyMode, ServiceId, ServiceMembership, ServiceOptions, Weight,
 };
 use overlay_core::cluster::facts::{CheckedVteps, Delta, FactStore, GrantedView, NodeFact, NodeView, View};
 use overlay_core::cluster::intent::{
@@ -21,11 +21,13 @@ use overlay_core::cluster::intent::{
 use overlay_core::cluster::typed::TypedMap;
 use overlay_core::config::Config;
 use overlay_core::containers::names::Directory;
-use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex};
+use overlay_core::datapath::reconcile::desired::{
+    self, DesiredPolicies, Host, ObservedHost, PolicyHost, ServiceIndex,
+};
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
-use overlay_core::datapath::reconcile::plan::{Planner, plan_services};
+use overlay_core::datapath::reconcile::plan::{Planner, PolicyPlanner, plan_services};
 use overlay_core::datapath::reconcile::scope;
-use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables, Tables};
+use overlay_core::datapath::reconcile::tables::{PolicyTables, ServiceAction, ServiceTables, Tables};
 use overlay_core::diagnosis::events::ClusterState;
 use overlay_harness::{Lab, Topology};
 use overlayd_kernel::bpf::{self, DataPath};
@@ -68,7 +70,7 @@ struct Agent {
     planner: Planner,
     kernel: Tables,
     services: ServiceTables,
-    index: ServiceIndex,
+    index: Option<ServiceIndex>,
     data_path: DataPath,
     directory: Directory,
     local: Arc<NodeView>,
@@ -100,6 +102,8 @@ pub(crate) fn print() -> Result<()> {
         [ReconcileBench::new(SIZES[0], 0, &folders[0])?, ReconcileBench::new(SIZES[1], 0, &folders[1])?];
     let title = format!("one more endpoint, {ENDPOINTS} a node, {NETWORKS} networks");
     compare(&title, SIZES.map(|nodes| nodes * ENDPOINTS), &mut benches)?;
+    let [small, large] = benches.each_ref().map(|bench| bench.agent.time_of_a_class());
+    row("with a policy, in addition and without writes", [small?, large?]);
     let mut median_of = |count, step: fn(&mut Agent) -> Result<()>| {
         let [small, large] = benches.each_mut().map(|bench| {
             let time = |_| {
@@ -111,7 +115,7 @@ pub(crate) fn print() -> Result<()> {
         anyhow::Ok([small?, large?])
     };
     let whole_passes = median_of(CHANGES, Agent::whole_pass)?;
-    row("a whole pass, as after a change of a node or the intent", whole_passes.map(|ms| ms * 1e3));
+    row("a whole pass, as after a change of a node", whole_passes.map(|ms| ms * 1e3));
     row("reading the maps and comparing all entries, ms", median_of(READINGS, Agent::read_again)?);
     row("the first pass, ms", benches.each_ref().map(|bench| bench.first_pass.0));
     row("the desired and observed tables, MiB", benches.each_ref().map(|bench| bench.first_pass.1));
@@ -202,7 +206,7 @@ impl Agent {
         let (vteps, granted, planner, kernel, directory) = Default::default();
         let services = ServiceTables::default();
         Self {
-            index: ServiceIndex::of(node(0), &intent, &view, &services),
+            index: None,
             services,
             intent,
             store,
@@ -239,9 +243,9 @@ impl Agent {
         self.planner.update_endpoints(&view, &nodes);
         let steps = self.write_tables()?;
         ensure!(steps == 3, "an endpoint is a MAC and two addresses, not {steps} entries");
-        let Self { intent, view: before, attachments, ifindexes, services, index, .. } = self;
+        let Self { intent, attachments, ifindexes, services, index, .. } = self;
         let plan = on_host(&self.config, &self.underlay, ifindexes, services, |host, found| {
-            index.follow(host, intent, ([before, &view], &nodes), attachments, found)
+            index.as_mut()?.follow_backends(host, intent, &view, attachments, found)
         });
         let (desired, observed) = plan.context("a short pass for the services")?;
         self.write_services(&plan_services(&desired, &observed))?;
@@ -257,6 +261,40 @@ impl Agent {
         Ok([merging, checking, planning, names, lap()])
     }
 
+    /// The median time in which the tables of a policy for all containers follow one more endpoint on another node, in microseconds.
+    fn time_of_a_class(&self) -> Result<f64> {
+        let (mut intent, mut view) = (Intent::clone(&self.intent), View::clone(&self.view));
+        let mut policy = Policy::new("bench".parse()?, "all".parse()?, PolicyMode::Enforce);
+        policy.incoming = Some(vec!["all port 80".parse()?]);
+        intent.policies.insert(policy.name.clone(), policy);
+        let (mut desired, mut planner) = (DesiredPolicies::default(), PolicyPlanner::default());
+        on_host(&self.config, &self.underlay, &self.ifindexes, &self.services, |host, _| {
+            let (addresses, bridge_subnets) = Default::default();
+            let found = PolicyHost {
+                ifindexes: &self.ifindexes,
+                addresses,
+                bridge_subnets,
+                bridges_beside: &|_| Vec::new(),
+            };
+            desired.update(host, &intent, &view, &self.attachments, found);
+        });
+        let (mut tables, mut times) = (PolicyTables::default(), Vec::new());
+        let new = endpoint(1, ENDPOINTS);
+        for _ in 0..CHANGES {
+            let endpoints = &mut view.node_view_mut(node(1)).endpoints;
+            if endpoints.remove(&new.id).is_none() {
+                endpoints.insert(new.id, new.clone());
+            }
+            let started = Instant::now();
+            ensure!(desired.update_endpoints(&intent, &view), "the endpoint has a new class");
+            let plan = planner.plan(&mut desired, &tables, true, |_, _| false);
+            times.push(milliseconds(started) * 1e3);
+            ensure!(!plan.is_empty(), "the endpoint has no class");
+            plan.iter().for_each(|action| tables.apply(action));
+        }
+        Ok(median(&times))
+    }
+
     /// Computes what a pass computes if more than endpoints has changed.
     fn whole_pass(&mut self) -> Result<()> {
         let Self { intent, view, attachments, ifindexes, config, underlay, planner, services, .. } = self;
@@ -268,7 +306,10 @@ impl Agent {
         });
         self.write_tables()?;
         self.write_services(&plan)?;
-        self.index = ServiceIndex::of(node(0), &self.intent, &self.view, &self.services);
+        self.index =
+            Some(on_host(&self.config, &self.underlay, &self.ifindexes, &self.services, |host, found| {
+                ServiceIndex::of(host, &self.intent, &self.view, &self.attachments, found)
+            }));
         Ok(())
     }
 
@@ -367,6 +408,7 @@ fn fact(number: u32) -> NodeFact {
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Default::default(),
     }
 }

@@ -5,7 +5,7 @@ use std::hint::black_box;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use overlay_api::model::{
     Availability, Endpoint, EndpointId, Labels, MacAddr, Name, Network, NetworkId, NetworkOptions, Node,
     NodeId, Protocol, Publish, PublishMode, Service, ServiceId, ServiceMembership, ServiceOptions, Vni,
@@ -14,7 +14,7 @@ use overlay_api::model::{
 use overlay_core::cluster::facts::{NodeFact, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::config::Config;
-use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost};
+use overlay_core::datapath::reconcile::desired::{self, Host, ObservedHost, ServiceIndex};
 use overlay_core::datapath::reconcile::links::{USUAL_GSO_MAX_SIZE, Underlay};
 use overlay_core::datapath::reconcile::plan::plan_services;
 use overlay_core::datapath::reconcile::tables::{ServiceAction, ServiceTables};
@@ -33,12 +33,12 @@ pub(crate) fn print() -> Result<()> {
         println!("{:<36}{size:>10}{time:>10.2}", format!("of {backends} backends"));
     }
     println!(
-        "\n{:<36}{:>10}{:>10}{:>10}{:>10}",
-        "planning the tables of all services, ms", "slots", "first", "idle", "change"
+        "\n{:<36}{:>10}{:>10}{:>10}{:>10}{:>10}",
+        "planning the services' tables, ms", "slots", "first", "idle", "change", "one more"
     );
-    for (services, backends) in [(1, 10), (1, 1_000), (100, 10), (1_000, 10)] {
+    for (services, backends) in [(1, 10), (1, 1_000), (100, 10), (1_000, 10), (5_000, 2)] {
         let title = format!("{services} with {backends} backends each");
-        ServiceCluster::new(services, backends)?.print(&title);
+        ServiceCluster::new(services, backends)?.print(&title)?;
     }
     println!();
     Ok(())
@@ -97,6 +97,7 @@ impl ServiceCluster {
             troubles: Default::default(),
             advertisements: [].into(),
             groups: Default::default(),
+            spares: Default::default(),
             report: Default::default(),
         });
         for number in 0..services {
@@ -112,19 +113,52 @@ impl ServiceCluster {
         Ok(cluster)
     }
 
-    fn print(mut self, title: &str) {
+    fn print(mut self, title: &str) -> Result<()> {
         let empty = ServiceTables::default();
         let first = median_time(|| self.plan(&empty));
         let mut tables = empty.clone();
         self.plan(&empty).iter().for_each(|action| tables.apply(action));
         let idle = median_time(|| self.plan(&tables));
+        let one_more = self.time_of_one_more(&mut tables)?;
         self.view.node_view_mut(other_node().id).endpoints.pop_first();
         let change = median_time(|| self.plan(&tables));
         let slots: u32 = tables.services.values().filter_map(|entry| Some(entry.all.v4?.region.size())).sum();
-        println!("{title:<36}{slots:>10}{first:>10.2}{idle:>10.2}{change:>10.2}");
+        println!("{title:<36}{slots:>10}{first:>10.2}{idle:>10.2}{change:>10.2}{one_more:>10.3}");
+        Ok(())
     }
 
+    /// Adds services one by one, and returns the median time of a pass that computes only what has changed.
+    fn time_of_one_more(&mut self, tables: &mut ServiceTables) -> Result<f64> {
+        let (none, mut times) = (Default::default(), Vec::new());
+        let mut index = Self::on_host(tables, |host, found| {
+            ServiceIndex::of(host, &self.intent, &self.view, &none, found)
+        });
+        for _ in 0..ROUNDS {
+            let new = service(self.intent.services.len().try_into()?, NetworkId::from_bytes(bytes(1)))?;
+            self.intent.services.insert(new.id, new);
+            let started = Instant::now();
+            let part = Self::on_host(tables, |host, found| {
+                index.follow(host, &self.intent, &self.view, &none, found)
+            });
+            let (desired, observed) = part.context("the new service concerns others")?;
+            let plan = plan_services(&desired, &observed);
+            times.push(started.elapsed().as_secs_f64() * 1e3);
+            plan.iter().for_each(|action| tables.apply(action));
+        }
+        Ok(median(&times))
+    }
+
+    /// Computes all services, as a pass does after the agent's start or a change of a node.
     fn plan(&self, observed: &ServiceTables) -> Vec<ServiceAction> {
+        Self::on_host(observed, |host, found| {
+            plan_services(
+                &desired::services(host, &self.intent, &self.view, &Default::default(), found, true),
+                observed,
+            )
+        })
+    }
+
+    fn on_host<T>(observed: &ServiceTables, compute: impl FnOnce(&Host<'_>, ObservedHost<'_>) -> T) -> T {
         let config = Config::default();
         let underlay = Underlay {
             device: String::new(),
@@ -148,7 +182,7 @@ impl ServiceCluster {
             path_mtus: &BTreeMap::new(),
             mark: 1,
         };
-        let (attachments, ifindexes, addresses, direct, round_trips) = Default::default();
+        let (ifindexes, addresses, direct, round_trips) = Default::default();
         let observed_host = ObservedHost {
             lost_for: &BTreeMap::new(),
             ifindexes: &ifindexes,
@@ -158,9 +192,7 @@ impl ServiceCluster {
             round_trips: &round_trips,
             now: Duration::ZERO,
         };
-        let desired_tables =
-            desired::services(&host, &self.intent, &self.view, &attachments, observed_host, true);
-        plan_services(&desired_tables, observed)
+        compute(&host, observed_host)
     }
 }
 
