@@ -11,7 +11,7 @@ use crate::lab::{DATA_PORT, address, ip};
 use crate::node::{Case, Expect, MARK, PASS, TestNode, mac, vtep};
 
 /// The device that stands for the tunnel's.
-const TUNNEL: &str = "ep3";
+pub(crate) const TUNNEL: &str = "ep3";
 
 /// Gives the node a tunnel at this stage.
 pub(crate) fn set_stage(node: &mut TestNode, stage: TunnelStage) {

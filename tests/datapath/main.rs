@@ -4,6 +4,7 @@
 //! The tests need root. Each test works in network and mount namespaces of its own, which disappear with it.
 #![cfg(test)]
 
+mod cache;
 mod flow_table;
 mod forgery;
 mod frames;
@@ -20,6 +21,7 @@ mod golden_mss;
 mod golden_multicast;
 mod golden_next_hop;
 mod golden_snat;
+mod golden_translation;
 mod golden_tunnel;
 mod golden_underlay;
 mod golden_vip;

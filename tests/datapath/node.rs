@@ -1,5 +1,5 @@
 //! Runs golden packets through the loaded programs (`BPF_PROG_TEST_RUN`). A test checks the verdict, the drop counters,
-//! the packet's bytes and its mark.
+//! the packet's bytes and its mark. Each packet that is sent on is also [repeated](crate::cache) as a hit and as a miss of the cache.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -80,6 +80,7 @@ impl Case {
 }
 
 /// The result of one program run.
+#[derive(PartialEq, Eq)]
 pub(crate) struct RunOutput {
     pub(crate) verdict: i32,
     pub(crate) packet: Vec<u8>,
@@ -314,7 +315,7 @@ impl TestNode {
         }
     }
 
-    fn check_case(&mut self, program: Program, case: &Case) {
+    pub(crate) fn check_case(&mut self, program: Program, case: &Case) {
         let output = self.run(program, case, &case.packet);
         let message = format!("{program:?}, {}; dropped: {:?}", case.name, output.dropped);
         match &case.expect {
@@ -352,6 +353,7 @@ impl TestNode {
                     hex(&got),
                     hex(packet)
                 );
+                self.repeat_from_cache(program, case);
             }
         }
     }
@@ -478,7 +480,7 @@ fn with_fixed_source_port(packet: &[u8], program: Program) -> Vec<u8> {
     packet
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

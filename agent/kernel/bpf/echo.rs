@@ -17,14 +17,15 @@ use overlay_abi::{Address, VtepKey, mark_to_route};
 use overlay_api::model::TunnelStage;
 use overlay_api::text::Hinted;
 use overlay_core::cluster::reachability::{Reply, Requests};
+use overlay_core::datapath::moves::Introduction;
 use overlay_core::datapath::reconcile::floating::Notice;
 use overlay_core::datapath::reconcile::links::Underlay;
-use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI};
+use overlay_packet::echo::{Echo, EchoKind, LEN, TIME_MASK, VNI, offer};
 use overlay_packet::{ethernet, vxlan};
 
 use super::encode::Encode as _;
 use super::tables;
-use crate::clock;
+use crate::{clock, keepalive};
 
 /// Inserts an entry only if the key does not exist (`linux/bpf.h`).
 const BPF_NOEXIST: u64 = 1;
@@ -128,6 +129,23 @@ impl EchoClient {
         Ok(self.send(device, peer.is_ipv4(), &packet)?)
     }
 
+    /// Makes this node and all peers that get requests use only VXLAN with each other, until the next request.
+    ///
+    /// # Errors
+    /// The peers cannot be read, or the kernel refuses a packet. The other peers get theirs.
+    pub fn withdraw_offers(&self, underlay: &Underlay, data_port: u16, mark: u32) -> Result<()> {
+        let withdraw = |VtepKey { address }| {
+            let id = clock::since_boot().as_micros() as u64 & TIME_MASK;
+            let mut packet = packet(EchoKind::Request, underlay.vtep.encode(), address, data_port, id, 0);
+            let frame_at = packet.len() - LEN;
+            packet[frame_at + offer::AT] = offer::NONE;
+            let device = self.prepare(underlay, mark, address.into())?;
+            Ok(self.send(device, address.is_v4(), &packet)?)
+        };
+        let results = Vec::from_iter(self.probes.keys().map(|peer| withdraw(peer?)));
+        results.into_iter().collect()
+    }
+
     /// Tells a peer's data path that this node holds an exit.
     ///
     /// # Errors
@@ -141,6 +159,31 @@ impl EchoClient {
         notice: Notice,
     ) -> Result<()> {
         let frame = Takeover { exit: notice.exit.0.get(), term: notice.term }.frame();
+        self.send_about_floating(underlay, data_port, mark, peer, &frame)
+    }
+
+    /// Lets a peer's data path take over a client's connection.
+    ///
+    /// # Errors
+    /// The kernel refuses the packet.
+    pub fn introduce(
+        &self,
+        underlay: &Underlay,
+        data_port: u16,
+        mark: u32,
+        client: &Introduction,
+    ) -> Result<()> {
+        self.send_about_floating(underlay, data_port, mark, client.to, &keepalive::introduction(client))
+    }
+
+    fn send_about_floating(
+        &self,
+        underlay: &Underlay,
+        data_port: u16,
+        mark: u32,
+        peer: IpAddr,
+        frame: &[u8],
+    ) -> Result<()> {
         let outer = vxlan::OuterHeaders {
             source: underlay.vtep.encode(),
             destination: peer.encode(),
@@ -151,7 +194,7 @@ impl EchoClient {
             inner_length: frame.len(),
         };
         let device = self.prepare(underlay, mark, peer)?;
-        Ok(self.send(device, peer.is_ipv4(), &encap(&outer, &frame))?)
+        Ok(self.send(device, peer.is_ipv4(), &encap(&outer, frame))?)
     }
 
     /// Sends a small probe past the tunnel, by the host's routes.
@@ -258,7 +301,8 @@ fn reply(id: u64) -> Reply {
 
 /// Builds the IP packet of a request, with the VXLAN header and the inner frame.
 fn packet(kind: EchoKind, from: Address, to: Address, data_port: u16, id: u64, size: u16) -> Vec<u8> {
-    let frame = Echo { kind, id, from }.frame();
+    let mut frame = Echo { kind, id, from }.frame();
+    frame[offer::AT] = offer::WANTED;
     let overhead = if from.is_v4() { vxlan::OUTER4_LEN } else { vxlan::OUTER6_LEN } - ethernet::LEN;
     let outer = vxlan::OuterHeaders {
         source: from,

@@ -7,6 +7,7 @@
 
 mod batch;
 mod bpffs;
+mod cache;
 mod echo;
 mod encode;
 mod events;
@@ -35,7 +36,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use aya::Ebpf;
 use aya::maps::{MapData, MapInfo, PerCpuArray};
 use aya::programs::{ProgramInfo, SchedClassifier, Xdp};
 use overlay_abi::policies::map::NAMED;
@@ -46,13 +46,14 @@ use overlay_core::datapath::reconcile::tables::{
 use overlay_core::services::lb::{BackendSlot, Region};
 
 pub use bpffs::{ensure_bpffs, remove};
+use cache::Object;
 pub use echo::{EchoClient, Probes};
-pub use events::{PacketEvents, PacketKinds, Reported, Steering};
+pub use events::{Injector, PacketEvents, PacketKinds, Reported, Steering};
 use handover::Handover;
 pub use handover::{leave_flows_for_earlier_release, set_aside_other_size};
 pub use named::NamedAddresses;
 pub use next_hops::NextHops;
-use object::{RUN_BY_AGENT, load, load_apart};
+use object::{RUN_BY_AGENT, load_apart};
 pub use observer::{MapUsage, Observer};
 pub use openings::{Opening, OpeningPeer, Openings};
 pub use order::foreign_programs;
@@ -76,9 +77,15 @@ const ALL_PROGRAMS: [Program; 13] = [
     Program::TcBridgeIn,
 ];
 
-/// The programs that only nodes with published ports or with policies need.
-const ON_DEMAND: [Program; 5] =
-    [Program::TcClient, Program::XdpEntry, Program::XdpUnderlay, Program::TcBridgeOut, Program::TcBridgeIn];
+/// The programs that only nodes with published ports, with policies, or with a tunnel or a VPN need.
+const ON_DEMAND: [Program; 6] = [
+    Program::TcClient,
+    Program::TcEthernet,
+    Program::XdpEntry,
+    Program::XdpUnderlay,
+    Program::TcBridgeOut,
+    Program::TcBridgeIn,
+];
 
 /// Returns the name that a program has in the object, in `bpftool` and in the names of pins.
 pub const fn program_name(program: Program) -> &'static str {
@@ -102,7 +109,7 @@ pub const fn program_name(program: Program) -> &'static str {
 /// The programs and their maps. When this value is dropped, attached programs stay in the kernel, and the kernel frees
 /// the others.
 pub struct DataPath {
-    ebpf: Ebpf,
+    ebpf: Object,
     xdp_sent: XdpSent,
     handover: Handover,
     observer: Arc<Observer>,
@@ -122,7 +129,7 @@ impl DataPath {
         for path in [&map_pins, &link_pins] {
             fs::create_dir_all(path).with_context(|| format!("creating {}", path.display()))?;
         }
-        let ebpf = object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?;
+        let ebpf = Object::new(object::open(&bpffs::Staging::new(dir)?, &map_pins, &sizes::first(flows)?)?)?;
         flow_table::admit_new_flows(&map_pins, true)?;
         let handover = Handover::prepare(dir, &ebpf)?;
         let (observer, xdp_sent) = (Arc::new(Observer::of(&ebpf)?), XdpSent::of(&ebpf)?);
@@ -135,7 +142,7 @@ impl DataPath {
     /// The kernel refuses a program.
     pub fn load(mut self) -> Result<Self> {
         ALL_PROGRAMS.into_iter().try_for_each(|program| self.load_program(program))?;
-        load_apart(&mut self.ebpf, &self.dir, &RUN_BY_AGENT)?;
+        load_apart(&mut self.ebpf.change(), &self.dir, &RUN_BY_AGENT)?;
         Ok(self)
     }
 
@@ -149,7 +156,7 @@ impl DataPath {
         let running = self.links()?.into_iter().map(|(program, _)| program);
         always.chain(running).try_for_each(|program| self.load_program(program))?;
         if self.needs_handover() {
-            load_apart(&mut self.ebpf, &self.dir, &[program::CARRY_FLOW])?;
+            load_apart(&mut self.ebpf.change(), &self.dir, &[program::CARRY_FLOW])?;
         }
         Ok(self)
     }
@@ -159,7 +166,7 @@ impl DataPath {
     /// # Errors
     /// The kernel refuses the program.
     pub fn load_program(&mut self, program: Program) -> Result<()> {
-        load(&mut self.ebpf, program_name(program))
+        self.ebpf.load(program_name(program))
     }
 
     /// Reads all tables, except those of services.
@@ -245,8 +252,17 @@ impl DataPath {
     /// # Errors
     /// A map cannot be opened, or the kernel refuses the program that sends probes.
     pub fn packet_events(&mut self) -> Result<PacketEvents> {
-        load(&mut self.ebpf, program::SEND_PROBE)?;
+        self.ebpf.load(program::SEND_PROBE)?;
         PacketEvents::of(&self.ebpf)
+    }
+
+    /// Returns a way to let frames arrive on the underlay device.
+    ///
+    /// # Errors
+    /// The kernel refuses the program that does it.
+    pub fn injector(&mut self) -> Result<Injector> {
+        self.ebpf.load(program::SEND_PROBE)?;
+        Injector::of(&self.ebpf)
     }
 
     /// Returns a handle to the next hops that the programs have learned.
@@ -336,7 +352,7 @@ impl DataPath {
     /// # Errors
     /// The object does not contain the program.
     pub fn classifier(&mut self, program: Program) -> Result<&mut SchedClassifier> {
-        Ok(program_mut(&mut self.ebpf, program)?.try_into()?)
+        Ok(self.ebpf.program_mut(program_name(program))?.try_into()?)
     }
 
     /// Returns a loaded XDP program, for tests that run it with their own packets.
@@ -344,15 +360,10 @@ impl DataPath {
     /// # Errors
     /// The object does not contain the program.
     pub fn xdp(&mut self, program: Program) -> Result<&mut Xdp> {
-        Ok(program_mut(&mut self.ebpf, program)?.try_into()?)
+        Ok(self.ebpf.program_mut(program_name(program))?.try_into()?)
     }
 
     fn map_data(&self, name: &str) -> Result<&MapData> {
         tables::data(tables::map(&self.ebpf, name)?)
     }
-}
-
-fn program_mut(ebpf: &mut Ebpf, program: Program) -> Result<&mut aya::programs::Program> {
-    let name = program_name(program);
-    ebpf.program_mut(name).with_context(|| format!("the BPF object has no program {name}"))
 }

@@ -1,7 +1,6 @@
 //! The kernel's WireGuard, over generic netlink (`linux/wireguard.h`).
 
 use std::io::{self, ErrorKind};
-use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -17,7 +16,7 @@ use netlink_packet_wireguard::{
 };
 use netlink_sys::protocols::NETLINK_GENERIC;
 use overlay_api::model::TunnelKey;
-use overlay_core::datapath::tunnel::{Device, Peer, SecretKey, Step};
+use overlay_core::datapath::tunnel::{Device, Peer, SecretKey, Step, allowed_addresses};
 
 use crate::netlink::exchange::{Exchange, attributes};
 
@@ -114,8 +113,11 @@ pub(super) fn apply(name: &str, steps: &[Step]) -> Result<()> {
                 Step::SetSecret(secret) => attributes.push(Attribute::PrivateKey(secret.0)),
                 Step::SetPort(port) => attributes.push(Attribute::ListenPort(port)),
                 Step::RemovePeer(key) => peers.push(peer(key, WireguardPeerFlags::RemoveMe, [])),
-                Step::PutPeer { key, allowed, endpoint, keepalive } => {
-                    let always = [PeerAttribute::PersistentKeepalive(keepalive), only(allowed)];
+                Step::PutPeer { key, allowed, has_prefix, endpoint, keepalive } => {
+                    let allowed =
+                        allowed_addresses(allowed, has_prefix).into_iter().map(allowed_ip).collect();
+                    let always =
+                        [PeerAttribute::PersistentKeepalive(keepalive), PeerAttribute::AllowedIps(allowed)];
                     let all = always.into_iter().chain(endpoint.map(PeerAttribute::Endpoint));
                     peers.push(peer(key, WireguardPeerFlags::ReplaceAllowedIps, all));
                 }
@@ -137,10 +139,10 @@ fn peer(
     )
 }
 
-fn only(address: IpAddr) -> PeerAttribute {
-    PeerAttribute::AllowedIps(vec![WireguardAllowedIp(vec![
-        AllowedAttribute::Family(if address.is_ipv4() { Family::Ipv4 } else { Family::Ipv6 }),
-        AllowedAttribute::IpAddr(address),
-        AllowedAttribute::Cidr(IpNet::from(address).prefix_len()),
-    ])])
+fn allowed_ip(subnet: IpNet) -> WireguardAllowedIp {
+    WireguardAllowedIp(vec![
+        AllowedAttribute::Family(if subnet.addr().is_ipv4() { Family::Ipv4 } else { Family::Ipv6 }),
+        AllowedAttribute::IpAddr(subnet.addr()),
+        AllowedAttribute::Cidr(subnet.prefix_len()),
+    ])
 }

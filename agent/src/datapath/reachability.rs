@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_api::model::NodeId;
+use overlay_api::model::{NodeId, TunnelStage};
 use overlay_core::cluster::reachability::{Peer, Reachability, ReachabilityReport, SMALL_ECHO};
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlayd_kernel::bpf::EchoClient;
@@ -57,16 +57,13 @@ struct EchoState {
 
 impl Monitor {
     /// Starts the monitor. It has no peers until [`Monitor::set_peers`] is called.
-    ///
-    /// # Errors
-    /// The kernel refuses a timer.
-    pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> io::Result<Self> {
+    pub fn start(echo: EchoClient, mark: u32, data_port: u16) -> Self {
         let (underlay, peers, kernel_mtus, boot_time) = Default::default();
         let state = EchoState { echo, mark, data_port, underlay, peers, kernel_mtus, boot_time };
         let shared = Arc::new(Shared { state: Mutex::new(state), wake: Notify::new() });
         let (results, changed) = watch::channel(ReachabilityReport::default());
         let mut tasks = JoinSet::new();
-        tasks.spawn(run(Arc::clone(&shared), results, Alarm::new()?));
+        tasks.spawn(run(Arc::clone(&shared), results));
         for ipv6 in [false, true] {
             let shared = Arc::clone(&shared);
             tasks.spawn(async move {
@@ -74,7 +71,7 @@ impl Monitor {
                 info!(ipv6, %error, "cannot read ICMP errors; the MTUs of paths are found without them");
             });
         }
-        Ok(Self { shared, changed, _tasks: tasks })
+        Self { shared, changed, _tasks: tasks }
     }
 
     /// Replaces the peers to ask.
@@ -128,13 +125,27 @@ impl Monitor {
     }
 }
 
+/// The next agent may be of a release that takes only VXLAN. No packet is lost to that if the peers learn it beforehand.
+impl Drop for Monitor {
+    fn drop(&mut self) {
+        let mut state = self.shared.state();
+        // Without an underlay, no further request follows.
+        if let Some(underlay) = state.underlay.take().filter(|it| it.tunnel >= TunnelStage::Sending)
+            && let Err(error) = state.echo.withdraw_offers(&underlay, state.data_port, state.mark)
+        {
+            warn!(error = format!("{error:#}"), "cannot tell all peers to return to VXLAN");
+        }
+    }
+}
+
 impl Shared {
     fn state(&self) -> MutexGuard<'_, EchoState> {
         self.state.lock()
     }
 }
 
-async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>, mut alarm: Alarm) {
+async fn run(shared: Arc<Shared>, results: watch::Sender<ReachabilityReport>) {
+    let mut alarm = Alarm::default();
     loop {
         let (reached, next) = shared.state().poll();
         results.send_if_modified(|results| {

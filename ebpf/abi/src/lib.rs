@@ -37,6 +37,7 @@ macro_rules! shared {
 }
 
 pub mod attempts;
+pub mod cache;
 mod drop_reason;
 pub mod events;
 pub mod floating;
@@ -98,7 +99,7 @@ pub mod map {
     use crate::pinned::pinned_maps;
     pub use crate::pinned::{Group, Pinned};
     pub use crate::services::map::*;
-    use crate::{floating, multicast, policies, services};
+    use crate::{cache, floating, multicast, policies, services};
 
     pinned_maps! {
         /// Array of one [`crate::Node`]. An underlay index of 0 means that the node is not configured yet.
@@ -138,6 +139,8 @@ pub mod map {
     pub const BRIDGES: &str = "BRIDGES";
     /// Array of one [`crate::Tunnel`]. It is not pinned.
     pub const TUNNEL: &str = "TUNNEL";
+    /// The [number](overlay_packet::translation::number) of a peer (`u32`) to [`crate::Translation`]. It is not pinned.
+    pub const TRANSLATIONS: &str = "TRANSLATIONS";
     /// Array of `u64`, whose first element says how often the host's routes have changed. It is not pinned.
     pub const ROUTE_CHANGES: &str = "ROUTE_CHANGES";
     /// Array of one program: the one that `xdp_entry` jumps to. It is pinned beside the links.
@@ -145,13 +148,17 @@ pub mod map {
     /// Array of one `u64`: a digest of the programs and of the pinned maps that they use. No program reads it, and it is not pinned.
     pub const STAMP: &str = "STAMP";
 
-    const LISTS: [&[Pinned]; 5] =
-        [PINNED, services::map::PINNED, policies::map::PINNED, floating::map::PINNED, multicast::map::PINNED];
+    const LISTS: [&[Pinned]; 6] = [
+        PINNED,
+        services::map::PINNED,
+        policies::map::PINNED,
+        floating::map::PINNED,
+        multicast::map::PINNED,
+        cache::map::PINNED,
+    ];
 
     /// The names of all pinned maps.
-    pub const ALL: [&str;
-        LISTS[0].len() + LISTS[1].len() + LISTS[2].len() + LISTS[3].len() + LISTS[4].len()] =
-        crate::pinned::names(&LISTS);
+    pub const ALL: [&str; crate::pinned::count(&LISTS)] = crate::pinned::names(&LISTS);
 
     /// All pinned maps.
     pub fn pinned() -> impl Iterator<Item = &'static Pinned> {
@@ -166,6 +173,8 @@ pub mod map {
     pub const NEIGHBOURS_SIZE: u32 = 2 * FDB_SIZE;
     /// Peers.
     pub const VTEPS_SIZE: u32 = 16_384;
+    /// Peers that get translated packets.
+    pub const TRANSLATIONS_SIZE: u32 = 4096;
     /// Endpoints on this node.
     pub const ENDPOINTS_SIZE: u32 = 8192;
     /// Fields of the structs that are carried over.
@@ -430,6 +439,16 @@ shared! {
         gossip_port: u16 = 20,
         /// The port of the manager API.
         api_port: u16 = 22,
+    }
+
+    /// A peer from which the tunnel takes [translated](overlay_packet::translation) packets.
+    Translation: 20 {
+        /// The address of its VTEP.
+        vtep: Address = 0,
+        /// 1 if the agent's latest echo request to it has asked for them. The programs write this field and the next.
+        is_wanted: u16 = 16,
+        /// 1 if its latest echo has offered to take such packets, too.
+        is_offered: u16 = 18,
     }
 
     /// What XDP has sent on one CPU.

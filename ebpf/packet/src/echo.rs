@@ -23,6 +23,19 @@ pub const KIND_AT: usize = ethernet::LEN;
 /// The offset of the sender from the start of the frame.
 pub const FROM_AT: usize = LEN - 16;
 
+/// The byte by which a node offers to take [translated](crate::translation) packets. It is a part of the destination MAC address,
+/// which the programs of all releases clear in a reply.
+pub mod offer {
+    /// Its offset from the start of the frame.
+    pub const AT: usize = 5;
+    /// The node takes only VXLAN.
+    pub const NONE: u8 = 0;
+    /// The agent leaves it to its node's programs. To a peer, this is no offer.
+    pub const WANTED: u8 = 1;
+    /// The programs take translated packets from this peer.
+    pub const MADE: u8 = 2;
+}
+
 /// The bits of an id that hold the time of its request.
 pub const TIME_MASK: u64 = (1 << 48) - 1;
 

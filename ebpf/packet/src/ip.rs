@@ -129,6 +129,19 @@ impl Header {
         if self.is_v4() { Address::from_v4_word(v4) } else { Address::from_words([a, b, c, d]) }
     }
 
+    /// The source and the destination address of an IPv6 header, without a copy.
+    #[inline(always)]
+    pub const fn ends6(&self) -> &[Address; 2] {
+        // SAFETY: the header ends with them, they are aligned for words, and any bytes are a valid value.
+        unsafe { &*self.0.as_ptr().add(v6::SOURCE_AT).cast() }
+    }
+
+    #[inline(always)]
+    pub(crate) const fn ends6_mut(&mut self) -> &mut [Address; 2] {
+        // SAFETY: as in `ends6`.
+        unsafe { &mut *self.0.as_mut_ptr().add(v6::SOURCE_AT).cast() }
+    }
+
     /// The protocol of the payload. For IPv6, this may be an extension header.
     #[inline(always)]
     pub const fn protocol(&self) -> u8 {
@@ -249,7 +262,7 @@ impl Header {
     }
 
     #[inline(always)]
-    const fn as_words_mut(&mut self) -> &mut [u32; V6_LEN / 4] {
+    pub(crate) const fn as_words_mut(&mut self) -> &mut [u32; V6_LEN / 4] {
         // SAFETY: as in `as_words`.
         unsafe { &mut *core::ptr::from_mut(self).cast() }
     }
@@ -257,7 +270,7 @@ impl Header {
     /// A view of the header as 32-bit words, as the CPU reads them. Without it, BPF code would copy addresses byte by
     /// byte.
     #[inline(always)]
-    const fn as_words(&self) -> &[u32; V6_LEN / 4] {
+    pub(crate) const fn as_words(&self) -> &[u32; V6_LEN / 4] {
         // SAFETY: both types have 40 bytes, the header is aligned for words, and any bytes are a valid value.
         unsafe { &*core::ptr::from_ref(self).cast() }
     }

@@ -5,6 +5,7 @@
 //! | `ethernet`, `ip`, `transport` | the headers of a packet; `transport` also has the hashes of flows |
 //! | `icmp`, `arp`, `ndp` | ICMP messages, ARP and Neighbour Discovery |
 //! | `vxlan` | the VXLAN header, and all outer headers of a packet to a peer |
+//! | `translation` | TCP as IPv6, which takes the place of VXLAN in the tunnel |
 //! | `echo` | the messages with which nodes test whether VXLAN reaches their peers |
 //! | `reply` | ICMP errors and TCP resets for packets that cannot be delivered |
 //! | `checksum` | the Internet checksum |
@@ -25,6 +26,7 @@ pub mod icmp;
 pub mod ip;
 pub mod ndp;
 pub mod reply;
+pub mod translation;
 pub mod transport;
 pub mod vxlan;
 

@@ -5,6 +5,7 @@
 //! | `hook` | the programs, one file for each |
 //! | `service` | published ports, virtual addresses |
 //! | `multicast` | broadcasts and multicasts |
+//! | `cache` | what was decided on earlier packets of a connection |
 //! | `policy` | policies, limits on bandwidth |
 //! | `tunnel` | VXLAN, and the way to the host's own network stack |
 //! | `reply` | ICMP errors, resets, ARP and Neighbour Discovery |
@@ -22,6 +23,7 @@
 mod atomic;
 #[cfg(feature = "bench")]
 mod bench;
+mod cache;
 mod clock;
 mod hook;
 mod maps;
@@ -88,7 +90,14 @@ pub fn tc_client(ctx: TcContext) -> i32 {
 
 #[classifier]
 pub fn tc_ethernet(ctx: TcContext) -> i32 {
-    conclude_unchanged(&ctx, origin::VPN, hook::tc_ethernet::run(&ctx))
+    if !tunnel::translate::is_translated(&ctx) {
+        return conclude_unchanged(&ctx, origin::VPN, hook::tc_ethernet::run(&ctx));
+    }
+    if !hook::tc_ethernet::add_header(&ctx) {
+        return conclude_unchanged(&ctx, origin::VPN, Err(overlay_abi::DropReason::DecapFailed));
+    }
+    report::before(&ctx, origin::DEVICE);
+    conclude(&ctx, delivery::finish(&ctx, hook::tc_ethernet::run_translated(&ctx)))
 }
 
 #[classifier]

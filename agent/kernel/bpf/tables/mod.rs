@@ -17,6 +17,7 @@ mod ports;
 mod services;
 #[cfg(test)]
 mod tests;
+mod translations;
 
 pub(super) use backends::is_backend;
 pub(super) use counters::{counters, counters_for_cpus, service_drops};
@@ -70,7 +71,7 @@ impl DataPath {
 
     /// Removes one, if it exists.
     fn remove<K: Pod, V: Pod>(&mut self, name: &str, key: K) -> Result<()> {
-        let removed = unless_missing(hash_map::<K, V>(&mut self.ebpf, name)?.remove(&key));
+        let removed = unless_missing(hash_map::<K, V>(&mut self.ebpf.change(), name)?.remove(&key));
         removed.with_context(|| format!("removing from the BPF map {name}"))
     }
 }

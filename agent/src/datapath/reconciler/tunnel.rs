@@ -1,6 +1,7 @@
 //! The reconciler's steps for the tunnel of an encrypted cluster. The device comes first, because the tables name it, and then
 //! its routes, before any program can send. Its peers come last, when programs guard it.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -36,6 +37,8 @@ pub(super) struct Tunnel {
     routes: Option<Option<TunnelRoutes>>,
     /// The routes that were last set.
     left_routes: Option<TunnelRoutes>,
+    /// The peers from which the programs take translated packets, if they are known.
+    translating: Option<BTreeMap<u32, IpAddr>>,
 }
 
 impl Tunnel {
@@ -153,6 +156,32 @@ impl Reconciler {
         }
         if self.tunnel.state.is_none() || input.underlay.is_none() {
             self.tunnel.shortcuts = Shortcuts::default();
+        }
+    }
+
+    /// Tells the programs whose numbers WireGuard has. This comes before and after the peers change, so no number is ever taken for
+    /// another peer's. It also comes before programs replace those of another build, to which peers send translated packets already.
+    pub(super) fn translations(
+        &mut self,
+        input: &ReconcileInput<'_>,
+        observed: &OverlayDevices,
+        pass: &mut Pass,
+    ) {
+        let device = observed.links.tunnel.as_ref().filter(|_| input.intent.encryption().has_tunnel());
+        let of = |wireguard: &tunnel::Device| tunnel::translating(input.intent, input.me, wireguard);
+        let peers = match (device, &self.tunnel.state) {
+            (None, _) => Some(BTreeMap::new()),
+            (Some(_), Some(state)) => Some(of(&state.wireguard)),
+            // The step for the peers reports a device that cannot be read.
+            (Some(device), None) if self.tunnel.translating.is_none() => {
+                Some(wireguard::read(device).as_ref().map(of).unwrap_or_default())
+            }
+            (Some(_), None) => None,
+        };
+        if let Some(peers) = peers.filter(|peers| self.tunnel.translating.as_ref() != Some(peers)) {
+            let result = self.data_path.set_translations(&peers);
+            self.tunnel.translating = result.is_ok().then_some(peers);
+            pass.record(&"write the peers that get TCP without VXLAN", result);
         }
     }
 

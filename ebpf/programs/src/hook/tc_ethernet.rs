@@ -1,24 +1,51 @@
 //! Adds an Ethernet header to packets of devices without one, such as those of VPNs. So [`super::tc_client`], which runs behind this
-//! program at the same hook, sees the same packets on all devices. On the tunnel, it first checks what arrives.
+//! program at the same hook, sees the same packets on all devices. On the tunnel, it first checks what arrives, and it delivers
+//! [translated](translate) packets itself. None of those passes on.
 
 use aya_ebpf::programs::TcContext;
+use overlay_abi::{Address, DropReason};
 use overlay_packet::ethernet;
 
+use super::tc_overlay;
+use crate::cache;
+use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::route;
-use crate::tunnel::wireguard;
+use crate::tunnel::{decap, translate, wireguard};
 
 /// The offset of the ethertype.
 const ETHERTYPE_AT: usize = ethernet::LEN - 2;
 
-#[inline(always)]
+/// Handles a packet that is not translated.
+#[inline(never)]
 pub fn run(ctx: &TcContext) -> Outcome {
     if let Some(tunnel) = route::this_tunnel(ctx) {
         wireguard::receive(ctx, tunnel)?;
     }
-    // The kernel removes the header again, so a packet that passes looks the same to the host. The MAC addresses stay zero.
-    if skb::add_to_start(ctx, ethernet::LEN) {
-        skb::store(ctx, ETHERTYPE_AT, &[skb::metadata(ctx).protocol as u16])?;
-    }
+    // The kernel removes the header again, so a packet that passes looks the same to the host.
+    add_header(ctx);
     Ok(Verdict::Pass)
+}
+
+/// Adds the Ethernet header, whose MAC addresses stay zero. False if the kernel has no memory for it.
+#[inline(always)]
+pub fn add_header(ctx: &TcContext) -> bool {
+    skb::add_to_start(ctx, ethernet::LEN)
+        && skb::store(ctx, ETHERTYPE_AT, &[skb::metadata(ctx).protocol as u16]).is_ok()
+}
+
+/// Handles a translated packet, after [`add_header`].
+#[inline(never)]
+pub fn run_translated(ctx: &TcContext) -> Outcome {
+    let (packet, mut peer) = (context::get().ok_or(DropReason::NoNode)?, Address::NONE);
+    translate::restore(ctx, packet, &mut peer)?;
+    packet.set_arrival();
+    let vni = packet.vni;
+    let read = packet.read(ctx, 0);
+    if read.is_ok() && cache::has_received(ctx, packet, 0, vni, &peer) {
+        return cache::deliver(ctx, packet);
+    }
+    let inner = decap::check_read(ctx, packet, read, 0, vni, &peer)?;
+    translate::avoid_slow_segments(ctx, packet)?;
+    tc_overlay::deliver(ctx, packet, &inner, vni, &peer)
 }

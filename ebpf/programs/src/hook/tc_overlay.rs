@@ -9,7 +9,7 @@ use overlay_abi::{Address, DropReason, Node};
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, exit, vip};
-use crate::tunnel::decap::{self, Kind};
+use crate::tunnel::decap::{self, Inner, Kind};
 use crate::{maps, service};
 
 #[inline(always)]
@@ -50,6 +50,18 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
         }
         checked => checked?,
     };
+    deliver(ctx, packet, &inner, vni, peer)
+}
+
+/// Delivers a frame from a peer that has no outer headers any more, and has passed [`decap::check`].
+#[inline(always)]
+pub fn deliver(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    inner: &Inner,
+    vni: u32,
+    peer: &Address,
+) -> Outcome {
     let changed = match inner.kind {
         Kind::EndpointToEndpoint => vip::reverse(ctx, packet, vni)?,
         Kind::ClientToBackend => {
@@ -65,7 +77,7 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
         packet.headers.write(ctx)?;
     }
     packet.receiver = inner.ifindex;
-    // The VXLAN device has already copied congestion marks to the inner packet.
+    // The VXLAN device, or WireGuard, has already copied congestion marks to the inner packet.
     Ok(skb::redirect_to_endpoint(ctx, inner.ifindex))
 }
 

@@ -10,7 +10,7 @@ use crate::maps;
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::route;
-use crate::tunnel::wireguard;
+use crate::tunnel::{translate, wireguard};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -25,6 +25,11 @@ pub fn run(ctx: &TcContext) -> Outcome {
         return Ok(skb::redirect_to(route::tunnel_device()));
     }
     if let Some(tunnel) = tunnel {
+        if mark == node.mark {
+            wireguard::offer(ctx, node)?;
+        } else if translate::is_translated(ctx) {
+            return Err(DropReason::ForeignSender);
+        }
         wireguard::send(ctx, node, tunnel)?;
     }
     if mark == node.mark || is_for_tunnel && tunnel.is_some() {

@@ -1,9 +1,10 @@
 //! What a tc program knows of the packet that it handles.
 
-use aya_ebpf::bindings::__sk_buff;
+use aya_ebpf::bindings::{__sk_buff, bpf_fib_lookup};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
+use overlay_abi::cache::CacheKey;
 use overlay_abi::services::{Flow, FlowKey};
 use overlay_abi::{Address, DropReason};
 use overlay_packet::ip;
@@ -18,19 +19,26 @@ use crate::clock;
 static CONTEXT: PerCpuArray<PacketContext> = PerCpuArray::with_max_entries(2, 0);
 
 /// Everything that a tc program has read of its packet, and the change that it will make.
+#[repr(C)]
 pub struct PacketContext {
+    /// The packets that the cache has served on this CPU. The agent reads it, so it comes first.
+    pub cache_hits: u64,
     /// The packet's own headers. Changes take effect once they are written.
     pub headers: Headers,
-    /// The IP header that an ICMP error quotes.
-    pub quoted: ip::Header,
     /// The transport header, of the packet or of the one that an ICMP error quotes.
     pub transport: Transport,
+    /// What the cache knows of the packet.
+    pub draft: Draft,
+    /// The change that NAT makes.
+    pub change: Change,
+    /// Index of the host device of the endpoint that gets the packet, or 0. The program's last step takes it.
+    pub receiver: u32,
+    /// The IP header that an ICMP error quotes.
+    pub quoted: ip::Header,
     /// The key of the latest flow lookup.
     pub key: FlowKey,
     /// A flow to be stored.
     pub flow: Flow,
-    /// The change that NAT makes.
-    pub change: Change,
     /// The VTEP of the ingress node that has sent a client's packet, or [`Address::NONE`] if that is this node.
     pub ingress: Address,
     /// The VTEP of the ingress node through which a backend's replies must return, or [`Address::NONE`].
@@ -43,10 +51,23 @@ pub struct PacketContext {
     pub snat: bool,
     /// The port that replaces the client's, if an earlier packet of the flow got one; else 0.
     pub snat_port: u16,
-    /// Index of the host device of the endpoint that gets the packet, or 0. The program's last step takes it.
-    pub receiver: u32,
-    /// The network of a packet from a peer whose verdict is [`super::skb::Verdict::Copy`].
+    /// The network of a packet from a peer that was translated, or whose verdict is [`super::skb::Verdict::Copy`].
     pub vni: u32,
+    /// The parameters of a route lookup, in the [`spare`] context. A program may use only 64 maps, so they have none of their own.
+    pub route: bpf_fib_lookup,
+}
+
+/// The packet as it has arrived, and its place in the cache.
+pub struct Draft {
+    pub key: CacheKey,
+    /// The generation before any table was read.
+    pub generation: u64,
+    pub hash: u32,
+    pub index: u32,
+    /// The slot of the backend whose counters have counted the packet, or 0.
+    pub backend: u16,
+    /// Whether the decision on the packet may become an entry. The program's last step clears it.
+    pub is_open: bool,
 }
 
 /// One end of a packet.

@@ -2,6 +2,7 @@
 //! sender would learn the path's MTU from an ICMP error, and many firewalls drop those.
 
 use core::ffi::c_void;
+use core::ops::RangeInclusive;
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_loop;
@@ -21,18 +22,25 @@ pub fn clamp(ctx: &TcContext, header: &ip::Header, mtu: u16) -> Result<(), DropR
     if header.protocol() != ip::protocol::TCP || header.is_fragment() {
         return Ok(());
     }
-    global::from_number(clamp_mss(ctx.skb.skb, header.length() as u32, mtu))
+    global::from_number(clamp_mss(ctx.skb.skb, header.length() as u32, mtu, u16::MAX))
 }
 
-/// See [`global`].
+/// Lowers the MSS in a TCP segment with SYN to just below `sizes`, if it is one of them.
+#[inline(always)]
+pub fn avoid(ctx: &TcContext, header: &ip::Header, sizes: RangeInclusive<u16>) -> Result<(), DropReason> {
+    let mtu = sizes.start() - 1 + (header.length() + tcp::LEN) as u16;
+    global::from_number(clamp_mss(ctx.skb.skb, header.length() as u32, mtu, *sizes.end()))
+}
+
+/// An MSS above `up_to` stays. See [`global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn clamp_mss(skb: *mut __sk_buff, ip_length: u32, mtu: u16) -> u32 {
-    global::to_number(clamp_segment(&TcContext::new(skb), ip_length as usize, mtu))
+extern "C" fn clamp_mss(skb: *mut __sk_buff, ip_length: u32, mtu: u16, up_to: u16) -> u32 {
+    global::to_number(clamp_segment(&TcContext::new(skb), ip_length as usize, mtu, up_to))
 }
 
 #[inline(always)]
-fn clamp_segment(ctx: &TcContext, ip_length: usize, mtu: u16) -> Result<(), DropReason> {
+fn clamp_segment(ctx: &TcContext, ip_length: usize, mtu: u16, up_to: u16) -> Result<(), DropReason> {
     let start = ethernet::LEN + ip_length;
     let Ok([offset, flags]) = skb::load(ctx, start + tcp::FLAGS_AT - 1) else { return Ok(()) };
     if flags & tcp::SYN == 0 {
@@ -41,7 +49,7 @@ fn clamp_segment(ctx: &TcContext, ip_length: usize, mtu: u16) -> Result<(), Drop
     let Some(at) = find(ctx, start + tcp::LEN, start + usize::from(offset >> 4) * 4) else { return Ok(()) };
     let most = mtu.saturating_sub((ip_length + tcp::LEN) as u16);
     let old = u16::from_be_bytes(skb::load(ctx, at)?);
-    if old <= most {
+    if old <= most || old > up_to {
         return Ok(());
     }
     // A checksum adds up 16-bit words. At an odd offset, the value is spread over two of them.

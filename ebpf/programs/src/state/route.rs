@@ -7,7 +7,7 @@ use aya_ebpf::bindings::{
 };
 use aya_ebpf::helpers::bpf_fib_lookup;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, HashMap, PerCpuArray};
+use aya_ebpf::maps::{Array, HashMap};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::map::VTEPS_SIZE;
 use overlay_abi::services::node_flag;
@@ -15,7 +15,7 @@ use overlay_abi::{Address, Node, Tunnel, VtepKey};
 use overlay_packet::ip;
 
 use crate::maps;
-use crate::packet::skb;
+use crate::packet::{context, skb};
 
 /// The kernel's numbers of the address families.
 const AF_INET: u8 = 2;
@@ -29,9 +29,11 @@ static PEER_VPNS: HashMap<VtepKey, u32> = HashMap::with_max_entries(VTEPS_SIZE, 
 #[map]
 static TUNNEL: Array<Tunnel> = Array::with_max_entries(1, 0);
 
-/// The parameters of a lookup. On Linux 6.1, the stack has no room for them.
-#[map]
-static ROUTE: PerCpuArray<Route> = PerCpuArray::with_max_entries(1, 0);
+/// The tunnel, if it has a device.
+#[inline(always)]
+pub fn tunnel() -> Option<&'static Tunnel> {
+    TUNNEL.get(0).filter(|tunnel| tunnel.ifindex != 0)
+}
 
 /// The tunnel, if it is the device that the program runs on.
 #[inline(always)]
@@ -92,7 +94,7 @@ fn look_up<const IS_REMOTE: bool>(
     to: &Address,
     udp_port: u16,
 ) -> u32 {
-    let Some(route) = ROUTE.get_ptr_mut(0) else { return 0 };
+    let Some(route) = context::spare().map(|spare| &raw mut spare.route) else { return 0 };
     // SAFETY: all zero is a valid value, and no other program runs on this CPU until this one ends.
     let route = unsafe {
         route.write_bytes(0, 1);

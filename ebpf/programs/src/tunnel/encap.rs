@@ -1,4 +1,4 @@
-//! Sends packets to a peer through VXLAN.
+//! Sends packets to a peer through VXLAN, unless they are [translated](translate).
 //!
 //! The program writes the outer headers itself. The VXLAN device sends only what the kernel lets no program encapsulate:
 //! packets that it already treats as tunnelled, such as those that an endpoint has received and forwards, and segments of
@@ -15,9 +15,11 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Node, mark_for_tunnel};
 use overlay_packet::{ethernet, ip, vxlan};
 
+use super::translate;
 use crate::maps;
 use crate::packet::context::PacketContext;
 use crate::packet::outer::Fields;
+use crate::packet::skb::Verdict;
 use crate::packet::{global, skb};
 use crate::state::next_hop::{self, TC_RENEWAL_INTERVAL};
 use crate::state::route;
@@ -82,6 +84,9 @@ fn encap(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) 
     let node = maps::node().ok_or(DropReason::NoNode)?;
     if node.ipsec != 0 {
         return send_by_device(ctx, packet, vni, peer, u64::from(BPF_F_DONT_FRAGMENT));
+    }
+    if node.sends_into_tunnel() && matches!(translate::send(ctx, packet, vni, peer)?, Verdict::Redirect) {
+        return Ok(());
     }
     let source_port = vxlan::source_port(flow_hash(ctx));
     let fields = Fields { ecn: packet.ip().ecn(), source_port, vni, inner_length: ctx.len() as usize };

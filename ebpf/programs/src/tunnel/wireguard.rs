@@ -6,6 +6,7 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Node, Tunnel};
 use overlay_packet::{ethernet, icmp, ip, vxlan};
 
+use super::agreement;
 use crate::maps;
 use crate::packet::extension::{self, UpperLayer};
 use crate::packet::{checksum, context, skb};
@@ -18,7 +19,7 @@ const SOURCE_AT: [usize; 2] = [12, 8];
 const DESTINATION_AT: [usize; 2] = [16, 24];
 
 const TCP_FLAGS_AT: usize = 13;
-const TCP_CHECKSUM_AT: usize = 16;
+pub(super) const TCP_CHECKSUM_AT: usize = 16;
 const UDP_CHECKSUM_AT: usize = 6;
 const SYN: u8 = 0x02;
 const ACK: u8 = 0x10;
@@ -50,6 +51,7 @@ pub fn receive(ctx: &TcContext, tunnel: &Tunnel) -> Result<(), DropReason> {
             return Err(DropReason::NotForTunnel);
         }
     }
+    agreement::note_offer(ctx, node, header);
     if header.is_fragment() {
         label_fragment(ctx, 0, true)?;
     }
@@ -64,6 +66,12 @@ pub fn send(ctx: &TcContext, node: &Node, tunnel: &Tunnel) -> Result<(), DropRea
     }
     let header = read(ctx)?;
     if header.source() == node.vtep { translate(ctx, header, SOURCE_AT, &tunnel.address) } else { Ok(()) }
+}
+
+/// Adds this node's offer to a packet of the data path, if that is an echo.
+#[inline(always)]
+pub fn offer(ctx: &TcContext, node: &Node) -> Result<(), DropReason> {
+    agreement::offer(ctx, node, read(ctx)?)
 }
 
 /// Drops VXLAN for this node that arrives by another device than the tunnel's.

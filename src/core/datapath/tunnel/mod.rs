@@ -1,11 +1,12 @@
 //! The tunnel of an encrypted cluster: one WireGuard device on each node, with all other nodes as its peers.
 //!
 //! VXLAN goes through it with the addresses that it has in clear, so no table and no flow changes when encryption is turned on or
-//! off. A peer may send only from its node's address, which therefore proves the sender.
+//! off. A peer may send VXLAN only from its node's address, which therefore proves the sender.
 //!
 //! | module | decides |
 //! |---|---|
 //! | `peers` | which peers the device has, and where their packets go |
+//! | `numbers` | from which addresses a peer may send TCP without VXLAN |
 //! | `endpoints` | at which addresses a peer may be |
 //! | `shortcuts` | whether a peer is reached through a private network |
 //! | `lockout` | when a node replaces its key, because its handshakes are taken for replays |
@@ -13,6 +14,7 @@
 
 mod endpoints;
 mod lockout;
+mod numbers;
 mod peers;
 mod shortcuts;
 #[cfg(test)]
@@ -27,6 +29,7 @@ use ipnet::IpNet;
 
 pub use self::endpoints::{is_of_use_elsewhere, may_be_behind_router, public_address};
 pub use self::lockout::{Access, Contacts, Lockout};
+pub use self::numbers::{number, prefix, translating};
 pub use self::peers::Peers;
 pub use self::shortcuts::{Shortcuts, TRIAL, shortcuts};
 use overlay_api::model::{Node, NodeId, TunnelKey, UnderlayFamily};
@@ -104,8 +107,10 @@ pub enum Step {
     PutPeer {
         /// The peer's key.
         key: TunnelKey,
-        /// Its only address inside of the tunnel.
+        /// Its address inside of the tunnel.
         allowed: IpAddr,
+        /// Whether it may also send from the [`prefix`] of that address.
+        has_prefix: bool,
         /// Its new endpoint, if that changes.
         endpoint: Option<SocketAddr>,
         /// See [`Peer::keepalive`].
@@ -113,6 +118,11 @@ pub enum Step {
     },
     /// Removes a peer, and ends its session.
     RemovePeer(TunnelKey),
+}
+
+/// All addresses from which the peer of a [`Step::PutPeer`] may send.
+pub fn allowed_addresses(allowed: IpAddr, has_prefix: bool) -> Vec<IpNet> {
+    [allowed.into()].into_iter().chain(has_prefix.then(|| prefix(allowed))).collect()
 }
 
 /// The MTU of a tunnel over an underlay with this MTU. WireGuard pads packets to a multiple of 16 bytes, up to the sender's

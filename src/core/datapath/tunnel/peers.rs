@@ -10,7 +10,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_api::model::{Node, NodeId, Tunnel, TunnelKey, TunnelStage};
 
-use super::{Device, Step, endpoints};
+use super::{Device, Step, allowed_addresses, endpoints, numbers};
 use crate::cluster::intent::Intent;
 
 /// How long a peer may be silent before its next address is tried. WireGuard repeats a handshake every five seconds, and a
@@ -45,9 +45,10 @@ impl Peers {
         let mut steps = Self::removals(intent, me, device);
         let Some(own) = intent.nodes.get(&me) else { return steps };
         let mut before = std::mem::take(&mut self.0);
+        let usable = numbers::usable(intent, me);
         for (key, (node, tunnel)) in members(intent, me) {
             let observed = device.peers.get(&key);
-            let has_moved = observed.is_none_or(|peer| peer.allowed != [IpNet::from(node.addr)]);
+            let has_moved = observed.is_none_or(|peer| !peer.allowed.contains(&IpNet::from(node.addr)));
             let mut search =
                 before.remove(&key).unwrap_or_else(|| Search { since: now, ..Search::default() });
             if let Some(peer) = observed.filter(|peer| peer.received != search.received) {
@@ -64,8 +65,15 @@ impl Peers {
             let endpoint = is_due.then(|| search.next(now)).flatten();
             let endpoint = endpoint.filter(|next| observed.is_none_or(|peer| peer.endpoint != Some(*next)));
             let keepalive = keepalive(intent, own, node);
-            if has_moved || endpoint.is_some() || observed.is_some_and(|peer| peer.keepalive != keepalive) {
-                steps.push(Step::PutPeer { key, allowed: node.addr, endpoint, keepalive });
+            let has_prefix = usable.contains_key(&numbers::number(node.addr));
+            let allowed = allowed_addresses(node.addr, has_prefix);
+            let is_right = observed.is_some_and(|peer| {
+                peer.keepalive == keepalive
+                    && peer.allowed.len() == allowed.len()
+                    && allowed.iter().all(|it| peer.allowed.contains(it))
+            });
+            if !is_right || endpoint.is_some() {
+                steps.push(Step::PutPeer { key, allowed: node.addr, has_prefix, endpoint, keepalive });
             }
             self.0.insert(key, search);
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_api::model::{Node, NodeId};
 
-use super::{Device, Peer, Step, endpoints};
+use super::{Device, Peer, Step, endpoints, prefix};
 use crate::cluster::intent::Intent;
 
 /// How long a peer has to answer through a shortcut.
@@ -79,8 +79,9 @@ impl Shortcuts {
                 return false;
             };
             let (endpoint, goes_on) = trials.advance(peer, now, || shortcuts_to(node));
-            let keepalive = peer.keepalive;
-            steps.extend(endpoint.map(|_| Step::PutPeer { key, allowed: node.addr, endpoint, keepalive }));
+            let (allowed, keepalive) = (node.addr, peer.keepalive);
+            let has_prefix = peer.allowed.contains(&prefix(allowed));
+            steps.extend(endpoint.map(|_| Step::PutPeer { key, allowed, has_prefix, endpoint, keepalive }));
             goes_on
         });
         steps

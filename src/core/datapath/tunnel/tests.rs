@@ -26,9 +26,9 @@ impl Agent {
     fn apply(&mut self, steps: &[Step]) {
         for step in steps {
             match *step {
-                Step::PutPeer { key, allowed, endpoint, keepalive } => {
+                Step::PutPeer { key, allowed, has_prefix, endpoint, keepalive } => {
                     let peer = self.device.peers.entry(key).or_default();
-                    (peer.allowed, peer.keepalive) = (vec![allowed.into()], keepalive);
+                    (peer.allowed, peer.keepalive) = (allowed_addresses(allowed, has_prefix), keepalive);
                     peer.endpoint = endpoint.or(peer.endpoint);
                 }
                 Step::RemovePeer(key) => drop(self.device.peers.remove(&key)),
@@ -66,17 +66,50 @@ fn sites() -> Intent {
 }
 
 #[test]
-fn each_other_member_is_a_peer_with_its_address_alone() {
+fn each_other_member_is_a_peer_with_its_address_and_its_number_alone() {
     let (mut intent, mut agent) = (encrypted(3), Agent::of(1));
     assert_eq!([0, 1, 100].map(|second| agent.pass(&intent, second)), [2, 0, 0]);
-    assert_eq!(agent.peer(2).allowed, ["192.0.2.2/32".parse().unwrap()]);
+    assert_eq!(agent.peer(2).allowed, ["192.0.2.2/32", "ffd4:bf90:5000::/36"].map(|it| it.parse().unwrap()));
     agent.peer(2).allowed.push("0.0.0.0/0".parse().unwrap());
     intent.nodes.get_mut(&node_id(3)).unwrap().addr = [192, 0, 2, 33].into();
     assert_eq!(agent.pass(&intent, 101), 2);
-    assert_eq!((agent.peer(2).allowed.len(), agent.endpoint(3)), (1, "192.0.2.33:7945".into()));
+    assert_eq!((agent.peer(2).allowed.len(), agent.endpoint(3)), (2, "192.0.2.33:7945".into()));
     apply(&mut intent, &Command::RemoveNode { id: node_id(2), force: false }).unwrap();
     agent.pass(&intent, 102);
     assert_eq!(agent.device.peers.into_keys().collect::<Vec<_>>(), [TunnelKey([3; 32])]);
+}
+
+#[test]
+fn a_peer_of_an_earlier_agent_gets_its_number_and_keeps_its_endpoint() {
+    let (intent, mut agent) = (sites(), Agent::of(1));
+    agent.pass(&intent, 0);
+    agent.receives(4, "203.0.113.9:50000");
+    agent.peer(4).allowed.truncate(1);
+    let has_peer = |agent: &Agent| {
+        translating(&intent, agent.me, &agent.device).values().any(|it| *it == intent.nodes[&node_id(4)].addr)
+    };
+    assert!(!has_peer(&agent));
+    agent.peers = Peers::default();
+    assert_eq!(agent.pass(&intent, 1), 1);
+    assert!(has_peer(&agent));
+    assert_eq!(agent.endpoint(4), "203.0.113.9:50000");
+}
+
+#[test]
+fn a_number_that_two_nodes_share_is_of_use_to_neither() {
+    let (mut intent, twin) = (encrypted(4), IpAddr::from([133, 49, 101, 29]));
+    assert_eq!(number(twin), number([192, 0, 2, 2].into()));
+    let mut agents = [1, 2].map(Agent::of);
+    let mut peers = |intent: &Intent| {
+        agents.each_mut().map(|agent| {
+            agent.pass(intent, 0);
+            let prefixes = agent.device.peers.values().filter(|peer| peer.allowed.len() == 2).count();
+            (prefixes, translating(intent, agent.me, &agent.device).len())
+        })
+    };
+    assert_eq!(peers(&intent), [(3, 3), (3, 3)]);
+    intent.nodes.get_mut(&node_id(3)).unwrap().addr = twin;
+    assert_eq!(peers(&intent), [(1, 1), (0, 0)]);
 }
 
 #[test]

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use ipnet::IpNet;
 use overlay_api::hex;
 
-use super::{Device, Peer, SecretKey, Step};
+use super::{Device, Peer, SecretKey, Step, allowed_addresses};
 
 /// The request for a device's state.
 pub const GET: &str = "get=1\n\n";
@@ -30,10 +29,13 @@ pub fn set(steps: &[Step]) -> String {
         Step::SetSecret(secret) => format!("private_key={}\n", hex::encode(&secret.0)),
         Step::SetPort(port) => format!("listen_port={port}\n"),
         Step::RemovePeer(key) => format!("public_key={key}\nremove=true\n"),
-        Step::PutPeer { key, allowed, endpoint, keepalive } => format!(
-            "public_key={key}\n{}persistent_keepalive_interval={keepalive}\nreplace_allowed_ips=true\nallowed_ip={}\n",
+        Step::PutPeer { key, allowed, has_prefix, endpoint, keepalive } => format!(
+            "public_key={key}\n{}persistent_keepalive_interval={keepalive}\nreplace_allowed_ips=true\n{}",
             endpoint.map(|endpoint| format!("endpoint={endpoint}\n")).unwrap_or_default(),
-            IpNet::from(*allowed)
+            Vec::from_iter(
+                allowed_addresses(*allowed, *has_prefix).iter().map(|it| format!("allowed_ip={it}\n"))
+            )
+            .concat()
         ),
     });
     format!("set=1\n{}\n", lines.collect::<String>())
