@@ -224,7 +224,7 @@ fn a_packet_too_big_for_the_path_to_the_backend_gets_an_icmp_error() {
 }
 
 /// A frame of network 100 that VTEP 2 sends to this node, in VXLAN.
-fn from_peer(underlay6: bool, inner: &[u8]) -> Vec<u8> {
+pub(crate) fn from_peer(underlay6: bool, inner: &[u8]) -> Vec<u8> {
     let outer = IpPacket::udp(vtep(2, underlay6), vtep(1, underlay6), DATA_PORT, &vxlan(8, VNI, inner));
     frame([2, 0xaa, 0, 0, 0, 2], [2, 0xaa, 0, 0, 0, 1], &outer)
 }

@@ -11,7 +11,7 @@ use overlay_core::datapath::reconcile::groups::{EVERYBODY, Receivers};
 use overlay_core::datapath::reconcile::tables::{TableAction, VtepEntry};
 
 use crate::lab::{TwoNodeLab, address, ip, vni};
-use crate::netns::Netns;
+use crate::netns::{Netns, eventually};
 
 #[test]
 fn full_size_pings_and_streams_cross_an_ipv4_underlay() {
@@ -42,6 +42,20 @@ fn check_traffic(family: UnderlayFamily) {
             );
         }
     }
+}
+
+/// The receiver's node has more hits than it sends ACKs.
+#[test]
+fn the_cache_serves_the_merged_packets_of_a_stream() {
+    let lab = TwoNodeLab::new(UnderlayFamily::V4);
+    let [sender, receiver] = &lab.nodes;
+    let counts = || (receiver.data_path.cache_hits().unwrap(), receiver.host.counter("under0", "tx_packets"));
+    eventually("hits of merged packets", || {
+        let (hits, acks) = counts();
+        stream(&lab, &sender.endpoint, &receiver.endpoint, address(1, false));
+        let (later_hits, later_acks) = counts();
+        later_hits - hits > later_acks - acks + 5
+    });
 }
 
 #[test]

@@ -19,6 +19,7 @@ use overlay_core::datapath::reconcile::tables::Program;
 use tracing::info;
 
 use super::bpffs::{self, Staging};
+use super::cache::Object;
 use super::handover::Handover;
 use super::sizes::{self, Sizes};
 use super::{DataPath, batch, flow_table, object, tables};
@@ -30,12 +31,12 @@ impl DataPath {
         name: &str,
         write: impl Fn(&mut Ebpf) -> Result<()>,
     ) -> Result<()> {
-        let result = write(&mut self.ebpf);
+        let result = write(&mut self.ebpf.change());
         if result.as_ref().is_err_and(is_without_room)
             && let Some((group, _)) = map::pinned().find(|map| map.name == name).and_then(|map| map.growth)
             && self.grow(group)?
         {
-            return write(&mut self.ebpf);
+            return write(&mut self.ebpf.change());
         }
         result
     }
@@ -108,6 +109,7 @@ impl DataPath {
 
     /// Makes the prepared object and its pins this agent's own. Returns the version under which the former pins are set aside.
     fn switch_to(&mut self, ebpf: Ebpf, staging: &Staging) -> Result<u32> {
+        let ebpf = Object::new(ebpf)?;
         let former = bpffs::set_aside(&self.dir)?;
         let own = self.dir.join(bpffs::version_dir(ABI_VERSION));
         fs::rename(staging.path().join(NEXT), &own).with_context(|| format!("creating {}", own.display()))?;

@@ -1,11 +1,12 @@
 //! Reads and writes BPF arrays through memory mappings. With a system call for each of 65,536 elements, every read
 //! would take the agent a while.
 //!
-//! Only arrays with the flag `BPF_F_MMAPABLE` can be mapped. Each mapping exists only for the duration of a copy.
+//! Only arrays with the flag `BPF_F_MMAPABLE` can be mapped. Each mapping of a large one exists only for the duration of a copy.
 
 use std::collections::BTreeMap;
 use std::ffi::c_void;
 use std::io;
+use std::marker::PhantomData;
 use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
@@ -25,34 +26,44 @@ const BLOCK: usize = 128;
 /// Reads the elements of an array by index, but may leave out those that are all zeros. Each has its value at the moment
 /// when it is read.
 pub(super) fn read<V: Pod>(array: &MapData) -> Result<BTreeMap<u32, V>> {
-    read_where(array, |_| true)
+    Ok(Elements::open(array)?.read_where(|_| true))
 }
 
-/// The same for the elements that are wanted.
-pub(super) fn read_where<V: Pod>(
-    array: &MapData,
-    is_wanted: impl Fn(&V) -> bool,
-) -> Result<BTreeMap<u32, V>> {
-    const { assert!(size_of::<V>().is_multiple_of(8), "the kernel keeps elements at multiples of 8 bytes") };
-    let info = array.info()?;
-    ensure!(info.value_size() as usize == size_of::<V>(), "the array's elements have another size");
-    let length = info.max_entries() as usize;
-    let mapping = Mapping::open(array, 0, length * size_of::<V>(), ProtFlags::PROT_READ)?;
-    let first = mapping.start.cast::<V>();
-    let zeros = vec![0_u8; BLOCK * size_of::<V>()];
-    let mut elements = BTreeMap::new();
-    for block in (0..length).step_by(BLOCK).map(|start| start..length.min(start + BLOCK)) {
-        let size = block.len() * size_of::<V>();
-        // SAFETY: `length` elements of this size stay mapped until `mapping` is dropped. The start of a page is aligned
-        // for any `Pod`, and any bytes are a valid `Pod`. `zeros` has at least `size` bytes.
-        unsafe {
-            if libc::memcmp(first.add(block.start).as_ptr().cast(), zeros.as_ptr().cast(), size) != 0 {
-                let all = block.map(|index| (index as u32, first.add(index).read_volatile()));
-                elements.extend(all.filter(|(_, element)| is_wanted(element)));
+/// The elements of an array, which stay mapped. To map an array costs more than to read it.
+pub(super) struct Elements<V>(Mapping, PhantomData<V>);
+
+// SAFETY: the mapping belongs to no thread, and is only read.
+unsafe impl<V> Send for Elements<V> {}
+// SAFETY: the same.
+unsafe impl<V> Sync for Elements<V> {}
+
+impl<V: Pod> Elements<V> {
+    pub(super) fn open(array: &MapData) -> Result<Self> {
+        const { assert!(size_of::<V>().is_multiple_of(8), "the kernel keeps elements at multiples of 8 bytes") };
+        let info = array.info()?;
+        ensure!(info.value_size() as usize == size_of::<V>(), "the array's elements have another size");
+        let size = info.max_entries() as usize * size_of::<V>();
+        Ok(Self(Mapping::open(array, 0, size, ProtFlags::PROT_READ)?, PhantomData))
+    }
+
+    /// As [`read`], for the elements that are wanted.
+    pub(super) fn read_where(&self, is_wanted: impl Fn(&V) -> bool) -> BTreeMap<u32, V> {
+        let (first, length) = (self.0.start.cast::<V>(), self.0.length.get() / size_of::<V>());
+        let zeros = vec![0_u8; BLOCK * size_of::<V>()];
+        let mut elements = BTreeMap::new();
+        for block in (0..length).step_by(BLOCK).map(|start| start..length.min(start + BLOCK)) {
+            let size = block.len() * size_of::<V>();
+            // SAFETY: `length` elements of this size stay mapped until this value is dropped. The start of a page is aligned
+            // for any `Pod`, and any bytes are a valid `Pod`. `zeros` has at least `size` bytes.
+            unsafe {
+                if libc::memcmp(first.add(block.start).as_ptr().cast(), zeros.as_ptr().cast(), size) != 0 {
+                    let all = block.map(|index| (index as u32, first.add(index).read_volatile()));
+                    elements.extend(all.filter(|(_, element)| is_wanted(element)));
+                }
             }
         }
+        elements
     }
-    Ok(elements)
 }
 
 /// Calls `visit` with the words of each element, which programs may change at any time. Only a part of the array is mapped at once,
@@ -104,6 +115,25 @@ pub(super) fn holds(array: &MapData, offset: usize, bytes: &[u8]) -> Result<bool
         std::slice::from_raw_parts(mapping.start.cast::<u8>().add(offset - start).as_ptr(), bytes.len())
     };
     Ok(held == bytes)
+}
+
+/// The first words of an array, which stay mapped.
+pub(super) struct Words<const N: usize>(Mapping);
+
+// SAFETY: the mapping belongs to no thread, and is reached only by atomic operations.
+unsafe impl<const N: usize> Send for Words<N> {}
+// SAFETY: the same.
+unsafe impl<const N: usize> Sync for Words<N> {}
+
+impl<const N: usize> Words<N> {
+    pub(super) fn open(array: &MapData) -> Result<Self> {
+        Mapping::open(array, 0, size_of::<[u64; N]>(), ProtFlags::PROT_READ | ProtFlags::PROT_WRITE).map(Self)
+    }
+
+    pub(super) const fn get(&self) -> &[AtomicU64; N] {
+        // SAFETY: so many words stay mapped until this value is dropped, and the start of a page is aligned for them.
+        unsafe { self.0.start.cast().as_ref() }
+    }
 }
 
 /// A mapped part of an array.

@@ -169,7 +169,7 @@ impl DataPath {
         device: u32,
         Connected { protocol, own, other, direction }: &Connected,
     ) -> Result<()> {
-        load_apart(&mut self.ebpf, &self.dir, &[ADOPT_FLOW])?;
+        load_apart(&mut self.ebpf.change(), &self.dir, &[ADOPT_FLOW])?;
         let [own, other] = [own, other].map(|end| (end.ip().encode(), end.port()));
         let key = FlowKey::new(scope::GUARDED, device, *protocol, own, other);
         let frame = OpenConnection { header: [0; _], direction: direction.encode().into(), key };

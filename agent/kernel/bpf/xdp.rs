@@ -54,7 +54,7 @@ impl DataPath {
         let pin = self.pin(Program::XdpUnderlay, ifname);
         unpin(&pin)?;
         slot.pin(&pin).with_context(|| format!("pinning {}", pin.display()))?;
-        self.xdp_sent.watch(&mut self.ebpf);
+        self.xdp_sent.watch(&mut self.ebpf.change());
         let program = self.xdp(Program::XdpUnderlay)?.fd()?;
         Ok(ProgramArray::try_from(Map::ProgramArray(slot))?.set(0, program, 0)?)
     }

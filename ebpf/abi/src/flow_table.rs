@@ -144,6 +144,12 @@ impl Stamp {
         (self.0 ^ other.0) << (u64::BITS - Self::SEEN_SHIFT) == 0
     }
 
+    /// The version and the state.
+    #[inline(always)]
+    pub const fn without_time(self) -> u32 {
+        self.0 as u32 & ((1 << Self::SEEN_SHIFT) - 1)
+    }
+
     /// The flow's [`Flow::state`].
     #[inline(always)]
     pub const fn state(self) -> u8 {

@@ -44,6 +44,14 @@ macro_rules! pinned_maps {
 
 pub(crate) use pinned_maps;
 
+/// The number of maps in all lists.
+pub(crate) const fn count(lists: &[&[Pinned]]) -> usize {
+    match lists {
+        [list, later @ ..] => list.len() + count(later),
+        [] => 0,
+    }
+}
+
 /// The names in lists that have `N` maps together.
 pub(crate) const fn names<const N: usize>(mut lists: &[&[Pinned]]) -> [&'static str; N] {
     let (mut names, mut n) = ([""; N], 0);

@@ -98,9 +98,9 @@ impl DataPath {
     pub fn begin_handover(&mut self, idle: &FlowTimeouts) {
         let Self { handover, ebpf, .. } = self;
         handover.step(|former| former.match_backends(ebpf));
-        handover.step(|former| former.copy_affinity(ebpf));
+        handover.step(|former| former.copy_affinity(&mut ebpf.change()));
         handover.step(|former| former.copy_flows(ebpf, idle));
-        handover.step(|former| former.copy_fragments(ebpf));
+        handover.step(|former| former.copy_fragments(&mut ebpf.change()));
         handover.step(|former| former.copy_names(ebpf));
         handover.step(|former| former.admit_new_flows(false));
         handover.step(|former| former.copy_flows(ebpf, idle));
@@ -112,7 +112,7 @@ impl DataPath {
         // The kernel may have refused to replace a program.
         handover.step(|former| former.admit_new_flows(true));
         handover.step(|former| former.copy_flows(ebpf, idle));
-        handover.step(|former| former.copy_affinity(ebpf));
+        handover.step(|former| former.copy_affinity(&mut ebpf.change()));
     }
 
     /// Stores a flow, for tests. False if there is no place for it.

@@ -18,12 +18,13 @@ use aya::maps::{Array, Map, MapData, MapInfo};
 use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp, loaded_programs};
 use aya::{Ebpf, EbpfLoader};
 use aya_obj::programs::XdpAttachType;
+use overlay_abi::cache::map::CACHE;
 use overlay_abi::map::{self, STAMP};
 use overlay_api::text::Hinted;
 
 pub(super) use self::apart::{RUN_BY_AGENT, load_apart};
 use super::bpffs::Staging;
-use super::sizes::Sizes;
+use super::sizes::{self, Sizes};
 use super::tables;
 
 /// The BPF object with all programs, built by `build.rs`.
@@ -57,7 +58,9 @@ pub(super) fn open(staging: &Staging, map_pins: &Path, sizes: &Sizes) -> Result<
 
 /// The same with the unpinned maps of `former`, so that all handles to these stay valid. The programs that it has are loaded.
 pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, former: &Ebpf) -> Result<Ebpf> {
-    let names = former.maps().map(|(name, _)| name).filter(|name| is_unpinned(name) && *name != STAMP);
+    // The entries of the cache refer to places of the former flow table.
+    let is_kept = |name: &&str| is_unpinned(name) && ![STAMP, CACHE].contains(name);
+    let names = former.maps().map(|(name, _)| name).filter(is_kept);
     let unpinned = names.map(|name| Ok((name.to_owned(), tables::duplicate(former, name)?)));
     let mut ebpf = open_with(staging, map_pins, sizes, &unpinned.collect::<Result<_>>()?)?;
     for (name, program) in former.programs() {
@@ -75,6 +78,7 @@ pub(super) fn open_again(staging: &Staging, map_pins: &Path, sizes: &Sizes, form
 
 fn open_with(staging: &Staging, map_pins: &Path, sizes: &Sizes, unpinned: &Unpinned) -> Result<Ebpf> {
     let mut loader = EbpfLoader::new();
+    loader.map_max_entries(CACHE, sizes::of_cache()?);
     for (name, size) in sizes {
         loader.map_max_entries(name, *size);
     }

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use aya::maps::lpm_trie::Key;
 use overlay_abi::map::{BRIDGES, NAMESPACES};
 
+use super::policies::trie;
 use crate::bpf::DataPath;
 
 impl DataPath {
@@ -26,7 +27,8 @@ impl DataPath {
     }
 
     fn set_by_device(&mut self, map: &'static str, wanted: &BTreeMap<u32, u32>) -> Result<()> {
-        let (mut trie, key) = (self.trie::<u32, u32>(map)?, |device| Key::new(u32::BITS, device));
+        let mut ebpf = self.ebpf.change();
+        let (mut trie, key) = (trie::<u32, u32>(&mut ebpf, map)?, |device| Key::new(u32::BITS, device));
         let present: Result<BTreeMap<u32, u32>, _> =
             trie.iter().map(|entry| entry.map(|(key, value)| (key.data(), value))).collect();
         let present = present.with_context(|| format!("reading the BPF map {map}"))?;

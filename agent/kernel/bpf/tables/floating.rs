@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
-use aya::maps::lpm_trie::Key;
+use aya::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::floating::map::{CANDIDATES, EXITS, FLOATING};
 use overlay_abi::floating::{Candidate, CandidateKey, Exit, Floating, exit_mac};
 use overlay_abi::{Address, VtepKey};
 use overlay_core::addresses::ExitId;
 use overlay_core::datapath::reconcile::floating::{CandidateEntry, Candidates, ExitEntry, FloatingEntry};
 
-use super::entries;
+use super::policies::trie;
+use super::{entries, map};
 use crate::bpf::DataPath;
 use crate::bpf::encode::Encode;
 
@@ -57,9 +58,9 @@ impl DataPath {
     ///
     /// # Errors
     /// The map cannot be read.
-    pub fn observe_candidates(&mut self) -> Result<Candidates> {
+    pub fn observe_candidates(&self) -> Result<Candidates> {
         let mut all = Candidates::new();
-        for entry in self.trie::<CandidateKey, Candidate>(CANDIDATES)?.iter() {
+        for entry in LpmTrie::<_, CandidateKey, Candidate>::try_from(map(&self.ebpf, CANDIDATES)?)?.iter() {
             let (key, Candidate { ip4, ip6, term }) = entry.context("reading the BPF map CANDIDATES")?;
             let CandidateKey { exit, vtep } = key.data();
             let ips =
@@ -75,7 +76,8 @@ impl DataPath {
     /// The kernel refuses.
     pub fn set_candidates(&mut self, desired: &Candidates) -> Result<()> {
         let observed = self.observe_candidates()?;
-        let mut trie = self.trie::<CandidateKey, Candidate>(CANDIDATES)?;
+        let mut ebpf = self.ebpf.change();
+        let mut trie = trie::<CandidateKey, Candidate>(&mut ebpf, CANDIDATES)?;
         let raw = |(ExitId(id), vtep): &(ExitId, IpAddr)| {
             Key::new(CandidateKey::BITS, CandidateKey { exit: id.get(), vtep: vtep.encode() })
         };

@@ -30,9 +30,9 @@ impl Set<NodeEntry> for DataPath {
     type Error = Error;
 
     fn set(&mut self, entry: NodeEntry) -> Result<()> {
-        set(&mut self.ebpf, TUNNEL, 0, encode_tunnel(entry.tunnel))?;
+        set(&mut self.ebpf.change(), TUNNEL, 0, encode_tunnel(entry.tunnel))?;
         let new = entry.encode();
-        change_node(&mut self.ebpf, |node| {
+        change_node(&mut self.ebpf.change(), |node| {
             *node = abi::Node { flags: node.flags & !node_flag::TUNNEL | new.flags, ..new };
         })
     }
@@ -42,7 +42,7 @@ impl Set<Lookups> for DataPath {
     type Error = Error;
 
     fn set(&mut self, lookups: Lookups) -> Result<()> {
-        change_node(&mut self.ebpf, |node| node.flags = node.flags & node_flag::TUNNEL | lookups.encode())
+        change_node(&mut self.ebpf.change(), |node| node.flags = node.flags & node_flag::TUNNEL | lookups.encode())
     }
 }
 

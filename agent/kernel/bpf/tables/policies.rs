@@ -35,7 +35,8 @@ impl Set<bool> for DataPath {
     type Error = Error;
 
     fn set(&mut self, is_on: bool) -> Result<()> {
-        set(&mut self.ebpf, GENERATION, 0, if is_on { rand::random_range(1..=u32::MAX) } else { 0 })
+        let generation = if is_on { rand::random_range(1..=u32::MAX) } else { 0 };
+        set(&mut self.ebpf.change(), GENERATION, 0, generation)
     }
 }
 
@@ -60,12 +61,13 @@ impl DataPath {
         };
         trie.iter().map(entry).collect::<Result<_>>().with_context(|| format!("reading the BPF map {name}"))
     }
+}
 
-    pub(super) fn trie<K: Pod, V: Pod>(&mut self, name: &str) -> Result<LpmTrie<&mut MapData, K, V>> {
-        Ok(LpmTrie::try_from(
-            self.ebpf.map_mut(name).with_context(|| format!("the BPF object has no map {name}"))?,
-        )?)
-    }
+pub(super) fn trie<'a, K: Pod, V: Pod>(
+    ebpf: &'a mut Ebpf,
+    name: &str,
+) -> Result<LpmTrie<&'a mut MapData, K, V>> {
+    Ok(LpmTrie::try_from(ebpf.map_mut(name).with_context(|| format!("the BPF object has no map {name}"))?)?)
 }
 
 macro_rules! in_trie {
@@ -78,13 +80,13 @@ macro_rules! in_trie {
             }
 
             fn put(&mut self, key: <$table as Table>::Key, value: <$table as Table>::Value) -> Result<()> {
-                let written = self.trie($name)?.insert(&key.encode(), value.encode(), 0);
+                let written = trie(&mut self.ebpf.change(), $name)?.insert(&key.encode(), value.encode(), 0);
                 written.with_context(|| format!("writing to the BPF map {}", $name))
             }
 
             fn delete(&mut self, key: <$table as Table>::Key) -> Result<()> {
-                let removed =
-                    self.trie::<_, <<$table as Table>::Value as Encode>::Raw>($name)?.remove(&key.encode());
+                type Raw = <<$table as Table>::Value as Encode>::Raw;
+                let removed = trie::<_, Raw>(&mut self.ebpf.change(), $name)?.remove(&key.encode());
                 unless_missing(removed).with_context(|| format!("removing from the BPF map {}", $name))
             }
         }

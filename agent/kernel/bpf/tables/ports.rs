@@ -47,14 +47,14 @@ impl Store<Ports> for DataPath {
     fn put(&mut self, key: PortKey, entry: PortEntry) -> Result<()> {
         match bound_port(&key) {
             Some(bound) => self.insert(BOUND_PORTS, bound, entry.encode()),
-            None => set(&mut self.ebpf, PORTS, port_map_index(&key), entry.encode()),
+            None => set(&mut self.ebpf.change(), PORTS, port_map_index(&key), entry.encode()),
         }
     }
 
     fn delete(&mut self, key: PortKey) -> Result<()> {
         match bound_port(&key) {
             Some(bound) => self.remove::<_, Port>(BOUND_PORTS, bound),
-            None => set(&mut self.ebpf, PORTS, port_map_index(&key), Port::default()),
+            None => set(&mut self.ebpf.change(), PORTS, port_map_index(&key), Port::default()),
         }
     }
 }
@@ -86,11 +86,11 @@ impl Store<Clients> for DataPath {
     }
 
     fn put(&mut self, key: (ServiceSlot, IpNet), (): ()) -> Result<()> {
-        clients(&mut self.ebpf)?.insert(&key.encode(), 1, 0).context("writing to the BPF map CLIENTS")
+        clients(&mut self.ebpf.change())?.insert(&key.encode(), 1, 0).context("writing to the BPF map CLIENTS")
     }
 
     fn delete(&mut self, key: (ServiceSlot, IpNet)) -> Result<()> {
-        unless_missing(clients(&mut self.ebpf)?.remove(&key.encode()))
+        unless_missing(clients(&mut self.ebpf.change())?.remove(&key.encode()))
             .context("removing from the BPF map CLIENTS")
     }
 }

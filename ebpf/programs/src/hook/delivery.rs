@@ -3,19 +3,27 @@
 
 use aya_ebpf::programs::TcContext;
 
-use crate::packet::context;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::policy;
 use crate::state::{attempts, holds};
+use crate::{cache, policy};
 
-/// Takes the outcome of a program that sets [`context::PacketContext::receiver`].
+/// Takes the outcome of a program that sets [`PacketContext::receiver`], or asks the [`cache`].
 #[inline(always)]
 pub fn finish(ctx: &TcContext, outcome: Outcome) -> Outcome {
+    let Some(packet) = context::get() else { return outcome };
+    let outcome = enter(ctx, packet, outcome);
+    packet.draft.is_open = false;
+    outcome
+}
+
+#[inline(always)]
+fn enter(ctx: &TcContext, packet: &mut PacketContext, outcome: Outcome) -> Outcome {
     if let Ok(Verdict::Redirect) = outcome
-        && let Some(packet) = context::get()
         && let receiver @ 1.. = core::mem::take(&mut packet.receiver)
     {
         policy::enters(ctx, receiver, receiver == skb::metadata(ctx).ifindex)?;
+        cache::keep_for_endpoint(ctx, packet, receiver);
         if packet.headers.may_open_or_reset(ctx) {
             holds::check(ctx, &packet.headers, receiver)?;
             attempts::enters(ctx, &packet.headers, receiver);

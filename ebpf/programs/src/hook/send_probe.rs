@@ -1,5 +1,5 @@
 //! Lets a packet of the agent arrive on the underlay device, as a client's does. So `overlayctl trace` can show what becomes of a
-//! client that it cannot send from.
+//! client that it cannot send from, and a node can take over a client that sends nothing.
 
 use aya_ebpf::bindings::BPF_F_INGRESS;
 use aya_ebpf::programs::TcContext;

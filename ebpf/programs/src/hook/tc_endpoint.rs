@@ -16,15 +16,17 @@ use crate::reply::{gateway, neighbour};
 use crate::service::{backend, collision, exit, vip};
 use crate::state::{attempts, groups};
 use crate::tunnel::{encap, host};
-use crate::{maps, multicast, policy};
+use crate::{cache, maps, multicast, policy};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
-    let ifindex = skb::metadata(ctx).ifindex;
-    let endpoint = maps::endpoint(ifindex).ok_or(DropReason::UnknownSource)?;
     let packet = context::get().ok_or(DropReason::NoNode)?;
     packet.set_arrival();
     packet.headers.read(ctx, 0)?;
+    if cache::has_sent(ctx, packet) {
+        return cache::send(ctx, packet);
+    }
+    let endpoint = maps::endpoint(skb::metadata(ctx).ifindex).ok_or(DropReason::UnknownSource)?;
     if packet.headers.ethernet.source != endpoint.mac {
         return Err(DropReason::SpoofedMac);
     }
@@ -59,6 +61,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
             };
             collision::translate_direct(ctx, packet, endpoint.vni)?;
             mss::clamp(ctx, packet.ip(), mtu)?;
+            cache::keep_for_peer(ctx, packet, endpoint.vni, &destination.vtep, mtu);
             encap::send(ctx, packet, endpoint.vni, &destination.vtep, passage)?;
             Ok(Verdict::Redirect)
         }

@@ -7,7 +7,7 @@
 //! endpoint forwards to might. That device also handles ARP, the packets of exits, a client's fragment that would overtake the earlier
 //! ones, and all packets if the host has IPsec policies for VXLAN.
 
-use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
+use aya_ebpf::bindings::{__sk_buff, BPF_F_ADJ_ROOM_FIXED_GSO};
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::node_flag;
@@ -15,12 +15,13 @@ use overlay_abi::{DropReason, Node};
 use overlay_packet::{ethernet, ip, vxlan};
 
 use crate::packet::context::{self, PacketContext};
+use crate::packet::global;
 use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, exit, vip};
 use crate::tunnel::decap::{self, Kind};
 use crate::tunnel::{echo, wireguard};
-use crate::{maps, service};
+use crate::{cache, maps, service};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -53,7 +54,10 @@ pub fn run(ctx: &TcContext) -> Outcome {
             return Ok(Verdict::Pass);
         }
         // The kernel drops the packet if a policy demands IPsec.
-        return if node.ipsec != 0 { Ok(Verdict::Pass) } else { decapsulate(ctx, packet, vni) };
+        if node.ipsec != 0 {
+            return Ok(Verdict::Pass);
+        }
+        return global::outcome_from_number(receive_vxlan(ctx.skb.skb, packet, vni));
     }
     // On other uplinks, `tc_client` serves the clients.
     if node.flags & node_flag::UNDERLAY_CLIENTS != 0 && skb::metadata(ctx).ifindex == node.underlay_ifindex {
@@ -62,11 +66,24 @@ pub fn run(ctx: &TcContext) -> Outcome {
     Ok(Verdict::Pass)
 }
 
-/// Not inlined, so that [`service::receive_from_outside`] has the stack to itself.
+/// See [`global`].
+#[unsafe(no_mangle)]
 #[inline(never)]
+extern "C" fn receive_vxlan(skb: *mut __sk_buff, packet: *mut PacketContext, vni: u32) -> u32 {
+    let packet = context::of_caller(packet).ok_or(DropReason::NoNode);
+    global::outcome_to_number(packet.and_then(|packet| decapsulate(&TcContext::new(skb), packet, vni)))
+}
+
+#[inline(always)]
 fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome {
     let (peer, ecn, offset) = (packet.ip().source(), packet.ip().ecn(), inner_offset(packet.ip()));
-    let inner = decap::check(ctx, packet, offset, vni, &peer);
+    packet.set_arrival();
+    let read = packet.read(ctx, offset);
+    if read.is_ok() && ecn != ip::ecn::CE && cache::has_received(ctx, packet, offset, vni, &peer) {
+        remove_outer_headers(ctx, offset, packet.ip())?;
+        return cache::deliver(ctx, packet);
+    }
+    let inner = decap::check_read(ctx, packet, read, offset, vni, &peer);
     // tc_overlay counts what is wrong with a merged packet: there, it is one drop for each packet on the wire.
     if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint)
         || matches!(inner, Err(DropReason::NotIp)) && decap::may_be_shared_arp(packet, vni)
@@ -84,7 +101,6 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
     }
     let is_congested = ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
     remove_outer_headers(ctx, offset, packet.ip())?;
-    packet.set_arrival();
     match inner.kind {
         Kind::EndpointToEndpoint => drop(vip::reverse(ctx, packet, vni)?),
         Kind::ClientToBackend => backend::receive_from_peer(ctx, packet, vni, inner.slot, &peer)?,
@@ -107,8 +123,8 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
 }
 
 /// Whether it is a plain UDP packet to the data port of this node's VTEP. A packet for another address is only forwarded by this
-/// host, and one that is not plain is left to the VXLAN device.
-#[inline(always)]
+/// host, and one that is not plain is left to the VXLAN device. Not inlined, so that no part of the headers stays on the stack.
+#[inline(never)]
 fn is_for_vtep(ctx: &TcContext, node: &Node, headers: &Headers) -> bool {
     let header = &headers.ip;
     if header.protocol() != ip::protocol::UDP || header.is_later_fragment() {

@@ -33,6 +33,10 @@ const OUTER6: usize = ETHERNET - vxlan::OUTER6_LEN;
 const _: () = assert!(offset_of!(Headers, ip) == ETHERNET + ethernet::LEN);
 const _: () = assert!(offset_of!(Headers, outer) == OUTER6 && OUTER4 % 8 == 0 && OUTER6 % 4 == 0);
 
+/// The offset of the two aligned words that end with the Ethernet header, and the bits of the first one that belong to it.
+const LINK: usize = offset_of!(Headers, ip) - size_of::<[u64; 2]>();
+const LINK_BITS: u64 = u64::from_ne_bytes([0, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]);
+
 /// Lengths with the Ethernet header.
 const WITH_IP4: usize = ethernet::LEN + ip::V4_LEN;
 const WITH_IP6: usize = ethernet::LEN + ip::V6_LEN;
@@ -52,6 +56,21 @@ impl Headers {
         let whole = read(WITH_IP6);
         (self.has_transport, self.port_changed) = (whole.into(), 0);
         if whole || read(WITH_IP4) || read(ethernet::LEN) { Ok(()) } else { Err(DropReason::Truncated) }
+    }
+
+    /// The Ethernet header behind two zeros.
+    #[inline(always)]
+    pub const fn link(&self) -> [u64; 2] {
+        // SAFETY: the words lie in this struct, and end where the aligned IP header begins.
+        let [first, second] = unsafe { *core::ptr::from_ref(self).byte_add(LINK).cast::<[u64; 2]>() };
+        [first & LINK_BITS, second]
+    }
+
+    /// Sets what [`Self::link`] returns. The outer headers must be filled in later.
+    #[inline(always)]
+    pub const fn set_link(&mut self, &[first, second]: &[u64; 2]) {
+        // SAFETY: as in `link`, and any bytes are a valid value.
+        unsafe { *core::ptr::from_mut(self).byte_add(LINK).cast() = [first, second] };
     }
 
     /// The first bytes behind an IPv4 header without options, if they were read: those of most packets' transport header.

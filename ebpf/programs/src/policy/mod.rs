@@ -28,6 +28,7 @@ use overlay_abi::{Address, DropReason, endpoint_flag};
 pub use self::ends::MAX_NEIGHBOUR_LENGTH;
 use crate::maps;
 use crate::packet::{global, skb};
+use crate::state::flow_table;
 
 #[map]
 static GENERATION: Array<u32> = Array::pinned(1, 0);
@@ -91,7 +92,12 @@ extern "C" fn guard_packet(skb: *mut __sk_buff, device: u32, way: u32, backend: 
     if way as u8 & 1 == direction::IN && guard.is_recorded == 0 {
         redirect_if_of_host(device);
     }
-    if guard.is_limited == 0 { 0 } else { global::to_number(bandwidth::admit(ctx, guard.container, way)) }
+    if guard.is_limited == 0 {
+        return 0;
+    }
+    // Each packet must be paid for.
+    flow_table::abandon_trail();
+    global::to_number(bandwidth::admit(ctx, guard.container, way))
 }
 
 /// Corrects the redirect to an endpoint of the host itself, which always has a guard. The kernel's short way into a veth pair leads
@@ -100,6 +106,7 @@ extern "C" fn guard_packet(skb: *mut __sk_buff, device: u32, way: u32, backend: 
 pub fn redirect_if_of_host(device: u32) {
     if maps::endpoint(device).is_some_and(|endpoint| endpoint.flags & endpoint_flag::OF_HOST != 0) {
         skb::redirect_to(device);
+        flow_table::abandon_trail();
     }
 }
 

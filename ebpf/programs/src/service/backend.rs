@@ -16,7 +16,7 @@ use crate::state::flow_table::{self, Found};
 use crate::state::{flow, fragment};
 use crate::tunnel::encap::{self, Passage};
 use crate::tunnel::route_out;
-use crate::{maps, policy};
+use crate::{cache, maps, policy};
 
 /// How many ports are tried for a client that needs another one.
 const PORT_TRIES: u32 = 8;
@@ -279,9 +279,9 @@ fn continue_flow(packet: &PacketContext, found: &mut Found, via: &Address) {
     // Such a client has got no reply on the direct way. From now on, its replies take the other one.
     let is_repeated = is_repeated_syn(found, &packet.transport);
     flow::track(found, &packet.transport);
-    let via = if is_repeated { &packet.ingress } else { via };
-    // With SNAT, replies must go to the node that has the client now, also if that is this one.
-    if found.via != *via && (!via.is_none() || is_repeated || snat::is_translated(packet)) {
+    // That way leads through the node that has the client now, also if that is this one. The former one may be dead.
+    let via = if is_repeated || !found.via.is_none() { &packet.ingress } else { via };
+    if found.via != *via {
         found.flow.via = via.copy_by_words();
         flow_table::put(&packet.key, found);
     }
@@ -347,6 +347,7 @@ fn send_directly(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Resul
     if snat::is_translated(packet) {
         return snat::forward_local_reply(ctx, packet);
     }
+    cache::keep_for_outside(ctx, packet);
     route_out::send(ctx, packet)
 }
 
@@ -373,6 +374,7 @@ fn send_through_ingress(ctx: &TcContext, packet: &mut PacketContext, endpoint: &
         return gateway::reply_too_big(ctx, endpoint, packet.ip(), mtu);
     };
     change_source(ctx, packet, endpoint.vni)?;
+    cache::keep_for_peer(ctx, packet, endpoint.vni, &packet.flow.via, mtu);
     send_to_ingress(ctx, packet, endpoint.vni, passage)?;
     Ok(Verdict::Redirect)
 }

@@ -17,6 +17,7 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::reply::gateway;
+use crate::state::cache_state;
 
 #[map]
 static FLOATING: HashMap<VtepKey, Floating> = HashMap::pinned(FLOATING_SIZE, BPF_F_NO_PREALLOC);
@@ -65,6 +66,7 @@ pub fn set_holder(address: &Address, holder: &Address) {
     if let Some(entry) = find(address) {
         entry.holder = holder.copy_by_words();
         entry.device = 0;
+        cache_state::void_all();
     }
 }
 

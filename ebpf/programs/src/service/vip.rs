@@ -17,7 +17,7 @@ use crate::packet::{icmp_error, mss, rewrite};
 use crate::reply::gateway;
 use crate::state::{affinity, attempts, flow, flow_table, fragment};
 use crate::tunnel::encap::{self, Passage};
-use crate::{maps, policy};
+use crate::{cache, maps, policy};
 
 /// Handles a packet that an endpoint sends to its gateway. If it is for a virtual address, it goes to a backend. Otherwise it
 /// passes.
@@ -46,6 +46,7 @@ fn forward(ctx: &TcContext, packet: &mut PacketContext, endpoint: &LocalEndpoint
     };
     policy::leaves_for_backend(ctx, slot)?;
     maps::count_packets(slot, skb::packets(ctx), skb::bytes(ctx));
+    packet.draft.backend = slot as u16;
     if backend.ifindex == packet.endpoint {
         if packet.is_icmp_error() {
             icmp_error::swap_quoted_addresses(ctx, packet.ip())?;
@@ -136,6 +137,7 @@ fn send_to_backend(
     packet.headers.ethernet.destination = backend.mac;
     if backend.ifindex == 0 {
         mss::clamp(ctx, packet.ip(), backend.mtu)?;
+        cache::keep_for_peer(ctx, packet, backend.vni, &backend.vtep, backend.mtu);
         return encap::send(ctx, packet, backend.vni, &backend.vtep, passage);
     }
     packet.headers.write(ctx)?;

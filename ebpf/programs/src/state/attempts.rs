@@ -7,7 +7,7 @@
 use aya_ebpf::bindings::{__sk_buff, BPF_F_MMAPABLE, BPF_F_NO_PREALLOC};
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
-use aya_ebpf::maps::{Array, PerCpuArray, PerCpuHashMap};
+use aya_ebpf::maps::{Array, PerCpuHashMap};
 use aya_ebpf::programs::TcContext;
 use overlay_abi::attempts::map::{ACCOUNTS_SIZE, ATTEMPTS_SIZE, PART_BITS};
 use overlay_abi::attempts::{Account, Answers, Attempt, EndpointDropKey, Ends, PATIENCE, Way, mark, state};
@@ -16,6 +16,7 @@ use overlay_abi::{Address, DropReason, vni_of_gateway};
 use overlay_packet::transport::{quick_hash, tcp};
 use overlay_packet::{ethernet, ip};
 
+use super::scratch::{self, Slot};
 use crate::clock::{self, MILLISECOND, SECOND, since};
 use crate::packet::headers::Headers;
 use crate::packet::skb;
@@ -40,10 +41,6 @@ static ANSWERS: PerCpuHashMap<Account, Answers> =
 #[map]
 static ENDPOINT_DROPS: PerCpuHashMap<EndpointDropKey, u64> =
     PerCpuHashMap::with_max_entries(ACCOUNTS_SIZE, BPF_F_NO_PREALLOC);
-
-/// For each CPU, since the stack has no room: the ends of the present packet.
-#[map]
-static ENDS: PerCpuArray<Ends> = PerCpuArray::with_max_entries(1, 0);
 
 /// Which segments [`note_segment`] notes, as bits beside the number of the way.
 const IS_V4: u32 = 1 << 8;
@@ -175,8 +172,8 @@ fn ends_of(key: &FlowKey) -> Option<&'static Ends> {
 
 #[inline(always)]
 fn present_ends() -> Option<&'static mut Ends> {
-    // SAFETY: no other program runs on this CPU until this one ends.
-    ENDS.get_ptr_mut(0).map(|ends| unsafe { &mut *ends })
+    // SAFETY: the slot is used only here, and zeros are valid ends.
+    unsafe { scratch::get(Slot::Attempt) }
 }
 
 #[inline(always)]

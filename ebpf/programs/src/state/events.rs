@@ -9,6 +9,7 @@ use overlay_abi::events::map::EVENTS_SIZE;
 use overlay_abi::events::{FIRST_PROBE_PORT, PacketEvent, PacketSummary, Watch, kind};
 use overlay_packet::transport::flow_hash;
 
+use super::scratch::{self, Slot};
 use crate::clock::{self, SECOND};
 use crate::packet::summary::Buffer;
 
@@ -25,8 +26,6 @@ static mut WATCH: Watch = Watch { kinds: 0, until: 0, steered_port: 0, steered_t
 static EVENTS: RingBuf = RingBuf::with_byte_size(EVENTS_SIZE, 0);
 #[map]
 static EVENTS_LOST: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
-#[map]
-static EVENT_DRAFT: PerCpuArray<Draft> = PerCpuArray::with_max_entries(1, 0);
 /// The flows that were reported, by their hash. One that loses its place to another is reported again.
 #[map]
 static SEEN_FLOWS: Array<SeenFlow> = Array::with_max_entries(SEEN_FLOWS_SIZE, 0);
@@ -86,8 +85,8 @@ pub fn is_current() -> bool {
 
 #[inline(always)]
 pub fn draft() -> Option<&'static mut Draft> {
-    // SAFETY: no other program runs on this CPU until this one ends.
-    EVENT_DRAFT.get_ptr_mut(0).map(|draft| unsafe { &mut *draft })
+    // SAFETY: the slot is used only here, and zeros are a valid draft.
+    unsafe { scratch::get(Slot::Event) }
 }
 
 /// Counts a dropped packet, and puts the reason into its event.

@@ -16,10 +16,13 @@
 //! | `pace` | how much work each sender has caused |
 //! | `holds` | the endpoints whose SYNs go unanswered for a while |
 //! | `attempts` | what becomes of attempts to open a connection |
+//! | `cache_state` | whether the entries of the cache still hold |
+//! | `scratch` | what the stack has no room for, during one packet |
 //! | `events` | what the agent wants to hear of, and the flows that it has heard of |
 
 pub mod affinity;
 pub mod attempts;
+pub mod cache_state;
 pub mod direct;
 pub mod events;
 pub mod flow;
@@ -32,5 +35,6 @@ pub mod nat;
 pub mod next_hop;
 pub mod pace;
 pub mod route;
+mod scratch;
 pub mod sockets;
 pub mod xdp_sent;

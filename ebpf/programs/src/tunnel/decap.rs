@@ -52,7 +52,21 @@ pub fn check(
     vni: u32,
     peer: &Address,
 ) -> Result<Inner, DropReason> {
-    check_inner(ctx, packet, offset, vni, peer).map_err(|reason| explain(vni, peer, reason))
+    let read = packet.read(ctx, offset);
+    check_read(ctx, packet, read, offset, vni, peer)
+}
+
+/// The same for a caller that has read the frame, with the result `read`.
+#[inline(always)]
+pub fn check_read(
+    ctx: &TcContext,
+    packet: &PacketContext,
+    read: Result<(), DropReason>,
+    offset: usize,
+    vni: u32,
+    peer: &Address,
+) -> Result<Inner, DropReason> {
+    read.and_then(|()| check_inner(ctx, packet, offset, vni, peer)).map_err(|reason| explain(vni, peer, reason))
 }
 
 #[inline(never)]
@@ -69,12 +83,11 @@ fn explain(vni: u32, peer: &Address, reason: DropReason) -> DropReason {
 #[inline(always)]
 fn check_inner(
     ctx: &TcContext,
-    packet: &mut PacketContext,
+    packet: &PacketContext,
     offset: usize,
     vni: u32,
     peer: &Address,
 ) -> Result<Inner, DropReason> {
-    packet.read(ctx, offset)?;
     let (ethernet, header) = (&packet.headers.ethernet, packet.ip());
     let gateway = gateway_mac(vni);
     let kind = if ethernet.destination == gateway {

@@ -101,6 +101,8 @@ pub fn readdress(ctx: &TcContext, packet: &mut PacketContext) -> Result<u32, Dro
     address::replace(ctx, packet)?;
     packet.headers.write(ctx)?;
     packet.receiver = ifindex;
+    // The cache cannot repeat this step.
+    packet.draft.is_open = false;
     Ok(ifindex)
 }
 

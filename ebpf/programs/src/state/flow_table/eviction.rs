@@ -16,6 +16,7 @@ use overlay_packet::ip;
 use super::arrays;
 use super::lookup::{self, Found};
 use crate::clock::{SECOND, since};
+use crate::state::cache_state;
 use crate::{atomic, maps};
 
 /// Flows, in the order in which they go. The first has the highest number.
@@ -273,5 +274,7 @@ fn count_places(user: u32, change: i64) {
         && let Some(table) = arrays::table()
     {
         atomic::add(&mut table.endpoints, change);
+        // The result of `has_flows` changes.
+        cache_state::void_all();
     }
 }

@@ -4,15 +4,15 @@
 use core::mem::offset_of;
 use core::ops::Deref;
 
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::PerCpuArray;
 use overlay_abi::Idle;
 use overlay_abi::flow_table::{FlowPlace, FlowTable, PROBES, Stamp, WAYS, preferred_way, tag};
 use overlay_abi::services::{Flow, FlowKey, scope, state};
 use overlay_packet::ip;
 
 use super::arrays;
+use super::trail::Trail;
 use crate::clock::{SECOND, since};
+use crate::state::scratch::{self, Slot};
 use crate::{atomic, maps};
 
 /// The steps of a lookup: one for each bucket and each entry with the same tag. The rest wait for a program that writes the entry.
@@ -36,6 +36,8 @@ pub struct Found {
     others: u64,
     pub(super) probe: u32,
     pub(super) place: u32,
+    /// The lookups for the present packet. Only the search of [`find`] notes any.
+    trail: Trail,
     /// The best place so far, if a new flow must evict another.
     pub(super) victim: Victim,
     /// The last four places that this CPU has taken in a full table, by their lowest 16 bits.
@@ -54,39 +56,49 @@ pub(super) struct Victim {
     pub place: u32,
 }
 
-/// For each CPU, since the stack has no room: the result of [`find`], the search of a program that stores a flow, and that for a
-/// partner.
-#[map]
-static FOUND: PerCpuArray<Found> = PerCpuArray::with_max_entries(3, 0);
-
+/// The first search has the result of [`find`]. The second is that of a program that stores a flow, and the third that for a partner.
 #[inline(always)]
-fn of_this_cpu(index: u32) -> Option<&'static mut Found> {
-    // SAFETY: no other program runs on this CPU until this one ends.
-    FOUND.get_ptr_mut(index).map(|found| unsafe { &mut *found })
+fn of_this_cpu(search: Slot) -> Option<&'static mut Found> {
+    // SAFETY: the slots of searches are used only here, and zeros are a valid search.
+    unsafe { scratch::get(search) }
+}
+
+/// The trail of the calls of [`find`].
+#[inline(always)]
+pub fn trail() -> Option<&'static mut Trail> {
+    of_this_cpu(Slot::FirstSearch).map(|found| &mut found.trail)
+}
+
+/// Keeps the decision on the present packet out of the cache.
+#[inline(always)]
+pub fn abandon_trail() {
+    if let Some(trail) = trail() {
+        trail.abandon();
+    }
 }
 
 /// Room for a search that leaves the result of [`find`] as it is.
 #[inline(always)]
 pub fn second_search() -> Option<&'static mut Found> {
-    of_this_cpu(1)
+    of_this_cpu(Slot::SecondSearch)
 }
 
 /// Room for a key and its search, which also leave the result of [`keep`] as it is.
 #[inline(always)]
 pub fn third_search() -> Option<(&'static mut FlowKey, &'static mut Found)> {
-    Some((&mut of_this_cpu(0)?.key, of_this_cpu(2)?))
+    Some((&mut of_this_cpu(Slot::FirstSearch)?.key, of_this_cpu(Slot::ThirdSearch)?))
 }
 
 /// Room for a flow that is about to be stored. It is that of the result of [`find`].
 #[inline(always)]
 pub fn draft() -> Option<&'static mut Flow> {
-    of_this_cpu(0).map(|found| &mut found.flow)
+    of_this_cpu(Slot::FirstSearch).map(|found| &mut found.flow)
 }
 
 /// Keeps a key until the next call, for a caller whose stack has no room for it.
 #[inline(always)]
 pub fn keep(key: FlowKey) -> Option<&'static FlowKey> {
-    let room = &mut of_this_cpu(1)?.key;
+    let room = &mut of_this_cpu(Slot::SecondSearch)?.key;
     // An assignment of the whole key would copy through the stack.
     (room.source, room.destination) = (key.source.copy_by_words(), key.destination.copy_by_words());
     (room.source_port, room.destination_port, room.vni) = (key.source_port, key.destination_port, key.vni);
@@ -103,13 +115,13 @@ pub fn find(key: &FlowKey, now: u64) -> Option<&'static mut Found> {
 /// The same for a caller that knows whether the flow is likely to be there.
 #[inline(always)]
 pub fn find_expecting(key: &FlowKey, now: u64, is_likely: bool) -> Option<&'static mut Found> {
-    let found = of_this_cpu(0)?;
+    let found = of_this_cpu(Slot::FirstSearch)?;
     (look_up_flow(key, found, is_likely) == PRESENT && is_live(key, found.stamp, now)).then_some(found)
 }
 
 #[inline(always)]
 pub fn delete(key: &FlowKey) {
-    if let Some(found) = of_this_cpu(0)
+    if let Some(found) = of_this_cpu(Slot::FirstSearch)
         && look_up_flow(key, found, true) == PRESENT
     {
         found.delete();
@@ -224,6 +236,7 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
     let (Some(key), Some(found)) = (unsafe { (key.as_ref(), found.as_mut()) }) else { return UNDECIDED };
     let Some(table) = arrays::table() else { return UNDECIDED };
     (found.hash, found.probe, found.others) = (table.hash(key), 0, 0);
+    found.trail.note_search(found.hash);
     if prefetches
         && let Some(place) = arrays::place(table.bucket(found.hash, 0) * WAYS + preferred_way(found.hash))
     {
@@ -235,9 +248,14 @@ pub extern "C" fn look_up_flow(key: *const FlowKey, found: *mut Found, prefetche
         atomic::barrier();
         match step(table, key, found) {
             UNDECIDED => {}
-            result => return result,
+            PRESENT => {
+                found.trail.note_place(found.place, found.stamp);
+                return PRESENT;
+            }
+            _ => return MISSING,
         }
     }
+    found.trail.abandon();
     UNDECIDED
 }
 

@@ -11,6 +11,7 @@ use super::arrays;
 use super::eviction;
 use super::lookup::{self, Found, MAX_ATTEMPTS, MISSING, PRESENT};
 use crate::atomic;
+use crate::state::cache_state;
 
 /// How often a program looks at a lock before it gives up, which takes about 0.2 ms. The holder's virtual CPU may be paused.
 const MAX_SPINS: u32 = 1 << 16;
@@ -39,6 +40,8 @@ pub fn has_moved_ports() -> bool {
 extern "C" fn store_flow(key: *const FlowKey, flow: *const Flow, overwrites: bool) -> bool {
     // SAFETY: the caller passes references. The verifier demands the checks for null.
     let (Some(key), Some(flow)) = (unsafe { (key.as_ref(), flow.as_ref()) }) else { return false };
+    // Also without a place: then the next packet must try again.
+    lookup::abandon_trail();
     let Some(search) = lookup::second_search() else { return false };
     let Some(home) = arrays::table().and_then(|table| lock(table.bucket(table.hash(key), 0))) else {
         return false;
@@ -129,8 +132,10 @@ extern "C" fn write_place(key: *const FlowKey, flow: *const Flow, search: *const
         core::ptr::copy_nonoverlapping(flow, &raw mut place.flow, 1);
     }
     let Some(table) = arrays::table() else { return false };
-    if place.key.scope == scope::SAME_PORT && place.flow.endpoint != 0 {
+    if place.key.scope == scope::SAME_PORT && place.flow.endpoint != 0 && table.padding == 0 {
         table.padding = 1;
+        // Until now, direct packets were spared the lookup of such flows.
+        cache_state::void_all();
     }
     // If the key stays the same, lookups must reach it all the time.
     count_overflow(table, search.hash, search.probe, 1);
@@ -142,6 +147,7 @@ extern "C" fn write_place(key: *const FlowKey, flow: *const Flow, search: *const
     }
     atomic::add(&mut table.stored, 1);
     atomic::release(&mut place.stamp.0, search.stamp.next().next().with(&place.flow).0);
+    cache_state::raise(cache_state::stores_of(search.hash));
     true
 }
 

@@ -1,0 +1,165 @@
+//! The cache of finished headers. Each CPU has an array of entries, and a hash of the packet's headers selects one.
+
+use crate::Address;
+
+/// Names and sizes of the maps.
+pub mod map {
+    use crate::pinned::{Pinned, pinned_maps};
+
+    pinned_maps! {
+        /// Array of `u64`, see [`super::word`]. It is pinned, so that an agent also reaches the programs of an earlier build.
+        CACHE_STATE;
+    }
+
+    /// Per-CPU array of [`super::CacheEntry`]. It is not pinned.
+    pub const CACHE: &str = "CACHE";
+    /// Per-CPU array with the programs' memory for the current packet. Each element begins with a number of hits (`u64`). It is not pinned.
+    pub const CONTEXT: &str = "CONTEXT";
+
+    /// The words of CACHE_STATE.
+    pub const CACHE_STATE_SIZE: u32 = super::word::FIRST_STORES + super::word::STORES;
+}
+
+/// Indexes in CACHE_STATE.
+pub mod word {
+    /// Raising this number voids all entries.
+    pub const GENERATION: u32 = 0;
+    /// The number of entries that each CPU has. While it is 0, all packets take the slow path.
+    pub const ENTRIES: u32 = 1;
+    /// The first of the counters of stored flows. They are in other cache lines than the generation.
+    pub const FIRST_STORES: u32 = 8;
+    /// The number of these counters. A flow's hash selects one.
+    pub const STORES: u32 = 1024;
+}
+
+/// Values of [`Decision::exit`].
+pub mod exit {
+    /// To the endpoint behind the host device [`super::Decision::target`].
+    pub const ENDPOINT: u8 = 1;
+    /// To the peer [`super::Decision::vtep`], with the VNI [`super::Decision::target`].
+    pub const PEER: u8 = 2;
+    /// To a client outside of the overlay.
+    pub const OUTSIDE: u8 = 3;
+}
+
+/// Bits of [`Decision::changes`].
+pub mod change {
+    /// A MAC address changes.
+    pub const LINK: u8 = 1;
+    /// The source address or port changes.
+    pub const SOURCE: u8 = 2;
+    /// The destination address or port changes.
+    pub const DESTINATION: u8 = 4;
+}
+
+/// The most flows that an entry can depend on. A connection between two guarded endpoints of one node, through a virtual address, has five.
+pub const DEPENDENCIES: usize = 6;
+
+/// In [`Dependency::index`]: the other bits are a place of the flow table. Without it, they are an index in CACHE_STATE.
+pub const OF_PLACE: u32 = 1 << 31;
+
+shared! {
+    /// All that the slow path may look at in a packet that the cache takes, apart from its size.
+    CacheKey: 80 {
+        /// The Ethernet header, behind two zeros.
+        link: [u64; 2] = 0,
+        /// The source address.
+        source: Address = 16,
+        /// The destination address.
+        destination: Address = 32,
+        /// The VTEP that has sent the packet, or [`Address::NONE`] if an endpoint has.
+        peer: Address = 48,
+        /// The index of the device on which it has arrived.
+        device: u32 = 64,
+        /// The VNI with which the peer has sent it, or 0.
+        vni: u32 = 68,
+        /// The source port.
+        source_port: u16 = 72,
+        /// The destination port.
+        destination_port: u16 = 74,
+        /// The IP protocol number.
+        protocol: u16 = 76,
+        /// The length of the outer headers in front of it.
+        offset: u16 = 78,
+    }
+
+    /// What the slow path has made of a packet.
+    Decision: 80 {
+        /// The Ethernet header, behind two zeros.
+        link: [u64; 2] = 0,
+        /// The source address.
+        source: Address = 16,
+        /// The destination address.
+        destination: Address = 32,
+        /// See [`exit::PEER`].
+        vtep: Address = 48,
+        /// See [`exit`].
+        target: u32 = 64,
+        /// The source port.
+        source_port: u16 = 68,
+        /// The destination port.
+        destination_port: u16 = 70,
+        /// The slot of the backend whose counters count the packet, or 0.
+        backend: u16 = 72,
+        /// The MTU of the path to the peer, or 0 for other exits.
+        mtu: u16 = 74,
+        /// See [`exit`].
+        exit: u8 = 76,
+        /// See [`change`].
+        changes: u8 = 77,
+        /// 1 if the packet stood for several on the wire. Some ways take only single packets.
+        was_merged: u8 = 78,
+        /// Zero.
+        padding: u8 = 79,
+    }
+
+    /// A number that changes when the result of a flow's lookup does: the stamp of a flow that was found, or else a counter of
+    /// stored flows.
+    Dependency: 8 {
+        /// Where the number is, see [`OF_PLACE`]. It is 0 behind the last dependency.
+        index: u32 = 0,
+        /// What it was.
+        value: u32 = 4,
+    }
+
+    /// An entry. A packet of another connection reads only the fields before the key.
+    CacheEntry: 232 {
+        /// When it ends, in nanoseconds since the boot.
+        expires: u64 = 0,
+        /// The generation in which the slow path began.
+        generation: u64 = 8,
+        /// The hash of the key.
+        hash: u32 = 16,
+        /// The hash of the latest other key that has wanted the element since the last hit.
+        rival: u32 = 20,
+        /// The packet as it has arrived.
+        key: CacheKey = 24,
+        /// The packet as it has left.
+        decision: Decision = 104,
+        /// The flows that the slow path has looked up.
+        dependencies: [Dependency; DEPENDENCIES] = 184,
+    }
+}
+
+impl CacheKey {
+    /// A hash of the addresses, the ports, the device and the VNI.
+    #[inline(always)]
+    pub fn hash(&self) -> u32 {
+        let [_, _, a, b, c, d, _, _, place, ports] = *self.as_words();
+        let mix = |hash: u64, word: u64| (hash ^ hash >> 32 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        (mix(mix(mix(mix(0, a ^ b), c ^ d), place), ports) >> 32) as u32
+    }
+
+    /// Compares without a branch, and without the function that compares single bytes.
+    #[inline(always)]
+    pub fn equals_by_words(&self, other: &Self) -> bool {
+        let (own, other) = (self.as_words(), other.as_words());
+        (0..own.len()).fold(0, |difference, n| difference | own[n] ^ other[n]) == 0
+    }
+
+    #[inline(always)]
+    const fn as_words(&self) -> &[u64; 10] {
+        // SAFETY: both types have the same size and alignment, and the struct has no padding.
+        unsafe { &*core::ptr::from_ref(self).cast() }
+    }
+}

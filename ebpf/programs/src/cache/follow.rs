@@ -1,0 +1,83 @@
+//! Does to a packet what the entry says that has just been found. The frame starts with its own Ethernet header.
+
+use aya_ebpf::programs::TcContext;
+use overlay_abi::DropReason;
+use overlay_abi::cache::{Decision, change, exit};
+
+use crate::maps;
+use crate::packet::context::{Change, End, PacketContext};
+use crate::packet::rewrite;
+use crate::packet::skb::{self, Outcome, Verdict};
+use crate::tunnel::encap::{self, Passage};
+use crate::tunnel::route_out;
+
+/// For a packet that an endpoint sends.
+#[inline(never)]
+pub fn send(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
+    let decision = decision(packet)?;
+    if decision.backend != 0 {
+        maps::count_packets(decision.backend.into(), skb::packets(ctx), skb::bytes(ctx));
+    }
+    leave(ctx, packet, decision).inspect_err(|reason| count_drop(decision, *reason))?;
+    Ok(Verdict::Redirect)
+}
+
+/// For a packet from a peer, which is always for an endpoint.
+#[inline(always)]
+pub fn deliver(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
+    let decision = decision(packet)?;
+    change_headers(ctx, packet, decision)?;
+    enter(ctx, packet, decision)
+}
+
+#[inline(always)]
+fn enter(ctx: &TcContext, packet: &PacketContext, decision: &Decision) -> Outcome {
+    // Behind removed headers, the frame still has the outer Ethernet header.
+    if decision.changes != 0 || packet.draft.key.offset != 0 {
+        packet.headers.write(ctx)?;
+    }
+    Ok(skb::redirect_to_endpoint(ctx, decision.target))
+}
+
+#[inline(always)]
+fn decision(packet: &PacketContext) -> Result<&'static Decision, DropReason> {
+    super::entry(packet.draft.index).map(|entry| &entry.decision).ok_or(DropReason::NoNode)
+}
+
+#[inline(always)]
+fn leave(ctx: &TcContext, packet: &mut PacketContext, decision: &Decision) -> Result<(), DropReason> {
+    change_headers(ctx, packet, decision)?;
+    match decision.exit {
+        exit::PEER => encap::send(ctx, packet, decision.target, &decision.vtep, Passage::Whole),
+        exit::OUTSIDE => route_out::send(ctx, packet),
+        _ => enter(ctx, packet, decision).map(drop),
+    }
+}
+
+#[inline(always)]
+fn change_headers(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    decision: &Decision,
+) -> Result<(), DropReason> {
+    packet.headers.set_link(&decision.link);
+    if decision.changes & change::DESTINATION != 0 {
+        let address = decision.destination.copy_by_words();
+        packet.change = Change { end: End::Destination, address, port: decision.destination_port };
+        rewrite::apply(ctx, packet)?;
+    }
+    if decision.changes & change::SOURCE != 0 {
+        let address = decision.source.copy_by_words();
+        packet.change = Change { end: End::Source, address, port: decision.source_port };
+        rewrite::apply(ctx, packet)?;
+    }
+    Ok(())
+}
+
+/// A packet for a virtual address also counts among the drops of its service.
+#[inline(always)]
+fn count_drop(decision: &Decision, reason: DropReason) {
+    if let Some(backend) = maps::backend(decision.backend.into()).filter(|_| decision.backend != 0) {
+        maps::count_service_drop(backend.service, reason);
+    }
+}
