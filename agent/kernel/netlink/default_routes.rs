@@ -5,18 +5,18 @@
 //! [`super::rules`].
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::AddressAttribute;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
 use overlay_api::model::{DefaultRoute, PortRange};
 use overlay_core::datapath::reconcile::links::VethSpec;
 use rtnetlink::RouteMessageBuilder;
 
-use super::rules::{Publisher, table_of};
+use super::rules::{Publisher, family_of, table_of};
 use super::{Netlink, is_errno, to_io_error};
 
 /// The metric of the default routes. It is high, so that other default routes are preferred. IPv6 routes have 1024 unless they
@@ -48,13 +48,6 @@ impl Netlink {
             let sources = spec.addresses.iter().map(IpNet::addr);
             let routed = self.route_sources(sources, index, *gateway).await;
             routed.with_context(|| format!("routing replies through {}", spec.ifname))?;
-        }
-        if spec.far_end.udp_ports.is_empty() { Ok(()) } else { self.route_udp_replies(spec, index).await }
-    }
-
-    /// The part of [`Netlink::route_replies`] that depends on the published ports.
-    pub(super) async fn route_udp_replies(&self, spec: &VethSpec, index: u32) -> Result<()> {
-        for gateway in &spec.gateways {
             let routed =
                 self.route_udp_ports(&spec.far_end.udp_ports, Publisher::Overlay, *gateway, index).await;
             routed.with_context(|| format!("routing UDP replies through {}", spec.ifname))?;
@@ -67,8 +60,7 @@ impl Netlink {
     async fn demote_runtime_routes(&self, ours: IpAddr, udp_ports: &[u16]) -> Result<()> {
         let udp_ports: BTreeSet<_> =
             udp_ports.iter().filter_map(|port| PortRange::new(*port, *port).ok()).collect();
-        let family = if ours.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-        for route in self.dump_routes(family, None)? {
+        for route in self.dump_routes(family_of(ours), None)? {
             let Some((index, gateway)) = next_hop_before_ours(&route) else { continue };
             if self.route_sources(self.addresses_of(index)?, index, gateway).await? {
                 self.route_udp_ports(&udp_ports, Publisher::Runtime, gateway, index).await?;
@@ -92,7 +84,11 @@ impl Netlink {
                 return Ok(false);
             }
         }
-        self.add_default_route(index, gateway, METRIC, Some(table_of(index))).await.map(|()| true)
+        match self.add_default_route(index, gateway, METRIC, Some(table_of(index))).await {
+            // Its repair adds the route.
+            Err(error) if error.downcast_ref().is_some_and(is_about_broken_interface) => Ok(true),
+            added => added.map(|()| true),
+        }
     }
 
     fn addresses_of(&self, index: u32) -> Result<Vec<IpAddr>> {
@@ -122,6 +118,12 @@ impl Netlink {
             _ => Ok(()),
         }
     }
+}
+
+/// Whether the kernel refuses a route because its interface is down or gone, or has lost its addresses or IPv6.
+fn is_about_broken_interface(error: &io::Error) -> bool {
+    let errnos = [libc::ENETDOWN, libc::ENODEV, libc::ENETUNREACH, libc::EHOSTUNREACH, libc::EACCES];
+    errnos.into_iter().any(|errno| is_errno(error, errno))
 }
 
 /// The interface and gateway of a route, if it is a default route that the kernel prefers to all of ours.

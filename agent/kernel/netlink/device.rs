@@ -66,6 +66,10 @@ impl Device {
         self.kind == Some(InfoKind::Veth)
     }
 
+    pub(crate) fn is_ethernet(&self) -> bool {
+        !self.loopback && self.mac.len() == libc::ETH_ALEN as usize
+    }
+
     pub(crate) fn is_bridge(&self) -> bool {
         self.kind == Some(InfoKind::Bridge)
     }

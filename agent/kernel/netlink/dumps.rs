@@ -3,7 +3,7 @@
 use std::io;
 
 use netlink_packet_route::address::AddressMessage;
-use netlink_packet_route::link::LinkMessage;
+use netlink_packet_route::link::{LinkAttribute, LinkMessage};
 use netlink_packet_route::neighbour::NeighbourMessage;
 use netlink_packet_route::route::{RouteAttribute, RouteMessage, RouteType};
 use netlink_packet_route::rule::RuleMessage;
@@ -14,6 +14,14 @@ use super::Netlink;
 impl Netlink {
     pub(super) fn dump_links(&self) -> io::Result<Vec<LinkMessage>> {
         let request = Message::GetLink(LinkMessage::default());
+        self.dump(request, |message| if let Message::NewLink(link) = message { Some(link) } else { None })
+    }
+
+    /// The ports of the bridge or bond with this index.
+    pub(super) fn dump_ports(&self, controller: u32) -> io::Result<Vec<LinkMessage>> {
+        let mut query = LinkMessage::default();
+        query.attributes.push(LinkAttribute::Controller(controller));
+        let request = Message::GetLink(query);
         self.dump(request, |message| if let Message::NewLink(link) = message { Some(link) } else { None })
     }
 

@@ -16,7 +16,7 @@ use netlink_sys::protocols::NETLINK_ROUTE;
 use super::device::Device;
 
 /// The length of a message's header.
-const HEADER: usize = 16;
+pub(super) const HEADER: usize = 16;
 /// The size of the buffer for one part. The kernel's parts have at most 32 KiB, unless one message is longer.
 const PART: usize = 1 << 16;
 /// How often a dump is tried.

@@ -18,6 +18,8 @@
 //! | `subnet_markers` | the routes that keep Docker's bridges off the networks' subnets |
 //! | `default_routes` | adds endpoints' default routes |
 //! | `rules` | routes their replies |
+//! | `rules_on_demand` | adds those rules only to a namespace that needs them |
+//! | `inside` | reports new interfaces and default routes in the endpoints' namespaces |
 //! | `path_mtu` | lets all their sockets use the MTUs that the kernel learns |
 //! | `multicast_routes` | routes their multicasts in internal networks |
 //! | `routes` | asks for routes, source addresses and local addresses |
@@ -25,8 +27,10 @@
 //! | `neighbours` | finds out whether a router answers, and which machines answer for an address |
 //! | `next_hops` | finds the default routers, and asks them and other neighbours for floating addresses |
 //! | `interfaces` | keeps the devices and addresses that were last read, and finds the underlay |
+//! | `cards` | finds the network cards below the underlay, and what they segment |
 //! | `monitor` | reports changes of devices and addresses |
 
+mod cards;
 mod default_routes;
 mod device;
 mod dumps;
@@ -35,6 +39,7 @@ mod far_end;
 mod floating;
 mod gateway;
 mod host_routes;
+mod inside;
 mod interfaces;
 mod monitor;
 mod multicast_routes;
@@ -44,6 +49,7 @@ mod overlaps;
 mod path_mtu;
 mod routes;
 mod rules;
+mod rules_on_demand;
 mod subnet_markers;
 #[cfg(test)]
 mod tests;
@@ -69,6 +75,7 @@ use rtnetlink::{Handle, LinkGetRequest, LinkUnspec};
 use super::netns;
 pub(super) use device::Device;
 use exchange::Exchange;
+pub use inside::InsideChange;
 pub use interfaces::{Interfaces, OverlayDevices};
 pub use monitor::NetlinkEvent;
 pub use neighbours::NeighbourEntry;

@@ -8,9 +8,11 @@ use netlink_packet_core::NetlinkPayload;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::MulticastGroup;
-use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tracing::{info, warn};
 
 use super::Netlink;
+use super::inside::{InsideChange, InsideWatch};
 
 const GROUPS: [MulticastGroup; 7] = [
     MulticastGroup::Link,
@@ -31,6 +33,8 @@ pub enum NetlinkEvent {
     Addresses,
     /// The routes to this subnet changed. `None` stands for any destination, as with a default route or a rule.
     Routes(Option<IpNet>),
+    /// An endpoint's namespace may need routing rules now.
+    Inside(InsideChange),
     /// Everything must be read again, because the kernel could not report all changes.
     Everything,
 }
@@ -48,6 +52,15 @@ impl Netlink {
             .context("cannot watch for changes of the network")?;
         let (sender, receiver) = mpsc::unbounded_channel();
         tokio::spawn(connection);
+        if InsideWatch::is_possible() {
+            let watch = InsideWatch::open().context("cannot watch for changes in the containers")?;
+            tokio::spawn(forward(watch, sender.clone()));
+        } else {
+            info!(
+                hint = "give the agent CAP_NET_BROADCAST",
+                "all containers get routing rules, which slow them down"
+            );
+        }
         tokio::spawn(async move {
             loop {
                 let message = tokio::select! {
@@ -65,6 +78,20 @@ impl Netlink {
             }
         });
         Ok(receiver)
+    }
+}
+
+async fn forward(watch: InsideWatch, sender: UnboundedSender<NetlinkEvent>) {
+    loop {
+        let change = tokio::select! {
+            change = watch.next() => change,
+            () = sender.closed() => return,
+        };
+        match change {
+            Ok(change) if sender.send(NetlinkEvent::Inside(change)).is_ok() => {}
+            Ok(_) => return,
+            Err(error) => return warn!(%error, "cannot watch for further interfaces of containers"),
+        }
     }
 }
 

@@ -86,15 +86,15 @@ impl Netlink {
 }
 
 /// A default route in any table.
-struct DefaultRoute {
-    family: AddressFamily,
-    table: u32,
-    interface: u32,
+pub(super) struct DefaultRoute {
+    pub(super) family: AddressFamily,
+    pub(super) table: u32,
+    pub(super) interface: u32,
     metric: u32,
 }
 
 impl DefaultRoute {
-    fn read(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<Self> {
+    pub(super) fn read(RouteMessage { header, attributes, .. }: &RouteMessage) -> Option<Self> {
         let mut route =
             Self { family: header.address_family, table: header.table.into(), interface: 0, metric: 0 };
         for attribute in attributes {

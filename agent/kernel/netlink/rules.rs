@@ -2,7 +2,8 @@
 //!
 //! Each interface with a gateway has a routing table with a default route. A pair of rules leads there: the first one uses the
 //! main table for destinations with a more specific route than the default route, and the second one that table for the rest.
-//! Kernels without policy routing (`CONFIG_IP_MULTIPLE_TABLES`) keep only the main table. [`super::path_mtu`] adds further rules.
+//! Kernels without policy routing (`CONFIG_IP_MULTIPLE_TABLES`) keep only the main table. [`super::path_mtu`] adds further rules, and
+//! [`super::rules_on_demand`] decides whether a namespace gets any.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -39,15 +40,35 @@ pub(super) const fn table_of(index: u32) -> u32 {
     FIRST_TABLE + index
 }
 
+pub(super) const fn family_of(address: IpAddr) -> AddressFamily {
+    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
+}
+
 impl Netlink {
+    /// Whether a rule leads to the table of the interface with this index.
+    pub(super) fn has_rules(&self, index: u32) -> bool {
+        let table = [RuleAttribute::Table(table_of(index))];
+        [AddressFamily::Inet, AddressFamily::Inet6].into_iter().any(|family| self.has_rule(family, &table))
+    }
+
+    fn has_rule(&self, family: AddressFamily, attributes: &[RuleAttribute]) -> bool {
+        // A kernel without policy routing has no rules.
+        let rules = self.dump_rules(family).unwrap_or_default();
+        rules.iter().any(|rule| attributes.iter().all(|attribute| rule.attributes.contains(attribute)))
+    }
+
     /// Routes packets from `source` by the table of an interface. Returns false if the kernel cannot do that.
     pub(super) async fn route_source(&self, source: IpAddr, index: u32) -> io::Result<bool> {
+        let last = to_table(from_source(source, SOURCE_DEFAULT), table_of(index));
+        if self.has_rule(family_of(source), &last.attributes) {
+            return Ok(true);
+        }
         // Those of an earlier endpoint with the same address stay when their interface is removed.
         for priority in [SOURCE_SPECIFIC, SOURCE_DEFAULT] {
             while self.handle.rule().del(from_source(source, priority)).execute().await.is_ok() {}
         }
         Ok(self.add_rule(specific(from_source(source, SOURCE_SPECIFIC))).await?
-            && self.add_rule(to_table(from_source(source, SOURCE_DEFAULT), table_of(index))).await?)
+            && self.add_rule(last).await?)
     }
 
     /// Routes packets from exactly these UDP ports by the table of an interface, if their socket is bound to no address.
@@ -73,8 +94,7 @@ impl Netlink {
             rule.attributes.push(ports.clone());
             self.add_rule(rule).await?;
         }
-        let family = if gateway.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-        let rules = self.dump_rules(family).unwrap_or_default();
+        let rules = self.dump_rules(family_of(gateway)).unwrap_or_default();
         for rule in rules {
             let has = |attribute: &RuleAttribute| rule.attributes.contains(attribute);
             if has(&priority) && has(&RuleAttribute::Table(table)) && !wanted.iter().any(has) {

@@ -206,6 +206,66 @@ fn answers_leave_by_the_network_of_their_source_address() {
     });
 }
 
+#[test]
+fn a_namespace_gets_rules_only_with_a_change_that_could_misroute_replies_and_that_change_is_reported() {
+    const VPN: &str = "tuntap add vpn0 mode tun; link set vpn0 up";
+    in_own_netns(async || {
+        let (netlink, mut events) = (Netlink::open().unwrap(), Netlink::monitor(|| ()).unwrap());
+        let cases = [
+            (format!("{VPN}; route add 0.0.0.0/1 dev vpn0"), false),
+            (format!("{VPN}; route add default dev vpn0 table 51820"), false),
+            ("route add default via 10.1.0.200".to_owned(), false),
+            (format!("{VPN}; route add default dev vpn0"), true),
+            (format!("{VPN}; -6 route add default dev vpn0 metric 1"), true),
+            ("link add eth0 type veth peer name other".to_owned(), true),
+            ("route delete default".to_owned(), true),
+        ];
+        for (number, (change, needs_rules)) in (1..).zip(cases) {
+            let netns = Netns::new();
+            let mut spec = veth_spec(&netns, number);
+            spec.far_end.udp_ports.insert("53".parse().unwrap());
+            let rules = async || netns.ip("-4 rule").await + &netns.ip("-6 rule").await;
+            let before = rules().await;
+            for action in [LinkAction::CreateVeth, LinkAction::UpdateRoutes, LinkAction::RepairVeth] {
+                netlink.apply(&action(spec.clone())).await.unwrap();
+            }
+            assert_eq!(rules().await, before);
+
+            let interfaces = netlink.interfaces().await.unwrap();
+            for line in change.split(';') {
+                netns.ip(line).await;
+            }
+            let is_reported = |event| matches!(event, NetlinkEvent::Inside(it) if interfaces.concerned_by(it).any(|name| name == spec.host_ifname));
+            while needs_rules && !is_reported(events.recv().await.unwrap()) {}
+            netlink.apply(&LinkAction::UpdateRules(spec.clone())).await.unwrap();
+            assert_eq!(rules().await != before, needs_rules, "{change}");
+            for get in
+                [format!("192.0.2.1 from 10.1.0.{number}"), "2001:db8::1 ipproto udp sport 53".to_owned()]
+            {
+                let found = netns.ip(&format!("route get {get}")).await;
+                assert!(found.contains("dev eth1"), "{change}: {found}");
+            }
+        }
+    });
+}
+
+/// A sandbox such as Kata takes the addresses away, and adds an interface of its own.
+#[test]
+fn rules_for_an_interface_that_is_down_or_without_addresses_do_not_fail() {
+    in_own_netns(async || {
+        let netlink = Netlink::open().unwrap();
+        for (number, change) in
+            (1..).zip(["link set eth1 down", "address flush dev eth1", "link delete eth1"])
+        {
+            let netns = Netns::new();
+            netlink.apply(&LinkAction::CreateVeth(veth_spec(&netns, number))).await.unwrap();
+            netns.ip(change).await;
+            netns.ip("link add other up type bridge").await;
+            netlink.apply(&LinkAction::UpdateRules(veth_spec(&netns, number))).await.expect(change);
+        }
+    });
+}
+
 /// The kernel stores a path's MTU at the route that it finds for the source address, and a socket without one takes the main table.
 #[test]
 fn the_interface_with_the_default_route_takes_it_from_the_main_table_for_all_its_packets() {
@@ -236,6 +296,7 @@ fn the_interface_with_the_default_route_takes_it_from_the_main_table_for_all_its
         for spec in [&first, &second] {
             netlink.apply(&LinkAction::CreateVeth(spec.clone())).await.unwrap();
         }
+        netlink.apply(&LinkAction::UpdateRules(first)).await.unwrap();
         expect(&of_first, "eth1", true).await;
         expect(&of_second, "eth2", false).await;
 

@@ -70,7 +70,7 @@ impl Netlink {
         if spec.default_route != DefaultRoute::ByRuntime {
             inside.add_default_routes(spec, far.index).await?;
         }
-        inside.add_further_routes(spec, far.index).await?;
+        inside.add_further_routes(spec, &far).await?;
         inside.wait_operational(spec, &far.name).await
     }
 
@@ -90,7 +90,7 @@ impl Netlink {
         }
         inside.add_addresses(spec, &far).await?;
         inside.add_default_routes(spec, far.index).await?;
-        inside.add_further_routes(spec, far.index).await
+        inside.add_further_routes(spec, &far).await
     }
 
     /// Sets a far end up, and gives it its MAC address, its addresses and its routes again.
@@ -116,41 +116,25 @@ impl Netlink {
         inside.wait_operational(spec, &far.name).await
     }
 
-    /// Adds the routes and rules of a far end with this index, but those of the main table.
-    async fn add_further_routes(&self, spec: &VethSpec, index: u32) -> Result<()> {
-        self.route_replies(spec, index).await?;
+    /// Adds the routes and rules of a far end, but those of the main table.
+    async fn add_further_routes(&self, spec: &VethSpec, far: &Device) -> Result<()> {
         if spec.netns.is_host() {
-            self.add_exposed_routes(&spec.addresses, index).await?;
+            self.add_exposed_routes(&spec.addresses, far.index).await?;
         }
         if spec.far_end.routes_multicast {
-            self.add_multicast_routes(index).await.context(MULTICAST_STEP)?;
+            self.add_multicast_routes(far.index).await.context(MULTICAST_STEP)?;
         }
-        self.update_shortcuts_for(spec).await
+        self.add_rules(spec, far).await
     }
 
     pub(super) async fn update_routes(&self, spec: &VethSpec) -> Result<()> {
         let (inside, _, far) = self.both_ends(spec).await?;
-        inside.route_udp_replies(spec, far.index).await?;
         if spec.far_end.routes_multicast {
             inside.add_multicast_routes(far.index).await.context(MULTICAST_STEP)?;
         } else {
             inside.remove_multicast_routes(far.index).await.context(MULTICAST_STEP)?;
         }
-        inside.update_shortcuts_for(spec).await
-    }
-
-    pub(super) async fn update_rules(spec: &VethSpec) -> Result<()> {
-        // A container that ends loses its interfaces one after the other, and its namespace may be gone before the last one.
-        let Ok(inside) = Self::open_in(&spec.netns).await else { return Ok(()) };
-        inside.update_shortcuts_for(spec).await
-    }
-
-    /// An interface without a gateway has no rules, and its namespace may be the host's.
-    async fn update_shortcuts_for(&self, spec: &VethSpec) -> Result<()> {
-        if spec.gateways.is_empty() {
-            return Ok(());
-        }
-        self.update_shortcuts().await.context("adding the routing rules for the MTUs of paths")
+        inside.adapt_rules(spec, &far).await
     }
 
     /// Returns a client in the endpoint's namespace, the host's end, and the far end.
@@ -205,7 +189,7 @@ impl Netlink {
             .await
             .with_context(|| format!("bringing {} up", spec.ifname))?;
         inside.add_default_routes(spec, far.index).await?;
-        inside.add_further_routes(spec, far.index).await?;
+        inside.add_further_routes(spec, &far).await?;
         self.set(LinkUnspec::new_with_index(host.index).mtu(u32::from(spec.mtu)).up().build())
             .await
             .context("bringing the host's end up")?;

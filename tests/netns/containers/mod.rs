@@ -11,3 +11,4 @@ pub(crate) mod names_outside;
 pub(crate) mod names_without_agent;
 pub(crate) mod namespaces;
 pub(crate) mod podman;
+mod second_interface;

@@ -8,7 +8,7 @@ use overlay_api::Exposure;
 use overlay_harness::client::ExpectedSource;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::socket::retry_on_eintr;
-use overlay_harness::{EchoServer, ExternalNetwork, Lab, Netns, Topology, World, eventually};
+use overlay_harness::{EchoServer, ExternalNetwork, Lab, LabEndpoint, Netns, Topology, World, eventually};
 
 use crate::services::mesh::{attach_backend, create_service};
 use crate::steps::{DATAGRAM_SIZES, NARROW_MTU, SUBNETS, TIMEOUT, carries_large_packets, create_network};
@@ -32,8 +32,11 @@ fn containers_and_hosts_learn_the_mtu_of_a_narrow_path() {
         n1.attach(&double.netns, "green", "double", &["--ifname", "eth1"])?;
         partner.iter().try_for_each(|target| unbound_socket_reaches(&double.netns, *target))?;
 
-        // The container has its rules as 0.2.0 has made them.
-        let old = lab.attach(n2, "blue", "old", &[])?;
+        // The container has its rules as 0.2.0 has made them, also for a single interface.
+        let netns = lab.namespace("old")?;
+        netns.ip("link add other up type bridge")?;
+        let old = LabEndpoint { row: n2.attach(&netns, "blue", "old", &[])?, netns };
+        old.netns.ip("link delete other")?;
         n2.stop()?;
         for family in ["-4", "-6"] {
             old.netns.ip(&format!("{family} rule delete suppress_ifgroup default"))?;

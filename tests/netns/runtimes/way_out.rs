@@ -1,6 +1,6 @@
 //! A network of the cluster is the way out of Docker's containers, as a bridge would be.
 
-use std::net::{Ipv6Addr, UdpSocket};
+use std::net::{Ipv6Addr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -46,6 +46,22 @@ fn containers_answer_and_connect_through_the_cluster_network() {
         ensure!(n2.run("docker exec web9001 ls /sys/class/net")? == "lo\novl0\n");
         let stats = n2.run("docker stats --no-stream --format '{{.NetIO}}' web9001")?;
         ensure!(!stats.split_whitespace().any(|amount| amount == "0B"), "{stats}");
+
+        // Docker gives the default route to the bridge, whose name comes first.
+        ensure!(
+            !n2.run("docker exec web9001 ip rule")?.contains("from 10.7."),
+            "one interface needs no rules"
+        );
+        eventually("the standby knows the container", TIMEOUT, || {
+            n2.run("journalctl -u overlayd | grep 'a standby for DNS has the names'")
+        })?;
+        n2.run("systemctl stop overlayd; docker network connect a_bridge web9001")?;
+        eventually("replies keep their way without the agent", TIMEOUT, || {
+            n2.run("docker exec web9001 ip route get 198.51.100.1 | grep 'via 172.30.0.1'")?;
+            external.client().run(|| {
+                Ok(TcpStream::connect_timeout(&format!("{}:9001", n1.address()).parse()?, TIMEOUT / 5)?)
+            })
+        })?;
 
         n2.run("systemctl restart overlayd; docker restart --time 0 web9002")?;
         let route = n2.run("docker exec web9002 ip route get 198.51.100.1")?;

@@ -81,9 +81,10 @@ impl Reconciler {
     }
 }
 
-/// Whether a step that nothing new calls for undoes somebody's change. A container runtime may change what it is handed.
+/// Whether a step that nothing new calls for undoes somebody's change. A container runtime may change what it is handed, and
+/// may add interfaces.
 fn is_repair(action: &LinkAction, desired: &DesiredLinks) -> bool {
     let is_handed_over =
         desired.veths.get(action.device()).is_some_and(|it| it.far_end.handover_ifname.is_some());
-    !is_handed_over && !matches!(action, LinkAction::Delete(_))
+    !is_handed_over && !matches!(action, LinkAction::Delete(_) | LinkAction::UpdateRules(_))
 }

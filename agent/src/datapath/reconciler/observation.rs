@@ -28,17 +28,33 @@ impl Reconciler {
                 NetlinkEvent::Routes(Some(subnet)) => vteps.iter().any(|vtep| subnet.contains(vtep)),
                 // The kernel does not report the IPv4 routes that go with a device.
                 NetlinkEvent::Device(index) => to_nodes.devices.contains_key(index),
-                NetlinkEvent::Addresses => false,
+                NetlinkEvent::Addresses | NetlinkEvent::Inside(_) => false,
                 NetlinkEvent::Routes(None) | NetlinkEvent::Everything => true,
             })
         });
+        let may_need_rules = self.forget_rules(events);
         let Some(interfaces) = &mut self.interfaces else { return true };
         let differs = self.netlink.update(interfaces, events).await.unwrap_or_else(|error| {
             warn!(error = format!("{error:#}"), "cannot read the changed devices");
             self.interfaces = None;
             true
         });
-        differs || outdated.is_some()
+        differs || outdated.is_some() || may_need_rules
+    }
+
+    /// Makes the next pass look at the routing rules in the namespaces that have changed. Returns whether there are any.
+    fn forget_rules(&mut self, events: &BTreeSet<NetlinkEvent>) -> bool {
+        let mut has_forgotten = false;
+        for event in events {
+            let NetlinkEvent::Inside(change) = *event else { continue };
+            let names = self.interfaces.as_ref().map(|it| BTreeSet::from_iter(it.concerned_by(change)));
+            for (name, far_end) in &mut self.far_ends {
+                if names.as_ref().is_none_or(|names| names.contains(name.as_str())) {
+                    has_forgotten |= far_end.forget_rules();
+                }
+            }
+        }
+        has_forgotten
     }
 
     /// Finds the device that has `address`, and the others that lead to these VTEPs. Other nodes know the address as

@@ -133,6 +133,12 @@ pub struct FarEnd {
 }
 
 impl FarEnd {
+    /// Makes the next plan adapt the routing rules of an interface with a gateway, because others have changed its namespace.
+    /// Returns whether that is news.
+    pub const fn forget_rules(&mut self) -> bool {
+        std::mem::replace(&mut self.ways_out, 0) != 0
+    }
+
     /// Whether both need the same routes.
     pub(super) fn has_routes_of(&self, other: &Self) -> bool {
         self.udp_ports == other.udp_ports && self.routes_multicast == other.routes_multicast
@@ -156,7 +162,8 @@ pub enum LinkAction {
     CompleteVeth(VethSpec),
     /// Routes packets from [`FarEnd::udp_ports`] through the endpoint's interface, and follows [`FarEnd::routes_multicast`].
     UpdateRoutes(VethSpec),
-    /// Adapts the routing rules in the endpoint's namespace to its default routes, after a change of [`FarEnd::ways_out`].
+    /// Adapts the routing rules in the endpoint's namespace to its interfaces and default routes, after a change of
+    /// [`FarEnd::ways_out`].
     UpdateRules(VethSpec),
     /// Puts back what the kernel has removed while the endpoint's interface was down.
     RepairVeth(VethSpec),
@@ -258,6 +265,14 @@ impl Underlay {
     /// The VPN that leads to a VTEP, if one does.
     pub fn vpn_to(&self, vtep: IpAddr) -> Option<&Vpn> {
         self.vpns.iter().find(|vpn| vpn.vteps.contains(&vtep))
+    }
+
+    /// The indexes of the Ethernet devices that get VXLAN packets to send. Below encryption, a device gets only finished packets.
+    pub fn devices_with_vxlan(&self) -> Vec<u32> {
+        if self.ipsec || self.tunnel != TunnelStage::Off || self.is_vpn() {
+            return Vec::new();
+        }
+        [self.ifindex].into_iter().chain(self.others.iter().map(|other| other.ifindex)).collect()
     }
 
     /// The largest frame that endpoints should send. Encryption takes none above the usual size, and the kernel would cut a larger

@@ -10,11 +10,13 @@
 //! | `keeper` | the agent's side: it keeps one standby informed, and starts one if nobody else does |
 //! | `earlier_agent` | takes the device and the names from an agent of version 0.1.0, which knows no standby |
 //! | `process` | the standby's side |
+//! | `replies` | adds the routing rules of a container that gets a second interface while the agent is away |
 
 mod earlier_agent;
 mod keeper;
 mod link;
 mod process;
+mod replies;
 
 pub use self::keeper::Port;
 pub(super) use self::keeper::{Keeper, News};

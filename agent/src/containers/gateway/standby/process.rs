@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
-use super::earlier_agent;
 use super::link::{self, Hello, ToAgent, ToStandby};
+use super::{earlier_agent, replies};
 use crate::containers::gateway::resolver::{Resolver, Settings, Source};
 use crate::containers::gateway::server::{MAX_FRAME, Server};
 
@@ -171,11 +171,17 @@ impl Standby {
             let config = self.config.clone();
             let device = self.server.as_ref().map(|server| Arc::clone(&server.tap));
             let hello = Hello::of_this_process(self.is_spawned);
-            let (socket, tap, settings) =
-                match self.serve_alone(connect(&config, device.as_ref(), &hello)).await {
-                    Ok(welcome) => welcome,
-                    Err(release) => return release,
-                };
+            let veths = self.names.borrow().as_ref().map(|names| replies::veths(&config, names));
+            let welcome = async {
+                tokio::select! {
+                    welcome = connect(&config, device.as_ref(), &hello) => welcome,
+                    never = replies::keep_routed(veths.unwrap_or_default()) => match never {},
+                }
+            };
+            let (socket, tap, settings) = match self.serve_alone(welcome).await {
+                Ok(welcome) => welcome,
+                Err(release) => return release,
+            };
             drop(device);
             info!("standing by for the agent");
             match self.serve_beside(socket, tap, settings).await {
