@@ -80,7 +80,7 @@ fn routes(
         .route(LIST_FLOWS, flows::list)
         .wrap(adapt)
         .route(FLUSH_FLOWS, flows::flush)
-        .route(STATUS, status::status)
+        .route(STATUS, status::report)
         .route(DOCTOR, doctor::examine)
         .route(INIT_CLUSTER, membership::init)
         .route(JOIN_CLUSTER, membership::join)

@@ -13,7 +13,61 @@ use crate::{EncryptionState, Finding, TunnelStatus};
 
 routes! {
     /// Returns the state of this node.
-    STATUS: GET "/v1/status", gives Json<Status>;
+    STATUS: GET "/v1/status", gives Json<Status, StatusReport>;
+}
+
+/// The status of the node that responds, and of its network cards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct StatusReport {
+    /// The status of the node.
+    #[serde(flatten)]
+    pub status: Status,
+    /// The network cards that send VXLAN packets to other nodes. There are none if a tunnel or a VPN carries these packets, or if
+    /// the cards are not known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cards: Vec<CardStatus>,
+}
+
+impl From<Status> for StatusReport {
+    fn from(status: Status) -> Self {
+        Self { status, cards: Vec::new() }
+    }
+}
+
+/// Which large frames a network card cuts into packets by itself. The CPU cuts all others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct CardStatus {
+    /// The card's name.
+    pub device: String,
+    /// Frames of TCP: `tx-tcp-segmentation` in `ethtool -k`.
+    pub tcp_segmentation: Offload,
+    /// Frames of TCP in VXLAN: `tx-udp_tnl-segmentation`.
+    pub tunnel_segmentation: Offload,
+}
+
+impl CardStatus {
+    /// Describes a card.
+    pub const fn new(device: String, tcp_segmentation: Offload, tunnel_segmentation: Offload) -> Self {
+        Self { device, tcp_segmentation, tunnel_segmentation }
+    }
+}
+
+/// Whether a network card does some work in place of the CPU.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Offload {
+    /// It does.
+    On,
+    /// It could, but the feature is turned off.
+    Off,
+    /// It cannot, or a device on top of it, such as a VLAN, does not pass the work on.
+    Unavailable,
+    /// The kernel does not tell.
+    #[serde(other)]
+    Unknown,
 }
 
 /// The status of the node that responds.

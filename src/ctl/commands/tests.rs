@@ -35,7 +35,7 @@ const NO_TRUNC: ListArgs = ListArgs { no_trunc: true, ..TABLE };
 const QUIET_NO_TRUNC: ListArgs = ListArgs { no_trunc: true, ..QUIET };
 
 fn status(status: &Status) -> String {
-    super::status::text::status(status, &Default::default())
+    super::status::text::status(&status.clone().into(), &Default::default())
 }
 
 fn node_rows() -> Vec<NodeRow> {

@@ -1,6 +1,7 @@
 //! Packets between endpoints, on the underlays and behind the firewalls that hosts have.
 
 pub(crate) mod big_tcp;
+mod cards;
 pub(crate) mod connectivity;
 pub(crate) mod data_port_guard;
 pub(crate) mod egress;

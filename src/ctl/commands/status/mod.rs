@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use overlay_api::{Status, routes};
+use overlay_api::{StatusReport, routes};
 
 use super::cluster::options;
 use crate::client::Client;
@@ -50,29 +50,29 @@ pub(crate) fn run(
     out: &mut dyn Write,
     progress: &mut dyn Write,
 ) -> Result<(), Error> {
-    let status = if args.wait {
+    let report = if args.wait {
         wait(client, args.timeout, progress)?
     } else {
-        client.watchful().call(routes::STATUS.request())?
+        client.watchful().call(routes::STATUS.request().in_full())?
     };
     let text = match args.format {
-        StatusFormat::Text => text::status(&status, &options::changed(client, &status)?),
-        StatusFormat::Json => json(&status)?,
+        StatusFormat::Text => text::status(&report, &options::changed(client, &report.status)?),
+        StatusFormat::Json => json(&report)?,
     };
     Ok(out.write_all(text.as_bytes())?)
 }
 
 /// Waits until the node is ready, and prints what the node waits for whenever that changes. If the agent does not
 /// respond yet, this waits for it, too.
-fn wait(client: &Client, timeout: Duration, progress: &mut dyn Write) -> Result<Status, Error> {
+fn wait(client: &Client, timeout: Duration, progress: &mut dyn Write) -> Result<StatusReport, Error> {
     let start = Instant::now();
     let mut reported = Vec::new();
     loop {
         let left = timeout.saturating_sub(start.elapsed()).max(MIN_REQUEST_TIMEOUT);
-        let missing = match client.with_timeout(left).call(routes::STATUS.request()) {
-            Ok(status) if status.ready => return Ok(status),
-            Ok(status) if status.waiting_for.is_empty() => vec!["the node to be ready".to_owned()],
-            Ok(status) => status.waiting_for,
+        let missing = match client.with_timeout(left).call(routes::STATUS.request().in_full()) {
+            Ok(report) if report.status.ready => return Ok(report),
+            Ok(report) if report.status.waiting_for.is_empty() => vec!["the node to be ready".to_owned()],
+            Ok(report) => report.status.waiting_for,
             Err(error) if error.is_transient() => vec![format!("overlayd to respond ({error})")],
             Err(error) => return Err(error),
         };

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use overlay_api::model::{ClusterOption, ClusterOptions, Seconds};
 use overlay_api::{
-    DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, RoleStatus, Status,
-    UnreachablePair,
+    CardStatus, DataPortStatus, DockerStatus, DropCount, EncryptionState, Majority, ManagerStatus, Offload,
+    RoleStatus, Status, StatusReport, UnreachablePair,
 };
 use overlay_core::diagnosis::doctor::findings_in;
 
@@ -17,8 +17,8 @@ use crate::output::table;
 const MAX_PAIRS: usize = 10;
 
 /// `status`.
-pub(crate) fn status(status: &Status, options: &ClusterOptions) -> String {
-    let mut text: String = facts(status, options)
+pub(crate) fn status(StatusReport { status, cards, .. }: &StatusReport, options: &ClusterOptions) -> String {
+    let mut text: String = facts(status, cards, options)
         .into_iter()
         .map(|(what, value)| format!("{:<11}{value}\n", format!("{what}:")))
         .collect();
@@ -45,7 +45,7 @@ fn counts(title: &str, counts: &BTreeMap<String, DropCount>) -> String {
     format!("\n{title}:\n{}", table(["PACKETS", "REASON", "MEANING"], rows))
 }
 
-fn facts(status: &Status, options: &ClusterOptions) -> Vec<(&'static str, String)> {
+fn facts(status: &Status, cards: &[CardStatus], options: &ClusterOptions) -> Vec<(&'static str, String)> {
     let node = match status.node {
         Some(id) => format!("{} ({id})", status.hostname),
         None => format!(
@@ -87,7 +87,7 @@ fn facts(status: &Status, options: &ClusterOptions) -> Vec<(&'static str, String
             "Endpoints",
             format!("{} on this node, {} in total", status.endpoints_local, status.endpoints_total),
         ),
-        ("Underlay", underlay),
+        ("Underlay", underlay + &String::from_iter(cards.iter().filter_map(slow_card))),
         ("Data port", data_port(status) + &unreached(&status.data_port.unreached)),
         ("Traffic", encryption::traffic(status)),
         ("Mesh", mesh),
@@ -102,6 +102,24 @@ fn facts(status: &Status, options: &ClusterOptions) -> Vec<(&'static str, String
         ("Drops", count(status.drops.values().map(|drop| drop.packets).sum())),
     ]);
     facts
+}
+
+/// The note on a card that makes containers' streams slower than the host's. A card that segments nothing is as slow for both.
+fn slow_card(
+    CardStatus { device, tcp_segmentation, tunnel_segmentation, .. }: &CardStatus,
+) -> Option<String> {
+    let cure = match (tcp_segmentation, tunnel_segmentation) {
+        (Offload::On, Offload::Off) => {
+            format!("; `ethtool -K {device} tx-udp_tnl-segmentation on` changes that")
+        }
+        (Offload::On, Offload::Unavailable) => String::new(),
+        _ => return None,
+    };
+    Some(format!(
+        "\n{:11}{device} segments TCP but not VXLAN, so containers' streams to other nodes cost more CPU than the \
+         host's{cure}",
+        ""
+    ))
 }
 
 fn majority(manager: &ManagerStatus) -> String {

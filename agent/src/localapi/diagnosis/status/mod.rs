@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use overlay_api::model::NodeId;
 use overlay_api::{
     ApiError, DataPortStatus, DropCount, EvictedFlows, GossipStatus, Majority, ManagerStatus, MeshStatus,
-    RoleStatus, Status, UnderlayStatus,
+    RoleStatus, Status, StatusReport, UnderlayStatus,
 };
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::flows::FlowUser;
@@ -16,7 +16,9 @@ use overlay_core::diagnosis::doctor::{AgentObservation, FactsProgress, Progress}
 use overlayd_cluster::follower::{self, ManagerLink};
 use overlayd_cluster::gossip::Counters;
 use overlayd_cluster::version;
+use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{clock, firewall};
+use tracing::debug;
 
 use super::flows;
 use crate::diagnosis::TOO_MANY_CONNECTIONS;
@@ -28,6 +30,17 @@ use crate::localapi::cluster::{encryption, first_join};
 use crate::node::attachments::Endpoints;
 use crate::node::member::description::hostname;
 use crate::node::state::{LocalState, MemberHandle};
+
+pub(crate) async fn report(context: Context) -> Result<StatusReport, ApiError> {
+    let mut report = StatusReport::from(status(context.clone()).await?);
+    if let Some(underlay) = &context.state().local.underlay {
+        match async { Netlink::open()?.cards(underlay.devices_with_vxlan()).await }.await {
+            Ok(cards) => report.cards = cards,
+            Err(error) => debug!("cannot read the network cards: {error:#}"),
+        }
+    }
+    Ok(report)
+}
 
 pub(crate) async fn status(context: Context) -> Result<Status, ApiError> {
     context.ask(Request::Refresh).await?;
