@@ -37,6 +37,7 @@ use crate::localapi::LocalApi;
 use crate::node::attachments::Attachments;
 use crate::node::member::Member;
 use crate::policies::recorder::{self, Ledger, Recorder};
+use crate::spares;
 
 /// The capacity of the event loop's request queue.
 const REQUEST_QUEUE_SIZE: usize = 64;
@@ -114,7 +115,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let attachments = Attachments::load(store.clone(), |attachment| {
         veths.contains_key(&attachment.host_ifname(&config.veth_prefix))
     })?;
-    let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port)?;
+    let monitor = Monitor::start(data_path.echo_client()?, mark, config.data_port);
     let probes = data_path.echo_client()?;
     let recorder = Recorder::new(
         ledger.clone(),
@@ -154,8 +155,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         mark,
     );
     tokio::spawn(examiner.run(questions));
-    tokio::spawn(Arc::clone(&connections).follow(state.clone(), requests.clone()));
-    tokio::spawn(flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()));
+    // Both run at each full second. Two tasks would wake two threads.
+    tokio::spawn(futures_util::future::join(
+        Arc::clone(&connections).follow(state.clone(), requests.clone()),
+        flow_growth::watch(observer, *flow_table_sizes.end(), config.idle, requests.clone()),
+    ));
     tokio::spawn(crate::policies::quarantine::keep_reviewing(state.clone()));
     encryption::start(&config, &store, state.clone());
     events::start(&packet_events, state.clone());
@@ -173,6 +177,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let recorder = tokio::spawn(recorder.run(state.clone(), stop_requested()));
     let gateway = tokio::spawn(gateway.run(events.group_reports(), stop_requested()));
     tokio::spawn(attached::follow(requests.clone(), state.clone()));
+    tokio::spawn(spares::Keeper::new(&config, state.clone(), requests.clone()).run());
     catalog::start(&config, state.clone());
     if let Some(listener) = health_checks {
         tokio::spawn(health_check::serve(listener, state.clone()));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_api::model::NodeId;
+use overlayd_kernel::process::alarm::Alarm;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{self, JoinSet};
@@ -110,6 +111,7 @@ impl Driver {
         }
         // One byte more than the limit, so that the node can tell a datagram that is too long.
         let mut buffer = vec![0; MAX_DATAGRAM + 1];
+        let mut alarm = Alarm::default();
         let (mut peers_open, mut keys_open) = (true, true);
         loop {
             let wake = self.node.next_wake().map(|at| self.started + at);
@@ -152,7 +154,7 @@ impl Driver {
                     Some(input) => input,
                     None => continue,
                 },
-                () = sleep_until(wake) => Input::Wake,
+                () = sleep_until(&mut alarm, wake) => Input::Wake,
             };
             self.handle(input).await;
         }
@@ -226,9 +228,11 @@ async fn initiate(credentials: &Credentials, peer: &GossipPeer, handle: &NodeHan
     Ok(())
 }
 
-async fn sleep_until(at: Option<Instant>) {
+async fn sleep_until(alarm: &mut Alarm, at: Option<Instant>) {
     match at {
-        Some(at) => tokio::time::sleep_until(at).await,
+        // Tests pause the clock of tokio, and the kernel's goes on.
+        Some(at) if cfg!(test) => tokio::time::sleep_until(at).await,
+        Some(at) => alarm.sleep(at.saturating_duration_since(Instant::now())).await,
         None => std::future::pending().await,
     }
 }

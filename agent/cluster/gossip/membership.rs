@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroUsize};
+use std::ops::Deref;
 use std::time::Duration;
 
 use foca::{AccumulatingRuntime, Foca, Message, NoCustomBroadcast, PostcardCodec};
@@ -37,6 +38,8 @@ pub(super) struct Membership {
     pub(super) pending: AccumulatingRuntime<MemberIdentity>,
     /// The timer for spreading updates and its interval, while there is no update to spread.
     parked: Option<(Duration, foca::Timer<MemberIdentity>)>,
+    /// The member and the number of the latest probe, until it is answered.
+    open_probe: Option<(MemberIdentity, foca::ProbeNumber)>,
 }
 
 impl Membership {
@@ -47,6 +50,7 @@ impl Membership {
             hearsay,
             pending: AccumulatingRuntime::new(),
             parked: None,
+            open_probe: None,
         }
     }
 
@@ -97,7 +101,25 @@ impl Membership {
             believed.extend(kept.to_be_bytes().into_iter().chain(updates));
         }
         drop(is_believed);
-        self.foca.handle_data(&believed, &mut self.pending).map_err(|error| anyhow::anyhow!("{error}"))
+        self.foca.handle_data(&believed, &mut self.pending).map_err(|error| anyhow::anyhow!("{error}"))?;
+        self.open_probe
+            .take_if(|(member, number)| header.src == *member && header.message == Message::Ack(*number));
+        Ok(())
+    }
+
+    /// The next packet to send, and its receiver.
+    pub(super) fn next_packet(&mut self) -> Option<(MemberIdentity, impl Deref<Target = [u8]> + use<>)> {
+        let (to, packet) = self.pending.to_send()?;
+        let header = postcard::take_from_bytes::<foca::Header<MemberIdentity>>(&packet);
+        if let Ok((foca::Header { message: Message::Ping(number), .. }, _)) = header {
+            self.open_probe = Some((to.clone(), number));
+        }
+        Some((to, packet))
+    }
+
+    /// Whether the node must wake for a timer. After the answer to a probe, no other member is asked to repeat it.
+    pub(super) fn has_work(&self, timer: &foca::Timer<MemberIdentity>) -> bool {
+        self.open_probe.is_some() || !matches!(timer, foca::Timer::SendIndirectProbe { .. })
     }
 
     fn filter(&self) -> impl FnMut(&MemberIdentity) -> bool {

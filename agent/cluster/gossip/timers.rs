@@ -20,9 +20,9 @@ impl<T> Timers<T> {
         self.next_number += 1;
     }
 
-    /// When the next timer is due.
-    pub(super) fn next(&self) -> Option<Duration> {
-        self.due.first_key_value().map(|((at, _), _)| *at)
+    /// When the next timer is due that has work. The others fire together with it.
+    pub(super) fn next(&self, has_work: impl Fn(&T) -> bool) -> Option<Duration> {
+        self.due.iter().find(|(_, timer)| has_work(timer)).map(|((at, _), _)| *at)
     }
 
     /// Removes and returns the next timer if it is due at the time `now`.

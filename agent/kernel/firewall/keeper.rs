@@ -11,6 +11,7 @@ use overlay_core::datapath::firewall::TunnelInput;
 use tokio::sync::watch;
 use tracing::warn;
 
+use super::netconf::Netconf;
 use super::nfnetlink::Generation;
 use super::own_table::OwnTable;
 use super::source_ports::{SourcePortTable, SourcePorts};
@@ -67,6 +68,9 @@ struct Keeper {
     /// The tunnel's device, as long as there may be rules for it.
     tunnel_device: Option<String>,
     generation: Generation,
+    netconf: Netconf,
+    /// Whether the settings were lost when they were last read.
+    lacks_settings: bool,
     reports: watch::Sender<Report>,
     /// What the latest attempt was about, unless it has to be repeated.
     done: Option<(Wanted, Version)>,
@@ -85,6 +89,8 @@ pub(super) fn start() -> io::Result<(mpsc::Sender<Request>, watch::Receiver<Repo
         source_ports: SourcePortTable::default(),
         tunnel_device: None,
         generation: Generation::default(),
+        netconf: Netconf::default(),
+        lacks_settings: false,
         reports,
         done: None,
         seen: Version { nftables: None, legacy: 0 },
@@ -144,10 +150,11 @@ impl Keeper {
         } else {
             self.seen.nftables = self.generation.read();
         }
+        if self.netconf.has_news() || is_resync || self.lacks_settings {
+            self.lacks_settings = request.wanted.egress.is_some() && self.own_table.has_lost_settings();
+        }
         let Some((wanted, version)) = &self.done else { return is_resync };
-        let has_changed = *wanted != request.wanted
-            || *version != self.seen
-            || wanted.egress.is_some() && self.own_table.has_lost_settings(is_resync);
+        let has_changed = *wanted != request.wanted || *version != self.seen || self.lacks_settings;
         if is_resync {
             has_changed || version.nftables.is_none()
         } else {

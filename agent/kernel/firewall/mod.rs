@@ -19,6 +19,7 @@
 //! | `firewalld` | puts a device into a zone |
 //! | `nft` | runs the program `nft` |
 //! | `nfnetlink`, `legacy` | ask the kernel whether rules have changed |
+//! | `netconf` | the same for the settings for forwarding |
 
 mod features;
 mod firewalld;
@@ -26,6 +27,7 @@ pub mod gate;
 mod iptables;
 mod keeper;
 mod legacy;
+mod netconf;
 mod nfnetlink;
 pub(super) mod nft;
 mod nftables;

@@ -130,10 +130,9 @@ impl OwnTable {
         nft::apply(&self.rules(access))
     }
 
-    /// Whether somebody has switched forwarding off. With `reads_all`, also whether `accept_ra` was undone, which does harm only
-    /// when a route expires.
-    pub(super) fn has_lost_settings(&self, reads_all: bool) -> bool {
-        [FORWARD4, FORWARD6].into_iter().any(is_off) || reads_all && !self.lowered().is_empty()
+    /// Whether somebody has switched forwarding off, or has undone `accept_ra`.
+    pub(super) fn has_lost_settings(&self) -> bool {
+        [FORWARD4, FORWARD6].into_iter().any(is_off) || !self.lowered().is_empty()
     }
 
     /// The devices that lack their raised `accept_ra`. One with 0 is meant to take no advertisements by now.

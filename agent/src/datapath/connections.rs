@@ -15,11 +15,11 @@ use overlay_core::datapath::attempts::{
 use overlay_core::datapath::traffic::Traffic;
 use overlay_core::diagnosis::events::Roster;
 use overlayd_kernel::bpf::Observer;
+use overlayd_kernel::process::alarm::Alarm;
 use overlayd_kernel::{clock, netns, ports};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
-use tokio::time::{MissedTickBehavior, interval};
 use tracing::{debug, info, warn};
 
 use crate::node::attachments::Endpoints;
@@ -28,6 +28,8 @@ use crate::node::state::AgentState;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// An attempt is read this long after its end at the earliest, because the programs' clock is coarse.
 const CLOCK_SLACK: Duration = Duration::from_millis(20);
+/// So many attempts are read in less time than another thread needs to wake.
+const FEW_ATTEMPTS: usize = 16;
 
 /// What has become of this node's connections.
 pub struct Connections {
@@ -111,20 +113,21 @@ impl Connections {
         requests: mpsc::Sender<impl From<Verdicts>>,
     ) {
         let mut announced = Verdicts::default();
-        let mut tick = interval(INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut alarm = Alarm::default();
+        let mut was_quiet = false;
         let mut read_until = clock::since_boot();
         while !requests.is_closed() {
-            tick.tick().await;
+            alarm.next_multiple(INTERVAL).await;
             let (this, state) = (Arc::clone(&self), Arc::clone(&states.borrow()));
             let until = clock::since_boot().saturating_sub(CLOCK_SLACK).max(read_until);
             let ended = std::mem::replace(&mut read_until, until)..until;
             let of_reading = Arc::clone(&state);
-            if let Err(error) =
-                spawn_blocking(move || this.read(&of_reading, ended)).await.map_err(Into::into).flatten()
-            {
-                debug!("cannot read the attempts to connect: {error:#}");
-            }
+            let read = move || this.read(&of_reading, ended);
+            // To wake another thread costs more than to read nothing.
+            let count =
+                if was_quiet { read() } else { spawn_blocking(read).await.map_err(Into::into).flatten() };
+            let count = count.inspect_err(|error| debug!("cannot read the attempts to connect: {error:#}"));
+            was_quiet = count.is_ok_and(|attempts| attempts <= FEW_ATTEMPTS);
             self.look_for_listeners(&state, until).await;
             let verdicts = self.judge(&state, until);
             let harmed = self.sufferings().into_iter().map(|it| (it.subject, it.target)).collect();
@@ -149,11 +152,13 @@ impl Connections {
         detector.judge(around, &ledger.sufferings(), now)
     }
 
-    fn read(&self, state: &AgentState, ended: std::ops::Range<Duration>) -> Result<()> {
+    /// Returns the number of attempts that it has read.
+    fn read(&self, state: &AgentState, ended: std::ops::Range<Duration>) -> Result<usize> {
         let intent = state.member.as_ref().map(|member| member.intent()).unwrap_or_default();
         let has_clients = !state.attachments.is_empty() || !intent.services.is_empty();
         let mut reading =
             has_clients.then(|| self.observer.attempts(ended.clone())).transpose()?.unwrap_or_default();
+        let count = reading.attempts.len();
         let has_failures = reading.attempts.iter().any(|attempt| attempt.fate == Fate::Unanswered);
         if let Some(member) = state.member.as_ref().filter(|_| has_failures && !intent.policies.is_empty()) {
             let snapshot = member.snapshot();
@@ -168,7 +173,7 @@ impl Connections {
         let samples = books.ledger.record(&reading, &intent, &state.attachments, ended.end);
         books.detector.record(&samples, &state.attachments, ended.end);
         (books.intent, books.attachments) = (intent, Arc::clone(&state.attachments));
-        Ok(())
+        Ok(count)
     }
 
     async fn look_for_listeners(&self, state: &AgentState, now: Duration) {

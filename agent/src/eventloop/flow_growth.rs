@@ -7,6 +7,7 @@ use anyhow::Result;
 use overlay_core::config::FlowTimeouts;
 use overlay_core::datapath::flows::BackendIndex;
 use overlayd_kernel::bpf::{Observer, next_flow_table_size};
+use overlayd_kernel::process::alarm::Alarm;
 use tokio::sync::{mpsc, oneshot};
 use tracing::warn;
 
@@ -35,9 +36,10 @@ async fn try_watch(
     idle: FlowTimeouts,
     requests: &mpsc::Sender<Request>,
 ) -> Result<()> {
+    let mut alarm = Alarm::default();
     let mut counted_at = 0;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        alarm.next_multiple(INTERVAL).await;
         let table = observer.flow_table()?;
         if table.size >= most {
             return Ok(());

@@ -25,9 +25,10 @@ const NEWS_TIMEOUT: Duration = Duration::from_millis(500);
 const NEWS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Reviews the quarantine for as long as the agent runs.
-pub(crate) async fn keep_reviewing(states: watch::Receiver<Arc<AgentState>>) {
+pub(crate) async fn keep_reviewing(mut states: watch::Receiver<Arc<AgentState>>) {
     let mut pause = INTERVAL;
-    loop {
+    // The event loop publishes its state after it has put an address into quarantine.
+    while states.wait_for(|state| !state.quarantine.lock().is_empty()).await.is_ok() {
         sleep(pause).await;
         let state = Arc::clone(&states.borrow());
         let review =

@@ -91,16 +91,21 @@ impl Recorder {
     ) {
         let (mut tick, mut stop) = (interval(INTERVAL), std::pin::pin!(stop));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Without guards, nothing is counted, and only old records are to be forgotten.
+        let mut sweeps = interval(SWEEP_INTERVAL);
+        sweeps.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The first state lacks the result of a pass.
         states.mark_unchanged();
         loop {
+            let is_busy = self.has_guards() || self.ledger.lock().has_news();
             let is_last = tokio::select! {
                 Ok(()) = states.changed() => {
                     let state = Arc::clone(&states.borrow());
                     self.remember(state);
                     continue;
                 }
-                _ = tick.tick() => false,
+                _ = tick.tick(), if is_busy => false,
+                _ = sweeps.tick() => false,
                 () = &mut stop => true,
             };
             if let Err(error) = self.step(is_last) {
@@ -145,8 +150,12 @@ impl Recorder {
         self.ledger.lock().follow(&now.intent, running, clock::unix_seconds());
     }
 
+    fn has_guards(&self) -> bool {
+        self.moments.iter().any(|it| !it.state.local.guarded.containers.is_empty())
+    }
+
     fn step(&mut self, is_last: bool) -> Result<()> {
-        let has_guards = self.moments.iter().any(|it| !it.state.local.guarded.containers.is_empty());
+        let has_guards = self.has_guards();
         if has_guards {
             block_in_place(|| self.record_openings(is_last))?;
         } else {

@@ -71,7 +71,7 @@ impl Node {
                 _ => {}
             }
         }
-        while let Some((to, packet)) = self.membership.pending.to_send() {
+        while let Some((to, packet)) = self.membership.next_packet() {
             self.send(to.addr, &Payload::Swim(&packet).encode());
         }
         while let Some((after, timer)) = self.membership.next_timer() {

@@ -252,7 +252,12 @@ impl Node {
 
     /// When the driver must pass the next [`Input::Wake`].
     pub(super) fn next_wake(&self) -> Option<Duration> {
-        self.timers.next()
+        self.timers.next(|timer| match timer {
+            Timer::Swim(timer) => self.membership.has_work(timer),
+            // The probes wake the node often enough for this timer.
+            Timer::Rejoin => self.up.is_empty() || self.up.len() != self.intent.len(),
+            _ => true,
+        })
     }
 
     /// Handles an input, and all timers that are due. `now` is the time since the start of the node and never goes
@@ -350,11 +355,7 @@ impl Node {
                 self.snapshot_outdated = true;
                 self.settled = true;
             }
-            Timer::EndHold => {
-                self.held_until.retain(|_, until| *until > now);
-                self.on_probation.retain(|_, until| *until > now);
-                self.snapshot_outdated = true;
-            }
+            Timer::EndHold => self.end_holds(now),
             Timer::Expire => {
                 self.store.expire(now, &self.shown_nodes());
                 self.forget_signatures();

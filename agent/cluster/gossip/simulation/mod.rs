@@ -51,8 +51,8 @@ fn an_idle_node_wakes_for_little_more_than_its_probes() {
     world.run_for(Duration::from_secs(60));
     let before = world.wakes;
     world.run_for(Duration::from_secs(100));
-    // Two probes a second, with two timers each.
-    assert!(world.wakes - before < 3 * 100 * 6, "{} in 100 s", world.wakes - before);
+    // Two probes a second. Their second timers do not wake it.
+    assert!(world.wakes - before < 3 * 100 * 3, "{} in 100 s", world.wakes - before);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use overlay_core::datapath::attempts::{Answers, Attempt, Fate, Reading, Spot, Wa
 use overlay_core::services::lb::BackendSlot;
 
 use super::Observer;
-use crate::bpf::{batch, mmap, tables};
+use crate::bpf::{batch, tables};
 
 impl Observer {
     /// Returns the attempts that have ended within these times since the host's boot, and takes what the programs have counted
@@ -30,7 +30,7 @@ impl Observer {
             batch::take::<EndpointDropKey, u64>(&maps.endpoint_drops)?,
         );
         let has_ended = |attempt: &abi::Attempt| attempt.way != 0 && ended.contains(&end_of(attempt));
-        let mut attempts = Vec::from_iter(mmap::read_where(&maps.attempts, has_ended)?.into_values());
+        let mut attempts = Vec::from_iter(maps.attempts.read_where(has_ended).into_values());
         attempts.sort_by_key(end_of);
         if attempts.is_empty() && answers.is_empty() && drops.is_empty() {
             return Ok(Reading::default());

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 
 pub use self::usage::MapUsage;
 use super::encode::{Encode, decode_flow, decode_slot, liveness};
+use super::mmap::Elements;
 use super::{flow_table, tables};
 use crate::clock;
 
@@ -45,7 +46,7 @@ struct Maps {
     backends: Map,
     counters: Map,
     service_drops: Map,
-    attempts: MapData,
+    attempts: Elements<overlay_abi::attempts::Attempt>,
     answers: MapData,
     endpoint_drops: MapData,
     hash_maps: Vec<MapData>,
@@ -64,7 +65,7 @@ impl Maps {
             backends: Map::Array(data(BACKENDS)?),
             counters: Map::PerCpuArray(data(COUNTERS)?),
             service_drops: Map::PerCpuHashMap(data(SERVICE_DROPS)?),
-            attempts: data(ATTEMPTS)?,
+            attempts: Elements::open(&data(ATTEMPTS)?)?,
             answers: data(ANSWERS)?,
             endpoint_drops: data(ENDPOINT_DROPS)?,
             hash_maps: usage::hash_maps(ebpf)?,

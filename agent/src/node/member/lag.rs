@@ -15,7 +15,7 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// How often the task looks whether the node follows a manager, and whether further nodes have come up.
+/// How often the task looks whether the node follows a manager again, and whether further nodes have come up.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// In this time, a node asks so many others at most. All nodes ask while the managers are away.
 const ROUND: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub(super) struct LagWatch {
 }
 
 impl LagWatch {
-    pub(super) async fn run(self) {
+    pub(super) async fn run(mut self) {
         loop {
             let end = Instant::now() + ROUND;
             let mut asked = BTreeSet::new();
@@ -40,6 +40,7 @@ impl LagWatch {
                 sleep(INTERVAL).await;
                 if self.manager.borrow().brings_changes() {
                     self.lag.send_replace(None);
+                    drop(self.manager.wait_for(|link| !link.brings_changes()).await);
                 } else {
                     self.ask_witnesses(&mut asked).await;
                 }

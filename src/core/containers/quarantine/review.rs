@@ -68,6 +68,11 @@ impl Quarantine {
         review
     }
 
+    /// Whether it has no address to review.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
     /// Takes the answers to a review; a node that has given none is left out. Returns whether any address is released.
     pub fn settle(
         &mut self,

@@ -120,6 +120,11 @@ impl TalkLedger {
         })
     }
 
+    /// Whether it has changed in more than its counts since [`TalkLedger::take_changed`].
+    pub const fn has_news(&self) -> bool {
+        self.has_news
+    }
+
     /// The records of the containers that a selector matches.
     pub fn report(&self, selector: &Selector) -> TalkReport {
         let chosen = self.containers.iter().filter(|(identity, _)| identity.matches(selector) == Some(true));
