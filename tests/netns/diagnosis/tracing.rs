@@ -6,60 +6,63 @@ use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use overlay_api::{Event, EventKind, Trace, TraceVerdict};
-use overlay_harness::{EchoServer, Lab, Node, Topology, eventually};
+use overlay_harness::{EchoServer, ExternalNetwork, Lab, Node, Topology, eventually};
 
 use crate::services::mesh::{attach_backend, cluster_with_client, create_service};
 use crate::steps::TIMEOUT;
 
 #[test]
 fn trace_follows_a_packet_and_monitor_shows_it() {
-    Lab::run(Topology::of(2), |lab| {
-        let [manager, worker] = lab.nodes();
-        let client = cluster_with_client(lab)?.address(false).to_string();
-        manager.ctl(&["network", "create", "red", "--subnet", "10.78.0.0/24"])?;
-        create_service(manager, "db", 8080)?;
-        let _db1 = attach_backend(lab, worker, "db", "db1", "1")?;
-        let web1 = lab.attach(manager, "blue", "web1", &[])?;
-        let _far = lab.attach(manager, "red", "far", &[])?;
-        let _local = EchoServer::start_on(&web1.netns, "web1", "127.0.0.1:81".parse()?)?;
-        let monitor = Monitor::start(lab, manager, &["--service", "db"])?;
+    Lab::run(Topology::of(2), |lab| trace_and_monitor(lab, &cluster_with_client(lab)?));
+}
 
-        let steps = [
-            "db is 10.77.0.",
-            "selects db1 on n2",
-            "n2 receives it from n1",
-            "db1 listens on",
-            "web1 has the reply",
-        ];
-        expect(manager, "web1 db:80", TraceVerdict::Ok, &steps)?;
-        monitor.wait_for(EventKind::Dns, "n1", "web1 asks for db (A): 10.77.0.")?;
-        monitor.wait_for(EventKind::Flow, "n1", "-> db:80, to db1 on n2")?;
-        monitor.wait_for(EventKind::Flow, "n2", "-> db1:80")?;
-        expect(manager, "db1 web1:81", TraceVerdict::Failed, &["listens only on 127.0.0.1:81"])?;
-        expect(manager, "web1 db1:82", TraceVerdict::Failed, &["it listens on port 80"])?;
-        expect(
-            manager,
-            "web1 far",
-            TraceVerdict::Failed,
-            &["far is in the network red, but web1 is only in blue"],
-        )?;
+/// The lab's two nodes are a cluster with the network `blue`.
+pub(crate) fn trace_and_monitor(lab: &Lab, external: &ExternalNetwork) -> Result<()> {
+    let [manager, worker] = lab.nodes();
+    let client = external.address(false).to_string();
+    manager.ctl(&["network", "create", "red", "--subnet", "10.78.0.0/24"])?;
+    create_service(manager, "db", 8080)?;
+    let _db1 = attach_backend(lab, worker, "db", "db1", "1")?;
+    let web1 = lab.attach(manager, "blue", "web1", &[])?;
+    let _far = lab.attach(manager, "red", "far", &[])?;
+    let _local = EchoServer::start_on(&web1.netns, "web1", "127.0.0.1:81".parse()?)?;
+    let monitor = Monitor::start(lab, manager, &["--service", "db"])?;
 
-        // A worker follows its own packets, and no others.
-        expect(worker, "db1 web1", TraceVerdict::Ok, &["n1 delivers it to web1"])?;
-        expect(worker, "web1 db:80", TraceVerdict::Unknown, &["n2 is a worker, and may not"])?;
+    let steps = [
+        "db is 10.77.0.",
+        "selects db1 on n2",
+        "n2 receives it from n1",
+        "db1 listens on",
+        "web1 has the reply",
+    ];
+    expect(manager, "web1 db:80", TraceVerdict::Ok, &steps)?;
+    monitor.wait_for(EventKind::Dns, "n1", "web1 asks for db (A): 10.77.0.")?;
+    monitor.wait_for(EventKind::Flow, "n1", "-> db:80, to db1 on n2")?;
+    monitor.wait_for(EventKind::Flow, "n2", "-> db1:80")?;
+    expect(manager, "db1 web1:81", TraceVerdict::Failed, &["listens only on 127.0.0.1:81"])?;
+    expect(manager, "web1 db1:82", TraceVerdict::Failed, &["it listens on port 80"])?;
+    expect(
+        manager,
+        "web1 far",
+        TraceVerdict::Failed,
+        &["far is in the network red, but web1 is only in blue"],
+    )?;
 
-        let published = format!("{client} :8080");
-        expect(manager, &published, TraceVerdict::Ok, &["n2 delivers it to db1"])?;
-        manager.ctl(&["service", "update", "db", "--allow-from", "10.0.0.0/8"])?;
-        expect(manager, &published, TraceVerdict::Failed, &[&format!("and refuses {client}")])?;
-        monitor.wait_for(EventKind::Drop, "n1", "-> n1:8080, service db: not_allowed")?;
+    // A worker follows its own packets, and no others.
+    expect(worker, "db1 web1", TraceVerdict::Ok, &["n1 delivers it to web1"])?;
+    expect(worker, "web1 db:80", TraceVerdict::Unknown, &["n2 is a worker, and may not"])?;
 
-        worker.ctl(&["endpoint", "detach", "db1"])?;
-        monitor.wait_for(EventKind::Change, "n2", "backend db1 of db in blue is gone: it was detached")?;
-        let past = manager.ctl(&["monitor", "--since", "1h", "--endpoint", "db1"])?;
-        ensure!(past.contains("db1 of db in blue is gone") && !past.contains("web1"), "{past}");
-        Ok(())
-    });
+    let published = format!("{client} :8080");
+    expect(manager, &published, TraceVerdict::Ok, &["n2 delivers it to db1"])?;
+    manager.ctl(&["service", "update", "db", "--allow-from", "10.0.0.0/8"])?;
+    expect(manager, &published, TraceVerdict::Failed, &[&format!("and refuses {client}")])?;
+    monitor.wait_for(EventKind::Drop, "n1", "-> n1:8080, service db: not_allowed")?;
+
+    worker.ctl(&["endpoint", "detach", "db1"])?;
+    monitor.wait_for(EventKind::Change, "n2", "backend db1 of db in blue is gone: it was detached")?;
+    let past = manager.ctl(&["monitor", "--since", "1h", "--endpoint", "db1"])?;
+    ensure!(past.contains("db1 of db in blue is gone") && !past.contains("web1"), "{past}");
+    Ok(())
 }
 
 /// Waits until `trace FROM TO` has this verdict, its exit code, and these words in its summary or its steps.

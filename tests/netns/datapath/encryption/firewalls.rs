@@ -10,6 +10,7 @@ use overlay_harness::firewall::{load_iptables, load_nftables};
 use overlay_harness::traffic::tcp_transfer_via;
 use overlay_harness::{ExternalNetwork, Lab, Node, Topology, Tunnel, eventually};
 
+use super::formats::Format;
 use super::{Application, form_encrypted, turn};
 use crate::steps::TIMEOUT;
 
@@ -53,9 +54,10 @@ fn wait_for_complaints(node: &Node, count: usize) -> Result<String> {
     })
 }
 
-/// Downloads from a backend on the second node, through a port of the first one.
+/// Downloads from a backend on the second node: to an endpoint of the first one, and through one of its ports.
 fn download(lab: &Lab, application: &Application) -> Result<()> {
     let [n1, n2] = lab.nodes();
+    application.expect_format(n1, Format::Translated)?;
     let service =
         ["service", "create", "bulk", "--network", "blue", "--publish", "8081:81", "--health", "none"];
     n1.ctl(&service)?;

@@ -4,11 +4,12 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, Result, ensure};
 use overlay_api::{EncryptionState, NodeDetail};
 use overlay_harness::traffic::Ping;
 use overlay_harness::{ExternalNetwork, Lab, Topology, Tunnel, eventually, is_unanswered};
 
+use super::formats::Format;
 use super::{Application, drops, form_encrypted, turn, turn_on_and_off, wait_for_state, wire};
 use crate::services::mesh::Hook;
 use crate::steps::{TIMEOUT, expect_error};
@@ -32,14 +33,23 @@ fn nothing_leaves_in_clear_whatever_is_deleted() {
         form_encrypted(&[n1, n2])?;
         let application = Application::deploy(lab, external, [n1, n2])?;
         // A ping that gets no answer has waited until the datagrams were through.
-        let in_vain = || {
+        let in_vain = |connections| {
+            wire::burst(connections)?;
             application.shout()?;
             Ping::to(application.backend.endpoint.ip4()).none_answered(&application.caller.netns)
         };
+        let connect = || -> Result<Vec<_>> {
+            let mut connections = wire::connect(&application.caller.netns, &application.direct())?;
+            connections.extend(wire::connect(application.external.client(), &application.published)?);
+            Ok(connections)
+        };
         wire::expect_no_payload(lab, || {
-            n1.stop()?;
-            n2.stop()?;
+            application.expect_format(n1, Format::Translated)?;
+            n1.kill()?;
+            n2.kill()?;
             application.converse().context("without agents")?;
+            application.expect_format(n1, Format::Translated).context("without agents")?;
+            let [without_peer, without_device] = [connect()?, connect()?];
 
             // The kernel answers fragments for the data port with errors that quote them.
             n2.netns().ip("link delete overlay0")?;
@@ -48,15 +58,16 @@ fn nothing_leaves_in_clear_whatever_is_deleted() {
             application.shout()?;
             let peer = tunnels[0].wg("show", &["peers"])?;
             tunnels[0].wg("set", &["peer", peer.trim(), "remove"])?;
-            in_vain().context("without the peer")?;
+            in_vain(without_peer).context("without the peer")?;
             tunnels[0].delete()?;
-            in_vain().context("without the device")?;
+            in_vain(without_device).context("without the device")?;
 
             n1.start()?;
             n2.start()?;
             application.shout()?;
             tunnels[0].start()?;
-            application.converse().context("after the repair")
+            application.converse().context("after the repair")?;
+            application.expect_format(n1, Format::Translated).context("after the repair")
         })?;
         ensure!(drops(n2, "in_clear")? > 0, "no ICMP error was held back");
         ensure!(drops(n1, "no_tunnel")? > 0, "no fragment was held back");
@@ -97,7 +108,7 @@ fn a_node_boots_and_replaces_its_key_without_a_packet_in_clear() {
             application.converse()?;
             ensure!(tunnels[0].wg("show", &["peers"])? == tunnels[1].wg("show", &["public-key"])?);
             ensure!(tunnels[0].wg("show", &["peers"])? != known, "n1 still has the former key");
-            Ok(())
+            application.expect_format(n1, Format::Translated)
         })
     });
 }

@@ -9,6 +9,7 @@ use overlay_harness::client::{ExpectedSource, ask_often, ask_often_expecting};
 use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Home, Lab, Node, Topology, Tunnel, eventually};
 
+use super::formats::Format;
 use super::joining::join;
 use super::{Application, PORT, form_encrypted, wait_for_state, wire};
 use crate::hints::ports_in;
@@ -27,8 +28,7 @@ fn a_worker_at_home_serves_a_rented_servers_port_and_follows_its_public_address(
         wait_for_state(&nodes, EncryptionState::On)?;
         let application = Application::deploy(lab, external, nodes)?;
         wire::expect_no_payload(lab, || application.converse())?;
-        let backend = &application.backend.endpoint;
-        tcp_transfer(&application.caller.netns, &backend.netns, backend.ip4(), 1_000_003)?;
+        application.expect_format(n1, Format::Translated)?;
         expect_error(n1, &["node", "promote", "n2"], &["behind NAT"])?;
         expect_error(n1, &["cluster", "encryption", "off"], &["behind NAT", "n2"])?;
         n1.ctl(&["doctor"])?;

@@ -1,6 +1,7 @@
 //! Encrypted clusters. Each test that finds no payload on the wire has sent it in the way in which the first test finds it.
 
 mod firewalls;
+mod formats;
 pub(crate) mod joining;
 #[cfg(any(feature = "long", feature = "kernels"))]
 mod long;
@@ -10,20 +11,31 @@ mod long_clock;
 mod long_cures;
 #[cfg(feature = "long")]
 mod long_ipv6_homes;
+#[cfg(any(feature = "long", feature = "kernels"))]
+mod long_isolation;
 #[cfg(feature = "long")]
 mod long_nat;
 #[cfg(feature = "long")]
 mod long_shortcuts;
+#[cfg(any(feature = "long", feature = "kernels"))]
+mod long_translation;
+#[cfg(feature = "long")]
+mod long_upgrade;
+mod tap;
+mod translation;
 mod wire;
 
 use std::net::{SocketAddr, UdpSocket};
 
 use anyhow::{Context as _, Result, ensure};
+use etherparse::IpNumber;
 use overlay_api::EncryptionState;
 use overlay_api::model::Protocol;
 use overlay_harness::conversations::LongConversations;
+use overlay_harness::traffic::tcp_transfer;
 use overlay_harness::{ExternalNetwork, Lab, LabEndpoint, Node, Topology, Tunnel, capture, eventually};
 
+use self::formats::Format;
 use crate::services::mesh::{
     PROTOCOLS, RunningBackend, TARGET_PORT, attach_backend, create_service, targets,
 };
@@ -69,6 +81,13 @@ impl Application {
         wire::shout(&self.caller.netns, &self.direct())?;
         self.forget_path_mtus()?;
         wire::shout(self.external.client(), &self.published)
+    }
+
+    /// Checks the format of a large stream in the tunnel of the caller's node.
+    fn expect_format(&self, node: &Node, format: Format) -> Result<()> {
+        let backend = &self.backend.endpoint;
+        let transfer = |bytes| tcp_transfer(&self.caller.netns, &backend.netns, backend.ip4(), bytes);
+        formats::expect_stream(node, format, transfer)
     }
 
     /// Makes the client send fragments that do not fit the way between the nodes.
@@ -154,9 +173,9 @@ fn turn_on_and_off(lab: &Lab) -> Result<()> {
     lab.form_cluster()?;
     let application = Application::deploy(lab, external, nodes)?;
     let in_clear = wire::record(lab, || application.converse())?;
-    let recorded = in_clear.iter().filter(|frame| frame.len() < 200 && wire::has_payload(frame));
+    let recorded = in_clear.iter().filter(|it| it.frame.len() < 200 && wire::has_payload(&it.frame));
     let recorded =
-        recorded.filter_map(|frame| capture::vxlan(frame, DATA_PORT)).find(|it| it.source == n1.addr());
+        recorded.filter_map(|it| capture::vxlan(&it.frame, DATA_PORT)).find(|it| it.source == n1.addr());
     let recorded = recorded.context("the search does not find the payload in clear")?;
 
     expect_error(n1, &["network", "create", "red", "--opt", "encrypted"], &["cluster encryption on"])?;
@@ -169,7 +188,10 @@ fn turn_on_and_off(lab: &Lab) -> Result<()> {
         );
     }
     tunnels[1].start()?;
-    application.keeps_connections(|| turn(&nodes, true))?;
+    application.keeps_connections(|| {
+        turn(&nodes, true)?;
+        application.expect_format(n1, Format::Translated)
+    })?;
     wire::expect_no_payload(lab, || application.converse())?;
     n1.ctl(&["network", "create", "red", "--opt", "encrypted"])?;
 
@@ -191,8 +213,13 @@ fn turn_on_and_off(lab: &Lab) -> Result<()> {
     })?;
 
     application.keeps_connections(|| turn(&nodes, false))?;
-    let frames = wire::record(lab, || application.shout().and_then(|()| application.converse()))?;
-    ensure!(frames.iter().any(|frame| wire::has_payload(frame)), "packets do not travel in clear again");
+    let packets = wire::record(lab, || application.shout().and_then(|()| application.converse()))?;
+    ensure!(
+        packets
+            .iter()
+            .any(|it| matches!(it.in_vxlan(), Some((IpNumber::TCP, _))) && wire::has_payload(&it.frame)),
+        "TCP does not travel in clear VXLAN again"
+    );
     let rules = n1.netns().ip("-4 rule")? + &n1.netns().ip("-6 rule")?;
     ensure!(!rules.contains("fwmark"), "{rules}");
     Ok(())
