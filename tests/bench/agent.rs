@@ -1,4 +1,4 @@
-//! The speed of the agent: how soon all nodes reach a new endpoint, and what an idle agent uses.
+//! The speed of the agent: how soon all nodes reach a new endpoint.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,14 +11,12 @@ use overlay_harness::socket::bind_udp;
 use overlay_harness::{Lab, LabEndpoint, Node, Topology};
 
 use crate::Effort;
-use crate::report::{median, percentile, progress};
+use crate::report::{percentile, progress};
 
 pub(crate) const PORT: u16 = 7;
 /// The request is sent again if there is no response after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
-/// Rest is measured for so many times the effort's idle time. It must cover the agent's rare tasks, too.
-const REST_FACTOR: u32 = 3;
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
     let lab = Lab::new(Topology::of(3).default_flow_table())?;
@@ -45,7 +43,7 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     );
     let title = "from its return until every other node has responded";
     println!("{title:<56}{:>8.1}{:>8.1}", percentile(&responses, 50), percentile(&responses, 100));
-    print_at_rest(&lab, effort)
+    Ok(())
 }
 
 /// Returns how long each attach took, and how long after it all peers had responded, in milliseconds.
@@ -116,65 +114,11 @@ pub(crate) fn with_echo_servers<T>(endpoints: &[LabEndpoint], body: impl FnOnce(
     })
 }
 
-fn print_at_rest(lab: &Lab, effort: &Effort) -> Result<()> {
-    let all = AtRest::measure(lab.all_nodes(), effort)?;
-    let (manager, worker) = (all[0], AtRest::median(&all[1..]));
-    println!(
-        "\n{:<56}{:>8}{:>8}{:>8}",
-        "overlayd at rest, in a cluster of three", "manager", "worker", "goal"
-    );
-    println!("{:<56}{:>8.1}{:>8.1}{:>8}", "resident memory, MiB", manager.resident, worker.resident, 30);
-    println!("{:<56}{:>8.1}{:>8.1}", "of that, not pages of files, MiB", manager.anonymous, worker.anonymous);
-    println!("{:<56}{:>8.2}{:>8.2}{:>8}", "CPU, % of one core", manager.cpu_percent, worker.cpu_percent, 0.2);
-    Ok(())
-}
-
-/// What an agent uses while nothing changes.
-#[derive(Clone, Copy)]
-pub(crate) struct AtRest {
-    pub(crate) cpu_percent: f64,
-    /// In MiB, as is the next field.
-    pub(crate) resident: f64,
-    /// The part that the kernel cannot read again from a file. The rest is mostly the program.
-    anonymous: f64,
-}
-
-impl AtRest {
-    /// Measures the agents of these nodes, all at the same time.
-    pub(crate) fn measure(nodes: &[Node], effort: &Effort) -> Result<Vec<Self>> {
-        progress("watching idle agents");
-        std::thread::sleep(effort.idle);
-        let before = nodes.iter().map(cpu_time).collect::<Result<Vec<_>>>()?;
-        let started = Instant::now();
-        std::thread::sleep(effort.idle * REST_FACTOR);
-        let elapsed = started.elapsed();
-        progress("");
-        let of = |(node, before): (&Node, Duration)| {
-            let used = cpu_time(node)?.saturating_sub(before);
-            Ok(Self {
-                cpu_percent: used.div_duration_f64(elapsed) * 100.0,
-                resident: resident_megabytes(node.pid()?)?,
-                anonymous: megabytes(node.pid()?, "RssAnon:")?,
-            })
-        };
-        nodes.iter().zip(before).map(of).collect()
-    }
-
-    pub(crate) fn median(all: &[Self]) -> Self {
-        let of = |figure: fn(&Self) -> f64| median(&all.iter().map(figure).collect::<Vec<_>>());
-        Self {
-            cpu_percent: of(|it| it.cpu_percent),
-            resident: of(|it| it.resident),
-            anonymous: of(|it| it.anonymous),
-        }
-    }
-}
-
 pub(crate) fn resident_megabytes(pid: u32) -> Result<f64> {
     megabytes(pid, "VmRSS:")
 }
 
-fn megabytes(pid: u32, field: &str) -> Result<f64> {
+pub(crate) fn megabytes(pid: u32, field: &str) -> Result<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let size =
         status.lines().find_map(|line| line.strip_prefix(field)).with_context(|| format!("no {field}"))?;

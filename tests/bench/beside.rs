@@ -1,12 +1,11 @@
-//! Another version of Overlay as one more column: `make bench BESIDE=COMMIT`, or `BESIDE=FOLDER` with its programs.
+//! Another version of Overlay in the same run: `make bench BESIDE=COMMIT`, or `BESIDE=FOLDER` with its programs.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use overlay_harness::{Lab, Topology, release};
 
-/// The name of the column.
-pub(crate) const NAME: &str = "beside";
+use crate::paths::NetworkPath;
 
 /// The folder with `overlayd` and `overlayctl` of the other version, if there is one. A commit is built if necessary.
 pub(crate) fn programs() -> Result<Option<PathBuf>> {
@@ -22,12 +21,39 @@ pub(crate) fn programs() -> Result<Option<PathBuf>> {
     Ok(Some(folder))
 }
 
-/// Two nodes that are connected back to back, with the agent of the other version.
-pub(crate) fn lab() -> Result<Option<Lab>> {
-    let with_agent = |folder: &Path| {
-        let lab = Lab::new(Topology::back_to_back())?;
-        lab.all_nodes().iter().for_each(|node| node.install(folder.join("overlayd")));
-        Ok(lab)
-    };
-    programs()?.as_deref().map(with_agent).transpose()
+/// A lab for this version, and one for the other version if there is one.
+pub(crate) struct Labs(Vec<Lab>);
+
+impl Labs {
+    pub(crate) fn new(topology: Topology) -> Result<Self> {
+        let mut labs = vec![Lab::new(topology)?];
+        if let Some(folder) = programs()? {
+            let lab = Lab::new(topology)?;
+            lab.all_nodes().iter().for_each(|node| node.install(folder.join("overlayd")));
+            labs.push(lab);
+        }
+        Ok(Self(labs))
+    }
+
+    /// The lab of this version.
+    pub(crate) fn own(&self) -> &Lab {
+        &self.0[0]
+    }
+
+    /// That of this version comes first.
+    pub(crate) fn all(&self) -> &[Lab] {
+        &self.0
+    }
+
+    /// Builds the same paths in each lab.
+    pub(crate) fn paths<Paths: IntoIterator<Item = NetworkPath>>(
+        &self,
+        mut build: impl FnMut(&Lab) -> Result<Paths>,
+    ) -> Result<Vec<NetworkPath>> {
+        let mut paths = Vec::new();
+        for (index, lab) in self.0.iter().enumerate() {
+            paths.extend(build(lab)?.into_iter().map(|path| NetworkPath { is_beside: index > 0, ..path }));
+        }
+        Ok(paths)
+    }
 }

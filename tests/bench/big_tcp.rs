@@ -3,9 +3,10 @@
 use anyhow::Result;
 use overlay_harness::{Lab, Node, Topology};
 
+use crate::Effort;
+use crate::compare::{self, STREAM};
 use crate::paths::{self, NetworkPath, UNDERLAY};
 use crate::report::progress;
-use crate::{Effort, LARGE, compare};
 
 /// A multiple of 64 KB that a kernel with the usual 17 fragments for each packet can fill.
 const BIG_FRAME: u32 = 3 << 16;
@@ -18,11 +19,11 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
         netns.set_gso_max_size(UNDERLAY, BIG_FRAME)?;
     }
     let paths = [
-        paths::without_agents(&labs[0], "bare")?,
-        big_hosts,
-        paths::overlay(&labs[0])?.0,
-        NetworkPath { name: "big", ..paths::overlay(&labs[1])?.0 },
+        paths::bare(&labs[0])?,
+        NetworkPath { name: "bare hosts, 192 KB", ..big_hosts },
+        NetworkPath { name: "Overlay, 64 KB", ..paths::overlay(&labs[0])? },
+        NetworkPath { name: "Overlay, 192 KB", ..paths::overlay(&labs[1])? },
     ];
-    compare::heading("BIG TCP", &paths, effort);
-    compare::measure_all(&LARGE, "", &paths, effort).map(drop)
+    compare::heading("BIG TCP");
+    STREAM.compare(&paths, effort).map(drop)
 }

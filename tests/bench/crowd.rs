@@ -10,7 +10,8 @@ use overlay_harness::socket::bind_udp;
 use overlay_harness::{Lab, LabEndpoint, Node, Topology};
 
 use crate::Effort;
-use crate::agent::{AtRest, PORT, TIMEOUT, cpu_time, milliseconds, with_echo_servers};
+use crate::agent::{PORT, TIMEOUT, cpu_time, milliseconds, with_echo_servers};
+use crate::idle::AtRest;
 use crate::report::{median, percentile, progress};
 
 const SIZES: [u8; 2] = [10, 100];
@@ -58,7 +59,7 @@ fn measure(size: u8, effort: &Effort) -> Result<Vec<Row>> {
     let peers = lab.all_nodes().iter().map(|node| lab.attach(node, "bench", node.name(), &[]));
     let peers = peers.collect::<Result<Vec<_>>>()?;
     let (rest, manager_rest) = {
-        let all = AtRest::measure(lab.all_nodes(), effort)?;
+        let all = AtRest::measure(&lab.all_nodes().iter().collect::<Vec<_>>(), effort)?;
         (AtRest::median(&all[MANAGERS..]), AtRest::median(&all[..MANAGERS]))
     };
     let (reached, cpu) =

@@ -1,27 +1,28 @@
-//! One round of each measurement.
+//! One turn of each measurement. Most time a batch of operations one by one, and take the median, which leaves out the
+//! operations that another process has interrupted.
 //!
 //! Client and server run on the same core, and so does the whole data path, because a veth pair delivers packets on the
 //! core that sent them. A wake-up of another core would cost more than the data path itself, and how often it happens
 //! depends on which side happens to wait. So the results show the work that each packet causes.
 
 use std::ffi::OsString;
-use std::io::{Read as _, Write as _};
+use std::io::{IoSlice, IoSliceMut, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::os::fd::{AsFd, AsRawFd as _};
+use std::sync::{Arc, OnceLock};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sched::{CpuSet, sched_setaffinity};
-use nix::sys::socket::{setsockopt, sockopt};
+use nix::sys::socket::{MsgFlags, MultiHeaders, recvmmsg, sendmmsg, setsockopt, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike as _};
 use nix::unistd::Pid;
 use overlay_harness::Netns;
 use overlay_harness::socket::{self, retry_on_eintr};
 use socket2::{Domain, Socket, Type};
 
-use crate::report::percentile;
+use crate::report::median;
 
 /// A packet without a reply after this time counts as lost.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,195 +30,250 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The payload of a small packet in bytes.
 pub(crate) const SMALL: usize = 64;
 
+/// The operations in a batch. Each batch takes a few milliseconds.
+const ROUND_TRIPS: usize = 200;
+const CONNECTIONS: usize = 50;
+const BURSTS: usize = 25;
+/// The small packets that one system call sends, and another receives.
+const BURST: usize = 32;
+
 /// A client and a server.
+#[derive(Clone)]
 pub(crate) struct ClientServer {
     pub(crate) client: Netns,
     pub(crate) server: Netns,
     /// The address on which the server listens. Port 0 means any free port.
     pub(crate) server_address: SocketAddr,
-    /// The address to which the client connects, if it differs from the server's.
-    pub(crate) published_address: Option<SocketAddr>,
+    /// The address to which the client connects, if it differs from the server's. Port 0 means the server's port.
+    published_address: Option<SocketAddr>,
+    /// The client's and the server's socket of a UDP connection. It lasts for all rounds, because the data path treats the
+    /// first packets of a UDP connection like single queries.
+    udp: Arc<OnceLock<[UdpSocket; 2]>>,
 }
 
 impl ClientServer {
+    pub(crate) fn new(client: Netns, server: Netns, server_address: SocketAddr) -> Self {
+        Self { client, server, server_address, published_address: None, udp: Arc::default() }
+    }
+
+    /// Lets the client connect to a virtual address or a published port.
+    pub(crate) fn through(self, address: impl Into<SocketAddr>) -> Self {
+        Self { published_address: Some(address.into()), ..self }
+    }
+
+    fn udp(&self) -> Result<&[UdpSocket; 2]> {
+        if let Some(sockets) = self.udp.get() {
+            return Ok(sockets);
+        }
+        let server = self.server.run(|| bind_udp(self.server_address))?;
+        let target = self.target(server.local_addr()?);
+        let client = self.client.run(|| bind_udp(unspecified_address(target)))?;
+        client.connect(target)?;
+        Ok(self.udp.get_or_init(|| [client, server]))
+    }
+
     /// The address to which the client connects when the server listens on `server_address`.
-    fn target(&self, server_address: SocketAddr) -> SocketAddr {
-        self.published_address.unwrap_or(server_address)
+    pub(crate) fn target(&self, server_address: SocketAddr) -> SocketAddr {
+        match self.published_address {
+            Some(address) if address.port() == 0 => SocketAddr::new(address.ip(), server_address.port()),
+            published => published.unwrap_or(server_address),
+        }
     }
 }
 
-/// Returns the throughput of `streams` parallel TCP streams in Gbit/s.
-pub(crate) fn streams(ends: &ClientServer, streams: usize, duration: Duration) -> Result<Vec<f64>> {
+/// Returns the throughput of one TCP stream in Gbit/s.
+pub(crate) fn stream(ends: &ClientServer, duration: Duration) -> Result<f64> {
     let listener = listen_on_server(ends)?;
     let target = ends.target(listener.local_addr()?);
-    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let senders: Vec<_> =
-            (0..streams).map(|_| scope.spawn(|| ends.client.run(|| send(target, &stop)))).collect();
-        let receivers = (0..streams).map(|_| {
-            let (stream, _) = listener.accept()?;
-            Ok(scope.spawn(move || receive(&stream)))
-        });
-        let receivers = receivers.collect::<Result<Vec<_>>>()?;
-        let started = Instant::now();
-        std::thread::sleep(duration);
-        stop.store(true, Ordering::Relaxed);
-        let bytes: u64 = receivers.into_iter().map(join).sum::<Result<_>>()?;
-        let seconds = started.elapsed().as_secs_f64();
-        senders.into_iter().try_for_each(join)?;
-        Ok(vec![bytes as f64 * 8.0 / seconds / 1e9])
+        let sender = scope.spawn(|| ends.client.run(|| send(target, duration)));
+        let receiver = scope.spawn(|| receive(&listener.accept().context("no connection")?.0));
+        let throughput = join(receiver);
+        join(sender).and(throughput)
     })
 }
 
-fn send(target: SocketAddr, stop: &AtomicBool) -> Result<()> {
+fn send(target: SocketAddr, duration: Duration) -> Result<()> {
     pin_to_first_core()?;
     let mut stream = connect(target)?;
-    let chunk = [0x5a; 128 * 1024];
-    while !stop.load(Ordering::Relaxed) {
+    stream.set_write_timeout(Some(TIMEOUT))?;
+    let chunk = vec![0x5a; 128 * 1024];
+    let started = Instant::now();
+    while started.elapsed() < duration {
         stream.write_all(&chunk)?;
     }
     Ok(())
 }
 
-fn receive(mut stream: &TcpStream) -> Result<u64> {
+/// Returns Gbit/s.
+fn receive(mut stream: &TcpStream) -> Result<f64> {
     pin_to_first_core()?;
     let mut buffer = vec![0; 256 * 1024];
-    let mut total = 0;
+    let started = Instant::now();
+    let mut bytes = 0;
     loop {
         match retry_on_eintr(stream, || stream.read(&mut buffer))? {
-            0 => return Ok(total),
-            length => total += length as u64,
+            0 => return Ok(bytes as f64 * 8.0 / started.elapsed().as_secs_f64() / 1e9),
+            length => bytes += length,
         }
     }
 }
 
 /// Returns how many TCP connections per second the client can make one after the other. Each one is opened, carries a
 /// small request and its response, and is closed.
-pub(crate) fn connections(ends: &ClientServer, duration: Duration) -> Result<Vec<f64>> {
-    const LAST: u8 = 1;
+pub(crate) fn connections(ends: &ClientServer) -> Result<f64> {
     let listener = listen_on_server(ends)?;
     let target = ends.target(listener.local_addr()?);
-    std::thread::scope(|scope| {
-        let responder = scope.spawn(move || {
-            pin_to_first_core()?;
-            let mut buffer = [0; SMALL];
-            while buffer[0] != LAST {
-                let mut stream = without_delay(listener.accept().context("no more connections")?.0)?;
-                stream.read_exact(&mut buffer).context("no request")?;
-                stream.write_all(&buffer)?;
-            }
-            Ok(())
-        });
-        let rate = ends.client.run(|| {
-            pin_to_first_core()?;
-            let exchange = |mark| {
-                let mut stream = without_delay(connect(target)?)?;
-                let mut buffer = [mark; SMALL];
-                stream.write_all(&buffer)?;
-                stream.read_exact(&mut buffer).context("no response")
-            };
-            let (started, mut count) = (Instant::now(), 0);
-            while started.elapsed() < duration {
-                exchange(0)?;
-                count += 1;
-            }
-            let seconds = started.elapsed().as_secs_f64();
-            exchange(LAST)?;
-            Ok(f64::from(count) / seconds)
-        });
-        let server_result = join(responder);
-        let rate = rate?;
-        server_result.map(|()| vec![rate])
+    let server = || (0..CONNECTIONS).try_for_each(|_| respond(&accept(&listener)?));
+    let client = || median_time(CONNECTIONS, || request(&without_delay(connect(target)?)?));
+    Ok(1e6 / converse(ends, server, client)?)
+}
+
+/// Returns the time of a request and its response over one TCP connection, in microseconds.
+pub(crate) fn tcp_round_trip(ends: &ClientServer) -> Result<f64> {
+    tcp_round_trips(ends, ROUND_TRIPS)
+}
+
+/// The same from a batch of this size.
+pub(crate) fn tcp_round_trips(ends: &ClientServer, count: usize) -> Result<f64> {
+    let listener = listen_on_server(ends)?;
+    let target = ends.target(listener.local_addr()?);
+    let server = || {
+        let stream = accept(&listener)?;
+        (0..count).try_for_each(|_| respond(&stream))
+    };
+    converse(ends, server, || {
+        let stream = without_delay(connect(target)?)?;
+        median_time(count, || request(&stream))
     })
 }
 
-/// Returns how many million small UDP packets per second arrive. One thread sends and receives them in batches, so that
+/// Returns the same as [`tcp_round_trip`] over UDP.
+pub(crate) fn udp_round_trip(ends: &ClientServer) -> Result<f64> {
+    let [socket, echo] = ends.udp()?;
+    let server = || (0..ROUND_TRIPS).try_for_each(|_| echo_one(echo));
+    converse(ends, server, || {
+        median_time(ROUND_TRIPS, || {
+            socket.send(&[0; SMALL])?;
+            receive_one(socket).map(drop)
+        })
+    })
+}
+
+/// Returns how many million small UDP packets per second arrive. One thread sends and receives them in bursts, so that
 /// no packet is lost and nobody has to wait.
-pub(crate) fn flood(ends: &ClientServer, duration: Duration) -> Result<Vec<f64>> {
-    const BATCH: usize = 64;
-    let receiver = ends.server.run(|| socket::bind_udp(ends.server_address))?;
-    receiver.set_read_timeout(Some(TIMEOUT))?;
-    let target = ends.target(receiver.local_addr()?);
+pub(crate) fn small_packets(ends: &ClientServer) -> Result<f64> {
+    let [sender, receiver] = ends.udp()?;
     ends.client.run(|| {
         pin_to_first_core()?;
-        let sender = UdpSocket::bind(unspecified_address(target))?;
-        sender.connect(target)?;
-        let started = Instant::now();
-        let mut count = 0;
-        while started.elapsed() < duration {
-            for _ in 0..BATCH {
-                sender.send(&[0; SMALL])?;
-            }
-            for _ in 0..BATCH {
-                retry_on_eintr(&receiver, || receiver.recv(&mut [0; SMALL])).context("a packet is lost")?;
-            }
-            count += BATCH;
-        }
-        Ok(vec![count as f64 / started.elapsed().as_secs_f64() / 1e6])
+        let mut outgoing = MultiHeaders::<()>::preallocate(BURST, None);
+        let mut incoming = MultiHeaders::<()>::preallocate(BURST, None);
+        let mut buffers = [[0; SMALL]; BURST];
+        let flags = MsgFlags::empty();
+        let burst = || {
+            let payloads = [[IoSlice::new(&[0; SMALL])]; BURST];
+            sendmmsg(sender.as_raw_fd(), &mut outgoing, &payloads, [None; BURST], [], flags)?;
+            let mut slices = buffers.each_mut().map(|buffer| [IoSliceMut::new(buffer)]);
+            let received = recvmmsg(receiver.as_raw_fd(), &mut incoming, &mut slices, flags, None);
+            ensure!(received.context("all packets are lost")?.count() == BURST, "a packet is lost");
+            Ok(())
+        };
+        Ok(BURST as f64 / median_time(BURSTS, burst)?)
     })
 }
 
-/// Returns the round-trip time over UDP in microseconds: the median and the 99th percentile.
-pub(crate) fn udp_round_trips(ends: &ClientServer, count: usize) -> Result<Vec<f64>> {
-    let echo = ends.server.run(|| socket::bind_udp(ends.server_address))?;
-    echo.set_read_timeout(Some(TIMEOUT))?;
-    let target = ends.target(echo.local_addr()?);
+/// 10,000 UDP connections that take turns. Each socket of the client talks to each of the server, so that they need few
+/// file descriptors.
+pub(crate) struct BusyConnections {
+    client: Netns,
+    clients: Vec<UdpSocket>,
+    /// Each with the address at which the clients reach it.
+    servers: Vec<(UdpSocket, SocketAddr)>,
+    next: usize,
+}
+
+impl BusyConnections {
+    const SOCKETS: usize = 100;
+    const BATCH: usize = 500;
+
+    /// Sends the first request of each connection.
+    pub(crate) fn open(ends: &ClientServer) -> Result<Self> {
+        let server = |_| {
+            let socket = bind_udp(ends.server_address)?;
+            let target = ends.target(socket.local_addr()?);
+            Ok((socket, target))
+        };
+        let servers = ends.server.run(|| (0..Self::SOCKETS).map(server).collect())?;
+        let any = unspecified_address(ends.server_address);
+        let clients = ends.client.run(|| (0..Self::SOCKETS).map(|_| bind_udp(any)).collect())?;
+        let mut connections = Self { client: ends.client.clone(), clients, servers, next: 0 };
+        (0..Self::SOCKETS.pow(2)).try_for_each(|_| connections.exchange())?;
+        Ok(connections)
+    }
+
+    /// Returns the time of a request and its response in microseconds. One thread does both.
+    pub(crate) fn round_trip(&mut self) -> Result<f64> {
+        self.client.clone().run(|| {
+            pin_to_first_core()?;
+            median_time(Self::BATCH, || self.exchange())
+        })
+    }
+
+    fn exchange(&mut self) -> Result<()> {
+        let client = &self.clients[self.next % Self::SOCKETS];
+        let (server, target) = &self.servers[self.next / Self::SOCKETS % Self::SOCKETS];
+        self.next += 1;
+        client.send_to(&[0; SMALL], target)?;
+        echo_one(server)?;
+        receive_one(client).map(drop)
+    }
+}
+
+/// Runs a server whose sockets exist already, and a client in its namespace. Returns the client's result.
+fn converse(
+    ends: &ClientServer,
+    server: impl FnOnce() -> Result<()> + Send,
+    client: impl FnOnce() -> Result<f64> + Send,
+) -> Result<f64> {
     std::thread::scope(|scope| {
-        let responder = scope.spawn(move || {
-            pin_to_first_core()?;
-            let mut buffer = [0; SMALL];
-            for _ in 0..count {
-                let request = retry_on_eintr(&echo, || echo.recv_from(&mut buffer));
-                let (length, from) = request.context("no more requests")?;
-                echo.send_to(&buffer[..length], from)?;
-            }
-            Ok(())
-        });
-        let times = ends.client.run(|| {
-            pin_to_first_core()?;
-            let socket = UdpSocket::bind(unspecified_address(target))?;
-            socket.connect(target)?;
-            socket.set_read_timeout(Some(TIMEOUT))?;
-            let mut buffer = [0; SMALL];
-            time_each(count, || {
-                socket.send(&buffer)?;
-                let length = retry_on_eintr(&socket, || socket.recv(&mut buffer)).context("no response")?;
-                ensure!(length == SMALL, "the response has {length} bytes");
-                Ok(())
-            })
-        });
-        join(responder)?;
-        Ok(median_and_p99(&times?))
+        let server = scope.spawn(|| pin_to_first_core().and_then(|()| server()));
+        let result = ends.client.run(|| pin_to_first_core().and_then(|()| client()));
+        let served = join(server);
+        result.and_then(|value| served.map(|()| value))
     })
 }
 
-/// Returns the same values as [`udp_round_trips`], but measured over one TCP connection.
-pub(crate) fn tcp_round_trips(ends: &ClientServer, count: usize) -> Result<Vec<f64>> {
-    let listener = listen_on_server(ends)?;
-    let target = ends.target(listener.local_addr()?);
-    std::thread::scope(|scope| {
-        let responder = scope.spawn(move || {
-            pin_to_first_core()?;
-            let mut stream = without_delay(listener.accept()?.0)?;
-            let mut buffer = [0; SMALL];
-            for _ in 0..count {
-                stream.read_exact(&mut buffer).context("no more requests")?;
-                stream.write_all(&buffer)?;
-            }
-            Ok(())
-        });
-        let times = ends.client.run(|| {
-            pin_to_first_core()?;
-            let mut stream = without_delay(connect(target)?)?;
-            let mut buffer = [0; SMALL];
-            time_each(count, || {
-                stream.write_all(&buffer)?;
-                stream.read_exact(&mut buffer).context("no response")
-            })
-        });
-        join(responder)?;
-        Ok(median_and_p99(&times?))
-    })
+fn request(mut stream: &TcpStream) -> Result<()> {
+    let mut buffer = [0; SMALL];
+    stream.write_all(&buffer)?;
+    stream.read_exact(&mut buffer).context("no response")
+}
+
+fn respond(mut stream: &TcpStream) -> Result<()> {
+    let mut buffer = [0; SMALL];
+    stream.read_exact(&mut buffer).context("no request")?;
+    Ok(stream.write_all(&buffer)?)
+}
+
+fn echo_one(socket: &UdpSocket) -> Result<()> {
+    socket.send_to(&[0; SMALL], receive_one(socket)?)?;
+    Ok(())
+}
+
+/// Returns the sender.
+fn receive_one(socket: &UdpSocket) -> Result<SocketAddr> {
+    let mut buffer = [0; SMALL];
+    Ok(retry_on_eintr(socket, || socket.recv_from(&mut buffer)).context("a packet is lost")?.1)
+}
+
+fn bind_udp(address: SocketAddr) -> Result<UdpSocket> {
+    let socket = socket::bind_udp(address)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    Ok(socket)
+}
+
+fn accept(listener: &TcpListener) -> Result<TcpStream> {
+    without_delay(listener.accept().context("no connection")?.0)
 }
 
 fn listen_on_server(ends: &ClientServer) -> Result<TcpListener> {
@@ -251,19 +307,14 @@ fn without_delay(stream: TcpStream) -> Result<TcpStream> {
     Ok(stream)
 }
 
-/// Runs `exchange` `count` times and returns how long each run took, in microseconds.
-fn time_each(count: usize, mut exchange: impl FnMut() -> Result<()>) -> Result<Vec<f64>> {
-    (0..count)
-        .map(|_| {
-            let started = Instant::now();
-            exchange()?;
-            Ok(started.elapsed().as_nanos() as f64 / 1e3)
-        })
-        .collect()
-}
-
-fn median_and_p99(times: &[f64]) -> Vec<f64> {
-    vec![percentile(times, 50), percentile(times, 99)]
+/// Runs `operation` `count` times, and returns the median of its times in microseconds.
+fn median_time(count: usize, mut operation: impl FnMut() -> Result<()>) -> Result<f64> {
+    let timed = |_| {
+        let started = Instant::now();
+        operation()?;
+        Ok(started.elapsed().as_nanos() as f64 / 1e3)
+    };
+    Ok(median(&(0..count).map(timed).collect::<Result<Vec<_>>>()?))
 }
 
 fn unspecified_address(target: SocketAddr) -> SocketAddr {

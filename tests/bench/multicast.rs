@@ -9,9 +9,10 @@ use overlay_harness::socket::{self, retry_on_eintr};
 use overlay_harness::{Lab, Netns, Topology, eventually};
 
 use crate::Effort;
+use crate::compare::{self, Figure, Label};
 use crate::measure::{SMALL, TIMEOUT, pin_to_first_core};
-use crate::paths::{self, BRIDGE};
-use crate::report::{self, Row};
+use crate::paths::{self, BRIDGE, OVERLAY};
+use crate::report;
 
 const GROUP: (Ipv4Addr, u16) = (Ipv4Addr::new(239, 1, 1, 1), 4000);
 const ROWS: [(&str, usize); 3] = [("to 1 receiver", 1), ("to 10 receivers", 10), ("to 100 receivers", 100)];
@@ -31,8 +32,9 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     let mut receivers =
         [vec![join(&classic.ends.server)?], vec![join(&lab.attach(n2, "bench", "r0", &[])?.netns)?]];
 
-    report::heading("multicast", effort.rounds, &["classic", "overlay"]);
-    for (figure, count) in ROWS {
+    compare::heading("small packets to a multicast group");
+    let labels = [classic.name, OVERLAY].map(|name| Label { name, is_beside: false });
+    for (name, count) in ROWS {
         for number in receivers[0].len()..count {
             report::progress(&format!("adding receiver {number} of {count}"));
             let bridged = lab.namespace(&format!("bridged-{number}"))?;
@@ -46,20 +48,13 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
             receivers[0].push(join(&bridged)?);
             receivers[1].push(join(&lab.attach(n2, "bench", &format!("r{number}"), &[])?.netns)?);
         }
-        let (mut row, paths) =
-            (Row::new("64 B UDP packets", figure, "k/s", None, 2), senders.iter().zip(&receivers));
-        for (sender, receivers) in paths.clone() {
+        for (sender, receivers) in senders.iter().zip(&receivers) {
             eventually("all receivers get packets", 6 * TIMEOUT, || {
                 packets(sender, receivers, Duration::ZERO)
             })?;
         }
-        for _ in 0..effort.rounds {
-            for (column, (sender, receivers)) in paths.clone().enumerate() {
-                row.rounds[column].push(packets(sender, receivers, effort.duration)?);
-            }
-        }
-        report::progress("");
-        row.print();
+        let turn = |index: usize| packets(&senders[index], &receivers[index], effort.stream_time);
+        Figure::new(name, "k/s").compare(&labels, effort.streams, turn)?;
     }
     Ok(())
 }

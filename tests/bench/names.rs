@@ -55,7 +55,7 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     for round in 1..=effort.rounds {
         progress(&format!("look-ups: round {round} of {}", effort.rounds));
         for (dns, rounds) in clients.iter().zip(&mut rounds) {
-            let times = (0..effort.round_trips).map(|_| time(dns)).collect::<Result<Vec<_>>>()?;
+            let times = (0..effort.lookups).map(|_| time(dns)).collect::<Result<Vec<_>>>()?;
             for (rounds, percent) in rounds.iter_mut().zip([50, 99]) {
                 rounds.push(percentile(&times, percent));
             }

@@ -16,9 +16,10 @@ use overlay_harness::{Lab, Netns, Topology};
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoNetkit, NetkitMode};
 use rtnetlink::{LinkMessageBuilder, LinkNetkit, LinkUnspec};
 
+use crate::compare::{self, CONNECTIONS, PACKETS, ROUND_TRIP};
 use crate::floor_programs::{EndpointDevice, HOST_END, MTU, VETH, VXLAN_DEVICE, load_program};
 use crate::report::progress;
-use crate::{CONNECTIONS, Effort, PACKETS, ROUND_TRIP, compare, paths};
+use crate::{Effort, paths};
 
 const HEADROOM: u16 = 80;
 
@@ -44,9 +45,9 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
     }
     let floors = devices.iter().map(|(name, device)| paths::floor(&lab, name, device));
     let (mut paths, _programs): (Vec<_>, Vec<_>) = floors.collect::<Result<_>>()?;
-    paths.insert(0, paths::without_agents(&lab, "bare")?);
-    compare::heading("the floor, by the endpoints' devices", &paths, effort);
-    compare::measure_all(&[ROUND_TRIP, CONNECTIONS, PACKETS], "", &paths, effort).map(drop)
+    paths.insert(0, paths::bare(&lab)?);
+    compare::heading("the floor, by the endpoints' devices");
+    compare::measure_all(&[ROUND_TRIP, CONNECTIONS, PACKETS], "", &paths, effort)
 }
 
 /// A bridge asks each port for the most headroom that any port needs. It stays down, and gets no packet.

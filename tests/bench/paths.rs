@@ -1,4 +1,4 @@
-//! The four paths between two nodes that the benchmark compares.
+//! The paths between two nodes that the benchmark compares.
 //!
 //! Each path has two nodes of its own, connected by a veth pair, so that no path is slowed down by what another one
 //! needs: programs on the underlay device, a bridge with its hooks, or a second VXLAN port, with which the kernel's GRO
@@ -6,17 +6,19 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
-use overlay_harness::{Lab, LabEndpoint, Netns, Node};
+use overlay_harness::{Lab, Netns, eventually};
 
-use crate::floor_programs::EndpointDevice;
-use crate::measure::ClientServer;
-use crate::{beside, floor_programs};
+use crate::compare::Label;
+use crate::floor_programs::{self, EndpointDevice};
+use crate::measure::{self, ClientServer};
 
-/// The index of the overlay in [`NetworkPaths::all`].
-pub(crate) const OVERLAY: usize = 2;
+/// The names of the paths that [`overlay`] and a [`GuardedNetwork`] usually have.
+pub(crate) const OVERLAY: &str = "Overlay";
+pub(crate) const GUARDED: &str = "virtual address and policies";
 
 /// The underlay's device, on every node.
 pub(crate) const UNDERLAY: &str = "eth0";
@@ -25,8 +27,11 @@ pub(crate) const UNDERLAY: &str = "eth0";
 pub(crate) const BRIDGE: &str = "cbr0";
 
 /// A path between a client and a server in two network namespaces.
+#[derive(Clone)]
 pub(crate) struct NetworkPath {
     pub(crate) name: &'static str,
+    /// Whether it belongs to the [other version](crate::beside).
+    pub(crate) is_beside: bool,
     /// The nodes, which the underlay connects.
     pub(crate) nodes: [Netns; 2],
     pub(crate) ends: ClientServer,
@@ -40,43 +45,45 @@ impl NetworkPath {
         [client, server]: [Netns; 2],
         address: IpAddr,
     ) -> Self {
-        let ends = ClientServer {
-            client,
-            server,
-            server_address: SocketAddr::new(address, 0),
-            published_address: None,
-        };
-        Self { name, nodes, ends }
+        let ends = ClientServer::new(client, server, SocketAddr::new(address, 0));
+        Self { name, is_beside: false, nodes, ends }
+    }
+
+    /// The same over the two nodes of a lab.
+    pub(crate) fn in_lab(name: &'static str, lab: &Lab, ends: [Netns; 2], address: IpAddr) -> Self {
+        Self::new(name, lab.nodes().map(|node| node.netns().clone()), ends, address)
     }
 
     /// The path between the two nodes of a lab themselves.
     pub(crate) fn between_hosts(name: &'static str, lab: &Lab) -> Self {
         let nodes = lab.nodes::<2>();
-        let hosts = nodes.map(|node| node.netns().clone());
-        Self::new(name, hosts.clone(), hosts, nodes[1].addr())
+        Self::in_lab(name, lab, nodes.map(|node| node.netns().clone()), nodes[1].addr())
+    }
+
+    /// Lets the client connect to a virtual address or a published port.
+    pub(crate) fn through(self, address: impl Into<SocketAddr>) -> Self {
+        Self { ends: self.ends.through(address), ..self }
+    }
+
+    pub(crate) fn label(&self) -> Label {
+        Label { name: self.name, is_beside: self.is_beside }
+    }
+
+    /// Waits until the server answers.
+    pub(crate) fn wait_until_open(&self) -> Result<()> {
+        let what = format!("the path {:?} is open", self.name);
+        eventually(&what, 6 * measure::TIMEOUT, || measure::tcp_round_trips(&self.ends, 1)).map(drop)
     }
 }
 
 /// Limits the underlay to frames of 1500 bytes. The sender segments packets before the underlay, and the receiver
 /// merges them again.
 pub(crate) fn limit_frames_to_wire_size(paths: &[NetworkPath]) -> Result<()> {
-    set_offloads(paths, "tso off gro on")?;
     for path in paths {
-        ensure_wire_sized_frames(&path.ends, &path.nodes[1])
-            .with_context(|| format!("over the {} path", path.name))?;
-    }
-    Ok(())
-}
-
-/// Restores the default offloads of veth pairs, with which large frames cross the underlay.
-pub(crate) fn reset_offloads(paths: &[NetworkPath]) -> Result<()> {
-    set_offloads(paths, "tso on gro off")
-}
-
-fn set_offloads(paths: &[NetworkPath], features: &str) -> Result<()> {
-    for node in paths.iter().flat_map(|path| &path.nodes) {
-        let mut ethtool = Command::new("ethtool");
-        node.output(ethtool.args(["-K", UNDERLAY]).args(features.split_whitespace()))?;
+        for node in &path.nodes {
+            node.output(Command::new("ethtool").args(["-K", UNDERLAY, "tso", "off", "gro", "on"]))?;
+        }
+        ensure_wire_sized_frames(&path.ends, &path.nodes[1]).context(path.name)?;
     }
     Ok(())
 }
@@ -84,7 +91,7 @@ fn set_offloads(paths: &[NetworkPath], features: &str) -> Result<()> {
 /// Checks that the frames which a node receives on this path are not larger than on a wire.
 pub(crate) fn ensure_wire_sized_frames(ends: &ClientServer, node: &Netns) -> Result<()> {
     let before = received_counters(node)?;
-    crate::measure::streams(ends, 1, std::time::Duration::from_millis(50))?;
+    measure::stream(ends, Duration::from_millis(50))?;
     let after = received_counters(node)?;
     let average = (after.1 - before.1) / (after.0 - before.0).max(1);
     ensure!(average <= 1514, "the underlay carries frames of {average} bytes");
@@ -102,65 +109,60 @@ fn received_counters(node: &Netns) -> Result<(u64, u64)> {
     Ok((packets?, bytes?))
 }
 
-pub(crate) struct NetworkPaths {
-    paths: Vec<NetworkPath>,
-    /// The host's end of the endpoint's veth pair, by node.
-    pub(crate) host_ends: [String; 2],
-    /// The floor's programs. They stay attached until this value is dropped.
-    _floor: [Ebpf; 2],
-    _beside: Option<Lab>,
-}
-
-impl NetworkPaths {
-    /// Forms a cluster of the lab's two nodes, and builds the other paths.
-    pub(crate) fn build(lab: &Lab) -> Result<Self> {
-        crate::report::progress("making the lab");
-        let (overlay, host_ends) = overlay(lab)?;
-        let (floor, programs) = floor(lab, "floor", &floor_programs::VETH)?;
-        let mut paths = vec![without_agents(lab, "bare")?, floor, overlay, classic(lab)?];
-        let other = beside::lab()?;
-        if let Some(lab) = &other {
-            paths.push(NetworkPath { name: beside::NAME, ..self::overlay(lab)?.0 });
-        }
-        Ok(Self { paths, host_ends, _floor: programs, _beside: other })
-    }
-
-    /// All paths, in the same order as in [`crate::report::Row::rounds`].
-    pub(crate) fn all(&self) -> &[NetworkPath] {
-        &self.paths
-    }
-
-    pub(crate) fn overlay(&self) -> &NetworkPath {
-        &self.paths[OVERLAY]
-    }
-
-    /// The underlay device, on which the overlay's programs run.
-    pub(crate) const fn device(&self) -> &'static str {
-        UNDERLAY
-    }
-}
-
 /// Forms a cluster of the lab's two nodes, and attaches an endpoint on each.
-pub(crate) fn overlay(lab: &Lab) -> Result<(NetworkPath, [String; 2])> {
+pub(crate) fn overlay(lab: &Lab) -> Result<NetworkPath> {
     lab.form_cluster()?;
     let nodes = lab.nodes::<2>();
     nodes[0].ctl(&["network", "create", "bench"])?;
     let ends = [lab.attach(nodes[0], "bench", "near", &[])?, lab.attach(nodes[1], "bench", "far", &[])?];
-    let host_ends = [host_end(nodes[0], &ends[0])?, host_end(nodes[1], &ends[1])?];
     let address = ends[1].ip4();
-    let nodes = nodes.map(|node| node.netns().clone());
-    Ok((NetworkPath::new("overlay", nodes, ends.map(|end| end.netns), address), host_ends))
+    let path = NetworkPath::in_lab(OVERLAY, lab, ends.map(|end| end.netns), address);
+    path.wait_until_open()?;
+    Ok(path)
 }
 
-/// The host's end of an endpoint's veth pair. The endpoint's device names its index.
-fn host_end(node: &Node, endpoint: &LabEndpoint) -> Result<String> {
-    let shown = endpoint.netns.ip("-o link show type veth")?;
-    let (_, peer) = shown.split_once("@if").context("the endpoint's device has no peer")?;
-    let peer: String = peer.chars().take_while(char::is_ascii_digit).collect();
-    let devices = node.netns().ip("-o link show type veth")?;
-    let line = devices.lines().find_map(|line| line.strip_prefix(&format!("{peer}: ")));
-    let name = line.and_then(|line| line.split('@').next()).context("the node lacks the peer")?;
-    Ok(name.to_owned())
+/// A network whose endpoints have a policy for both directions, and reach each other through virtual addresses.
+pub(crate) struct GuardedNetwork<'a> {
+    lab: &'a Lab,
+    services: u8,
+}
+
+impl<'a> GuardedNetwork<'a> {
+    pub(crate) const NAME: &'static str = "guarded";
+    pub(crate) const SUBNET: &'static str = "10.89.0.0/24";
+    /// The policy's rule for each direction. The servers listen on any free port.
+    pub(crate) const RULE: &'static str = "network=guarded port 1024-65535,1024-65535/udp";
+
+    /// The lab must have a cluster.
+    pub(crate) fn create(lab: &'a Lab) -> Result<Self> {
+        let manager = &lab.all_nodes()[0];
+        manager.ctl(&["network", "create", Self::NAME, "--subnet", Self::SUBNET])?;
+        let selector = format!("network={}", Self::NAME);
+        let rules = ["--for", &selector, "--in", Self::RULE, "--out", Self::RULE, "--wait"];
+        manager.ctl(&[&["policy", "create", Self::NAME][..], &rules].concat())?;
+        Ok(Self { lab, services: 0 })
+    }
+
+    /// The virtual address of the service with this number.
+    pub(crate) const fn virtual_address(number: u8) -> Ipv4Addr {
+        Ipv4Addr::new(10, 89, 0, 200 + number)
+    }
+
+    /// Adds a client on the first node, and a service with a backend on the second one.
+    pub(crate) fn path(&mut self, name: &'static str) -> Result<NetworkPath> {
+        self.services += 1;
+        let [near, far] = self.lab.nodes();
+        let service = format!("service{}", self.services);
+        let address = Self::virtual_address(self.services);
+        // The backend listens only while it is measured.
+        let options = ["--network", Self::NAME, "--vip", &address.to_string(), "--health", "none"];
+        near.ctl(&[&["service", "create", &service][..], &options].concat())?;
+        let client = self.lab.attach(near, Self::NAME, &format!("{service}-client"), &[])?;
+        let backend =
+            self.lab.attach(far, Self::NAME, &format!("{service}-backend"), &["--service", &service])?;
+        let ends = [client.netns, backend.netns.clone()];
+        Ok(NetworkPath::in_lab(name, self.lab, ends, backend.ip4()).through((address, 0)))
+    }
 }
 
 /// Creates two nodes without an agent, connected like the lab's nodes.
@@ -176,6 +178,11 @@ fn connected_nodes(lab: &Lab, name: &str) -> Result<[Netns; 2]> {
 }
 
 /// The path between two new nodes that have nothing installed.
+pub(crate) fn bare(lab: &Lab) -> Result<NetworkPath> {
+    Ok(NetworkPath { name: "bare hosts", ..without_agents(lab, "bare")? })
+}
+
+/// The same under a name that also suits a namespace.
 pub(crate) fn without_agents(lab: &Lab, name: &'static str) -> Result<NetworkPath> {
     let nodes = connected_nodes(lab, name)?;
     Ok(NetworkPath::new(name, nodes.clone(), nodes, underlay_address(1).into()))

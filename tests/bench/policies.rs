@@ -5,21 +5,18 @@ use std::time::Instant;
 use anyhow::Result;
 use overlay_harness::{Lab, Topology};
 
-use crate::compare::{self, measure_all};
+use crate::compare::{self, CONNECTIONS, ROUND_TRIP, measure_all};
 use crate::paths::{self, NetworkPath};
-use crate::{CONNECTIONS, Effort, Measurement, ROUND_TRIP, report};
+use crate::{Effort, report};
 
-const COLUMNS: [(&str, u32); 3] = [("no policy", 0), ("10 rules", 10), ("10,000", 10_000)];
-
-const MEASUREMENTS: [Measurement; 2] =
-    [Measurement { figures: &[("p50", None), ("p99", None)], ..ROUND_TRIP }, CONNECTIONS];
+const COLUMNS: [(&str, u32); 3] = [("no policy", 0), ("10 rules", 10), ("10,000 rules", 10_000)];
 
 pub(crate) fn print(effort: &Effort) -> Result<()> {
     report::progress("making the labs");
     let (mut labs, mut paths) = (Vec::new(), Vec::new());
     for (name, rules) in COLUMNS {
         let lab = Lab::new(Topology::back_to_back())?;
-        paths.push(NetworkPath { name, ..paths::overlay(&lab)?.0 });
+        paths.push(NetworkPath { name, ..paths::overlay(&lab)? });
         if rules > 0 {
             let file = lab.folder().join("policy.yaml");
             std::fs::write(&file, manifest(rules))?;
@@ -28,8 +25,8 @@ pub(crate) fn print(effort: &Effort) -> Result<()> {
         }
         labs.push(lab);
     }
-    compare::heading("with policies", &paths, effort);
-    measure_all(&MEASUREMENTS, "", &paths, effort)?;
+    compare::heading("with policies");
+    measure_all(&[ROUND_TRIP, CONNECTIONS], "", &paths, effort)?;
     for (lab, (_, rules)) in labs.iter().zip(COLUMNS).skip(1) {
         let times = (1..=5).map(|number| change(lab, number)).collect::<Result<Vec<_>>>()?;
         println!("a change of one of {rules} rules holds on all nodes after {:.2} s", report::median(&times));

@@ -1,81 +1,83 @@
-//! Endpoints of an encrypted cluster, beside two hosts that talk through a WireGuard tunnel of the same kind and MTU. That is the
+//! An encrypted cluster, beside two hosts that talk through a WireGuard tunnel of the same kind and MTU. That is the
 //! kernel's, or else that of the `wireguard-go` in the `PATH`.
-//!
-//! No WireGuard device takes large frames of VXLAN. So plain traffic is also measured without large frames.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use overlay_harness::traffic::Ping;
-use overlay_harness::{Lab, Topology, Tunnel, command, eventually};
+use overlay_harness::{Lab, Topology, Tunnel, command};
 
-use crate::measure::{self, ClientServer};
-use crate::{Effort, report};
+use crate::Effort;
+use crate::beside::Labs;
+use crate::compare::Goal::ToFirstPath;
+use crate::compare::{self, Measurement, ROUND_TRIP, STREAM};
+use crate::measure::pin_to_first_core;
+use crate::paths::{self, GUARDED, GuardedNetwork, NetworkPath};
+use crate::report::progress;
 
-const TIMEOUT: Duration = Duration::from_secs(30);
-const MTU: u16 = 1440;
+/// The underlay's: Ethernet, a cloud's network that is a tunnel itself, and jumbo frames.
+const MTUS: [u16; 3] = [1500, 1450, 9000];
+/// The headers of IPv4, UDP and WireGuard.
+const OVERHEAD: u16 = 60;
 const PORT: u16 = 51820;
 
-type Measurement = fn(&ClientServer, &Effort) -> Result<Vec<f64>>;
+const ENDPOINTS: &str = "endpoints";
+const PUBLISHED: &str = "published port";
+const IPV6: &str = "endpoints, IPv6";
 
-/// The first value of each counts. The numbers are the goals, as ratios to plain traffic.
-const MEASUREMENTS: [(&str, &str, Measurement); 3] = [
-    ("TCP, 1 stream, Gbit/s", "0.90", |ends, effort| measure::streams(ends, 1, effort.duration)),
-    ("TCP, 4 streams, Gbit/s", "0.90", |ends, effort| measure::streams(ends, 4, effort.duration)),
-    ("TCP request/response p50, us", "1.15", |ends, effort| {
-        measure::tcp_round_trips(ends, effort.round_trips)
-    }),
-];
+const ONE_STREAM: Measurement = Measurement { figure: STREAM.figure.after_warm_up(), ..STREAM }
+    .with_goals(&[(ENDPOINTS, ToFirstPath(0.85)), (GUARDED, ToFirstPath(0.85))]);
 
-pub(crate) fn print(effort: &Effort) -> Result<()> {
-    report::progress("making the labs");
-    let lab = || Lab::new(Topology::back_to_back());
-    let labs = [lab()?, lab()?, lab()?];
-    let tunnels = labs.iter().map(Tunnel::on_all).collect::<Result<Vec<_>>>()?;
-    let paths = [plain(&labs[0], &tunnels[0])?, plain(&labs[1], &tunnels[1])?, overlay(&labs[2])?];
-    for (node, tunnel) in labs[1].nodes::<2>().iter().zip(&tunnels[1]) {
-        node.netns().ip(&format!("link set {} gso_max_segs 1", tunnel.device()))?;
+/// Measures with the underlay's MTU that the argument names, or else with all of [`MTUS`].
+pub(crate) fn print(effort: &Effort, mtu: &str) -> Result<()> {
+    if mtu.is_empty() {
+        return MTUS.into_iter().try_for_each(|mtu| print_with(effort, mtu));
     }
-    for ends in &paths {
-        eventually("the path works", TIMEOUT, || {
-            Ping::to(ends.server_address.ip()).all_answered(&ends.client)
-        })?;
-    }
-    let kind = match tunnels[0][0].is_in_kernel() {
-        true => "the kernel's WireGuard".to_owned(),
-        false => command::output(Command::new("wireguard-go").arg("--version"))?,
-    };
-    println!("\nthrough {}", kind.lines().next().unwrap_or_default());
-    println!(
-        "{:<36}{:>9}{:>9}{:>9}{:>9}{:>7}",
-        format!("medians of {} rounds", effort.rounds),
-        "plain",
-        "no GSO",
-        "overlay",
-        "ratio",
-        "goal"
-    );
-    for (name, goal, run) in MEASUREMENTS {
-        let mut rounds = [Vec::new(), Vec::new(), Vec::new()];
-        for round in 1..=effort.rounds {
-            report::progress(&format!("{name}: round {round} of {}", effort.rounds));
-            for (ends, values) in paths.iter().zip(&mut rounds) {
-                values.push(*run(ends, effort)?.first().context("no value")?);
-            }
-        }
-        report::progress("");
-        let [plain, no_gso, overlay] = rounds.map(|values| report::median(&values));
-        println!("{name:<36}{plain:>9.2}{no_gso:>9.2}{overlay:>9.2}{:>9.2}{goal:>7}", overlay / plain);
+    let mtu = mtu.parse().ok().filter(|mtu| *mtu >= 1400);
+    print_with(effort, mtu.context("that is no MTU for the underlay\nhint: name one of 1400 or more")?)
+}
+
+fn print_with(effort: &Effort, mtu: u16) -> Result<()> {
+    progress("making the labs");
+    let topology = Topology::back_to_back().mtu(mtu);
+    let (plain, labs) = (Lab::new(topology)?, Labs::new(topology)?);
+    let tunnels = start_tunnels(&plain)?;
+    let _tunnels_of_agents = labs.all().iter().map(start_tunnels).collect::<Result<Vec<_>>>()?;
+    let mut paths = vec![hosts(&plain, &tunnels, mtu - OVERHEAD)?];
+    paths.extend(labs.paths(|lab| encrypted(lab, mtu))?);
+    paths.iter().try_for_each(NetworkPath::wait_until_open)?;
+
+    compare::heading(&format!("through {}, over an MTU of {mtu}", kind(&plain, &tunnels[0])?));
+    ONE_STREAM.compare(&paths, effort)?;
+    if mtu == MTUS[0] {
+        // A round trip through the tunnel takes several times as long as one in clear.
+        ROUND_TRIP.compare(&paths, &Effort { batches: effort.streams, ..*effort })?;
     }
     Ok(())
 }
 
+/// `wireguard-go` inherits the core on which the clients and servers run, so its work counts in full.
+fn start_tunnels(lab: &Lab) -> Result<Vec<Tunnel>> {
+    lab.all_nodes()[0].netns().run(|| pin_to_first_core().and_then(|()| Tunnel::on_all(lab)))
+}
+
+/// The version that `wireguard-go` prints does not tell whether it has offloads, but its device does.
+fn kind(lab: &Lab, tunnel: &Tunnel) -> Result<&'static str> {
+    if tunnel.is_in_kernel() {
+        return Ok("the kernel's WireGuard");
+    }
+    let features =
+        lab.all_nodes()[0].netns().output(Command::new("ethtool").args(["-k", tunnel.device()]))?;
+    Ok(match features.contains("tcp-segmentation-offload: on") {
+        true => "wireguard-go with offloads",
+        false => "wireguard-go without offloads",
+    })
+}
+
 /// Two hosts without an agent.
-fn plain(lab: &Lab, tunnels: &[Tunnel]) -> Result<ClientServer> {
+fn hosts(lab: &Lab, tunnels: &[Tunnel], mtu: u16) -> Result<NetworkPath> {
     let nodes = lab.nodes::<2>();
-    let inner = |index: usize| IpAddr::from([10, 99, 0, 1 + u8::from(index == 1)]);
+    let inner = |index| IpAddr::from(paths::endpoint_address(index));
     for (index, (node, tunnel)) in nodes.iter().zip(tunnels).enumerate() {
         let (device, key) = (tunnel.device(), lab.folder().join(format!("key{index}")));
         if tunnel.is_in_kernel() {
@@ -84,7 +86,7 @@ fn plain(lab: &Lab, tunnels: &[Tunnel]) -> Result<ClientServer> {
         std::fs::write(&key, command::output(Command::new("wg").arg("genkey"))?)?;
         tunnel.wg("set", &["listen-port", &PORT.to_string(), "private-key", &key.display().to_string()])?;
         node.netns().ip(&format!("address add {}/24 dev {device}", inner(index)))?;
-        node.netns().ip(&format!("link set {device} mtu {MTU} up"))?;
+        node.netns().ip(&format!("link set {device} mtu {mtu} up"))?;
     }
     for (own, other) in [(0, 1), (1, 0)] {
         let (key, endpoint) =
@@ -93,17 +95,38 @@ fn plain(lab: &Lab, tunnels: &[Tunnel]) -> Result<ClientServer> {
         tunnels[own]
             .wg("set", &["peer", key.trim(), "endpoint", &endpoint.to_string(), "allowed-ips", &allowed])?;
     }
-    let [client, server] = nodes.map(|node| node.netns().clone());
-    Ok(ClientServer { client, server, server_address: SocketAddr::new(inner(1), 0), published_address: None })
+    Ok(NetworkPath::in_lab("the hosts", lab, nodes.map(|node| node.netns().clone()), inner(1)))
 }
 
-fn overlay(lab: &Lab) -> Result<ClientServer> {
-    let nodes = lab.nodes::<2>();
+fn encrypted(lab: &Lab, mtu: u16) -> Result<[NetworkPath; 4]> {
+    let [near, far] = lab.nodes();
     lab.form_cluster()?;
-    nodes[0].ctl(&["cluster", "encryption", "on"])?;
-    nodes[0].ctl(&["network", "create", "bench"])?;
-    let (near, far) =
-        (lab.attach(nodes[0], "bench", "near", &[])?, lab.attach(nodes[1], "bench", "far", &[])?);
-    let server_address = SocketAddr::new(far.ip4(), 0);
-    Ok(ClientServer { client: near.netns, server: far.netns, server_address, published_address: None })
+    near.ctl(&["cluster", "encryption", "on"])?;
+    near.ctl(&["network", "create", "bench", "--subnet", "10.88.0.0/24", "--subnet", "fd88::/64"])?;
+    let (client, server) = (lab.attach(near, "bench", "near", &[])?, lab.attach(far, "bench", "far", &[])?);
+    let ends = || [client.netns.clone(), server.netns.clone()];
+    Ok([
+        NetworkPath::in_lab(ENDPOINTS, lab, ends(), server.ip4()),
+        GuardedNetwork::create(lab)?.path(GUARDED)?,
+        published(lab, mtu)?,
+        NetworkPath::in_lab(IPV6, lab, ends(), server.ip6()),
+    ])
+}
+
+/// A client on a second card of the first node. Both directions pass that node and the tunnel.
+fn published(lab: &Lab, mtu: u16) -> Result<NetworkPath> {
+    let ([near, far], client) = (lab.nodes(), lab.namespace("client")?);
+    let [of_node, of_client] = [1, 2].map(|host| Ipv4Addr::new(203, 0, 113, host));
+    near.netns().ip_batch(&format!(
+        "link add eth1 mtu {mtu} type veth peer name eth0 mtu {mtu} netns {client}
+         address add {of_node}/24 dev eth1
+         link set eth1 up"
+    ))?;
+    client.ip_batch(&format!("address add {of_client}/24 dev eth0\nlink set eth0 up"))?;
+    let options = ["--publish", "8080:80", "--return", "ingress", "--health", "none"];
+    near.ctl(&[&["service", "create", "public", "--network", "bench"][..], &options].concat())?;
+    let backend = lab.attach(far, "bench", "backend", &["--service", "public"])?;
+    let mut path = NetworkPath::in_lab(PUBLISHED, lab, [client, backend.netns.clone()], backend.ip4());
+    path.ends.server_address.set_port(80);
+    Ok(path.through((of_node, 8080)))
 }

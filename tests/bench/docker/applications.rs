@@ -2,6 +2,7 @@
 //! network namespaces, all on one core, as in [`crate::measure`].
 
 use std::fs;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -12,9 +13,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use overlay_harness::{Netns, command, eventually};
 
+use crate::Effort;
+use crate::compare::{self, Figure, Measurement};
 use crate::measure::ClientServer;
 use crate::paths::NetworkPath;
-use crate::{Effort, Measurement, compare};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -25,8 +27,8 @@ const MEASUREMENTS: [Measurement; 4] = [
     measurement("pgbench, SELECT", |ends, _| pgbench(ends)),
 ];
 
-const fn measurement(name: &'static str, run: fn(&ClientServer, &Effort) -> Result<Vec<f64>>) -> Measurement {
-    Measurement { name, unit: "1/s", figures: &[("", None)], run }
+const fn measurement(name: &'static str, run: fn(&ClientServer, &Effort) -> Result<f64>) -> Measurement {
+    Measurement { figure: Figure::new(name, "1/s"), rounds: |effort| effort.rounds, run }
 }
 
 pub(super) fn print(paths: &[NetworkPath], folder: &Path, effort: &Effort) -> Result<()> {
@@ -37,36 +39,39 @@ pub(super) fn print(paths: &[NetworkPath], folder: &Path, effort: &Effort) -> Re
             start_servers(&path.ends, &folder).with_context(|| format!("on the {} path", path.name))?,
         );
     }
-    compare::heading("applications, with frames of 1,500 bytes", paths, effort);
-    compare::measure_all(&MEASUREMENTS, "", paths, effort).map(drop)
+    compare::heading("applications, with frames of 1,500 bytes");
+    compare::measure_all(&MEASUREMENTS, "", paths, effort)
 }
 
-fn wrk(ends: &ClientServer, connection: &str) -> Result<Vec<f64>> {
-    let line =
-        format!("wrk -t1 -c8 -d1s -H 'Connection: {connection}' http://{}:8080/", ends.server_address.ip());
+fn wrk(ends: &ClientServer, connection: &str) -> Result<f64> {
+    let line = format!("wrk -t1 -c8 -d1s -H 'Connection: {connection}' http://{}:8080/", host(ends));
     number_after(&run(&ends.client, &line)?, "Requests/sec:")
 }
 
-fn redis_benchmark(ends: &ClientServer) -> Result<Vec<f64>> {
-    let line = format!("redis-benchmark -h {} -c 8 -n 40000 -t get --csv", ends.server_address.ip());
+fn redis_benchmark(ends: &ClientServer) -> Result<f64> {
+    let line = format!("redis-benchmark -h {} -c 8 -n 20000 -t get --csv", host(ends));
     number_after(&run(&ends.client, &line)?.replace(['"', ','], " "), "GET")
 }
 
-fn pgbench(ends: &ClientServer) -> Result<Vec<f64>> {
-    let line =
-        format!("pgbench -h {} -U bench -n -S -M prepared -c 4 -T 1 postgres", ends.server_address.ip());
+fn pgbench(ends: &ClientServer) -> Result<f64> {
+    let line = format!("pgbench -h {} -U bench -n -S -M prepared -c 4 -T 1 postgres", host(ends));
     number_after(&run(&ends.client, &line)?, "tps =")
 }
 
-fn number_after(output: &str, label: &str) -> Result<Vec<f64>> {
+/// The address to which the client connects.
+fn host(ends: &ClientServer) -> IpAddr {
+    ends.target(ends.server_address).ip()
+}
+
+fn number_after(output: &str, label: &str) -> Result<f64> {
     let number = || output.split_once(label)?.1.split_whitespace().next()?.parse().ok();
-    Ok(vec![number().with_context(|| format!("no number follows {label:?} in:\n{output}"))?])
+    number().with_context(|| format!("no number follows {label:?} in:\n{output}"))
 }
 
 fn start_servers(ends: &ClientServer, folder: &Path) -> Result<[Server; 3]> {
     fs::create_dir(folder)?;
     fs::set_permissions(folder, fs::Permissions::from_mode(0o777))?;
-    let (address, folder, postgres) = (ends.server_address.ip(), folder.display(), postgres_programs()?);
+    let (address, folder, postgres) = (host(ends), folder.display(), postgres_programs()?);
     let nginx = format!(
         "daemon off; master_process off; pid {folder}/pid; events {{}}
         http {{ access_log off; server {{ listen 8080; return 200 {}; }} }}",

@@ -1,108 +1,167 @@
-//! Real Docker containers on two hosts that are both in a cluster of Overlay and in a swarm.
-//!
-//! | column | traffic between |
-//! |---|---|
-//! | swarm | containers in an overlay network of Swarm |
-//! | overlay | containers in a network of Overlay |
-//! | DNS NAT | the same with `--cap-add NET_ADMIN`, which keep NAT rules for DNS |
-//! | plain | namespaces in the same network, without any rules |
-//! | hosts | the hosts themselves |
+//! Real Docker containers on two hosts, in a network of Overlay and in one of Swarm: directly, through a virtual address,
+//! and encrypted. The results become README's chart.
 
 mod applications;
 mod chart;
 mod cluster;
 
-use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result};
-use overlay_harness::{Lab, Topology, binaries};
+use overlay_harness::{Lab, Netns, Topology, binaries};
 
-use self::cluster::{BRIDGE, Cluster, OVERLAY, SWARM};
-use crate::paths::{self, NetworkPath};
-use crate::report::{self, Row, progress};
-use crate::{CONNECTIONS, Effort, LARGE, Measurement, PACKETS, ROUND_TRIP, WIRE, beside, compare};
+use self::chart::Bar;
+use self::cluster::{Cluster, NETWORK};
+use crate::compare::Goal::ToFirstPath;
+use crate::compare::{self, CONNECTIONS, Figure, Label, Measurement, PACKETS, ROUND_TRIP, STREAM};
+use crate::paths::{self, NetworkPath, OVERLAY};
+use crate::report::progress;
+use crate::{Effort, beside};
+
+const OVERLAY_SERVICE: &str = "Overlay, virtual address and policies";
+const OVERLAY_ENCRYPTED: &str = "Overlay, the same encrypted";
+const SWARM: &str = "Swarm";
+const SWARM_SERVICE: &str = "Swarm, virtual address";
+const SWARM_ENCRYPTED: &str = "Swarm, the same encrypted";
+
+const BARS: [Bar; 6] = [
+    Bar { path: OVERLAY, colour: "#1d4ed8" },
+    Bar { path: OVERLAY_SERVICE, colour: "#5b8def" },
+    Bar { path: OVERLAY_ENCRYPTED, colour: "#a5c0f7" },
+    Bar { path: SWARM, colour: "#7b8794" },
+    Bar { path: SWARM_SERVICE, colour: "#9aa5b1" },
+    Bar { path: SWARM_ENCRYPTED, colour: "#cbd2d9" },
+];
 
 const MEASUREMENTS: [Measurement; 4] = [
-    Measurement { figures: &[("p50", Some(1.15))], ..ROUND_TRIP },
-    Measurement { figures: &[("", Some(0.85))], ..CONNECTIONS },
-    Measurement { figures: &[("", Some(0.75))], ..PACKETS },
-    Measurement { figures: &[("", Some(0.95))], ..LARGE[0] },
+    ROUND_TRIP.with_goals(&[(OVERLAY, ToFirstPath(1.15))]),
+    CONNECTIONS,
+    PACKETS.with_goals(&[(OVERLAY, ToFirstPath(0.75))]),
+    STREAM.named("one stream, 64 KB frames").with_goals(&[(OVERLAY, ToFirstPath(0.95))]),
 ];
-const ON_WIRE: [Measurement; 1] = [Measurement { figures: &[("", Some(0.95))], ..WIRE[0] }];
+const ON_WIRE: Measurement =
+    STREAM.named("one stream, 1,500-byte frames").with_goals(&[(OVERLAY, ToFirstPath(0.95))]);
 
 /// The chart that README shows.
 const CHART: &str = "docs/swarm.svg";
 
-/// The containers that one round of `docker run` starts in each network.
-const STARTS: u32 = 3;
+/// The containers that one turn of `docker run` starts.
+const STARTS: u32 = 2;
 
-pub(crate) fn print(effort: &Effort) -> Result<()> {
+/// Runs the sections whose name contains `filter`.
+pub(crate) fn print(effort: &Effort, filter: &str) -> Result<()> {
+    compare::check_filter(filter, &["chart", "applications", "starts"])?;
     progress("starting machines with Docker");
-    let (lab, other_lab) = (Lab::new(Topology::back_to_back())?, Lab::new(Topology::back_to_back())?);
-    let cluster = Cluster::start(&lab, binaries::overlayd()?.parent().context("no folder")?)?;
-    let other = beside::programs()?.map(|programs| Cluster::start(&other_lab, &programs)).transpose()?;
-    let mut paths = vec![
-        paths::without_agents(&lab, "bare")?,
-        cluster.containers("swarm", SWARM, "")?,
-        cluster.containers("overlay", OVERLAY, "")?,
-        cluster.containers("DNS NAT", OVERLAY, "--cap-add NET_ADMIN")?,
-        cluster.namespaces("plain")?,
-        NetworkPath::between_hosts("hosts", &lab),
-    ];
-    paths.extend(other.as_ref().map(|other| other.containers(beside::NAME, OVERLAY, "")).transpose()?);
-
-    let short = effort.with_short_rounds();
-    compare::heading("between Docker containers", &paths, &short);
-    let mut rows = compare::measure_all(&MEASUREMENTS, "", &paths, &short)?;
-    paths::limit_frames_to_wire_size(&paths)?;
-    rows.extend(compare::measure_all(&ON_WIRE, "", &paths, &short)?);
-    if !effort.is_rough {
-        draw(&rows, &binaries::workspace().join(CHART))?;
+    let lab = Lab::new(Topology::back_to_back())?;
+    let kernel = Kernel::probe(lab.all_nodes()[0].netns());
+    let own = binaries::overlayd()?.parent().context("no folder")?.to_owned();
+    let mut paths = vec![paths::bare(&lab)?];
+    let (mut clusters, mut encrypted_clusters) = (Vec::new(), Vec::new());
+    for (programs, is_beside) in [own].into_iter().chain(beside::programs()?).zip([false, true]) {
+        let cluster = Cluster::overlay(&programs, false)?;
+        let mut of_version = vec![cluster.direct(OVERLAY)?, cluster.guarded_service(OVERLAY_SERVICE)?];
+        clusters.push((Label { name: OVERLAY, is_beside }, cluster));
+        if kernel.encrypts_both() {
+            let cluster = Cluster::overlay(&programs, true)?;
+            of_version.push(cluster.guarded_service(OVERLAY_ENCRYPTED)?);
+            encrypted_clusters.push(cluster);
+        }
+        paths.extend(of_version.into_iter().map(|path| NetworkPath { is_beside, ..path }));
     }
+    let swarm = Cluster::swarm()?;
+    paths.push(swarm.direct(SWARM)?);
+    if kernel.has_ipvs {
+        paths.push(swarm.swarm_service(SWARM_SERVICE, false)?);
+    }
+    if kernel.encrypts_both() {
+        paths.push(swarm.swarm_service(SWARM_ENCRYPTED, true)?);
+    }
+    clusters.push((Label { name: SWARM, is_beside: false }, swarm));
+    paths.iter().try_for_each(NetworkPath::wait_until_open)?;
 
-    applications::print(&paths, lab.folder(), effort)?;
-
-    let mut networks =
-        vec![("bridge", &cluster, BRIDGE), ("swarm", &cluster, SWARM), ("overlay", &cluster, OVERLAY)];
-    networks.extend(other.as_ref().map(|other| (beside::NAME, other, OVERLAY)));
-    print_starts(&networks, effort)
+    if "chart".contains(filter) {
+        print_and_draw(&paths, &kernel.omissions(), effort)?;
+    }
+    if "applications".contains(filter) {
+        paths::limit_frames_to_wire_size(&paths)?;
+        applications::print(&paths, lab.folder(), effort)?;
+    }
+    if "starts".contains(filter) {
+        print_starts(&clusters, effort)?;
+    }
+    Ok(())
 }
 
-fn draw(rows: &[Row], file: &Path) -> Result<()> {
-    let titles = [
-        "TCP round trips",
-        "new connections",
-        "64-byte packets",
-        "one stream, 64 KB frames",
-        "one stream, 1,500-byte frames",
-    ];
-    let speed = |row: &Row, column| if row.is_time() { row.ratio(column).recip() } else { row.ratio(column) };
-    let group = |(title, row)| chart::Group { title, swarm: speed(row, 1), overlay: speed(row, 2) };
-    let groups: Vec<_> = titles.into_iter().zip(rows).map(group).collect();
-    std::fs::write(file, chart::draw(&groups)).with_context(|| file.display().to_string())
+/// What Swarm needs of the kernel: IPVS for virtual addresses, and ESP for encryption.
+struct Kernel {
+    has_ipvs: bool,
+    has_esp: bool,
+}
+
+impl Kernel {
+    fn probe(netns: &Netns) -> Self {
+        let ends = "src 192.0.2.1 dst 192.0.2.2 proto esp spi 1";
+        let key = format!("0x{}", "01".repeat(20));
+        Self {
+            // The kernel loads the module when somebody asks for its family of netlink messages.
+            has_ipvs: netns.output(Command::new("genl").args(["ctrl", "get", "name", "IPVS"])).is_ok(),
+            has_esp: netns.ip(&format!("xfrm state add {ends} aead rfc4106(gcm(aes)) {key} 128")).is_ok(),
+        }
+    }
+
+    /// Overlay can always encrypt, if need be with `wireguard-go`.
+    const fn encrypts_both(&self) -> bool {
+        self.has_ipvs && self.has_esp
+    }
+
+    /// Says which paths are left out, and why.
+    fn omissions(&self) -> Vec<&'static str> {
+        let mut notes = Vec::new();
+        if !self.encrypts_both() {
+            notes.push("Nothing is encrypted: this machine's kernel cannot run Swarm's encrypted services.");
+        }
+        if !self.has_ipvs {
+            notes.push("Swarm has no bar for a virtual address, because this kernel has no IPVS.");
+        }
+        notes
+    }
+}
+
+fn print_and_draw(paths: &[NetworkPath], notes: &[&str], effort: &Effort) -> Result<()> {
+    compare::heading("between Docker containers");
+    let results = MEASUREMENTS.iter().map(|measurement| measurement.compare(paths, effort));
+    let mut results = results.collect::<Result<Vec<_>>>()?;
+    paths::limit_frames_to_wire_size(paths)?;
+    results.push(ON_WIRE.compare(paths, effort)?);
+    notes.iter().for_each(|note| println!("{note}"));
+    if effort.is_rough {
+        return Ok(());
+    }
+    let file = binaries::workspace().join(CHART);
+    std::fs::write(&file, chart::draw(&results, &BARS, notes)).with_context(|| file.display().to_string())
 }
 
 /// Prints how long `docker run` takes: until the container runs, and until one that does nothing is removed.
-fn print_starts(networks: &[(&str, &Cluster<'_>, &str)], effort: &Effort) -> Result<()> {
-    let names: Vec<_> = networks.iter().map(|(name, ..)| *name).collect();
-    report::heading("starting a container", effort.rounds, &names);
-    for (flag, program) in [("--detach", "sleep infinity"), ("--rm", "true")] {
-        let mut row = Row::new("docker run", flag, "ms", Some(1.0), networks.len());
-        for round in 1..=effort.rounds {
-            progress(&format!("docker run {flag}: round {round} of {}", effort.rounds));
-            for ((_, cluster, network), times) in networks.iter().zip(&mut row.rounds) {
-                let run = format!("docker run {flag} --label timed --network {network} busybox {program}");
-                let started = Instant::now();
-                cluster.run(&format!("for _ in $(seq {STARTS}); do {run}; done"))?;
-                times.push((started.elapsed() / STARTS).as_secs_f64() * 1e3);
-                cluster.run(
-                    "docker ps --quiet --filter label=timed | xargs --no-run-if-empty docker rm --force",
-                )?;
-            }
-        }
-        progress("");
-        row.print();
+fn print_starts(clusters: &[(Label, Cluster)], effort: &Effort) -> Result<()> {
+    let (_, own) = &clusters[0];
+    own.run("docker network create local")?;
+    let mut networks = vec![(Label { name: "a bridge", is_beside: false }, own, "local")];
+    networks.extend(clusters.iter().map(|(label, cluster)| (*label, cluster, NETWORK)));
+    let labels: Vec<_> = networks.iter().map(|(label, ..)| *label).collect();
+    compare::heading("starting a container");
+    for (command, program) in [("docker run --detach", "sleep infinity"), ("docker run --rm", "true")] {
+        let figure = Figure { goals: &[(OVERLAY, ToFirstPath(1.0))], ..Figure::new(command, "ms") };
+        figure.compare(&labels, effort.rounds, |index| {
+            let (_, cluster, network) = networks[index];
+            let run = format!("{command} --label timed --network {network} busybox {program}");
+            let started = Instant::now();
+            cluster.run(&format!("for _ in $(seq {STARTS}); do {run}; done"))?;
+            let time = started.elapsed() / STARTS;
+            cluster
+                .run("docker ps --quiet --filter label=timed | xargs --no-run-if-empty docker rm --force")?;
+            Ok(time.as_secs_f64() * 1e3)
+        })?;
     }
     Ok(())
 }

@@ -77,7 +77,7 @@ const CASES: [Case; 21] = [
     case("1,000,000 flows", LARGE_FLOW_TABLE, known_flows(1_000_000), None),
     case("new UDP flow, which is stored", SMALL_TABLES, new_flows(PacketType::Udp), Some(3.1)),
     reference("new UDP flow, floor: one store", "measured_store", new_flows(PacketType::Udp)),
-    case("SYN, which stores no flow", SMALL_TABLES, new_flows(PacketType::Syn), Some(1.5)),
+    case("SYN, which stores no flow", SMALL_TABLES, new_flows(PacketType::Syn), None),
     reference("SYN, floor: one lookup", "measured_lookup", new_flows(PacketType::Syn)),
     case("packet for an unpublished port, passed", SMALL_TABLES, UNPUBLISHED, None),
     case("1,000 flows: 10 services", TableSize { services: 10, ..SMALL_TABLES }, known_flows(1000), None),

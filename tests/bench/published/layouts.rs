@@ -3,33 +3,42 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use aya::Ebpf;
-use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology, eventually};
+use overlay_harness::{ExternalNetwork, Lab, Netns, Node, Topology};
 
 use super::{floor, switch};
 
-use crate::measure::{self, ClientServer};
-use crate::paths::{self, BRIDGE, UNDERLAY};
+use crate::measure::ClientServer;
+use crate::paths::{self, BRIDGE, NetworkPath, UNDERLAY};
 
 /// The port on which the backend listens.
 pub(super) const BACKEND_PORT: u16 = 80;
 /// The first published port. Each way to treat the client's address has its own port.
 pub(super) const PUBLISHED_PORT: u16 = 8080;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// A hook for the routing mesh.
+pub(super) struct Hook {
+    name: &'static str,
+    config: &'static str,
+    /// The names of its paths: the one that preserves the client's address, and the one with SNAT.
+    pub(super) paths: [&'static str; 2],
+}
+
+pub(super) const TC: Hook = Hook { name: "tc", config: "mesh_hook = \"tc\"\n", paths: ["tc", "tc, SNAT"] };
+pub(super) const XDP: Hook =
+    Hook { name: "xdp", config: "mesh_hook = \"xdp\"\n", paths: ["XDP", "XDP, SNAT"] };
 
 /// One way to the backend.
-pub(super) struct Layout {
-    pub(super) name: String,
-    pub(super) ends: ClientServer,
+struct Layout {
+    name: &'static str,
+    ends: ClientServer,
 }
 
 /// A lab with two nodes and a client, in which one or more layouts are set up.
 pub(super) struct LayoutLab {
-    pub(super) layouts: Vec<Layout>,
+    pub(super) paths: Vec<NetworkPath>,
     /// The hook in which the routing mesh must have run.
     hook: Option<&'static str>,
     lab: Lab,
@@ -45,13 +54,8 @@ impl LayoutLab {
         Self::new("", None, |lab, client| {
             let [_, backend_node] = lab.nodes();
             let server_address = SocketAddr::new(backend_node.addr(), 0);
-            let ends = ClientServer {
-                client,
-                server: backend_node.netns().clone(),
-                server_address,
-                published_address: None,
-            };
-            Ok(vec![Layout { name: "bare".to_owned(), ends }])
+            let ends = ClientServer::new(client, backend_node.netns().clone(), server_address);
+            Ok(vec![Layout { name: "directly to the backend's node", ends }])
         })
     }
 
@@ -61,13 +65,9 @@ impl LayoutLab {
             let container = lab.namespace("container")?;
             let address = set_up_nftables(lab, &container)?;
             let [ingress, _] = lab.nodes();
-            let ends = ClientServer {
-                client,
-                server: container,
-                server_address: SocketAddr::new(address, BACKEND_PORT),
-                published_address: Some(SocketAddr::new(ingress.addr(), PUBLISHED_PORT)),
-            };
-            Ok(vec![Layout { name: "nftables".to_owned(), ends }])
+            let ends = ClientServer::new(client, container, (address, BACKEND_PORT).into())
+                .through((ingress.addr(), PUBLISHED_PORT));
+            Ok(vec![Layout { name: "nftables", ends }])
         })
     }
 
@@ -78,37 +78,35 @@ impl LayoutLab {
             let container = lab.namespace("container")?;
             programs = floor::attach(lab, &client, &container)?.into();
             let [ingress, _] = lab.nodes();
-            let ends = ClientServer {
-                client,
-                server: container,
-                server_address: SocketAddr::new(paths::endpoint_address(1).into(), BACKEND_PORT),
-                published_address: Some(SocketAddr::new(ingress.addr(), PUBLISHED_PORT)),
-            };
-            Ok(vec![Layout { name: "floor snat".to_owned(), ends }])
+            let ends =
+                ClientServer::new(client, container, (paths::endpoint_address(1), BACKEND_PORT).into())
+                    .through((ingress.addr(), PUBLISHED_PORT));
+            Ok(vec![Layout { name: "floor, SNAT", ends }])
         })?;
         Ok(Self { _floor: programs, ..layout_lab })
     }
 
     /// The routing mesh in one hook, with one service that preserves the client's address and one that uses SNAT.
-    pub(super) fn mesh(hook: &'static str, config: &'static str) -> Result<Self> {
-        Self::new(config, Some(hook), |lab, client| {
+    pub(super) fn mesh(hook: &Hook) -> Result<Self> {
+        Self::new(hook.config, Some(hook.name), |lab, client| {
             let [ingress, backend_node] = lab.nodes();
             lab.form_cluster()?;
             ingress.ctl(&["network", "create", "bench"])?;
-            let layouts = (PUBLISHED_PORT..).zip(["preserve", "snat"]).map(|(port, source)| {
+            let services = (PUBLISHED_PORT..).zip(["preserve", "snat"]).zip(hook.paths);
+            let layouts = services.map(|((port, source), name)| {
                 let [tcp, udp] = ["tcp", "udp"].map(|protocol| format!("{port}:{BACKEND_PORT}/{protocol}"));
                 let service = ["service", "create", source, "--network", "bench", "--source-ip", source];
                 // The backend listens only while it is measured.
                 let options = ["--publish", &tcp, "--publish", &udp, "--health", "none"];
                 ingress.ctl(&[&service[..], &options].concat())?;
                 let backend = lab.attach(backend_node, "bench", source, &["--service", source])?;
-                let ends = ClientServer {
-                    client: client.clone(),
-                    server_address: SocketAddr::new(backend.ip4(), BACKEND_PORT),
-                    server: backend.netns,
-                    published_address: Some(SocketAddr::new(ingress.addr(), port)),
-                };
-                Ok(Layout { name: format!("{hook} {source}"), ends })
+                let ends = ClientServer::new(
+                    client.clone(),
+                    backend.netns.clone(),
+                    (backend.ip4(), BACKEND_PORT).into(),
+                )
+                .through((ingress.addr(), port));
+                Ok(Layout { name, ends })
             });
             layouts.collect()
         })
@@ -133,13 +131,14 @@ impl LayoutLab {
             ethtool(machine, UNDERLAY, "tso off tx off gro on")?;
         }
         let _switch = switch::attach(lab.switch()?, machines)?;
-        let layouts = build(&lab, client.clone())?;
-        for Layout { name, ends } in &layouts {
-            eventually("the backend responds", TIMEOUT, || measure::udp_round_trips(ends, 1))
-                .and_then(|_| paths::ensure_wire_sized_frames(ends, two))
-                .with_context(|| name.clone())?;
+        let mut paths = Vec::new();
+        for Layout { name, ends } in build(&lab, client.clone())? {
+            let path = NetworkPath { name, is_beside: false, nodes: [one.clone(), two.clone()], ends };
+            path.wait_until_open()?;
+            paths::ensure_wire_sized_frames(&path.ends, two).context(name)?;
+            paths.push(path);
         }
-        Ok(Self { layouts, hook, lab, _switch, _floor: Vec::new() })
+        Ok(Self { paths, hook, lab, _switch, _floor: Vec::new() })
     }
 
     /// Checks that the routing mesh ran in the hook that the layout's name says.

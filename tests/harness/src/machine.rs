@@ -253,6 +253,7 @@ impl Machine {
         for file in [
             "overlayd.service",
             "overlayd-dns.service",
+            "overlayd-wireguard-go@.service",
             "overlayd.overlayd-docker.service",
             "overlayd.overlayd-docker.socket",
         ] {
