@@ -8,10 +8,12 @@ use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::{Presence, View};
 use overlay_core::cluster::reachability::Liveness;
 
-use super::{Node, Timer};
+use super::{Node, SETTLED_DESPITE_SILENCE, Timer};
 
 /// How long the facts of a node that is not up are shown before its data path has answered.
 const PROBATION: Duration = Duration::from_secs(3);
+/// By how much a hold or a probation is extended while the node's data path has yet to be asked.
+const EXTENSION: Duration = Duration::from_millis(500);
 
 impl Node {
     /// Handles new facts of a node that is not up. Another node has delivered them, for example because this one has
@@ -28,6 +30,21 @@ impl Node {
     pub(super) fn hold(&mut self, node: NodeId, hold: Duration, now: Duration) {
         self.held_until.insert(node, now + hold);
         self.timers.set(now + hold, Timer::EndHold);
+    }
+
+    /// Ends the holds and probations whose time is over. An agent that starts asks no data path until it has loaded its programs, and
+    /// must not take a node for dead before that.
+    pub(super) fn end_holds(&mut self, now: Duration) {
+        for holds in [&mut self.held_until, &mut self.on_probation] {
+            for (node, until) in holds.iter_mut().filter(|(_, until)| **until <= now) {
+                if now < SETTLED_DESPITE_SILENCE && self.liveness.get(node) == Some(&Liveness::Unknown) {
+                    *until = now + EXTENSION;
+                    self.timers.set(*until, Timer::EndHold);
+                }
+            }
+            holds.retain(|_, until| *until > now);
+        }
+        self.snapshot_outdated = true;
     }
 
     /// See [`Snapshot::alive`](crate::gossip::Snapshot::alive).

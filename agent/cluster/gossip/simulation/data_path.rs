@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use overlay_api::model::NodeId;
 use overlay_core::cluster::facts::{NodeFact, Presence, View};
-use overlay_core::cluster::reachability::{Reachability, ReachabilityReport, Reply};
+use overlay_core::cluster::reachability::{Liveness, Reachability, ReachabilityReport, Reply};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -77,6 +77,13 @@ impl Hosts {
         self.agents[index] = Agent::default();
         self.world.boot(index, boot);
         self.announce(index);
+    }
+
+    /// Lets an agent that has just started load its programs for so long. It sends no requests meanwhile.
+    pub(super) fn load_programs(&mut self, index: usize, time: Duration) {
+        self.agents[index].stalled_until = self.world.now + time;
+        let others = (0..self.agents.len()).filter(|other| *other != index);
+        self.world.input(index, Input::Liveness(others.map(|it| (id(it), Liveness::Unknown)).collect()));
     }
 
     /// How far the host `index` relies on the host `other`. `None` if it has withdrawn its endpoint.

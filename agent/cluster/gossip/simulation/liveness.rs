@@ -87,6 +87,20 @@ fn a_host_whose_agent_is_away_keeps_its_endpoints() {
 }
 
 #[test]
+fn an_agent_that_starts_slowly_takes_no_host_for_dead_that_it_has_not_asked() {
+    let mut hosts = Hosts::new(3);
+    hosts.world.nodes[1] = None;
+    hosts.run_for(Duration::from_secs(20));
+    hosts.world.check = Box::new(|_, snapshot| {
+        assert!(!snapshot.settled || snapshot.view.endpoints_of(id(1)).next().is_some());
+    });
+    hosts.start_agent(2, 2);
+    hosts.load_programs(2, Duration::from_secs(10));
+    hosts.run_for(Duration::from_secs(20));
+    assert!(hosts.all_see(1, Some(Unattended)));
+}
+
+#[test]
 fn blocked_gossip_withdraws_no_endpoint() {
     let mut hosts = Hosts::new(3);
     expect_at_least(&mut hosts, 3, Unattended);

@@ -6,7 +6,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group`, `self_test` | the record types and their encoding |
+//! | `node`, `endpoint`, `annex`, `restart`, `report`, `group`, `self_test`, `spare` | the record types and their encoding |
 //! | `record`, `digest` | the messages between nodes |
 //! | `store`, `generation` | the store of all records, and the merge rule |
 //! | `view`, `node_view`, `shards` | the decoded facts |
@@ -24,7 +24,8 @@
 //! highest head that the sender knows. The **holder** of a copy merges these ranges. Its **watermark** is the end of
 //! the merged range that starts at 0: it knows all changes up to there. If the watermark is below the head, the holder
 //! has a **gap**, and can ask the owner for exactly that range ([`Pull`]). Records from beyond a gap are stored and
-//! shown at once, because they are newer than the records that they replace.
+//! shown at once, because they are newer than the records that they replace. But a holder shows nothing of an owner until
+//! it has once had all of the owner's records.
 //!
 //! These rules apply within a generation:
 //!
@@ -40,8 +41,10 @@
 //!
 //! # Invariants
 //!
-//! - *Convergence*: holders that merged the same deltas of a generation show the same facts, whatever the order and the
-//!   repetitions. One exchange of digests and deltas brings both sides to the higher watermark.
+//! - *Convergence*: holders that merged the same deltas of a generation show the same facts if they show any, whatever the
+//!   order and the repetitions. One exchange of digests and deltas brings both sides to the higher watermark.
+//! - *All or nothing*: a holder that shows any record of an owner shows each key that the owner has always had. So an agent
+//!   that starts takes no endpoint for gone whose record is still on its way.
 //! - *No flapping*: a key that is in the owner's old and new generation is visible all the time in between. Proof:
 //!   assume that the watermark reached the head, and that a delta covered the key's version but did not contain the
 //!   key. Then the delta was made after the key changed to a later version. The delta's `head` includes that version,
@@ -67,6 +70,7 @@ mod report;
 mod restart;
 mod self_test;
 mod shards;
+mod spare;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -83,6 +87,7 @@ pub use presence::Presence;
 pub use record::{Delta, Pull, Record, RecordKey};
 pub use report::{Knock, MAX_ANNOUNCED, Path, Report, Symptom};
 pub use self_test::{Ability, Card, HookReport, SelfTest};
+pub use spare::{SpareFacts, SpareState};
 pub use store::{FactStore, MergeOutcome, RETENTION};
 pub use view::View;
 pub use vteps::CheckedVteps;

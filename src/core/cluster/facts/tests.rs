@@ -36,6 +36,7 @@ fn fact() -> NodeFact {
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Default::default(),
     }
 }
@@ -117,7 +118,7 @@ struct Simulation {
     /// All statements of the owner, by generation and version.
     statements: BTreeMap<(u64, u64), Vec<u8>>,
     clocks: [Duration; HOLDERS + 1],
-    /// The endpoints of [`PERMANENT`] that each holder has shown.
+    /// The endpoints of [`PERMANENT`], for each holder that has shown anything of the owner.
     seen: [BTreeSet<u8>; HOLDERS],
 }
 
@@ -210,7 +211,10 @@ impl Simulation {
             let view = holder.view(&alive());
             let shown: BTreeMap<u8, u32> =
                 view.endpoints().map(|(_, it)| (it.id.as_bytes()[0], content(it))).collect();
-            seen.extend(PERMANENT.into_iter().filter(|id| shown.contains_key(id)));
+            if view.node_view(OWNER).is_some() {
+                prop_assert!(view.node(OWNER).is_some(), "endpoints without their node: {:?}", shown);
+                seen.extend(PERMANENT);
+            }
             prop_assert!(seen.iter().all(|id| shown.contains_key(id)), "flap: {:?}, had {:?}", shown, seen);
             let history = &self.history[&version.generation];
             for id in shown.keys() {
@@ -279,7 +283,12 @@ proptest! {
             store
         };
         let (one, other) = (merged(orders.0, 1), merged(orders.1, 2));
-        prop_assert_eq!(one.view(&alive()), other.view(&alive()));
+        // In one order, a store may have had all records for a moment, and in the other one never.
+        if one.has_complete_facts(OWNER) == other.has_complete_facts(OWNER) {
+            prop_assert_eq!(one.view(&alive()), other.view(&alive()));
+        } else {
+            prop_assert_eq!(one.gaps().count(), 1);
+        }
         prop_assert_eq!(one.version(OWNER), other.version(OWNER));
         prop_assert!(one.gaps().eq(other.gaps()));
     }
@@ -371,7 +380,7 @@ fn an_oversized_record_leaves_a_gap_that_an_exchange_fills() {
     let outcomes: Vec<MergeOutcome> = chunks.into_iter().map(|chunk| other.merge(chunk)).collect();
     let gap = outcomes.last().unwrap().pull.unwrap();
     assert_eq!((gap.from, gap.to), (2, 3));
-    assert_eq!(other.view(&alive()).endpoint_count(), 2);
+    assert_eq!(other.view(&alive()), View::default());
     exchange(&mut other, &mut owner);
     assert_eq!(other.view(&alive()), owner.view(&alive()));
 }

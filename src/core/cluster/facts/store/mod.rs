@@ -55,8 +55,16 @@ impl OwnerFacts {
         self.generations.last_key_value()
     }
 
+    fn is_complete(&self) -> bool {
+        self.generations.values().any(GenerationRecords::is_complete)
+    }
+
     fn view(&self) -> &Arc<NodeView> {
         self.view.get_or_init(|| {
+            // Readers take what a node's facts lack for gone.
+            if !self.is_complete() {
+                return Arc::default();
+            }
             // Higher generations come later and replace the records of lower ones.
             let newest: BTreeMap<_, _> =
                 self.generations.values().flat_map(GenerationRecords::records).collect();
@@ -77,6 +85,7 @@ impl FactStore {
         wanted.extend(report::encode(&fact.report));
         wanted.extend(group::encode(&fact.groups));
         wanted.extend(fact.encode_self_tests());
+        wanted.extend(fact.spares.encode());
         wanted.extend(endpoints.iter().flat_map(endpoint::encode));
         let owner = self.owners.entry(self.me).or_default();
         let own = owner.generations_mut().entry(self.generation).or_default();
@@ -140,10 +149,11 @@ impl FactStore {
         }
         let generations = facts.generations_mut();
         let records = generations.entry(generation).or_default();
+        let was_complete = records.is_complete();
         let mut changed = records.merge(delta);
         if records.is_complete() {
             let newer = generations.split_off(&generation);
-            changed |= !generations.is_empty();
+            changed |= !was_complete;
             *generations = newer;
         }
         let incomplete = || generations.iter().filter(|(_, records)| !records.is_complete());
@@ -205,9 +215,7 @@ impl FactStore {
 
     /// Whether this store has had all facts of the owner as of some time, in its current or an earlier generation.
     pub fn has_complete_facts(&self, owner: NodeId) -> bool {
-        self.owners
-            .get(&owner)
-            .is_some_and(|facts| facts.generations.values().any(GenerationRecords::is_complete))
+        self.owners.get(&owner).is_some_and(OwnerFacts::is_complete)
     }
 
     /// The hashes of the buckets, over this node and the owners in `alive`.

@@ -6,7 +6,7 @@ use overlay_api::model::HealthState;
 
 use super::containers::{change, numbers, set_health, tcp_backends};
 use super::*;
-use crate::cluster::facts::Presence;
+use crate::cluster::facts::{FactStore, Presence};
 
 /// The backends that get the new clients of the published port. They must get those of the virtual address, too.
 pub(super) fn chosen(world: &World) -> Vec<u8> {
@@ -71,6 +71,28 @@ fn a_restarted_agent_keeps_the_backends_of_a_node_that_answers_but_sends_no_fact
         world.view.set_presence(node_id(2), presence);
         assert_eq!(after(&world, &before).backends.len(), backends, "{presence:?}");
     }
+}
+
+/// Flows name their backends by slot, and a backend that is removed for a moment gets another one.
+#[test]
+fn a_restarted_agent_keeps_the_backends_of_a_node_whose_facts_arrive_in_pieces() {
+    let mut world = world();
+    world.add_remote(2, backend(13, &world.network("mynet"), 1, 1));
+    let before = after(&world, &ServiceTables::default());
+    let endpoints = Vec::from_iter(world.view.endpoints_of(node_id(2)).cloned());
+    let mut owner = FactStore::new(node_id(2), 1);
+    // A node's own record changes often, so it comes last.
+    for mtu in [1400, 1500] {
+        owner.announce(&crate::fixtures::fact(2, mtu), &endpoints);
+    }
+    let mut store = FactStore::new(world.me, 1);
+    for change in 0..owner.head() {
+        owner.own_chunks(change, change + 1, usize::MAX).into_iter().for_each(|piece| _ = store.merge(piece));
+        world.view = store.view(&[node_id(2)].into());
+        let complete = store.has_complete_facts(node_id(2));
+        assert_eq!(desired(&world, &before, complete).tables.backends, before.backends, "after {change}");
+    }
+    assert_eq!(world.view.endpoint_count(), 2);
 }
 
 /// The number of backends in the tables after node 2 has been out of reach for so many seconds.
