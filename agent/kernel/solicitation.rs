@@ -3,10 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6, UdpSocket};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
+use etherparse::PacketBuilder;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use overlay_api::model::MacAddr;
@@ -29,6 +30,8 @@ const SOURCE_MAC: u8 = 1;
 const TARGET_MAC: u8 = 2;
 /// The flag that makes an advertisement replace what its receivers know.
 const OVERRIDE: u8 = 0x20;
+/// Receivers accept Neighbour Discovery only with this one.
+const HOP_LIMIT: u8 = 255;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// The question who has an address.
@@ -50,13 +53,14 @@ impl Solicitation {
     /// The device is down, or has no such protocol.
     pub(crate) fn send(&self) -> Result<BTreeSet<MacAddr>> {
         let (_, own) = macs()?.find(|(index, _)| *index == self.device).context("the device has no ARP")?;
-        let (socket, to, question) = match self.target {
+        let (sender, to, question) = match self.target {
             IpAddr::V4(target) => self.by_arp(own, target)?,
             IpAddr::V6(target) => self.by_icmp(own, target)?,
         };
+        let socket = if self.target.is_ipv4() { sender.try_clone()? } else { icmp_socket()? };
         let (mut answers, mut packet) = (BTreeSet::new(), [0; 256]);
         for _ in 0..ATTEMPTS {
-            socket.send_to(&question, &to)?;
+            sender.send_to(&question, &to)?;
             let start = Instant::now();
             while let Some(left) = self.pause.checked_sub(start.elapsed()).filter(|left| left.as_millis() > 0)
             {
@@ -85,21 +89,14 @@ impl Solicitation {
                     &own,
                 ]
                 .concat();
-                (question.by_icmp(own, target)?.0, SocketAddrV6::new(ALL_NODES, 0, 0, device).into(), message)
+                (icmp_socket()?, SocketAddrV6::new(ALL_NODES, 0, 0, device).into(), message)
             }
         };
         Ok(socket.send_to(&message, &to).map(drop)?)
     }
 
     fn by_arp(&self, own: [u8; 6], target: Ipv4Addr) -> Result<(Socket, SockAddr, Vec<u8>)> {
-        let protocol = (libc::ETH_P_ARP as u16).to_be();
-        let mut storage = SockAddrStorage::zeroed();
-        // SAFETY: the storage has room for an address of any family, and zeros are a valid one of this.
-        let link = unsafe { storage.view_as::<libc::sockaddr_ll>() };
-        (link.sll_family, link.sll_protocol) = (libc::AF_PACKET as u16, protocol);
-        (link.sll_ifindex, link.sll_halen, link.sll_addr) = (self.device.try_into()?, 6, [0xff; 8]);
-        // SAFETY: the storage holds an address of this length.
-        let everybody = unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_ll>().try_into()?) };
+        let everybody = self.link_address(libc::ETH_P_ARP as u16, [0xff; 6])?;
         let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
         socket.bind(&everybody)?;
         let source = if let Some(IpAddr::V4(source)) = self.source { source } else { Ipv4Addr::UNSPECIFIED };
@@ -107,16 +104,48 @@ impl Solicitation {
         Ok((socket, everybody, request))
     }
 
-    /// The kernel adds the checksum (RFC 3542, section 3.1).
+    /// The question bypasses the host's routes. For a floating address, the host has the target's group as an address with `autojoin`,
+    /// and the local route of that address would lead the question to loopback.
     fn by_icmp(&self, own: [u8; 6], target: Ipv6Addr) -> Result<(Socket, SockAddr, Vec<u8>)> {
-        let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
-        socket.set_multicast_hops_v6(255)?;
-        socket.set_multicast_loop_v6(false)?;
-        let group = solicited_node_group(target);
-        let request =
-            [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &target.octets(), &[SOURCE_MAC, 1], &own].concat();
-        Ok((socket, SocketAddrV6::new(group, 0, 0, self.device).into(), request))
+        let group = solicited_node_group(target).octets();
+        let body = [&target.octets()[..], &[SOURCE_MAC, 1], &own].concat();
+        let mut request = Vec::new();
+        let packet = PacketBuilder::ipv6(self.ipv6_source()?.octets(), group, HOP_LIMIT);
+        packet.icmpv6_raw(SOLICITATION, 0, [0; 4]).write(&mut request, &body)?;
+        // See RFC 2464, section 7.
+        let [.., a, b, c, d] = group;
+        let members = self.link_address(libc::ETH_P_IPV6 as u16, [0x33, 0x33, a, b, c, d])?;
+        Ok((Socket::new(Domain::PACKET, Type::DGRAM, None)?, members, request))
     }
+
+    /// The address from which the kernel would send to a group on the link.
+    fn ipv6_source(&self) -> Result<Ipv6Addr> {
+        let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?;
+        socket.connect(SocketAddrV6::new(ALL_NODES, 1, 0, self.device))?;
+        let IpAddr::V6(source) = socket.local_addr()?.ip() else { bail!("the device has no IPv6 address") };
+        Ok(source)
+    }
+
+    fn link_address(&self, ethertype: u16, mac: [u8; 6]) -> Result<SockAddr> {
+        let mut storage = SockAddrStorage::zeroed();
+        // SAFETY: the storage has room for an address of any family, and zeros are a valid one of this.
+        let link = unsafe { storage.view_as::<libc::sockaddr_ll>() };
+        link.sll_family = libc::AF_PACKET as u16;
+        link.sll_protocol = ethertype.to_be();
+        link.sll_ifindex = self.device.try_into()?;
+        link.sll_halen = 6;
+        link.sll_addr[..6].copy_from_slice(&mac);
+        // SAFETY: the storage holds an address of this length.
+        Ok(unsafe { SockAddr::new(storage, size_of::<libc::sockaddr_ll>().try_into()?) })
+    }
+}
+
+/// The kernel adds the checksum to what this socket sends (RFC 3542, section 3.1).
+fn icmp_socket() -> Result<Socket> {
+    let socket = Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6))?;
+    socket.set_multicast_hops_v6(HOP_LIMIT.into())?;
+    socket.set_multicast_loop_v6(false)?;
+    Ok(socket)
 }
 
 /// The MAC address in a packet, if that is an answer for `target`.

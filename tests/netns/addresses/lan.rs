@@ -148,3 +148,15 @@ fn an_address_that_cannot_work_is_refused_or_named() {
         wait_for_finding(n1, "address_unannounced", "n2 does not answer")
     });
 }
+
+#[test]
+fn a_machine_with_only_the_ipv6_address_is_named() {
+    Lab::run(Topology::of(1), |lab| {
+        let [n1] = lab.nodes();
+        let site = Site::start(lab)?;
+        n1.ctl(&CREATE)?;
+        wait_for_holder(lab, n1, "new", None)?;
+        site.external.router().ip(&format!("address add {}/128 dev eth0 nodad", IPS[1]))?;
+        wait_for_finding(n1, "address_contested", IPS[1])
+    });
+}
