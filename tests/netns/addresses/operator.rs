@@ -38,6 +38,13 @@ fn an_operator_moves_and_changes_an_address_and_hears_what_is_wrong() {
             ensure!(front(n2)?.nodes == [target.name()]);
             wait_until_served(client, &IPS[..1])?;
         }
+        let published = format!("{}:8080", IPS[0]);
+        let traced = n1.ctl(&["trace", &site.external.address(false).to_string(), &published])?;
+        ensure!(traced.contains("which n2 announces") && traced.contains("n2 selects web-n1"), "{traced}");
+        for sender in ["n3", "web-n1"] {
+            let traced = n1.ctl(&["trace", sender, &published])?;
+            ensure!(traced.contains("delivers it to web-n1"), "{traced}");
+        }
         let update = |flags: &[&'static str]| [&["address", "update", "front"], flags].concat();
         let before = front(n2)?.moved_at;
         n1.ctl(&update(&["--ip-add", IPS[1]]))?;

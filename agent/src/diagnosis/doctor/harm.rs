@@ -69,5 +69,5 @@ async fn trace(
         Some(backend) => (Some(steering.lock().await), Some(connections.observer().slot_of(*backend).ok()??)),
         None => (None, None),
     };
-    trace::run(events, state, trace.as_ref()?, slot).await.ok().map(|it| it.trace)
+    trace::run(events, state, trace.as_ref()?, trace::Ingress::Here(slot)).await.ok().map(|it| it.trace)
 }

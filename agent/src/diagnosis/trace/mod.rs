@@ -32,7 +32,16 @@ use crate::datapath::events::Events;
 use crate::error::not_member;
 use crate::node::state::{AgentState, MemberHandle};
 
-/// Traces a packet. If it is for a published port of this node, `backend` may choose who gets it.
+/// Where a client's packet enters the cluster.
+#[derive(Clone, Copy)]
+pub(crate) enum Ingress {
+    /// On the node that has the address.
+    ByAddress,
+    /// On this node, also for a floating address. The slot may choose the backend that gets the packet.
+    Here(Option<BackendSlot>),
+}
+
+/// Traces a packet.
 ///
 /// # Errors
 /// The query is invalid. A packet that does not arrive is no error.
@@ -40,7 +49,7 @@ pub(crate) async fn run(
     events: &Arc<Events>,
     state: &AgentState,
     query: &TraceQuery,
-    backend: Option<BackendSlot>,
+    ingress: Ingress,
 ) -> Result<TraceReport, ApiError> {
     let member = state.member.as_ref().ok_or_else(not_member)?;
     let target: Target = query.to.parse()?;
@@ -58,6 +67,7 @@ pub(crate) async fn run(
         )?;
     }
     let mut report = Report::new(&roster, sender, &query.to);
+    report.arrives_here = matches!(ingress, Ingress::Here(_));
     let mut address = None;
     if let Some((name, (node, endpoint))) = report.name_to_look_up(&target).zip(container) {
         let lookup =
@@ -68,7 +78,7 @@ pub(crate) async fn run(
         }
     }
     let plan = report.plan(&target, address, rand::random())?;
-    if let Some(backend) = backend {
+    if let Ingress::Here(Some(backend)) = ingress {
         events.steer((plan.probe.port, backend));
     }
     let (sent, sightings) = send_and_watch(member, &plan).await;

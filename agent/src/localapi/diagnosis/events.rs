@@ -11,7 +11,7 @@ use crate::diagnosis::trace;
 use crate::localapi::Context;
 
 pub(crate) async fn trace(context: Context, query: TraceQuery) -> Result<TraceReport, ApiError> {
-    trace::run(&context.events, &context.state(), &query, None).await
+    trace::run(&context.events, &context.state(), &query, trace::Ingress::ByAddress).await
 }
 
 pub(crate) async fn stream(

@@ -9,7 +9,7 @@ mod faults;
 mod moving;
 
 use overlay_api::FloatingRow;
-use overlay_api::model::{Availability, FloatingAddress, MacAddr};
+use overlay_api::model::{Availability, FloatingAddress, MacAddr, NodeId};
 
 pub use self::faults::{AddressFault, AddressFaultKind, unmet_constraints};
 use super::circle::{Circle, Fellow};
@@ -79,6 +79,11 @@ impl<'a> Overview<'a> {
         let mut names = Vec::from_iter(self.announcers().map(|it| it.node.hostname.clone()));
         names.sort();
         names
+    }
+
+    /// A node that announces it, if possible the `preferred` one.
+    pub fn announcer(&self, preferred: NodeId) -> Option<NodeId> {
+        self.announcers().map(|it| it.node.id).max_by_key(|node| *node == preferred)
     }
 
     /// Whether a candidate announces the address, and all candidates have tested themselves.

@@ -10,6 +10,7 @@
 //! | `report` | the steps so far, and the verdict |
 //! | `name` | the first step: from a name to an address |
 //! | `plan` | the packet, and the nodes that may see it |
+//! | `floating` | the node that gets it, if it is for a floating address |
 //! | `listeners` | whether a program listens where the packet arrives |
 //! | `path` | the packet's way, from the events of the nodes |
 //! | `egress` | the floating address from which it is to leave |
@@ -18,6 +19,7 @@
 
 mod egress;
 mod evidence;
+mod floating;
 mod listeners;
 mod name;
 mod path;

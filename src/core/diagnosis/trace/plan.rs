@@ -94,7 +94,8 @@ impl<'a> Report<'a> {
         let port = port.or_else(|| vip?.publish.first().map(|it| (it.protocol(), it.targets().first())));
         let to = SocketAddr::new(address, port.map_or(0, |(_, port)| port));
         let published = port.and_then(|(protocol, _)| roster.publisher(protocol, to));
-        let goal = match (network, vip, roster.node_at(address), &self.sender) {
+        let ingress = roster.node_at(address).or_else(|| self.node_for_floating(address));
+        let goal = match (network, vip, ingress, &self.sender) {
             (_, Some(service), ..) => Goal::Vip(service),
             (Some(_), ..) if endpoint.is_some() || sharing.is_some() => Goal::Endpoint,
             (Some(network), ..) => Goal::Nobody(network),

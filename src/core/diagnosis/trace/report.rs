@@ -24,6 +24,8 @@ pub struct Report<'a> {
     pub(super) egress: Option<EgressAddress>,
     /// What is wrong with the [way out](Report::way_out).
     pub dead_end: Option<DeadEnd>,
+    /// Whether a client's packet for a floating address arrives on this node, whichever node announces the address.
+    pub arrives_here: bool,
 }
 
 /// Why something does not work, and what to do.
@@ -68,6 +70,7 @@ impl<'a> Report<'a> {
             steps: Vec::new(),
             egress: None,
             dead_end: None,
+            arrives_here: false,
         }
     }
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use overlay_api::model::{EndpointId, Protocol};
-use overlay_api::{Trace, TraceVerdict};
+use overlay_api::model::{Announcement, EndpointId, FloatingAddress, Name, Protocol};
+use overlay_api::{Trace, TraceStage, TraceVerdict};
 
 use super::*;
+use crate::cluster::facts::{Advertisement, NodeFact};
 use crate::diagnosis::events::tests::{dropped, roster, seen, syn, vip, world};
 use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, tcp};
-use crate::fixtures::{World, attachment, node_id};
+use crate::fixtures::{World, attachment, fact, node_id};
 
 const CLIENT: &str = "10.1.0.101:64512";
 const SERVER: &str = "10.1.0.102:80";
@@ -90,6 +91,22 @@ fn what_is_absent_may_be_on_a_node_that_is_down() {
     case.expect(("c1", SERVER), TraceVerdict::Failed, "but host-2 cannot be reached");
     let error = Sender::find(&roster(&case.world), "c2").unwrap_err();
     assert!(error.error.contains("but host-2 cannot be reached"), "{error:?}");
+}
+
+#[test]
+fn a_client_of_a_floating_address_arrives_at_its_holder() {
+    let mut case = Case::cut(0, 0);
+    let ip = [198, 51, 100, 50].into();
+    let front = FloatingAddress::new(Name::fit("front"), [ip], Announcement::Arp);
+    case.world.intent.floating.insert(front.name.clone(), front);
+    let ends = ("203.0.113.9", "198.51.100.50:443");
+    case.expect(ends, TraceVerdict::Failed, "no node announces the floating address front");
+
+    let advertisements = [(ip, Advertisement { announces: true, ..Advertisement::default() })].into();
+    case.world.view.node_view_mut(node_id(2)).fact = Some(NodeFact { advertisements, ..fact(2, 1500) });
+    let steps = case.trace(ends.0, ends.1).steps;
+    assert_eq!(steps[0].message, "198.51.100.50 is the floating address front, which host-2 announces");
+    assert_eq!((steps[1].stage, steps[1].hostname.as_str()), (TraceStage::Send, "host-2"));
 }
 
 #[test]

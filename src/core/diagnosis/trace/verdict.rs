@@ -26,6 +26,9 @@ impl Report<'_> {
     /// Ends the trace. `inspections` has the namespaces of the path's [suspects](Path::suspects).
     pub fn conclude(&mut self, path: &Path<'_>, inspections: &Inspections) -> Trace {
         let plan = path.plan;
+        if let Some(fault) = self.floating_step(plan) {
+            return self.fail(TraceStage::Node, plan.node, fault);
+        }
         let sent = match &path.sent {
             Ok(sent) => sent,
             Err(cause) => {
