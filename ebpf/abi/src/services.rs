@@ -28,8 +28,9 @@ pub mod map {
         BACKENDS.grows(Group::Services, BACKENDS_SIZE);
         /// Array of [`super::MaglevElement`]: all Maglev tables, one after the other.
         MAGLEV.grows(Group::Services, MAGLEV_SIZE);
-        /// [`crate::FdbKey`] of a backend on this node to its slot (`u32`).
-        LOCAL_BACKENDS;
+        /// [`crate::FdbKey`] of a backend on this node to its slot (`u32`). While the cluster has a floating address, it also has the
+        /// backends on peers, whose replies may come here without a flow.
+        LOCAL_BACKENDS.grows(Group::Services, LOCAL_BACKENDS_SIZE);
         /// [`crate::VtepKey`] of each address of the host to the index of the VPN that replaces its default route, or 0 (`u32`).
         /// It is filled while a port is published.
         HOST_ADDRESSES;
@@ -73,8 +74,8 @@ pub mod map {
     pub const BACKENDS_SIZE: u32 = 65_536;
     /// Room for 2^22 entries of Maglev tables.
     pub const MAGLEV_SIZE: u32 = (1 << 22) / super::SLOTS_PER_ELEMENT;
-    /// Backends on this node.
-    pub const LOCAL_BACKENDS_SIZE: u32 = 8192;
+    /// Backends that are found by their MAC address.
+    pub const LOCAL_BACKENDS_SIZE: u32 = BACKENDS_SIZE;
     /// Addresses of the host.
     pub const HOST_ADDRESSES_SIZE: u32 = 4096;
     /// Flows on a host with little memory. The agent makes the table larger on others.

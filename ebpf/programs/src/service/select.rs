@@ -3,11 +3,7 @@
 //! A flow with SNAT has an entry in scope [`scope::SNAT_REPLY`], because its replies return here. If it kept its client's port,
 //! that entry is the only one, and the lookup goes through it.
 
-use core::ffi::c_void;
-
-use aya_ebpf::helpers::bpf_loop;
 use overlay_abi::attempts::state as attempt_state;
-use overlay_abi::map::BACKENDS_SIZE;
 use overlay_abi::services::{
     AffinityKey, Backend, Flow, FlowKey, Port, Service, port_flag, scope, service_flag, state,
 };
@@ -265,47 +261,19 @@ pub fn is_reply_of_backend(packet: &mut PacketContext, vni: u32, peer: &Address)
         return is_from_backend(flow, vni, peer, mac);
     }
     let Some(port) = published(protocol, &packet.source()) else { return false };
-    is_backend(choose_backend(&packet.key, port, false), vni, peer, mac)
-        || floating::has(&packet.key.destination) && is_from_any_backend(packet, port.service, vni, peer)
+    let slot = if floating::has(&packet.key.destination) {
+        slot_of_sender(packet, port.service, vni)
+    } else {
+        choose_backend(&packet.key, port, false)
+    };
+    is_backend(slot, vni, peer, mac)
 }
 
-/// The state of the search for the sender of a reply.
-struct Search {
-    service: u32,
-    vni: u32,
-    peer: Address,
-    mac: Mac,
-    is_found: bool,
-}
-
-/// No map leads from a remote backend to its slot, and few packets need one. See [`crate::packet::global`].
-#[unsafe(no_mangle)]
+/// The slot of the service's backend that has the packet's source MAC address, or 0.
 #[inline(never)]
-extern "C" fn is_from_any_backend(
-    packet: *const PacketContext,
-    service: u32,
-    vni: u32,
-    peer: *const Address,
-) -> bool {
-    // SAFETY: the caller passes references. The verifier demands the checks for null.
-    let (Some(packet), Some(peer)) = (unsafe { (packet.as_ref(), peer.as_ref()) }) else { return false };
-    let mac = packet.headers.ethernet.source;
-    let mut search = Search { service, vni, peer: peer.copy_by_words(), mac, is_found: false };
-    // SAFETY: `try_slot` gets a pointer to `search`, which outlives the loop.
-    unsafe { bpf_loop(BACKENDS_SIZE, try_slot as *mut c_void, (&raw mut search).cast(), 0) };
-    search.is_found
-}
-
-/// Returns 1 to end the search.
-unsafe extern "C" fn try_slot(slot: u32, search: *mut Search) -> i64 {
-    // SAFETY: `is_from_any_backend` passes a valid pointer that nobody else uses.
-    let search = unsafe { &mut *search };
-    let Some(backend) = maps::backend(slot) else { return 1 };
-    if backend.service != search.service || !is_backend(slot, search.vni, &search.peer, search.mac) {
-        return 0;
-    }
-    search.is_found = true;
-    1
+fn slot_of_sender(packet: &PacketContext, service: u32, vni: u32) -> u32 {
+    let slot = maps::local_backend(vni, packet.headers.ethernet.source);
+    slot.filter(|slot| maps::backend(*slot).is_some_and(|backend| backend.service == service)).unwrap_or(0)
 }
 
 /// The backend in a slot, if the slot is in use.

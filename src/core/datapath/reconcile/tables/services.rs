@@ -41,7 +41,7 @@ tables! {
         DeleteBackend("remove backend {slot}"),
     }
 
-    /// The slots of the local backends, by network and MAC address.
+    /// The slots of the local backends, by network and MAC address. With a floating address, those of the other backends as well.
     local_backends: LocalBackends(vni: Vni, mac: MacAddr) -> slot: BackendSlot {
         PutLocalBackend("write local backend {mac} in network {vni}: backend {slot}"),
         DeleteLocalBackend("remove local backend {mac} in network {vni}"),

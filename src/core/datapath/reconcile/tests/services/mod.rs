@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Attachment, Availability, EndpointId, MacAddr, Network, Protocol, Publish, PublishMode, Seconds, Service,
+    Announcement, Attachment, Availability, EndpointId, FloatingAddress, MacAddr, Name, Network, Protocol, Publish, PublishMode, Seconds, Service,
     ServiceId, ServiceOptions, Vip,
 };
 
@@ -412,4 +412,8 @@ fn local_backends_are_found_by_mac_address() {
     let now = after(&world, &before);
     let local_backends = [(key(10), slot(&now, endpoint(10))), (key(11), slot(&before, endpoint(11)))];
     assert_eq!(now.local_backends, BTreeMap::from(local_backends));
+
+    let front = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 50].into()], Announcement::Arp);
+    world.intent.floating.insert(front.name.clone(), front);
+    assert_eq!(after(&world, &now).local_backends[&key(12)], slot(&now, endpoint(12)));
 }
