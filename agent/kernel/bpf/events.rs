@@ -10,11 +10,12 @@ use aya::programs::{SchedClassifier, TestRun as _, TestRunOptions};
 use overlay_abi::events::map::{EVENTS, EVENTS_LOST, EVENTS_SIZE, WATCH};
 use overlay_abi::events::{self as abi, PacketSummary, Watch, kind, origin};
 use overlay_abi::{Address, DropReason, HOST_MAC, program, vni_of_gateway};
+use overlay_core::datapath::moves::Introduction;
 use overlay_core::diagnosis::events::{Fate, Headers, Origin, PacketEvent};
 use overlay_core::services::lb::{BackendSlot, Slot as _};
 
 use super::{pod, tables};
-use crate::clock;
+use crate::{clock, keepalive};
 
 /// How long the programs report after they were last asked to, in seconds.
 const LEASE: u32 = 10;
@@ -51,20 +52,42 @@ pub struct PacketEvents {
     lost: PerCpuArray<MapData, u64>,
     /// The lost events that [`PacketEvents::take_lost`] has returned.
     lost_before: u64,
-    send_probe: SchedClassifier,
+    injector: Injector,
+}
+
+/// Lets the agent's frames arrive as a client's do.
+pub struct Injector(SchedClassifier);
+
+impl Injector {
+    pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
+        let info = ebpf.program(program::SEND_PROBE).context("the BPF object lacks a program")?.info()?;
+        Ok(Self(SchedClassifier::from_program_info(info, program::SEND_PROBE.into())?))
+    }
+
+    /// Lets this node's data path take over a client's connection.
+    ///
+    /// # Errors
+    /// The node has no underlay device, or it is down.
+    pub fn introduce(&self, client: &Introduction) -> Result<()> {
+        self.receive_on_underlay(&keepalive::introduction(client))
+    }
+
+    fn receive_on_underlay(&self, frame: &[u8]) -> Result<()> {
+        let options = TestRunOptions { data_in: Some(frame), ..TestRunOptions::default() };
+        ensure!(self.0.test_run(options)?.return_value == 1, "the underlay device is missing or down");
+        Ok(())
+    }
 }
 
 impl PacketEvents {
     pub(super) fn of(ebpf: &Ebpf) -> Result<Self> {
         let data = |name| tables::duplicate(ebpf, name);
-        let send_probe =
-            ebpf.program(program::SEND_PROBE).context("the BPF object lacks a program")?.info()?;
         let mut events = Self {
             watch: Map::Array(data(WATCH)?).try_into()?,
             ring: Map::RingBuf(data(EVENTS)?).try_into()?,
             lost: Map::PerCpuArray(data(EVENTS_LOST)?).try_into()?,
             lost_before: 0,
-            send_probe: SchedClassifier::from_program_info(send_probe, program::SEND_PROBE.into())?,
+            injector: Injector::of(ebpf)?,
         };
         // Programs that were taken over may have reported to an earlier agent.
         events.take();
@@ -113,12 +136,7 @@ impl PacketEvents {
     /// # Errors
     /// The node has no such device, or it is down.
     pub fn receive_on_underlay(&self, frame: &[u8]) -> Result<()> {
-        let options = TestRunOptions { data_in: Some(frame), ..TestRunOptions::default() };
-        ensure!(
-            self.send_probe.test_run(options)?.return_value == 1,
-            "the underlay device is missing or down"
-        );
-        Ok(())
+        self.injector.receive_on_underlay(frame)
     }
 }
 

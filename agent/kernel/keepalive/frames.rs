@@ -1,12 +1,19 @@
-//! The frames between an endpoint and its gateway, as far as keepalives need them.
+//! The frames that the agent sends in the name of a connection's end.
 
 use std::net::{IpAddr, SocketAddr};
 
+use etherparse::icmpv4::DestUnreachableHeader;
+use etherparse::icmpv6::DestUnreachableCode;
 use etherparse::{
-    IpHeaders, LinkSlice, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket, TcpHeader, TransportSlice,
+    Icmpv4Type, Icmpv6Type, IpHeaders, LinkSlice, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket,
+    TcpHeader, TransportSlice,
 };
 use overlay_abi::Mac;
-use overlay_abi::floating::UDP_KEEPALIVE_HOPS;
+use overlay_abi::floating::{RELAY_MAC, UDP_KEEPALIVE_HOPS};
+use overlay_api::model::Protocol;
+use overlay_core::datapath::moves::Introduction;
+use overlay_core::diagnosis::doctor::TcpSocket;
+use overlay_packet::ethernet;
 use overlay_packet::ip::DEFAULT_HOP_LIMIT;
 
 /// The two ends of a connection.
@@ -14,6 +21,12 @@ use overlay_packet::ip::DEFAULT_HOP_LIMIT;
 pub(super) struct Ends {
     pub(super) own: SocketAddr,
     pub(super) other: SocketAddr,
+}
+
+impl Ends {
+    pub(super) const fn of(socket: &TcpSocket) -> Self {
+        Self { own: socket.own, other: socket.other }
+    }
 }
 
 /// The MAC addresses of an endpoint and of its gateway.
@@ -62,12 +75,35 @@ impl Link {
         self.segment_to_endpoint(ends, header)
     }
 
+    /// The reset that the receiver of such an ACK accepts.
+    pub(super) fn reset_to_other(self, Ends { own, other }: Ends, ack: &TcpHeader) -> Vec<u8> {
+        let mut header = TcpHeader::new(own.port(), other.port(), ack.sequence_number, 0);
+        header.rst = true;
+        segment(packet([self.endpoint, self.gateway], own.ip(), other.ip(), DEFAULT_HOP_LIMIT), header)
+    }
+
+    /// The error with which the endpoint would answer a datagram if its port were closed.
+    pub(super) fn port_unreachable(self, Ends { own, other }: Ends) -> Vec<u8> {
+        let datagram = datagram([self.gateway, self.endpoint], other, own, DEFAULT_HOP_LIMIT);
+        let quoted = &datagram[ethernet::LEN..];
+        let packet = packet([self.endpoint, self.gateway], own.ip(), other.ip(), DEFAULT_HOP_LIMIT);
+        let mut frame = Vec::new();
+        let written = if own.is_ipv4() {
+            packet
+                .icmpv4(Icmpv4Type::DestinationUnreachable(DestUnreachableHeader::Port))
+                .write(&mut frame, quoted)
+        } else {
+            packet
+                .icmpv6(Icmpv6Type::DestinationUnreachable(DestUnreachableCode::Port))
+                .write(&mut frame, quoted)
+        };
+        written.expect("an error about an empty datagram fits");
+        frame
+    }
+
     /// A datagram that opens the way back through the holder, and gets no further.
     pub(super) fn udp_keepalive(self, Ends { own, other }: Ends) -> Vec<u8> {
-        let packet = packet([self.endpoint, self.gateway], own.ip(), other.ip(), UDP_KEEPALIVE_HOPS);
-        let mut frame = Vec::new();
-        packet.udp(own.port(), other.port()).write(&mut frame, &[]).expect("an empty datagram fits");
-        frame
+        datagram([self.endpoint, self.gateway], own, other, UDP_KEEPALIVE_HOPS)
     }
 
     fn segment_to_endpoint(self, ends: Ends, header: TcpHeader) -> Vec<u8> {
@@ -76,6 +112,28 @@ impl Link {
             header,
         )
     }
+}
+
+/// A client's packet that makes the data paths store its flows, and that the backend's kernel discards: a segment without any flag
+/// (RFC 9293, section 3.10.7.4), or a datagram that is shorter than its header says.
+pub(crate) fn introduction(&Introduction { protocol, client, asked, .. }: &Introduction) -> Vec<u8> {
+    let macs = [RELAY_MAC; 2];
+    if protocol == Protocol::Tcp {
+        let header = TcpHeader::new(client.port(), asked.port(), 0, 0);
+        return segment(packet(macs, client.ip(), asked.ip(), DEFAULT_HOP_LIMIT), header);
+    }
+    let mut frame = datagram(macs, client, asked, DEFAULT_HOP_LIMIT);
+    if let [.., length, _checksum, _] = &mut frame[..] {
+        *length += 1;
+    }
+    frame
+}
+
+fn datagram(macs: [Mac; 2], from: SocketAddr, to: SocketAddr, hops: u8) -> Vec<u8> {
+    let mut frame = Vec::new();
+    let packet = packet(macs, from.ip(), to.ip(), hops).udp(from.port(), to.port());
+    packet.write(&mut frame, &[]).expect("an empty datagram fits");
+    frame
 }
 
 fn packet([from_mac, to_mac]: [Mac; 2], from: IpAddr, to: IpAddr, hops: u8) -> PacketBuilderStep<IpHeaders> {

@@ -10,17 +10,20 @@
 mod frames;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 use etherparse::TcpHeader;
 use overlay_abi::gateway_mac;
 use overlay_api::model::{Attachment, NetnsRef, Ports, Protocol, Vni};
-use overlay_core::datapath::egress::{EgressFilter, Probing, Step};
+use overlay_core::datapath::egress::{Probing, Step};
 use overlay_core::diagnosis::doctor::{Phase, TcpSocket};
 use socket2::{Domain, Socket, Type};
 use tokio::task::spawn_blocking;
 
+pub(crate) use self::frames::introduction;
 use self::frames::{Ends, Link};
 use crate::capture::{self, PacketSocket};
 use crate::sock_diag::Tables;
@@ -33,13 +36,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(100);
 /// Enough for all headers of a segment.
 const HEADERS_LEN: usize = 160;
 
-/// The connections of one endpoint to the outside.
+/// Selects connections by their protocol, the endpoint's own end, and the other end.
+pub type Filter = Arc<dyn Fn(Protocol, SocketAddr, SocketAddr) -> bool + Send + Sync>;
+
+/// Some connections between one endpoint and the outside.
 #[derive(Clone)]
-pub struct EgressConnections {
+pub struct Connections {
     netns: NetnsRef,
     host_ifname: String,
     link: Link,
-    filter: EgressFilter,
+    filter: Filter,
 }
 
 /// Packet sockets on both ends of an endpoint's veth pair.
@@ -49,9 +55,9 @@ struct Wire {
     far_end: PacketSocket,
 }
 
-impl EgressConnections {
+impl Connections {
     /// Those that the filter selects, of an endpoint in the network `vni`.
-    pub fn new(attachment: &Attachment, host_ifname: String, vni: Vni, filter: EgressFilter) -> Self {
+    pub fn new(attachment: &Attachment, host_ifname: String, vni: Vni, filter: Filter) -> Self {
         let link = Link { endpoint: attachment.endpoint.mac.bytes(), gateway: gateway_mac(vni.get()) };
         Self { netns: attachment.netns.clone(), host_ifname, link, filter }
     }
@@ -61,11 +67,11 @@ impl EgressConnections {
     /// # Errors
     /// The namespace is gone, or the kernel lacks `CONFIG_INET_TCP_DIAG`.
     pub async fn tcp(&self) -> Result<Vec<TcpSocket>> {
-        let filter = self.filter.clone();
+        let filter = Arc::clone(&self.filter);
         netns::run_in(&self.netns, move || {
             let mut found = Vec::new();
             Tables::read()?.connections(|it| {
-                if it.phase != Phase::Unclosed && filter.selects(Protocol::Tcp, it.own, it.other) {
+                if it.phase != Phase::Unclosed && filter(Protocol::Tcp, it.own, it.other) {
                     found.push(*it);
                 }
             })?;
@@ -100,8 +106,7 @@ impl EgressConnections {
     /// The endpoint is gone, or the kernel refuses.
     pub async fn probe_udp(&self) -> Result<bool> {
         let mut sockets = netns::run_in(&self.netns, || Ok(ports::connections()?)).await?;
-        sockets
-            .retain(|it| it.protocol == Ports::UDP && self.filter.selects(Protocol::Udp, it.own, it.other));
+        sockets.retain(|it| it.protocol == Ports::UDP && (self.filter)(Protocol::Udp, it.own, it.other));
         if sockets.is_empty() {
             return Ok(false);
         }
@@ -110,6 +115,37 @@ impl EgressConnections {
                 wire.far_end.send(&wire.link.udp_keepalive(Ends { own: socket.own, other: socket.other }))?;
             }
             Ok(true)
+        })
+        .await
+    }
+
+    /// Sends a reset to the other end of each TCP connection. The endpoint's sockets stay open.
+    ///
+    /// # Errors
+    /// The endpoint is gone, or the kernel refuses.
+    pub async fn reset_others(&self) -> Result<()> {
+        let sockets = self.tcp().await?;
+        self.on_wire(move |wire| {
+            for batch in sockets.chunks(BATCH) {
+                for (ends, ack) in wire.challenge(batch.iter().map(Ends::of).collect())? {
+                    wire.far_end.send(&wire.link.reset_to_other(ends, &ack))?;
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Tells the other ends of these UDP flows that the port is closed. Each is the endpoint's own end and the other one.
+    ///
+    /// # Errors
+    /// The endpoint is gone, or the kernel refuses.
+    pub async fn refuse_udp(&self, flows: Vec<(SocketAddr, SocketAddr)>) -> Result<()> {
+        self.on_wire(move |wire| {
+            for (own, other) in flows {
+                wire.far_end.send(&wire.link.port_unreachable(Ends { own, other }))?;
+            }
+            Ok(())
         })
         .await
     }
@@ -130,19 +166,18 @@ impl EgressConnections {
 
 impl Wire {
     fn probe(&self, sockets: &[TcpSocket], probing: &mut Probing) -> Result<()> {
-        let ends = |socket: &TcpSocket| Ends { own: socket.own, other: socket.other };
-        let mut acks = self.challenge(sockets.iter().map(ends).collect())?;
+        let mut acks = self.challenge(sockets.iter().map(Ends::of).collect())?;
         for socket in sockets {
-            let Some(ack) = acks.remove(&ends(socket)) else { continue };
+            let Some(ack) = acks.remove(&Ends::of(socket)) else { continue };
             match probing.step(
                 socket.id,
                 socket.other.ip(),
                 socket.seen_at.saturating_sub(socket.since_heard),
             ) {
                 Step::Keepalive => {
-                    self.far_end.send(&self.link.keepalive(ends(socket), ack, in_flight(socket)))?;
+                    self.far_end.send(&self.link.keepalive(Ends::of(socket), ack, in_flight(socket)))?;
                 }
-                Step::Reset => drop(self.host_end.send(&self.link.reset(ends(socket), &ack))?),
+                Step::Reset => drop(self.host_end.send(&self.link.reset(Ends::of(socket), &ack))?),
             }
         }
         Ok(())

@@ -31,7 +31,8 @@ pub mod map {
 /// The VNI of what nodes send each other about exits. No network has it.
 pub const VNI: u32 = 1;
 
-/// The source of the packets that a node relays to the holder. No exit has the number 0.
+/// The source of the packets that a node relays to the holder. No exit has the number 0. The packet with which an agent introduces a
+/// client to another node has it as its destination, too.
 pub const RELAY_MAC: Mac = exit_mac(0);
 
 /// The hop limit of the empty datagram with which an agent lets the holder pick up a UDP flow. It passes the holder, but no router.

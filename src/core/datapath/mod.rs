@@ -7,6 +7,7 @@
 //! | [`firewall`] | what the host's firewall does to endpoints' packets, and where the agent's rules belong |
 //! | [`egress`] | what becomes of connections to the outside when their way changes |
 //! | [`flows`] | the entries of a node's flow table: their backends, and filters |
+//! | [`moves`] | what becomes of clients' connections when a floating address moves or is removed |
 //! | [`traffic`] | the traffic counters of services |
 
 //! | [`attempts`] | what becomes of attempts to connect: figures, lasting harm, and the backends to eject |
@@ -14,6 +15,7 @@ pub mod attempts;
 pub mod egress;
 pub mod firewall;
 pub mod flows;
+pub mod moves;
 pub mod reconcile;
 pub mod traffic;
 pub mod tunnel;

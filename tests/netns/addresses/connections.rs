@@ -98,6 +98,20 @@ pub(super) fn expect(connections: &mut [Connection], expected: Fate) -> Result<(
     })
 }
 
+/// Waits until the clients of all connections have learned that these have ended, while neither end sends anything.
+#[cfg(feature = "long")]
+pub(super) fn expect_told(connections: &mut [Connection]) -> Result<()> {
+    let mut waiting = Vec::from_iter(connections.iter_mut());
+    eventually("each client is told that its connection has ended", 2 * TIMEOUT, || {
+        waiting.retain_mut(|connection| match connection.client.read(&mut [0; 4096]) {
+            Ok(length) => length > 0,
+            Err(error) => error.kind() == ErrorKind::WouldBlock,
+        });
+        ensure!(waiting.is_empty(), "{:#?}", Vec::from_iter(waiting.iter().map(|it| &it.name)));
+        Ok(())
+    })
+}
+
 fn open_tcp(from: &Netns, target: SocketAddr, server: &Netns) -> Result<[OwnedFd; 2]> {
     let listener = server.run(|| socket::listen((Ipv6Addr::UNSPECIFIED, target.port())))?;
     let target = SocketAddr::new(target.ip(), listener.local_addr()?.port());

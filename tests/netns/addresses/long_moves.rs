@@ -3,21 +3,25 @@
 //! n2 holds the address, n1 takes it over, and n3 cannot. Each has a container that leaves from the address, and a client outside uses
 //! published ports there.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Context as _, Result, ensure};
+use overlay_abi::map;
 use overlay_api::FloatingRow;
-use overlay_api::model::Protocol;
+use overlay_api::model::{EndpointId, Protocol};
+use overlay_core::services::lb::BackendSlot;
 use overlay_harness::lab::READY_TIMEOUT;
 use overlay_harness::{Lab, LabEndpoint, Node, Topology, eventually};
+use overlayd_kernel::bpf::DataPath;
 
-use super::Site;
-use super::connections::{Connection, Fate, expect, kinds};
+use super::connections::{Connection, Fate, expect, expect_told, kinds};
 use super::egress::LABEL;
 use super::lan::IPS;
+use super::{Site, front};
 use crate::steps::TIMEOUT;
 
 const ROUTED_IPS: [&str; 2] = ["203.0.113.7", "2001:db8:7::7"];
@@ -43,7 +47,9 @@ enum Effect {
     /// The clients' packets still come to n2.
     None,
     Moved,
-    /// The address has moved, and n2 is out of reach.
+    /// The address has moved, and then n2 has been switched off.
+    HolderShutDown,
+    /// The address has moved because n2 is out of reach.
     HolderGone,
     /// The address has moved while the agent of the node with this index was away.
     MovedWithout(usize),
@@ -67,8 +73,9 @@ tests! {
     a_user_moves_it: case(Effect::Moved, |it| it.move_by(MOVE));
     the_holder_fails_a_constraint: case(Effect::Moved, |it| it.move_by("node update n2 --label-add inner=1"));
     the_router_is_slow: case(Effect::None, |it| it.route_via(it.nodes[1]).and_then(|()| it.move_by(MOVE)));
-    it_moves_there_and_back: case(Effect::None, |it| {
+    it_moves_there_and_back: case(Effect::Moved, |it| {
         it.move_by(MOVE)?;
+        it.check_ingress(Effect::Moved, true)?;
         it.transfer()?;
         it.ctl("address move front n2")?;
         it.wait_for("n2")
@@ -78,10 +85,11 @@ tests! {
         it.wait_for("n1")?;
         it.lab.reconnect(it.nodes[1])
     });
-    the_holder_shuts_down: case(Effect::HolderGone, |it| {
-        it.nodes[1].ctl(&["node", "prepare-shutdown"])?;
-        it.cut_power()
-    });
+    the_holder_shuts_down: case(Effect::HolderShutDown, |it| it.shut_down());
+    a_hook_moves_it_for_a_shutdown: Case {
+        announce: "hook",
+        ..case(Effect::HolderShutDown, |it| it.shut_down().and_then(|()| it.route_via(it.nodes[0])))
+    };
     the_holder_loses_its_power: case(Effect::HolderGone, |it| it.cut_power());
     the_holders_agent_is_away: case(Effect::MovedWithout(1), |it| it.nodes[1].kill().and_then(|()| it.wait_for("n1")));
     another_agent_is_away: case(Effect::MovedWithout(2), |it| it.nodes[2].kill().and_then(|()| it.move_by(DRAIN)));
@@ -108,7 +116,28 @@ fn run(case: Case) {
         let mut stage = Stage::prepare(lab, case)?;
         stage.open_connections(case)?;
         (case.act)(&mut stage)?;
-        stage.check(case.effect)
+        stage.check(case)
+    });
+}
+
+/// Without an exit, all nodes announce the address, and none is its holder.
+#[test]
+fn a_node_that_withdraws_its_route_hands_its_clients_over() {
+    Lab::run(Topology::of(3), |lab| {
+        let mut stage = Stage::new(lab, ROUTED_IPS)?;
+        stage.ctl(&format!("address create front {} --announce bgp", ROUTED_IPS.join(" ")))?;
+        stage.site.add_backend(lab, stage.nodes[0])?;
+        eventually("all nodes announce the address", 4 * TIMEOUT, || {
+            ensure!(front(stage.nodes[1])?.nodes.len() == 3);
+            Ok(())
+        })?;
+        stage.route_via(stage.nodes[1])?;
+        let mut connections = stage.open_to_service(9000, SERVICES[0])?;
+        connections.extend(stage.open_to_service(9010, SERVICES[1])?);
+        stage.nodes[1].ctl(&["node", "prepare-shutdown"])?;
+        lab.disconnect(stage.nodes[1])?;
+        stage.route_via(stage.nodes[2])?;
+        expect(&mut connections, Fate::GoesOn)
     });
 }
 
@@ -126,10 +155,8 @@ struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    fn prepare(lab: &'a Lab, case: Case) -> Result<Self> {
-        lab.all_nodes().iter().try_for_each(|node| install_hook(lab, node))?;
-        let [v4, v6] = if case.announce == "arp" { IPS } else { ROUTED_IPS };
-        let stage = Self {
+    fn new(lab: &'a Lab, [v4, v6]: [&str; 2]) -> Result<Self> {
+        Ok(Self {
             lab,
             nodes: lab.nodes(),
             site: Site::start(lab)?,
@@ -138,7 +165,13 @@ impl<'a> Stage<'a> {
             egress: Vec::new(),
             to_hosts: Vec::new(),
             ingress: Vec::new(),
-        };
+        })
+    }
+
+    fn prepare(lab: &'a Lab, case: Case) -> Result<Self> {
+        lab.all_nodes().iter().try_for_each(|node| install_hook(lab, node))?;
+        let [v4, v6] = if case.announce == "arp" { IPS } else { ROUTED_IPS };
+        let stage = Self::new(lab, [v4, v6])?;
         stage.ctl("node update n3 --label-add inner=1")?;
         stage.ctl("node update n1 --availability drain")?;
         let flags = format!("--announce {} --constraint node.labels.inner!=1", case.announce);
@@ -207,10 +240,10 @@ impl<'a> Stage<'a> {
         Ok(connections)
     }
 
-    fn check(&mut self, effect: Effect) -> Result<()> {
+    fn check(&mut self, Case { effect, announce, .. }: Case) -> Result<()> {
         self.check_egress(effect).context("egress")?;
         expect(&mut self.to_hosts, Fate::GoesOn).context("to the hosts")?;
-        self.check_ingress(effect).context("ingress")
+        self.check_ingress(effect, announce == "arp").context("ingress")
     }
 
     fn check_egress(&mut self, effect: Effect) -> Result<()> {
@@ -220,15 +253,20 @@ impl<'a> Stage<'a> {
                     connections.retain(|it| it.protocol == Protocol::Tcp);
                     expect(connections, Fate::IsReset)?;
                 }
-                Effect::HolderGone if index == 1 => {}
+                Effect::HolderShutDown | Effect::HolderGone if index == 1 => {}
                 // Nobody sends keepalives there until the agent is back.
                 Effect::MovedWithout(away) if away == index => {
                     expect(&mut Vec::from_iter(connections.extract_if(.., |it| it.asks)), Fate::GoesOn)?;
                     let container = &self.containers[index].netns;
                     expect(&mut Connection::all_to_partner(container, &self.site.external)?, Fate::GoesOn)?;
+                    let slots = backend_slots(self.nodes[index])?;
                     self.nodes[index].start()?;
                     self.nodes[index].wait_ready(READY_TIMEOUT)?;
                     expect(connections, Fate::GoesOn)?;
+                    // Flows name their backends by slot.
+                    let now = backend_slots(self.nodes[index])?;
+                    let is_kept = |(id, slot)| now.get(id).is_none_or(|it| it == slot);
+                    ensure!(slots.iter().all(is_kept), "the slots {slots:?} have become {now:?}");
                 }
                 _ => expect(connections, Fate::GoesOn)?,
             }
@@ -236,24 +274,32 @@ impl<'a> Stage<'a> {
         Ok(())
     }
 
-    fn check_ingress(&mut self, effect: Effect) -> Result<()> {
+    /// A router that is not `prompt` has still sent the answers to the backends' keepalives to n2.
+    fn check_ingress(&mut self, effect: Effect, prompt: bool) -> Result<()> {
         let [plain, snat, near, host] = &mut self.ingress[..] else { unreachable!() };
         match effect {
-            Effect::AddressGone => return Ok(()),
+            Effect::AddressGone => return self.ingress.iter_mut().try_for_each(tell_both_ends),
             Effect::None | Effect::OtherSource => {
                 return [plain, snat, near, host].into_iter().try_for_each(|it| expect(it, Fate::GoesOn));
             }
             // Only n2 knew these clients.
-            Effect::HolderGone => {
-                [&mut *snat, &mut *host].into_iter().for_each(|all| all.retain(|it| it.asks));
-            }
-            Effect::Moved | Effect::MovedWithout(_) => {}
+            Effect::HolderGone => snat.retain(|it| it.asks),
+            Effect::Moved | Effect::MovedWithout(_) | Effect::HolderShutDown => {}
         }
         expect(plain, Fate::GoesOn)?;
         expect(snat, Fate::GoesOn)?;
         // n1 has its own backends for these, which do not know the connections.
-        for connections in [near, host] {
+        for (connections, is_on_n2) in [(near, false), (host, true)] {
             connections.retain(|it| it.protocol == Protocol::Tcp);
+            let has_lost_power = is_on_n2 && effect == Effect::HolderGone;
+            if prompt && !has_lost_power {
+                expect_told(connections)?;
+                continue;
+            }
+            // The lab switches n2 off without stopping its containers, which would close their connections.
+            if has_lost_power || is_on_n2 && effect == Effect::HolderShutDown {
+                connections.retain(|it| it.asks);
+            }
             expect(connections, Fate::IsReset)?;
         }
         Ok(())
@@ -274,6 +320,11 @@ impl<'a> Stage<'a> {
     fn move_by(&self, command: &str) -> Result<()> {
         eventually("n1 is known to be fit", TIMEOUT, || self.ctl(command))?;
         self.wait_for("n1")
+    }
+
+    fn shut_down(&self) -> Result<()> {
+        self.nodes[1].ctl(&["node", "prepare-shutdown"])?;
+        self.cut_power()
     }
 
     fn cut_power(&self) -> Result<()> {
@@ -311,6 +362,19 @@ impl<'a> Stage<'a> {
         }
         Ok(())
     }
+}
+
+/// The clients of a removed address learn of it, and so do the backends of those with TCP.
+fn tell_both_ends(connections: &mut Vec<Connection>) -> Result<()> {
+    expect_told(connections)?;
+    connections.retain(|it| it.protocol == Protocol::Tcp);
+    connections.iter_mut().for_each(|it| std::mem::swap(&mut it.client, &mut it.server));
+    expect_told(connections).context("the backends")
+}
+
+fn backend_slots(node: &Node) -> Result<BTreeMap<EndpointId, BackendSlot>> {
+    let tables = DataPath::open(&node.bpf_dir(), map::MIN_FLOWS)?.observe_services()?;
+    Ok(tables.backends.into_iter().map(|(slot, backend)| (backend.endpoint, slot)).collect())
 }
 
 /// Gives a node a hook that notes in a file where the address is.

@@ -23,6 +23,7 @@ pub(in crate::bpf) fn decode_flow(key: &FlowKey, flow: &Flow, now: Duration) -> 
         from: socket(key.source, key.source_port)?,
         to: socket(key.destination, key.destination_port)?,
         translated: if flow.address.is_none() { None } else { Some(socket(flow.address, flow.port)?) },
+        via: (!flow.via.is_none()).then(|| flow.via.into()),
         backend: optional(flow.backend, |slot| {
             let generation = Generation::from_number(flow.generation);
             Ok((
@@ -119,6 +120,7 @@ mod tests {
             from: "10.1.0.2:80".parse().unwrap(),
             to: "10.1.0.3:40000".parse().unwrap(),
             translated: "[2001:db8::1]:8080".parse().ok(),
+            via: None,
             backend: BackendSlot::new(7).zip(Generation::from_number(9)),
             state: FlowState::Established,
         };
@@ -131,6 +133,7 @@ mod tests {
             protocol: FlowProtocol::Udp,
             vni: None,
             translated: None,
+            via: None,
             backend: None,
             state: FlowState::New,
             ..expected

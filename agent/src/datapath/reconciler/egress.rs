@@ -9,8 +9,9 @@ use anyhow::Result;
 use futures_util::future::join_all;
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, EndpointId};
+use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::egress::{self, EgressFilter, EgressPaths, PathChange, Probing, ROUND_INTERVAL};
-use overlayd_kernel::keepalive::EgressConnections;
+use overlayd_kernel::keepalive::Connections;
 use overlayd_kernel::{clock, conntrack};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -43,16 +44,15 @@ impl Reconciler {
         if changes.is_empty() {
             return Ok(());
         }
-        let addresses = self.host_addresses().await?.into_keys().map(IpNet::from);
-        let inside = egress::inside(intent, addresses.chain(self.interfaces().await?.bridge_subnets()));
+        let inside = self.inside(intent).await?;
         let select = |attachment: &Attachment, own: Vec<IpAddr>| {
             let vni = intent.networks.get(&attachment.endpoint.network).filter(|_| !own.is_empty())?.vni;
             let filter = EgressFilter::new(attachment, own, Arc::clone(&inside), intent);
-            Some(EgressConnections::new(
+            Some(Connections::new(
                 attachment,
                 attachment.host_ifname(&self.config.veth_prefix),
                 vni,
-                filter,
+                Arc::new(move |protocol, own, other| filter.selects(protocol, own, other)),
             ))
         };
         let mut endings = Vec::new();
@@ -67,6 +67,12 @@ impl Reconciler {
         }
         join_all(endings.into_iter().map(logged)).await;
         Ok(())
+    }
+
+    /// See [`egress::inside`].
+    pub(super) async fn inside(&mut self, intent: &Intent) -> Result<Arc<[IpNet]>> {
+        let addresses = self.host_addresses().await?.into_keys().map(IpNet::from);
+        Ok(egress::inside(intent, addresses.chain(self.interfaces().await?.bridge_subnets())))
     }
 
     /// The host's entries for an address that it has lost become outdated. If the address came back, they would reject the connections'
@@ -92,13 +98,13 @@ impl Reconciler {
 }
 
 /// Lists the connections at once, so that none is hit which is opened after the pass, and resets them in the background.
-async fn end(connections: EgressConnections) -> Result<()> {
+async fn end(connections: Connections) -> Result<()> {
     let probing = Probing::of_ended(connections.tcp().await?.iter().map(|socket| socket.id));
     tokio::spawn(logged(probe(connections, probing)));
     Ok(())
 }
 
-async fn keep_tcp(connections: EgressConnections, is_certain: bool) -> Result<()> {
+async fn keep_tcp(connections: Connections, is_certain: bool) -> Result<()> {
     sleep(SETTLE_TIME).await;
     let moved_at = clock::since_boot();
     let probing =
@@ -106,14 +112,14 @@ async fn keep_tcp(connections: EgressConnections, is_certain: bool) -> Result<()
     probe(connections, probing).await
 }
 
-async fn probe(connections: EgressConnections, mut probing: Probing) -> Result<()> {
+pub(super) async fn probe(connections: Connections, mut probing: Probing) -> Result<()> {
     while probing.begin_round() && connections.probe_tcp(&mut probing).await? {
         sleep(ROUND_INTERVAL).await;
     }
     Ok(())
 }
 
-async fn keep_udp(connections: EgressConnections) -> Result<()> {
+async fn keep_udp(connections: Connections) -> Result<()> {
     for _ in 0..UDP_ROUNDS {
         if !connections.probe_udp().await? {
             break;
@@ -124,8 +130,8 @@ async fn keep_udp(connections: EgressConnections) -> Result<()> {
 }
 
 /// Such work mostly fails because the container has just stopped.
-async fn logged(work: impl Future<Output = Result<()>>) {
+pub(super) async fn logged(work: impl Future<Output = Result<()>>) {
     if let Err(error) = work.await {
-        debug!(error = format!("{error:#}"), "cannot look after a container's connections to the outside");
+        debug!(error = format!("{error:#}"), "cannot look after a container's connections with the outside");
     }
 }

@@ -77,6 +77,6 @@ impl Reconciler {
             self.floating = set.is_ok().then(|| desired.clone());
             pass.record(&ROUTES_STEP, set);
         }
-        Ok(())
+        self.follow_moves(input, observed.into_keys()).await
     }
 }

@@ -83,7 +83,7 @@ pub fn receive_for_exit(ctx: &TcContext, node: &Node, packet: &mut PacketContext
     }
     if packet.headers.ethernet.source == RELAY_MAC {
         let entry = floating::of_destination(packet).ok_or(DropReason::NoExit)?;
-        return relay::receive(ctx, node, entry, peer);
+        return relay::receive(ctx, node, entry, peer, packet.headers.ethernet.destination == RELAY_MAC);
     }
     exit::receive(ctx, node, packet, peer)
 }

@@ -27,16 +27,22 @@ fn passage(ctx: &TcContext, packet: &PacketContext, holder: &Address) -> Option<
 }
 
 /// Lets a relayed packet arrive as if the router had sent it here, so that it passes the same checks. `entry` is that of its
-/// destination. No packet is relayed twice.
+/// destination. No packet is relayed twice. An introduction is for a published port, which every node serves.
 #[inline(always)]
-pub fn receive(ctx: &TcContext, node: &Node, entry: &Floating, peer: &Address) -> Outcome {
+pub fn receive(
+    ctx: &TcContext,
+    node: &Node,
+    entry: &Floating,
+    peer: &Address,
+    is_introduction: bool,
+) -> Outcome {
     maps::vtep(*peer).ok_or(DropReason::UnknownVtep)?;
-    if entry.holder != node.vtep {
+    if entry.holder != node.vtep && !is_introduction {
         return Err(DropReason::NoExit);
     }
     if entry.device == 0 {
-        // With this origin, `tc_underlay` takes the frame whatever its MAC address is.
-        skb::set_origin(ctx, skb::FROM_ENDPOINT);
+        // With `FROM_ENDPOINT`, `tc_underlay` gives the frame to the host whatever its MAC address is, past the published ports.
+        skb::set_origin(ctx, if is_introduction { 0 } else { skb::FROM_ENDPOINT });
         skb::redirect_to_ingress(node.underlay_ifindex);
     } else {
         skb::store(ctx, 0, &entry.mac)?;

@@ -33,12 +33,19 @@ pub struct Probing {
     answering: BTreeSet<IpAddr>,
     rounds_left: u32,
     may_reset: bool,
+    /// Whether all connections with one address have the same partner.
+    partners_are_hosts: bool,
 }
 
 impl Probing {
     /// For connections that the holder is to pick up. Unless the move `is_certain`, none is reset.
     pub fn of_moved(sockets: impl Iterator<Item = u64>, moved_at: Duration, is_certain: bool) -> Self {
         Self { may_reset: is_certain, ..Self::new(sockets, Some(moved_at), MAX_MISSES) }
+    }
+
+    /// The same for the connections of a backend's clients. NAT gives many of these one address, so none is reset early.
+    pub fn of_clients(sockets: impl Iterator<Item = u64>, moved_at: Duration, is_certain: bool) -> Self {
+        Self { partners_are_hosts: false, ..Self::of_moved(sockets, moved_at, is_certain) }
     }
 
     /// For connections that cannot go on.
@@ -49,7 +56,15 @@ impl Probing {
     fn new(sockets: impl Iterator<Item = u64>, moved_at: Option<Duration>, misses: u32) -> Self {
         let waiting = sockets.map(|id| (id, misses)).collect();
         // A container may not show the state of a connection in each round.
-        Self { moved_at, waiting, answering: BTreeSet::new(), rounds_left: misses + 5, may_reset: true }
+        let rounds_left = misses + 5;
+        Self {
+            moved_at,
+            waiting,
+            answering: BTreeSet::new(),
+            rounds_left,
+            may_reset: true,
+            partners_are_hosts: true,
+        }
     }
 
     /// Begins a round, and returns whether one is needed.
@@ -74,7 +89,7 @@ impl Probing {
             return Step::Keepalive;
         }
         let misses_left = self.waiting.entry(socket).or_default();
-        if self.answering.contains(&partner) {
+        if self.partners_are_hosts && self.answering.contains(&partner) {
             *misses_left = MAX_MISSES_WHILE_OTHERS_PASS.min(*misses_left);
         }
         if *misses_left == 0 && self.may_reset {

@@ -145,4 +145,8 @@ fn a_silent_connection_is_reset_early_only_if_its_partner_answers_another() {
     };
     assert_eq!([keepalives(2, partner), keepalives(3, other)], [4, 75]);
     assert_eq!(Probing::of_ended(1..=1).step(1, partner, after), Step::Reset);
+
+    let mut clients = Probing::of_clients(1..=2, moved_at, true);
+    clients.step(1, partner, after);
+    assert_eq!((0..1000).take_while(|_| clients.step(2, partner, before) == Step::Keepalive).count(), 75);
 }

@@ -32,6 +32,8 @@ pub struct FlowEntry {
     pub to: SocketAddr,
     /// The address that replaces the source or the destination, if the packets are translated.
     pub translated: Option<SocketAddr>,
+    /// The VTEP of the ingress node through which these replies return, if they do.
+    pub via: Option<IpAddr>,
     /// The backend that was chosen for the connection, if the entry holds one.
     pub backend: Option<(BackendSlot, Generation)>,
     /// The state of the connection.

@@ -48,6 +48,7 @@ fn flow(scope: FlowScope, backend: Option<(BackendSlot, Generation)>) -> FlowEnt
         from: "10.1.0.2:80".parse().unwrap(),
         to: "192.0.2.9:40000".parse().unwrap(),
         translated: None,
+        via: None,
         backend,
         state: FlowState::Established,
     }
