@@ -293,6 +293,14 @@ impl Dockerd {
         self.0.send::<Value>(Method::POST, &format!("/containers/{id}/start"), &()).await.map(drop)
     }
 
+    /// Sends `start` or `stop` once, and waits without a limit: a container may take minutes to stop.
+    pub(crate) async fn switch(&self, id: &str, verb: &str) -> Result<()> {
+        match self.0.exchange::<Value>(&Method::POST, &format!("/containers/{id}/{verb}"), &()).await {
+            Err(error) if !has_status(&error, StatusCode::NOT_MODIFIED) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// What happens to containers and networks from now on, if it is one of these actions.
     pub(crate) async fn events(&self, actions: &[&str]) -> Result<Incoming> {
         let path = format!(

@@ -22,6 +22,7 @@
 //! | `activation` | keeps these requests from starting a stopped Docker |
 //! | `events` | follows Docker's events, for the driver and for the agent |
 //! | `inspection` | what the agent asks Docker about containers |
+//! | `spares` | lists, starts and stops spares for the agent |
 
 mod activation;
 mod api;
@@ -39,6 +40,7 @@ mod pools;
 mod processes;
 mod removal;
 mod restarts;
+mod spares;
 
 use std::os::fd::FromRawFd as _;
 use std::os::unix::net::UnixListener as StdUnixListener;
@@ -59,6 +61,7 @@ use overlay_api::model::{
 use overlay_core::config::Config;
 use overlay_core::containers::own_data::PER_HOST;
 use overlay_core::services::declared::{IMAGE_LABELS_LABEL, MISSPELLED_LABEL, PUBLISH_LABEL, SERVICE_LABEL};
+use overlay_core::spares::SPARE_LABEL;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::net::UnixListener;
@@ -72,6 +75,7 @@ pub use api::{Agent, is_installed, status};
 pub use events::{ContainerEvent, EventHandler, follow};
 pub use inspection::{Inspection, RunningContainer, identity_labels, inspect, running_containers};
 pub use removal::containers_in;
+pub use spares::SpareContainer;
 
 /// The name of the driver. Docker's own driver for Swarm has the name "overlay".
 pub const DRIVER: &str = "overlayd";
@@ -98,6 +102,7 @@ pub const LABELS: &[&str] = &[
     IFNAME_PREFIX_OPTION,
     IFNAME_PREFIX_LABEL,
     PER_HOST.0,
+    SPARE_LABEL,
 ];
 
 /// Where Docker looks for the sockets of plugins.

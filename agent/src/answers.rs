@@ -23,6 +23,7 @@ use crate::eventloop::Request;
 use crate::node::state::{AgentState, STARTING};
 use crate::policies::recorder::Ledger;
 use crate::policies::{delivery, open, quarantine};
+use crate::spares::cover;
 
 /// What the handlers answer from. It outlives each membership.
 pub(crate) struct Context {
@@ -78,6 +79,10 @@ fn add_cluster(answers: &mut Answers, context: &Arc<Context>) {
     answers.add(table::LOCK, context, |context, request, _| async move {
         context.started()?;
         Ok(context.locks.change(&request))
+    });
+    answers.add(table::COVER, context, |context, (), _| async move {
+        cover::of_this_node(&context.requests, context.state.clone()).await;
+        Ok(())
     });
     answers.add(table::INSPECT_LAN, context, |context, request, _| async move {
         context.started()?;

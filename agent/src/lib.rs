@@ -14,6 +14,7 @@
 //! | [`eventloop`] | handles requests and events one after the other, and publishes the state |
 //! | `policies` | records who talks to whom |
 //! | [`containers`] | what the agent does for containers and their clients: DNS, checks, Docker's API |
+//! | `spares` | starts and stops the containers that stand in for those of other hosts |
 //! | [`diagnosis`] | observes this node, and serves the metrics and the dashboard |
 //! | `answers` | names the handler of each request of other nodes |
 //! | [`localapi`] | serves the local API on a Unix socket |
@@ -34,3 +35,4 @@ pub mod localapi;
 mod multicast;
 pub mod node;
 mod policies;
+mod spares;

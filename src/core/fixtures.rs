@@ -60,6 +60,7 @@ pub(crate) fn fact(n: u8, underlay_mtu: u16) -> NodeFact {
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Default::default(),
     }
 }

@@ -323,6 +323,7 @@ pub(crate) fn delta() -> Delta {
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Default::default(),
     };
     owner().announce(&fact, &[endpoint]).expect("the first announcement is a change")

@@ -117,7 +117,7 @@ impl Driver {
             let wake = self.node.next_wake().map(|at| self.started + at);
             let input = tokio::select! {
                 command = self.commands.recv() => match command {
-                    Some(Command::Announce(fact, endpoints)) => Input::Announce(Box::new(fact), endpoints),
+                    Some(Command::Announce(fact, endpoints)) => Input::Announce(fact, endpoints),
                     Some(Command::Leave(hold)) => Input::Leave(hold),
                     Some(Command::Liveness(liveness)) => Input::Liveness(liveness),
                     Some(Command::Ping(node, since, reply)) => {
@@ -165,7 +165,7 @@ impl Driver {
     async fn first_announcement(&mut self) -> Option<Input> {
         loop {
             if let Command::Announce(fact, endpoints) = self.commands.recv().await? {
-                return Some(Input::Announce(Box::new(fact), endpoints));
+                return Some(Input::Announce(fact, endpoints));
             }
         }
     }

@@ -16,7 +16,7 @@ use super::signing::FactsSignature;
 /// A message to the task that owns the node's state.
 pub(super) enum Command {
     /// Announces all facts of this node.
-    Announce(NodeFact, Vec<Endpoint>),
+    Announce(Box<NodeFact>, Vec<Endpoint>),
     /// Announces that this node stops, and will be back within this time.
     Leave(Duration),
     /// Tells whether the other nodes' data paths answer.

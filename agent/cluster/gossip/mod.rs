@@ -135,7 +135,7 @@ impl Gossip {
     /// previous boot, and withdraw those that this call does not repeat.
     pub fn announce(&self, node: NodeFact, endpoints: Vec<Endpoint>) {
         // The driver ends before its handle only if it has panicked, and `stop` reports that.
-        let _ = self.commands.send(Command::Announce(node, endpoints));
+        let _ = self.commands.send(Command::Announce(Box::new(node), endpoints));
     }
 
     /// Tells whether the other nodes' data paths answer. That decides whose facts are shown.

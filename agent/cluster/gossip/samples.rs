@@ -56,6 +56,7 @@ pub(super) fn fact(number: u8) -> NodeFact {
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Default::default(),
     }
 }

@@ -43,6 +43,7 @@ const MANAGERS: &[&str] = &["manager"];
 const RELEASED: &[(&str, &[&str], u64, Errors)] = &[
     ("/v1/applied", MEMBERS, 8, AS_503),
     ("/v1/backends-answer", MEMBERS, 4, AS_503),
+    ("/v1/cover", MANAGERS_BY_INTENT, 45, AS_503),
     ("/v1/dashboard", MEMBERS, 3, AS_503),
     ("/v1/events", MANAGERS_BY_INTENT, 3, IN_BODY),
     ("/v1/examine", MEMBERS, 10, AS_503),

@@ -12,7 +12,7 @@ mod proposals;
 mod quarantine;
 mod steps;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, Endpoint, EndpointId, Health, Name, NetnsId, NetnsRef, NodeId};
 use overlay_api::{ApiError, EndpointUpdate, HoldRequest};
-use overlay_core::cluster::facts::View;
+use overlay_core::cluster::facts::{SpareState, View};
 use overlay_core::cluster::intent::{Command, Encryption, Intent};
 use overlay_core::config::Config;
 use overlay_core::containers::attach;
@@ -83,6 +83,10 @@ pub enum Request {
     Remembered(NodeId, Vec<Question>, Reply<BTreeSet<Address>>),
     /// Tells all nodes that this host is about to shut down.
     PrepareShutdown(Reply<()>),
+    /// Asks the spares of other nodes to stand in for this node's containers, until then.
+    AskForCover(Instant),
+    /// This node's spares have these states.
+    Spares(BTreeMap<String, SpareState>),
     /// Publishes the current state, with current counters.
     Refresh(Reply<()>),
     /// Runs a pass with an audit, and returns the services whose tables it has found changed.
@@ -204,6 +208,9 @@ pub struct EventLoop {
     examined: Arc<Examinations>,
     /// See [`Request::Judged`].
     verdicts: Verdicts,
+    /// See [`Request::Spares`] and [`Request::AskForCover`].
+    spares: BTreeMap<String, SpareState>,
+    cover_until: Option<Instant>,
     state: watch::Sender<Arc<AgentState>>,
 }
 
@@ -247,6 +254,8 @@ impl EventLoop {
             shuts_down: false,
             examined: Arc::default(),
             verdicts: Verdicts::default(),
+            spares: BTreeMap::new(),
+            cover_until: None,
             state,
         };
         this.follow_holds();
@@ -365,6 +374,14 @@ impl EventLoop {
                 Request::Examined(examined) => self.set_examined(examined),
                 Request::Judged(verdicts) => {
                     self.verdicts = verdicts;
+                    self.reconcile().await;
+                }
+                Request::AskForCover(until) => {
+                    self.cover_until = Some(until);
+                    self.reconcile().await;
+                }
+                Request::Spares(states) => {
+                    self.spares = states;
                     self.reconcile().await;
                 }
                 Request::Refresh(reply) => {

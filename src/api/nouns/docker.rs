@@ -59,6 +59,13 @@ pub enum ContainerStep {
         /// The reservations.
         endpoints: Vec<EndpointId>,
     },
+    /// Reserves addresses for a container that has never run, so that it can start without the managers.
+    Reserve {
+        /// The network.
+        network: NetworkId,
+        /// The container. Only its id and its name count.
+        container: ContainerSpec,
+    },
 }
 
 /// Docker asks for one address of a container: first for its IPv4 address, and then for its IPv6 address.

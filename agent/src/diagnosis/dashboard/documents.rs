@@ -10,10 +10,10 @@ use overlay_api::model::{Network, NodeId, Service};
 use overlay_api::{
     ApiError, BackendRow, EncryptionState, EndpointRow, FloatingRow, NodeConnections, NodeRow,
 };
-use overlay_core::addresses;
 use overlay_core::cluster::intent::Intent;
 use overlay_core::datapath::traffic;
 use overlay_core::diagnosis::dashboard::{Path, STEP, STEPS, Sums};
+use overlay_core::{addresses, spares};
 use overlayd_cluster::version;
 use overlayd_kernel::clock;
 use serde::Serialize;
@@ -87,10 +87,13 @@ fn overview(sources: &Sources) -> Result<Vec<u8>> {
     let mut services: Vec<_> = intent.services.values().collect();
     services.sort_by_key(|service| &service.name);
     let snapshot = member.map(|member| member.snapshot()).unwrap_or_default();
+    let outlooks = spares::outlooks(&intent, &snapshot.view);
     let service = |service: &Service| {
         let backends = sources.views.backends(&intent, &snapshot.view, &rows, service);
         let backends: Vec<_> = backends.iter().map(|row| backend(service, row, &sums)).collect();
-        self::service(&intent, service, &backends, &sums)
+        let mut shown = self::service(&intent, service, &backends, &sums);
+        shown["outlook"] = json!(outlooks.get(&service.name));
+        shown
     };
     Ok(serde_json::to_vec(&json!({
         "node": hostname(&sources.config),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
-use overlay_api::model::{Node, NodeId, Role, Seconds};
+use overlay_api::model::{Availability, Node, NodeId, Role, Seconds};
 use overlay_api::{
     ApiError, ErrorCode, Finding, IntentVersion, ManagerState, NodeDetail, NodeRemove, NodeRole, NodeRow,
     NodeStatus, NodeUpdate, ShutdownPrepared,
@@ -21,6 +21,7 @@ use crate::localapi::Context;
 use crate::localapi::consistency::{self, Synced};
 use crate::localapi::services::manage::version_after;
 use crate::node::state::{AgentState, LocalState, MemberHandle};
+use crate::spares::cover;
 
 /// The time that a node gets to become a manager or a worker, and the interval at which its role is checked.
 const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,7 +75,14 @@ pub(crate) async fn update(
 ) -> Result<IntentVersion, ApiError> {
     let member = context.member()?;
     consistency::sync_replica(&member).await?;
-    let node = consistency::find_node(&member.intent(), &member, &reference)?.id;
+    let found = consistency::find_node(&member.intent(), &member, &reference)?.clone();
+    let node = found.id;
+    if availability == Some(Availability::Drain) && found.availability != Availability::Drain {
+        match node == member.node {
+            true => cover::of_this_node(&context.requests, context.state.clone()).await,
+            false => cover::of_other_node(&member, &found).await,
+        }
+    }
     let change = NodeChange { availability, labels_rm, labels_add };
     let at = clock::unix_seconds();
     member.log.propose(Command::UpdateNode { node, change: change.clone(), at }).await?;
@@ -83,6 +91,7 @@ pub(crate) async fn update(
 }
 
 pub(crate) async fn prepare_shutdown(context: Context) -> Result<ShutdownPrepared, ApiError> {
+    cover::of_this_node(&context.requests, context.state.clone()).await;
     context.ask(Request::PrepareShutdown).await?;
     let state = context.state();
     let intent = state.member.as_ref().map(MemberHandle::intent).unwrap_or_default();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_api::model::{Node, NodeId, Publish, PublishMode};
 use overlay_api::{ApiError, EndpointAttach, ErrorCode};
+use overlay_core::cluster::facts::Presence;
 use overlayd_cluster::peers::table::PORTS_IN_USE;
 use overlayd_cluster::peers::{PortInUse, ports_in_use};
 
@@ -26,7 +27,10 @@ pub(crate) async fn check_ingress_ports(
     if ports.is_empty() {
         return Ok(Vec::new());
     }
-    let alive: BTreeSet<NodeId> = member.snapshot().alive.iter().copied().collect();
+    // A spare opens the ports of a lost node, which gossip may still take for alive. It must not wait for that node's answer.
+    let snapshot = member.snapshot();
+    let alive = snapshot.alive.iter().filter(|node| snapshot.view.presence(**node) != Presence::Lost);
+    let alive: BTreeSet<NodeId> = alive.copied().collect();
     let (this_node, others): (Vec<Node>, Vec<Node>) =
         member.intent().nodes.values().cloned().partition(|node| node.id == member.node);
     let (asked, down): (Vec<Node>, Vec<Node>) = others.into_iter().partition(|node| alive.contains(&node.id));

@@ -344,6 +344,7 @@ pub fn node_fact(underlay: &Underlay, unreached: BTreeMap<NodeId, u64>) -> NodeF
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Report::default(),
     }
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use overlay_api::model::{EndpointId, NetworkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{Advertisement, RecordKey, Report, self_test};
+use super::{Advertisement, RecordKey, Report, SpareFacts, self_test};
 use crate::cluster::intent::MAX_FLOATING;
 
 pub(super) const KIND: u8 = 1;
@@ -39,6 +39,8 @@ pub struct NodeFact {
     pub report: Report,
     /// The multicast groups that its containers have joined in each network. These have records of their own too.
     pub groups: BTreeSet<(NetworkId, IpAddr)>,
+    /// What it says about spares, also in records of their own.
+    pub spares: SpareFacts,
 }
 
 /// What is wrong with backends, by their primary endpoints and their TCP ports.
@@ -119,6 +121,7 @@ pub(super) fn encode(fact: &NodeFact) -> Vec<u8> {
         advertisements,
         report: _,
         groups: _,
+        spares: _,
     } = fact;
     let unreached = unreached.iter().map(|(node, since)| (*node.as_bytes(), *since));
     let of_kind = |kind| troubles.iter().filter(move |(_, trouble)| **trouble == kind);
@@ -168,6 +171,7 @@ pub(super) fn decode(body: &[u8]) -> Option<NodeFact> {
         troubles: troubles.collect(),
         advertisements: advertisements.into_iter().take(MAX_FLOATING).collect(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Report::default(),
     })
 }
@@ -197,6 +201,7 @@ mod tests {
             )]
             .into(),
             groups: Default::default(),
+            spares: Default::default(),
             report: Report::default(),
         };
         let bytes = encode(&fact);
@@ -226,6 +231,7 @@ mod tests {
             troubles: Troubles::new(),
             advertisements: [].into(),
             groups: Default::default(),
+            spares: Default::default(),
             report: Report::default(),
         };
         assert_eq!(decode(&bytes), Some(fact));

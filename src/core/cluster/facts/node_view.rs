@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use overlay_api::model::{Endpoint, EndpointId};
 
-use super::{NodeFact, RecordKey, endpoint, group, node, report, restart, self_test};
+use super::{NodeFact, RecordKey, endpoint, group, node, report, restart, self_test, spare};
 use crate::cluster::typed::TypedMap;
 
 /// The facts of one node.
@@ -50,6 +50,9 @@ impl NodeView {
                 self_test::KIND => view.fact.iter_mut().for_each(|fact| fact.decode_self_test(key, body)),
                 group::KIND => {
                     view.fact.iter_mut().for_each(|fact| group::decode_into(&mut fact.groups, body));
+                }
+                kind @ (spare::STATE | spare::COVER) => {
+                    view.fact.iter_mut().for_each(|fact| fact.spares.decode(kind, body));
                 }
                 _ => {}
             }

@@ -18,6 +18,7 @@
 //! | none: an event of the container | `Describe` | `run` |
 //! | `DeleteEndpoint` | `Disconnect` | `run` |
 //! | none: the container is gone | `Forget` | `run` |
+//! | none: a spare was created | `Reserve`, which leads to `Stopped` | `start` |
 //!
 //! Docker 29 takes a container out of its network for good if `Join` fails, and the next start succeeds without the network.
 //! So `Admit` refuses whatever `Join` would refuse. It can, because the same version is the first to tell the container's
@@ -125,6 +126,7 @@ pub fn decide(
             machine.forget(endpoints);
             None
         }
+        ContainerStep::Reserve { network, container } => Some(machine.set_aside(*network, container)?),
         _ => return Err(StepError::UnknownStep.into()),
     };
     Ok(machine.transition(subject))

@@ -27,6 +27,7 @@
 //! | `announced` | finds endpoints without a grant, shared names and too large labels |
 //! | `split_data` | finds services of Compose that keep separate data on several hosts |
 //! | `outdated` | finds containers of an earlier release |
+//! | `spares` | finds the spares that stand in, and those that could not |
 //! | `versions` | finds agents that do not support the cluster's level |
 //! | `compat` | completes the findings in the status of an agent of version 0.1.0 |
 //! | `text` | names, lists and limits for texts |
@@ -58,6 +59,7 @@ mod probing;
 mod readiness;
 mod routes;
 mod settings;
+mod spares;
 mod split_data;
 mod stale;
 mod stalls;
@@ -110,6 +112,7 @@ pub fn diagnose(examination: &Examination<'_>) -> Vec<Finding> {
     of_settings.extend(labels::findings(examination));
     of_settings.extend(floating::findings(examination));
     of_settings.extend(outdated::findings(examination));
+    of_settings.extend(spares::findings(examination));
     of_settings.extend(versions::finding(examination));
     of_settings.extend(examination.announced.findings());
     let paths = examination.paths();

@@ -89,6 +89,7 @@ async fn names(agent: &Agent) -> Result<Knowledge> {
                 troubles: Default::default(),
                 advertisements: [].into(),
                 groups: Default::default(),
+                spares: Default::default(),
                 report,
             });
             facts.endpoints.insert(endpoint.id, endpoint);

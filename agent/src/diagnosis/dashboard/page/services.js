@@ -74,6 +74,7 @@ function service(service, history, view) {
       plot('Dropped packets', series(2), count, history, 'drops')),
     backends.length > 0 && table(COLUMNS, [...shown.map(row), backends.length > 1 && total(backends)]),
     more,
+    service.outlook !== null && note(service.outlook),
     drops.length > 0 && note(`Dropped packets so far: ${drops.join(', ')}`));
 }
 

@@ -16,6 +16,7 @@ fn first_delta(generation: u64) -> Delta {
         troubles: Default::default(),
         advertisements: [].into(),
         groups: Default::default(),
+        spares: Default::default(),
         report: Default::default(),
     };
     FactStore::new(OWNER, generation).announce(&fact, &[]).expect("the first announcement is a change")

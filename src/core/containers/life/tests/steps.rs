@@ -360,3 +360,21 @@ fn an_outdated_container_joins_its_service_without_changing_it() {
         assert_eq!(start.join(&mut agent).unwrap().endpoint.service.is_none(), is_provided, "{mark}");
     }
 }
+
+#[test]
+fn a_container_that_has_never_run_starts_with_the_addresses_that_were_reserved_for_it() {
+    for start in [Start::named("spare", 1), Start::unnamed("spare", 1)] {
+        let mut agent = Agent::new();
+        let reserve = ContainerStep::Reserve { network: NETWORK, container: spec("spare") };
+        let reserved = agent.step(&reserve).unwrap().unwrap();
+        assert_eq!(agent.step(&reserve).unwrap().as_ref(), Some(&reserved));
+        let other = Start::named("other", 2).run(&mut agent);
+        assert_ne!(other.endpoint.ip4, reserved.endpoint.ip4);
+
+        let version = agent.world.intent.version;
+        let overlay_api::model::Endpoint { name, ip4, ip6, .. } = start.run(&mut agent).endpoint;
+        assert_eq!((name.as_str(), ip4, ip6), ("spare", reserved.endpoint.ip4, reserved.endpoint.ip6));
+        agent.step(&reserve).unwrap();
+        assert_eq!((agent.world.intent.version, agent.all().count()), (version, 2));
+    }
+}

@@ -11,6 +11,7 @@ mod outdated;
 mod paths;
 mod readiness;
 mod routes;
+mod spares;
 mod stalls;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,0 +1,83 @@
+//! Record type 9: the state of one of the node's [spares](crate::spares). Record type 10, without a body: the node asks for cover.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use siphasher::sip128::SipHasher13;
+
+use super::RecordKey;
+
+pub(super) const STATE: u8 = 9;
+pub(super) const COVER: u8 = 10;
+
+/// How many spares a node announces at most.
+const MAX_SPARES: usize = 1024;
+
+/// What a node announces about spares.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SpareFacts {
+    /// The states of its own spares, by `PROJECT/SERVICE`.
+    pub states: BTreeMap<String, SpareState>,
+    /// Whether it is about to be drained or to shut down, and waits for spares to stand in. Its containers still get clients.
+    pub asks_for_cover: bool,
+}
+
+/// What a spare does.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SpareState {
+    /// It is stopped, and can start.
+    Ready,
+    /// It runs, and does not serve yet.
+    Starting,
+    /// It serves.
+    Serving,
+    /// It runs, and has not served for so long that the next spare starts.
+    Late,
+    /// It gets no new clients, and is about to stop.
+    Draining,
+    /// It has not started, or has ended by itself. Its node tries again later.
+    Failed,
+    /// Docker does not have it.
+    Missing,
+    /// Docker does not answer.
+    #[default]
+    #[serde(other)]
+    Unknown,
+}
+
+impl SpareFacts {
+    pub(super) fn encode(&self) -> impl Iterator<Item = (RecordKey, Vec<u8>)> {
+        let states = self.states.iter().take(MAX_SPARES).map(|(service, state)| {
+            let id = SipHasher13::new().hash(service.as_bytes()).as_bytes();
+            (RecordKey { kind: STATE, id }, super::encode(&(service, state)))
+        });
+        states.chain(self.asks_for_cover.then(|| (RecordKey { kind: COVER, id: [0; 16] }, Vec::new())))
+    }
+
+    /// Adds a record, within the limit.
+    pub(super) fn decode(&mut self, kind: u8, body: &[u8]) {
+        if kind == COVER {
+            self.asks_for_cover = true;
+        } else if self.states.len() < MAX_SPARES {
+            self.states.extend(super::decode::<(String, SpareState)>(body));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::facts::{FactStore, NodeFact};
+    use crate::fixtures::{fact, node_id};
+
+    #[test]
+    fn spares_travel_and_are_withdrawn() {
+        let [mut owner, mut other] = [1, 2].map(|n| FactStore::new(node_id(n), 1));
+        let states = [("shop/web".to_owned(), SpareState::Late), ("shop/api".to_owned(), SpareState::Ready)];
+        for spares in [SpareFacts { states: states.into(), asks_for_cover: true }, SpareFacts::default()] {
+            let sent = NodeFact { spares, ..fact(1, 1500) };
+            other.merge(owner.announce(&sent, &[]).unwrap());
+            assert_eq!(other.node_fact(node_id(1)), Some(&sent));
+        }
+    }
+}

@@ -1,0 +1,22 @@
+//! Spares: stopped containers of a Compose service that stand in for those of a host which is lost or leaves.
+//!
+//! `overlayctl compose` creates them, and gives each of their nodes an [`Assignment`]. A node starts and stops only its own spare,
+//! by the intent and the facts that it has, so no manager takes part.
+//!
+//! | module | content |
+//! |---|---|
+//! | `assignment` | the label of a node that says whose containers its spare stands in for |
+//! | `roster` | what the intent and the facts say about the nodes of a service |
+//! | `election` | when a node starts, drains and stops its spare |
+//! | `overview` | what stands in for what, and whether a node that leaves is covered |
+
+mod assignment;
+mod election;
+mod overview;
+mod roster;
+#[cfg(test)]
+mod simulation;
+
+pub use self::assignment::{Assignment, SPARE_LABEL, can_run_spares};
+pub use self::election::{Action, Container, Election, Situation};
+pub use self::overview::{Condition, Spare, is_covered, outlooks};

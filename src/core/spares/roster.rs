@@ -1,0 +1,63 @@
+//! What the intent and the facts say about the nodes of one service.
+
+use std::collections::BTreeSet;
+
+use overlay_api::model::{Availability, CONTAINER_LABEL, Endpoint, NodeId};
+
+use super::Assignment;
+use crate::cluster::facts::{NodeFact, Presence, SpareState, View};
+use crate::cluster::intent::Intent;
+use crate::services::outdated;
+
+#[derive(Clone, Copy)]
+pub(super) struct Roster<'a> {
+    pub(super) intent: &'a Intent,
+    pub(super) view: &'a View,
+    /// `PROJECT/SERVICE`.
+    pub(super) service: &'a str,
+}
+
+impl<'a> Roster<'a> {
+    pub(super) fn assignment(self, node: NodeId) -> Option<Assignment> {
+        Assignment::of(&self.intent.nodes.get(&node)?.labels, self.service)
+    }
+
+    /// The nodes with a spare, in the order in which they start it.
+    pub(super) fn spares(self) -> impl Iterator<Item = NodeId> {
+        let key = Assignment::key(self.service);
+        self.intent.nodes.values().filter(move |node| node.labels.contains_key(&key)).map(|node| node.id)
+    }
+
+    pub(super) fn state(self, node: NodeId) -> Option<SpareState> {
+        self.view.node(node)?.spares.states.get(self.service).copied()
+    }
+
+    pub(super) fn endpoints(self, node: NodeId) -> impl Iterator<Item = &'a Endpoint> {
+        let names = self.service.split_once('/');
+        self.view.endpoints_of(node).filter(move |it| outdated::compose_service(it) == names)
+    }
+
+    /// How many containers of the service serve on a node, and will go on doing so.
+    pub(super) fn serving(self, node: NodeId) -> usize {
+        if self.leaves(node) {
+            return 0;
+        }
+        let serving = self.endpoints(node).filter(|it| outdated::serves(self.intent, self.view, node, it));
+        BTreeSet::from_iter(serving.map(|it| it.labels.get(CONTAINER_LABEL))).len()
+    }
+
+    /// Whether a node is removed or drained, or has said that it goes.
+    pub(super) fn leaves(self, node: NodeId) -> bool {
+        let goes = |fact: &NodeFact| fact.shuts_down || fact.spares.asks_for_cover;
+        self.intent.nodes.get(&node).is_none_or(|it| it.availability == Availability::Drain)
+            || self.view.node(node).is_some_and(goes)
+            || self.view.departed().any(|(other, fact)| other == node && fact.shuts_down)
+    }
+
+    /// Whether the node's facts are current, because its agent and its data path answer.
+    pub(super) fn is_attended(self, node: NodeId) -> bool {
+        self.view.node(node).is_some()
+            && self.view.presence(node) == Presence::Present
+            && !self.view.is_restarting(node)
+    }
+}

@@ -1,0 +1,309 @@
+//! Hosts with Docker and agents. The real elections run on views that lag behind, as those of gossip and the echoes do.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use overlay_api::model::{
+    Availability, CONTAINER_LABEL, ContainerInfo, ContainerState, Endpoint, HealthState, Network, NodeId,
+};
+
+use crate::cluster::facts::{NodeFact, NodeView, Presence, SpareFacts, View};
+use crate::cluster::intent::Intent;
+use crate::cluster::reachability::Liveness;
+use crate::fixtures::{attachment, cluster, create, fact, network, node_id, set_release};
+use crate::spares::{Action, Assignment, Container, Election, Situation, is_covered};
+
+const SERVICE: &str = "shop/web";
+const TICK: Duration = Duration::from_millis(500);
+
+/// In ticks: until a container serves, a data path is silent and lost, gossip misses an agent, and a new agent is settled.
+const START: u32 = 2;
+const SILENT: u32 = 2;
+const LOST: u32 = 10;
+const DEAD: u32 = 8;
+const SETTLED: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    PowerCut(usize),
+    AgentStops(usize),
+    Drain(usize),
+    AsksForCover(usize),
+    /// These nodes reach only each other.
+    Split(usize, usize),
+    BrokenPath(usize, usize),
+    /// The regular containers there end, as by a crash or a deployment.
+    ContainerStops(usize),
+    ComposeStop,
+    Spare(usize, Temper),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Temper {
+    Crashes,
+    Hangs,
+}
+
+#[derive(Default)]
+struct Host {
+    /// The number of its regular containers. A host without any may have a spare.
+    regular: u16,
+    has_spare: bool,
+    /// For how many ticks its containers have run.
+    age: Option<u32>,
+    is_draining: bool,
+    agent: Option<Agent>,
+}
+
+#[derive(Default)]
+struct Agent {
+    age: u32,
+    election: Election,
+    /// The last facts of each node, and for how many ticks its data path and its agent have not answered.
+    facts: BTreeMap<usize, NodeView>,
+    unanswered: BTreeMap<usize, [u32; 2]>,
+}
+
+pub(super) struct Cluster {
+    intent: Intent,
+    network: Network,
+    hosts: Vec<Host>,
+    faults: Vec<Fault>,
+    now: Duration,
+    /// Without this, the nodes do nothing.
+    pub(super) elects: bool,
+    pub(super) starts: usize,
+    /// The sum of [`Cluster::lacking`] over all ticks.
+    pub(super) shortage: usize,
+}
+
+fn id(n: usize) -> NodeId {
+    node_id(u8::try_from(n + 1).unwrap())
+}
+
+impl Cluster {
+    /// The homes come first, and then the nodes with spares.
+    pub(super) fn new(homes: &[u16], spares: usize, others: usize) -> Self {
+        let size = homes.len() + spares + others;
+        let mut intent = cluster(size.try_into().unwrap());
+        let network = network(&mut intent, create(1, "shop", &["10.1.0.0/24"])).unwrap();
+        let host = |n: usize| Host {
+            regular: homes.get(n).copied().unwrap_or_default(),
+            has_spare: (homes.len()..homes.len() + spares).contains(&n),
+            ..Host::default()
+        };
+        let (hosts, faults) = ((0..size).map(host).collect(), Vec::new());
+        let mut this = Self {
+            intent,
+            network,
+            hosts,
+            faults,
+            now: Duration::ZERO,
+            elects: true,
+            starts: 0,
+            shortage: 0,
+        };
+        this.run(&[], 8);
+        this.shortage = 0;
+        this
+    }
+
+    pub(super) fn run(&mut self, faults: &[Fault], seconds: u32) {
+        self.faults = faults.to_vec();
+        let homes =
+            self.hosts.iter().enumerate().filter(|(_, it)| it.regular > 0).map(|(n, it)| (id(n), it.regular));
+        let assignment = Assignment { homes: homes.collect(), stopped: faults.contains(&Fault::ComposeStop) };
+        for (n, host) in self.hosts.iter().enumerate() {
+            let node = self.intent.nodes.get_mut(&id(n)).unwrap();
+            node.availability =
+                if faults.contains(&Fault::Drain(n)) { Availability::Drain } else { Availability::Active };
+            node.labels.extend(host.has_spare.then(|| (Assignment::key(SERVICE), assignment.label())));
+        }
+        for _ in 0..2 * seconds {
+            self.now += TICK;
+            (0..self.hosts.len()).for_each(|n| self.age(n));
+            self.shortage += self.lacking();
+            if self.elects {
+                self.gossip();
+                (0..self.hosts.len()).for_each(|n| self.elect(n));
+            }
+        }
+    }
+
+    /// The nodes whose spare runs.
+    pub(super) fn running(&self) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|n| self.hosts[*n].has_spare && self.hosts[*n].age.is_some()).collect()
+    }
+
+    /// How many containers fewer than the file says take the clients of a majority.
+    pub(super) fn lacking(&self) -> usize {
+        let counts = |n: &usize| {
+            self.serves(*n)
+                && !self.hosts[*n].is_draining
+                && !self.has(Fault::Drain(*n))
+                && self.reaches_most(*n)
+        };
+        let serving = (0..self.hosts.len()).filter(counts).map(|n| self.hosts[n].regular.max(1));
+        self.hosts.iter().map(|it| it.regular).sum::<u16>().saturating_sub(serving.sum()).into()
+    }
+
+    pub(super) fn is_covered(&self, n: usize) -> bool {
+        is_covered(&self.intent, &self.hosts[n].agent.as_ref().unwrap().view(), id(n))
+    }
+
+    fn has(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+
+    fn serves(&self, n: usize) -> bool {
+        let is_ill = self.hosts[n].has_spare
+            && [Temper::Crashes, Temper::Hangs].iter().any(|it| self.has(Fault::Spare(n, *it)));
+        self.hosts[n].age.is_some_and(|age| age >= START) && !is_ill
+    }
+
+    fn reaches(&self, from: usize, to: usize) -> bool {
+        self.faults.iter().all(|fault| match *fault {
+            Fault::PowerCut(n) => n != from && n != to,
+            Fault::Split(one, other) => [one, other].contains(&from) == [one, other].contains(&to),
+            Fault::BrokenPath(one, other) => (one, other) != (from, to) && (one, other) != (to, from),
+            _ => true,
+        })
+    }
+
+    fn reaches_most(&self, n: usize) -> bool {
+        2 * (0..self.hosts.len()).filter(|other| self.reaches(n, *other)).count() > self.hosts.len()
+    }
+
+    /// Docker starts regular containers again, and no spare.
+    fn age(&mut self, n: usize) {
+        let is_off = self.has(Fault::PowerCut(n));
+        let ends = match self.hosts[n].regular {
+            0 => self.has(Fault::Spare(n, Temper::Crashes)) && self.hosts[n].age >= Some(1),
+            _ => self.has(Fault::ContainerStops(n)) || self.has(Fault::ComposeStop),
+        };
+        let has_agent = !is_off && !self.has(Fault::AgentStops(n));
+        let host = &mut self.hosts[n];
+        host.age =
+            host.age.map(|age| age + 1).or((host.regular > 0).then_some(0)).filter(|_| !is_off && !ends);
+        host.is_draining &= host.age.is_some();
+        host.agent = has_agent.then(|| host.agent.take().unwrap_or_default());
+    }
+
+    /// Facts also travel by way of a third node.
+    fn gossip(&mut self) {
+        let all = 0..self.hosts.len();
+        let announced = Vec::from_iter(all.clone().map(|n| self.announced(n)));
+        for (n, other) in all.clone().flat_map(|n| all.clone().map(move |other| (n, other))) {
+            let mut ways = all.clone().filter(|by| announced[*by].is_some());
+            let is_heard = ways.any(|by| self.reaches(n, by) && self.reaches(by, other));
+            let (answers, facts) = (self.reaches(n, other), announced[other].as_ref().filter(|_| is_heard));
+            let Some(agent) = &mut self.hosts[n].agent else { continue };
+            let [echoes, pings] = agent.unanswered.entry(other).or_default();
+            *echoes = if answers { 0 } else { *echoes + 1 };
+            *pings = if facts.is_some() { 0 } else { *pings + 1 };
+            agent.facts.extend(facts.map(|facts| (other, facts.clone())));
+        }
+    }
+
+    fn announced(&self, n: usize) -> Option<NodeView> {
+        let (host, number) = (&self.hosts[n], u8::try_from(n + 1).unwrap());
+        let agent = host.agent.as_ref()?;
+        let missed = agent
+            .unanswered
+            .iter()
+            .filter(|(_, [echoes, pings])| *echoes >= SILENT && (*echoes < LOST || *pings < DEAD));
+        let spares = SpareFacts {
+            states: (host.has_spare && agent.age > 0)
+                .then(|| (SERVICE.to_owned(), agent.election.state()))
+                .into_iter()
+                .collect(),
+            asks_for_cover: self.has(Fault::AsksForCover(n)),
+        };
+        let unreached = missed.map(|(other, _)| (id(*other), 0)).collect();
+        let mut facts = NodeView {
+            fact: Some(NodeFact { unreached, spares, ..fact(number, 1500) }),
+            ..NodeView::default()
+        };
+        for container in (0..host.regular.max(1)).filter(|_| host.age.is_some()) {
+            let last = number * 10 + u8::try_from(container).unwrap();
+            let info = ContainerInfo {
+                state: if host.is_draining { ContainerState::Stopping } else { ContainerState::Running },
+                health: (!self.serves(n)).then_some(HealthState::Starting),
+                ..ContainerInfo::default()
+            };
+            let mut endpoint = Endpoint {
+                container_info: Some(info),
+                ..attachment(last, &self.network, [10, 1, 0, last]).endpoint
+            };
+            set_release(&mut endpoint, "r1/amd64/a");
+            endpoint.labels.insert(CONTAINER_LABEL.to_owned(), last.to_string());
+            facts.endpoints.insert(endpoint.id, endpoint);
+        }
+        Some(facts)
+    }
+
+    fn elect(&mut self, n: usize) {
+        let host = &mut self.hosts[n];
+        let Some(agent) = host.agent.as_mut().filter(|_| host.has_spare) else { return };
+        agent.age += 1;
+        let liveness =
+            agent.unanswered.iter().map(|(other, [echoes, _])| (id(*other), liveness(*echoes))).collect();
+        let (view, is_settled) = (agent.view(), agent.age > SETTLED);
+        let situation = Situation {
+            me: id(n),
+            intent: &self.intent,
+            view: &view,
+            liveness: &liveness,
+            is_settled,
+            now: self.now,
+        };
+        let container = if host.age.is_some() { Container::Running } else { Container::Stopped };
+        match agent.election.step(&situation, SERVICE, container) {
+            Some(Action::Start) => {
+                let reached = agent.unanswered.values().filter(|[echoes, _]| *echoes < SILENT).count();
+                assert!(
+                    2 * reached > self.intent.nodes.len(),
+                    "a node that is cut off has started its spare"
+                );
+                host.age = Some(0);
+                self.starts += 1;
+            }
+            Some(Action::Drain) => host.is_draining = true,
+            Some(Action::Stop) => {
+                assert!(host.is_draining, "a spare has stopped with its clients");
+                (host.age, host.is_draining) = (None, false);
+            }
+            None => {}
+        }
+    }
+}
+
+const fn liveness(unanswered: u32) -> Liveness {
+    match unanswered {
+        0..SILENT => Liveness::Answers,
+        SILENT..LOST => Liveness::Silent,
+        _ => Liveness::Lost,
+    }
+}
+
+impl Agent {
+    fn view(&self) -> View {
+        let mut view = View::default();
+        for (n, facts) in &self.facts {
+            let [echoes, pings] = self.unanswered[n];
+            let presence = match liveness(echoes) {
+                Liveness::Lost if pings >= DEAD => {
+                    view.add_departed(id(*n), facts.fact.clone().unwrap());
+                    continue;
+                }
+                Liveness::Lost => Presence::Lost,
+                Liveness::Silent => Presence::Silent,
+                _ if pings >= DEAD => Presence::Unattended,
+                _ => Presence::Present,
+            };
+            view.node_view_mut(id(*n)).clone_from(facts);
+            view.set_presence(id(*n), presence);
+        }
+        view
+    }
+}
