@@ -18,6 +18,9 @@ pub struct Footprint {
     /// The services with containers.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub services: BTreeSet<String>,
+    /// The services with a spare.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub spares: BTreeSet<String>,
     /// The services with data, and the names of their volumes and folders. Anonymous volumes have none.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub data: BTreeMap<String, BTreeSet<String>>,
@@ -85,7 +88,11 @@ impl Footprint {
 
     /// Whether the project has neither containers nor data on the host.
     pub fn is_empty(&self) -> bool {
-        self.services.is_empty() && self.data.is_empty() && self.volumes.is_empty() && self.moves.is_empty()
+        self.services.is_empty()
+            && self.spares.is_empty()
+            && self.data.is_empty()
+            && self.volumes.is_empty()
+            && self.moves.is_empty()
     }
 
     /// Whether a service of the project has used a volume on the host.

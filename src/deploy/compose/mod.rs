@@ -10,6 +10,7 @@
 //! | `footprint` | what the cluster remembers of a host, for the time when the host does not answer |
 //! | `plan` | where each service runs, and the changes that lead there |
 //! | `render` | the file that Compose gets for one service on one host |
+//! | `spare` | what makes a container a spare |
 //! | `serving` | whether a container serves |
 //! | `rollout` | the operations that carry out a plan, and what follows each answer |
 //! | `outdated` | the marks by which nodes know the outdated containers of a host that was away |
@@ -33,6 +34,7 @@ mod project;
 mod render;
 mod rollout;
 mod serving;
+mod spare;
 mod survey;
 mod switch;
 mod teardown;
@@ -64,7 +66,7 @@ pub use self::outdated::{
 pub use self::outline::Outline;
 pub use self::plan::{
     Change, ClusterSurvey, Copied, DataFolder, FileSums, FolderEdit, Front, Holder, HostPlan, ImageSource,
-    PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, UpOptions, path_in, plan,
+    PLACEHOLDERS, PolicyPlan, ProjectPlan, Seed, ServicePlan, SparePlan, UpOptions, path_in, plan,
 };
 pub use self::project::{
     ComposeService, Condition, Dependencies, HOOK_LABEL, Hook, PreStart, Project, Store, is_classified,
@@ -75,6 +77,7 @@ pub use self::rollout::{
     ServiceAction,
 };
 pub use self::serving::{Observation, Patience, Progress, retry_time};
+pub use self::spare::{Failover, InjectedFile, as_spare, spare_name, without_failover};
 pub use self::survey::{Access, ComposeContainer, Engine, FOLDER_LABEL, HostSurvey, SurveyedHost};
 pub use self::switch::{Located, Switch, SwitchPlan, Turn, Verb};
 pub use self::teardown::{Fate, HostTeardown, Inventory, KnownFile, Teardown, VolumeUser};

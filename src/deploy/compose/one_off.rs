@@ -131,6 +131,7 @@ impl OneOffInput<'_> {
         let (OneOff { service, node }, hosts) = (self.one_off, &self.cluster.hosts);
         let mut plan = plan(&self.project, &self.cluster, &self.options)?;
         plan.services.retain(|it| it.service.name == service);
+        plan.services.iter_mut().for_each(|it| it.spares.clear());
         let places = plan.services.iter().flat_map(|it| &it.hosts).filter(|(_, on_host)| on_host.count > 0);
         let allowed =
             places.clone().filter(|(index, _)| node.is_none_or(|node| hosts[**index].name() == node));

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_api::NodeDetail;
 use overlay_api::model::{Availability, Labels, Node, Protocol};
+use overlay_core::spares::SPARE_LABEL;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -48,8 +49,10 @@ pub enum Access {
 pub struct HostSurvey {
     /// Its Docker.
     pub engine: Engine,
-    /// The project's containers, without those of `docker compose run`.
+    /// The project's containers, without its spares and those of `docker compose run`.
     pub containers: Vec<ComposeContainer>,
+    /// Its spares.
+    pub spares: Vec<ComposeContainer>,
     /// The containers that have the project's name in their label, but may be another application's.
     pub foreign: Vec<ComposeContainer>,
     /// The names of all volumes.
@@ -108,11 +111,12 @@ impl HostSurvey {
     ///
     /// `deployed` has the services of a file that is to be deployed. If the host runs one of them, the file takes over.
     pub fn new(labelled: Vec<ComposeContainer>, footprint: &Footprint, deployed: &[&str]) -> Self {
+        let (spares, labelled): (Vec<_>, Vec<_>) = labelled.into_iter().partition(ComposeContainer::is_spare);
         let is_known =
             |it: &ComposeContainer| !it.revision().is_empty() || footprint.services.contains(it.service());
         let is_taken_over = labelled.iter().any(|it| !is_known(it) && deployed.contains(&it.service()));
         let (containers, foreign) = labelled.into_iter().partition(|it| is_taken_over || is_known(it));
-        Self { containers, foreign, ..Self::default() }
+        Self { containers, spares, foreign, ..Self::default() }
     }
 }
 
@@ -176,6 +180,24 @@ impl SurveyedHost {
     /// The containers of one service, as far as known.
     pub fn containers_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ComposeContainer> {
         self.containers().iter().filter(move |container| container.service() == service)
+    }
+
+    /// The project's spares.
+    pub fn spares(&self) -> &[ComposeContainer] {
+        self.survey().map_or(&[], |survey| &survey.spares)
+    }
+
+    /// The spares of one service. There is at most one, unless a run was interrupted.
+    pub fn spares_of<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a ComposeContainer> {
+        self.spares().iter().filter(move |spare| spare.service() == service)
+    }
+
+    /// Counts the spares that stand in among the project's containers.
+    pub fn enlist_running_spares(&mut self) {
+        if let Access::Answered(survey) = &mut self.access {
+            let HostSurvey { containers, spares, .. } = &mut **survey;
+            containers.extend(spares.extract_if(.., |spare| spare.runs()));
+        }
     }
 
     pub(super) const fn is_absent(&self) -> bool {
@@ -296,6 +318,16 @@ impl ComposeContainer {
     /// The digest of the settings from which `overlayctl compose` has made it.
     pub fn revision(&self) -> &str {
         self.label(REVISION_LABEL)
+    }
+
+    /// Whether it was created as a spare.
+    pub fn is_spare(&self) -> bool {
+        !self.label(SPARE_LABEL).is_empty()
+    }
+
+    /// Whether it is a spare with all its files.
+    pub(super) fn is_complete_spare(&self) -> bool {
+        self.is_spare() && self.label(SPARE_LABEL) == self.name()
     }
 
     pub(super) fn image_fingerprint(&self) -> &str {

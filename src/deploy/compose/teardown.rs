@@ -124,7 +124,8 @@ impl Teardown<'_> {
 
     /// Whether something that is to go is on a host with this footprint.
     pub fn concerns(&self, footprint: &Footprint) -> bool {
-        footprint.services.iter().any(|name| self.includes(name)) || self.volumes && !footprint.is_empty()
+        footprint.services.union(&footprint.spares).any(|name| self.includes(name))
+            || self.volumes && !footprint.is_empty()
     }
 
     /// Decides about a network of the cluster that the project [owns](Self::owns).
@@ -141,7 +142,7 @@ impl Teardown<'_> {
     ) -> HostTeardown<'a> {
         let included = |all: &'a [ComposeContainer]| all.iter().filter(|it| self.includes(it.service()));
         let mut plan = HostTeardown {
-            containers: included(&survey.containers).collect(),
+            containers: included(&survey.containers).chain(included(&survey.spares)).collect(),
             foreign: included(&survey.foreign).collect(),
             ..HostTeardown::default()
         };
@@ -243,6 +244,7 @@ impl Teardown<'_> {
             after.remove_containers(service);
             after.former.insert(service.clone());
         }
+        after.spares.retain(|name| !self.includes(name));
         going(&plan.volumes).for_each(|volume| after.remove_volume(volume));
         if self.volumes {
             // The plan has each recorded volume that exists.

@@ -208,7 +208,8 @@ impl fmt::Display for Converted {
         };
         comment("Run these commands once, on a manager of Overlay:", &self.commands)?;
         comment("These settings work differently without Swarm:", &self.remarks)?;
-        writeln!(f, "# Then deploy the stack on all hosts: overlayctl compose up\n")?;
+        writeln!(f, "# Then deploy the stack on all hosts: overlayctl compose up")?;
+        writeln!(f, "# If a host fails, only services with the label overlay.spares start elsewhere.\n")?;
         f.write_str(&yaml::write(&self.compose))
     }
 }

@@ -9,6 +9,7 @@
 //! | `clients` | waits until a container gets clients, or has none left |
 //! | `hold` | lets new connections wait while a service has no container |
 //! | `outdated` | tells the cluster which containers are of the current release |
+//! | `spares` | tells the nodes what their spares are for |
 //! | `history` | keeps the releases, for `rollback` |
 //! | `policies` | puts the project's policies into the cluster, and takes them out |
 //! | `steps` | runs work on many hosts at once, and shows its progress |
@@ -37,6 +38,7 @@ mod restart;
 mod rollback;
 mod run;
 mod source;
+mod spares;
 mod start;
 mod steps;
 mod stop;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::Args;
 use overlay_api::model::Publish;
 use overlay_api::{BackendState, ServiceDetail, routes};
-use overlay_deploy::compose::ComposeContainer;
+use overlay_deploy::compose::{ComposeContainer, Failover};
 use serde::Serialize;
 
 use super::hosts::{Host, Logins, containers};
@@ -44,6 +44,12 @@ struct ContainerRow {
     backend: Option<BackendState>,
     /// Whether a newer release was deployed while its host was away.
     outdated: bool,
+    /// Whether it is a spare.
+    spare: bool,
+    /// The nodes whose containers it stands in for.
+    stands_in_for: Vec<String>,
+    /// Whether its service would go on if its host failed. Nothing for a container that does not run.
+    survives_host: Option<bool>,
     ports: Vec<String>,
 }
 
@@ -82,11 +88,18 @@ pub(super) fn run(
                 .transpose()?;
             for (host, container) in same {
                 let outdated = is_outdated(host, &hosts, project, container)?;
-                rows.push(row(host, container, service.as_ref().and_then(Option::as_ref), outdated)?);
+                let failover = Failover::of(project, &hosts, container);
+                rows.push(row(
+                    host,
+                    container,
+                    service.as_ref().and_then(Option::as_ref),
+                    outdated,
+                    failover,
+                )?);
             }
         }
-        let titles = ["ID", "NAME", "SERVICE", "NODE", "IMAGE", "STATE", "PORTS"];
-        let columns = Columns { titles, optional: &["ID", "SERVICE", "IMAGE"] };
+        let titles = ["ID", "NAME", "SERVICE", "NODE", "IMAGE", "STATE", "SURVIVES HOST", "PORTS"];
+        let columns = Columns { titles, optional: &["ID", "SERVICE", "IMAGE", "SURVIVES HOST"] };
         Ok(listing(&args.ls.filters.select(rows), args.ls.list, columns, |row| row.id.clone(), cells)?)
     })
 }
@@ -96,6 +109,7 @@ fn row(
     container: &ComposeContainer,
     service: Option<&ServiceDetail>,
     outdated: bool,
+    Failover { stands_in_for, survives_host }: Failover,
 ) -> Result<ContainerRow, Error> {
     let endpoints = if service.is_some() { host.endpoints(&container.id)? } else { Vec::new() };
     let backend =
@@ -122,11 +136,14 @@ fn row(
         health: container.health().filter(|_| container.runs()).map(str::to_owned),
         backend: backend.map(|row| row.state),
         outdated,
+        spare: container.is_spare(),
+        stands_in_for,
+        survives_host,
         ports: everywhere.chain(own).collect(),
     })
 }
 
-fn cells(row: &ContainerRow, id: String) -> [String; 7] {
+fn cells(row: &ContainerRow, id: String) -> [String; 8] {
     let clients = row.backend.filter(|state| *state != BackendState::Active).map(|state| match state {
         BackendState::Starting => "starting",
         BackendState::Unhealthy => "unhealthy",
@@ -134,7 +151,12 @@ fn cells(row: &ContainerRow, id: String) -> [String; 7] {
     });
     let detail =
         row.exit_code.map(|code| code.to_string()).or(clients.map(str::to_owned)).or(row.health.clone());
-    let details = Vec::from_iter(detail.into_iter().chain(row.outdated.then(|| "outdated".to_owned())));
+    let spare = match &row.stands_in_for[..] {
+        [] => row.spare.then(|| "spare".to_owned()),
+        nodes => Some(format!("stands in for {}", nodes.join(", "))),
+    };
+    let details =
+        Vec::from_iter(detail.into_iter().chain(row.outdated.then(|| "outdated".to_owned())).chain(spare));
     let state = if details.is_empty() {
         row.state.clone()
     } else {
@@ -147,6 +169,7 @@ fn cells(row: &ContainerRow, id: String) -> [String; 7] {
         row.node.clone(),
         row.image.clone(),
         state,
+        row.survives_host.map_or("", |survives| if survives { "yes" } else { "no" }).to_owned(),
         row.ports.join(", "),
     ]
 }

@@ -6,7 +6,8 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use overlay_core::services::stand_in::Awaited;
-use overlay_deploy::compose::{ComposeContainer, Patience, Progress, Switch, Turn, Verb};
+use overlay_core::spares::Assignment;
+use overlay_deploy::compose::{ComposeContainer, Patience, Progress, SurveyedHost, Switch, Turn, Verb};
 
 use super::clients::Clients;
 use super::hosts::{Host, Logins, containers, foreign_note};
@@ -14,7 +15,7 @@ use super::lock::ProjectLock;
 use super::outdated::is_outdated;
 use super::source::SourceArgs;
 use super::steps::Reporter;
-use super::{count, failure};
+use super::{count, failure, spares};
 use crate::client::Client;
 use crate::error::Error;
 use crate::output::warn;
@@ -49,7 +50,10 @@ pub(super) fn run(
     let manager = logins.manager()?;
     let lock = ProjectLock::take(&manager, &project, progress)?;
     logins.refresh()?;
-    let hosts = logins.find(&project)?;
+    let mut hosts = logins.find(&project)?;
+    if verb != Verb::Start {
+        hosts.iter_mut().for_each(SurveyedHost::enlist_running_spares);
+    }
     logins.warn_if_unknown(&project, &hosts, progress)?;
     warn(&Vec::from_iter(hosts.iter().filter_map(foreign_note)), progress)?;
     // This refuses a service that no host has.
@@ -74,10 +78,22 @@ pub(super) fn run(
     }
     warn(&plan.warnings, progress)?;
 
+    let set_stopped = |stopped: bool| {
+        spares::reassign(&manager, &project, &hosts, |service, former| {
+            let is_concerned = plan.levels.iter().flatten().any(|turn| turn.service == service);
+            Some(if is_concerned { Assignment { stopped, ..former } } else { former })
+        })
+    };
+    if verb == Verb::Stop {
+        set_stopped(true)?;
+    }
     let mut errors = Reporter::show(progress, |reporter| {
         let clients = Clients { manager: &manager, reporter };
         work(&Switching { logins: &logins, clients, lock: &lock, levels: &plan.levels })
     });
+    if verb != Verb::Stop {
+        errors.extend(set_stopped(false).err());
+    }
     errors.extend(plan.failures.iter().cloned().map(Error::Compose));
     if !errors.is_empty() {
         return Err(Error::Several(errors));

@@ -7,13 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
+use overlay_api::text::list;
 use overlay_api::{Diagnosis, DoctorRequest, Finding, Place, Severity, UnconfirmedNode, routes};
 use overlay_core::diagnosis::doctor::FindingKind;
 use overlay_core::diagnosis::redact;
+use overlay_deploy::compose::without_failover;
 
 use crate::client::Client;
 use crate::error::Error;
-use crate::output::{StatusFormat, json};
+use crate::output::{StatusFormat, json, printable};
 use crate::{parse, subprocess};
 
 #[derive(Debug, Args)]
@@ -50,6 +52,9 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
             Err(error) => without_agent(client, args, error)?,
         };
     let text = match args.format {
+        StatusFormat::Text if diagnosis.findings.is_empty() => {
+            findings::diagnosis(&diagnosis) + &single_hosts(client)
+        }
         StatusFormat::Text => findings::diagnosis(&diagnosis),
         StatusFormat::Json => json(&diagnosis)?,
     };
@@ -60,6 +65,17 @@ pub(crate) fn run(client: &Client, args: &DoctorArgs, out: &mut dyn Write) -> Re
         Some(severity) => Err(Error::Unhealthy(severity)),
         None => Ok(()),
     }
+}
+
+/// Names the services that depend on one host. That is no fault, so it changes no exit code.
+fn single_hosts(client: &Client) -> String {
+    // An agent of 0.1.0 lacks the route, and has no projects.
+    let nodes = client.call(routes::LIST_NODE_DETAILS.request()).unwrap_or_default();
+    let services = without_failover(nodes.iter().map(|node| (node.row.hostname.as_str(), &node.labels)));
+    if services.is_empty() {
+        return String::new();
+    }
+    format!("These services would not survive their host: {}.\n", printable(&list(&services, 10)))
 }
 
 /// An agent that does not answer is a finding.

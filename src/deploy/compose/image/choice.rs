@@ -197,23 +197,18 @@ pub fn deliveries<'a>(
 ) -> Vec<Delivery<'a>> {
     let mut deliveries = BTreeMap::new();
     for service in &plan.services {
-        for (host, on_host) in service.hosts.iter().filter(|(_, on_host)| on_host.starts()) {
+        for (host, of_service) in service.recipients() {
             for image in project.images_of(service.service) {
                 let source = match image.name == service.service.image {
-                    true => Some(on_host.image.clone()),
-                    false => image.on_host(cluster, *host, false).ok().map(|(_, source)| source),
+                    true => Some(of_service.clone()),
+                    false => image.on_host(cluster, host, false).ok().map(|(_, source)| source),
                 };
                 if let Some(source) = source.filter(|source| *source != ImageSource::Present) {
                     let is_pulled =
-                        image.counting(cluster, *host).is_some_and(|(_, it)| it.origin() == Origin::Pulled);
-                    let delivery = Delivery {
-                        host: *host,
-                        name: image.name,
-                        platform: image.platform,
-                        source,
-                        is_pulled,
-                    };
-                    deliveries.entry((*host, image.name)).or_insert(delivery);
+                        image.counting(cluster, host).is_some_and(|(_, it)| it.origin() == Origin::Pulled);
+                    let delivery =
+                        Delivery { host, name: image.name, platform: image.platform, source, is_pulled };
+                    deliveries.entry((host, image.name)).or_insert(delivery);
                 }
             }
         }

@@ -245,7 +245,7 @@ fn pinned(project: &Project, options: &UpOptions, target: &SurveyedHost) -> Proj
     let mut project = project.clone();
     let constraint = format!("node.id=={}", target.node.id).parse().ok().map(HostConstraint::Node);
     for service in project.services.values_mut().filter(|it| options.services.contains(&it.name)) {
-        service.deploy.constraints.extend(constraint.clone());
+        service.deploy.pin.clone_from(&constraint);
     }
     project
 }

@@ -85,6 +85,7 @@ impl<'a> Planner<'a> {
         let difference = |container: &ComposeContainer| {
             let is_joined = |id| host.containers().iter().any(|other| other.id == id);
             Some(match container {
+                _ if container.is_spare() => "it is a spare".to_owned(),
                 _ if self.options.force_recreate => "--force-recreate".to_owned(),
                 _ if container.status() == "created" => "it has never started".to_owned(),
                 _ if container.revision() != plan.revision => "its settings or files have changed".to_owned(),
@@ -106,6 +107,10 @@ impl<'a> Planner<'a> {
             })
         };
         let mut containers: Vec<_> = host.containers_of(&service.name).collect();
+        // A spare gives way to regular containers. One that stands in serves until they do.
+        let (standing_in, idle): (Vec<_>, Vec<_>) =
+            host.spares_of(&service.name).filter(|_| count > 0).partition(|it| it.runs());
+        containers.extend(standing_in);
         containers.sort_by_key(|it| {
             (!it.runs(), it.health() == Some("unhealthy"), it.status() == "created", it.started())
         });
@@ -135,7 +140,7 @@ impl<'a> Planner<'a> {
             }
             changes.extend(outdated.into_iter().map(Change::Replace));
         }
-        changes.extend(surplus.into_iter().map(Change::Remove));
+        changes.extend(surplus.into_iter().chain(idle).map(Change::Remove));
         let mut on_host = HostPlan {
             count,
             kept,

@@ -116,7 +116,14 @@ impl<'a> Planner<'a> {
                 continue;
             }
             // A constraint chooses among several copies.
-            if is_found && !service.deploy.constraints.iter().all(|constraint| constraint.is_met_by(it)) {
+            if is_found
+                && !service
+                    .deploy
+                    .constraints
+                    .iter()
+                    .chain(&service.deploy.pin)
+                    .all(|constraint| constraint.is_met_by(it))
+            {
                 continue;
             }
             if !is_recorded || self.is_recorded(it, store) {

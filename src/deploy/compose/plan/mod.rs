@@ -13,6 +13,7 @@
 //! | `edits` | whether the user's edits reach files that containers can write to |
 //! | `images` | which image a name stands for, and where a host gets it |
 //! | `changes` | what happens to the containers of a service on a host |
+//! | `spares` | which hosts have a spare of a service |
 
 mod changes;
 mod cluster;
@@ -24,6 +25,7 @@ mod images;
 mod placement;
 mod policies;
 mod presence;
+mod spares;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,6 +38,7 @@ pub use self::changes::{Change, DataFolder, HostPlan};
 pub use self::edits::{Copied, FileSums, FolderEdit, PLACEHOLDERS, Seed, path_in};
 pub use self::images::{Holder, ImageSource};
 pub use self::policies::PolicyPlan;
+pub use self::spares::SparePlan;
 use super::outline::Declarations;
 use super::project::{Scale, Store};
 use super::{Access, ComposeError, ComposeService, Footprint, Image, Project, SurveyedHost, render};
@@ -99,6 +102,10 @@ pub struct ServicePlan<'a> {
     pub revision: String,
     /// The hosts that have containers of it, or get some.
     pub hosts: BTreeMap<usize, HostPlan<'a>>,
+    /// The hosts that have a spare of it, or get one.
+    pub spares: BTreeMap<usize, SparePlan>,
+    /// Why it gets fewer spares than the file asks for.
+    pub spare_note: Option<String>,
     /// What forbids a new container beside an old one.
     pub stops_first: Option<String>,
     /// The cluster's service of which its containers are backends.
@@ -169,9 +176,11 @@ pub fn plan<'a>(
     let (mut services, mut unasked) = (Vec::new(), BTreeSet::new());
     for service in planner.in_order()? {
         let Some(placement) = placements.remove(service.name.as_str()) else { continue };
-        let hosts = placement.counts.keys().copied();
+        let planned = planner.service(service, placement, &services)?;
+        let hosts =
+            (0..cluster.hosts.len()).filter(|host| planned.runs_on(*host) || planned.has_spare_on(*host));
         unasked.extend(hosts.filter(|host| matches!(cluster.hosts[*host].access, Access::Unasked)));
-        services.push(planner.service(service, placement, &services)?);
+        services.push(planned);
     }
     unasked.extend(planner.check_data(&mut services)?);
     notes.extend(planner.withheld_edits(&services));
@@ -259,6 +268,8 @@ impl<'a> Planner<'a> {
                 service,
                 revision: render::revision(self.project, service, &local_networks, &self.cluster.copies),
                 hosts: BTreeMap::new(),
+                spares: BTreeMap::new(),
+                spare_note: None,
                 stops_first: stops_first.or(is_job.then(|| "it is a job".to_owned())),
                 front: (is_backend && !networks.is_empty() && (!is_job || !publish.is_empty()))
                     .then(|| Front { name: service.cluster_service.clone(), publish, has_aliases }),
@@ -286,6 +297,7 @@ impl<'a> Planner<'a> {
             }
         }
         self.add_ports(&mut plan, earlier)?;
+        self.add_spares(&mut plan);
         Ok(plan)
     }
 
@@ -318,6 +330,7 @@ impl ProjectPlan<'_> {
         !self.networks.is_empty()
             || self.policies.has_changes()
             || self.services.iter().any(ServicePlan::has_changes)
+            || self.services.iter().flat_map(|it| it.spares.values()).any(SparePlan::has_changes)
     }
 
     /// Adds what the project is about to have on a host. A volume that the file no longer owns is no longer recorded as its own.
@@ -344,9 +357,21 @@ impl ServicePlan<'_> {
         self.hosts.get(&host).is_some_and(|it| it.count > 0)
     }
 
+    /// Whether it has a spare on a host in the end.
+    pub fn has_spare_on(&self, host: usize) -> bool {
+        self.spares.get(&host).is_some_and(|it| it.assignment.is_some())
+    }
+
+    /// The hosts that need its image and its files, each with the way in which it gets the image.
+    pub fn recipients(&self) -> impl Iterator<Item = (usize, &ImageSource)> {
+        let starting = self.hosts.iter().filter(|(_, it)| it.starts()).map(|(host, it)| (*host, &it.image));
+        starting.chain(self.spares.iter().filter(|(_, it)| it.creates()).map(|(host, it)| (*host, &it.image)))
+    }
+
     /// Adds what the service is about to have on a host.
     fn record_start(&self, host: usize, footprint: &mut Footprint) {
         let name = &self.service.name;
+        footprint.spares.extend(self.has_spare_on(host).then(|| name.clone()));
         if !self.runs_on(host) {
             return;
         }
@@ -374,6 +399,9 @@ impl ServicePlan<'_> {
             footprint.pending.retain(|store| !self.data.as_ref().is_some_and(|it| it.contains(store)));
         } else {
             footprint.remove_containers(name);
+        }
+        if !self.has_spare_on(host) {
+            footprint.spares.remove(name);
         }
         if runs_anywhere {
             footprint.former.remove(name);

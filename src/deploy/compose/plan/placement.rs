@@ -61,7 +61,9 @@ impl<'a> Planner<'a> {
                 .map(|it| &it.options.constraints)
                 .chain(of_service.map(|it| &it.options.constraints));
             let of_cluster = of_cluster.flatten().cloned().map(HostConstraint::Node);
-            for constraint in service.deploy.constraints.iter().cloned().chain(of_cluster) {
+            for constraint in
+                service.deploy.constraints.iter().chain(&service.deploy.pin).cloned().chain(of_cluster)
+            {
                 let hint = match &constraint {
                     HostConstraint::Node(it) => {
                         it.cure().map(|flag| format!("run `overlayctl node update NODE {flag}`"))

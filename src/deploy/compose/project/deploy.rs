@@ -31,6 +31,8 @@ pub(crate) struct Deploy {
     pub(crate) scale: Scale,
     pub(crate) max_per_host: Option<usize>,
     pub(crate) constraints: Vec<HostConstraint>,
+    /// The host to which `move` brings it. Its spares need not meet this.
+    pub(crate) pin: Option<HostConstraint>,
     pub(crate) stops_first: bool,
     /// How many containers are replaced at once, and the pause after them.
     pub(crate) parallelism: usize,
@@ -66,6 +68,7 @@ impl Deploy {
             scale,
             max_per_host: number(&placement["max_replicas_per_node"]).filter(|max| *max > 0),
             constraints: constraints.collect::<Result<_, _>>()?,
+            pin: None,
             stops_first: update["order"] == "stop-first",
             parallelism: number(&update["parallelism"])
                 .map_or(1, |count| if count == 0 { usize::MAX } else { count }),

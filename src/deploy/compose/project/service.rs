@@ -21,6 +21,9 @@ pub(crate) const NAMESPACE_KEYS: [&str; 3] = ["network_mode", "pid", "ipc"];
 /// The settings that do not describe a container. Compose does not get them.
 const OWN_KEYS: [&str; 7] = ["build", "depends_on", "develop", "links", "profiles", "pull_policy", "scale"];
 
+/// The label with the number of a service's spares. Compose does not get it, so a change of it replaces no container.
+const SPARES_LABEL: &str = "overlay.spares";
+
 /// A service of a Compose file.
 #[derive(Debug, Clone)]
 pub struct ComposeService {
@@ -51,6 +54,8 @@ pub struct ComposeService {
     /// The services that take its containers with them when theirs are replaced.
     pub(crate) follows: BTreeSet<String>,
     pub(crate) deploy: Deploy,
+    /// How many spares it asks for.
+    pub(crate) spares: usize,
     pub(crate) ports: Ports,
     /// The keys of its networks.
     pub(crate) networks: Vec<String>,
@@ -141,6 +146,7 @@ impl ComposeService {
                 .map(|(other, _)| other.clone())
                 .collect(),
             deploy: Deploy::read(name, settings)?,
+            spares: spares(name, &settings["labels"])?,
             ports: Ports::read(name, settings, can_publish)?,
             networks,
             stores: BTreeMap::new(),
@@ -319,11 +325,35 @@ fn image_name(project: &Project, service: &str, settings: &Value) -> String {
     settings["image"].as_str().map_or_else(|| format!("{}-{service}", project.name), str::to_owned)
 }
 
+fn spares(service: &str, labels: &Value) -> Result<usize, ComposeError> {
+    let refuse = |cause: String, hint: &str| Err(ComposeError::of_service(service, "labels", cause, hint));
+    let is_slip = |key: &&String| {
+        let letters = key.to_ascii_lowercase().replace(['.', '-', '_', ' '], "");
+        *key != SPARES_LABEL && ["overlayspare", "overlayspares"].contains(&letters.as_str())
+    };
+    if let Some(key) = entries(labels).map(|(key, _)| key).find(is_slip) {
+        return refuse(format!("{key} is unknown"), "write overlay.spares");
+    }
+    match text(&labels[SPARES_LABEL]).trim() {
+        "" | "false" => Ok(0),
+        "true" => Ok(1),
+        number => number.parse().or_else(|_| {
+            refuse(
+                format!("{SPARES_LABEL}: {number:?} is not a number of spares"),
+                "write it as in overlay.spares: 1",
+            )
+        }),
+    }
+}
+
 /// The settings without those that only say where and when containers run, and without what versions of Compose differ in.
 fn for_compose(settings: &Value) -> Map<String, Value> {
     let mut settings = settings.as_object().cloned().unwrap_or_default();
     section(&mut settings, "deploy")
         .retain(|key, it| !deploy::OWN_KEYS.contains(&key.as_str()) && *it != json!({}));
+    if let Some(labels) = settings.get_mut("labels").and_then(Value::as_object_mut) {
+        labels.remove(SPARES_LABEL);
+    }
     settings.retain(|key, it| {
         !OWN_KEYS.contains(&key.as_str()) && !key.starts_with("x-") && !it.is_null() && *it != json!({})
     });

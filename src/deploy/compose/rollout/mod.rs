@@ -21,7 +21,7 @@ pub use self::operation::{
     Answer, ClusterAction, ContainerAction, Creation, Event, HostAction, Operation, ServiceAction,
 };
 use self::service::ServiceRollout;
-use super::{ClusterSurvey, ComposeContainer, Footprint, Project, ProjectPlan, ServicePlan};
+use super::{ClusterSurvey, ComposeContainer, Footprint, Project, ProjectPlan, ServicePlan, SparePlan};
 
 /// How many hosts the project, or one of its services, works on at once.
 const MAX_HOSTS: usize = 32;
@@ -59,6 +59,8 @@ enum Phase {
     FreePorts,
     /// Runs all services at once, each as soon as its dependencies allow.
     Services,
+    /// Until then, the spares of the release before can stand in. They stay for a service that has failed.
+    Spares,
     RemoveOrphans,
     Tidy,
     RecordEnd,
@@ -115,6 +117,7 @@ impl<'a> Rollout<'a> {
             Phase::Prepare,
             Phase::FreePorts,
             Phase::Services,
+            Phase::Spares,
             Phase::RemoveOrphans,
             Phase::Tidy,
             Phase::RecordEnd,
@@ -149,6 +152,11 @@ impl<'a> Rollout<'a> {
             (Operation::Service(service, ServiceAction::AskPorts(_)), Answer::Ports(ports)) => {
                 self.busy -= 1;
                 self.listened[service] = ports;
+            }
+            // The services run, so the rest of the rollout goes on without a spare.
+            (Operation::Host(_, HostAction::Spares(_)), answer) => {
+                self.busy -= 1;
+                self.has_failed |= matches!(answer, Answer::Unknown);
             }
             (
                 Operation::Cluster(_)
@@ -267,11 +275,17 @@ impl<'a> Rollout<'a> {
                 self.services = services.map(|(index, plan)| self.service(index, plan)).collect();
                 Vec::new()
             }
+            Phase::Spares => {
+                let due = (0..self.cluster.hosts.len()).map(|host| (host, self.spare_changes(host)));
+                let due = due.filter(|(_, changes)| !changes.is_empty());
+                due.map(|(host, changes)| Operation::Host(host, HostAction::Spares(changes))).collect()
+            }
             Phase::RemoveOrphans => self.remove_orphans(|_| true),
             Phase::Tidy => self.on_hosts(&HostAction::Tidy, |host| {
                 let changes =
                     |it: &ServicePlan<'_>| it.hosts.get(&host).is_some_and(|it| !it.changes.is_empty());
                 self.plan.services.iter().any(changes)
+                    || self.spare_changes(host).iter().any(|(_, it)| !it.old.is_empty())
                     || !self.removed.is_disjoint(&self.footprints[&host].services)
             }),
             Phase::RecordEnd => self.record(Self::footprint_at_end),
@@ -292,6 +306,18 @@ impl<'a> Rollout<'a> {
             listened,
             expectation.is_resumed(),
         )
+    }
+
+    /// A spare that stays is among them, because an interrupted run may not have waited for its addresses.
+    fn spare_changes(&self, host: usize) -> Vec<(String, SparePlan)> {
+        let succeeded =
+            self.plan.services.iter().zip(&self.services).filter(|(_, it)| it.stage.has_succeeded());
+        let planned =
+            succeeded.filter_map(|(it, _)| Some((it.service.name.clone(), it.spares.get(&host)?.clone())));
+        let removal = |name: &String| {
+            Some((name.clone(), SparePlan::removal(&self.project.name, name, &self.cluster.hosts[host])?))
+        };
+        planned.chain(self.orphans.iter().filter(|_| !self.has_failed).filter_map(removal)).collect()
     }
 
     fn on_hosts(&self, action: &HostAction, is_due: impl Fn(usize) -> bool) -> Vec<Operation> {
@@ -345,6 +371,7 @@ impl<'a> Rollout<'a> {
     fn footprint_at_end(&self, host: usize) -> Footprint {
         let mut footprint = self.footprints[&host].clone();
         self.removed.iter().for_each(|service| footprint.remove_containers(service));
+        footprint.spares.retain(|service| self.has_failed || !self.orphans.contains(service));
         for (plan, rollout) in self.plan.services.iter().zip(&self.services) {
             let name = &plan.service.name;
             match rollout.stage {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use overlay_core::services::stand_in::Awaited;
 
-use crate::compose::{ComposeContainer, Footprint, Patience, Progress};
+use crate::compose::{ComposeContainer, Footprint, Patience, Progress, SparePlan};
 
 /// One piece of work. It can take long, and it can fail after it has had a part of its effect.
 #[derive(Debug, Clone)]
@@ -46,6 +46,8 @@ pub enum HostAction {
     Prepare,
     /// Stops and removes the containers of services that the file no longer has.
     RemoveOrphans(Vec<ComposeContainer>),
+    /// Changes its spares of the services with these names. A host that does not answer only loses assignments.
+    Spares(Vec<(String, SparePlan)>),
     /// Removes the files that no container needs.
     Tidy,
 }

@@ -11,6 +11,7 @@ mod releases;
 mod rollout;
 mod serving;
 mod settings;
+mod spares;
 mod teardown;
 
 use std::collections::BTreeMap;
@@ -185,7 +186,7 @@ fn node(n: u8) -> Node {
         data_port: 4789,
         manager: n == 1,
         underlay: Vec::new(),
-        version: "0.2.0".to_owned(),
+        version: "0.3.0".to_owned(),
         facts_key: String::new(),
         availability: Availability::Active,
         drained_at: 0,

@@ -26,6 +26,8 @@ mod settings;
 #[cfg(feature = "runtimes")]
 mod slow;
 #[cfg(feature = "runtimes")]
+mod spares;
+#[cfg(feature = "runtimes")]
 mod takeover;
 
 use std::process::Command;
@@ -39,9 +41,9 @@ use super::quick_start::write;
 /// So many seconds are more than a hold can last. How short a pause is depends on the machine's load.
 const PATIENCE: u32 = 130;
 
-struct Stage {
+struct Stage<const HOSTS: usize = 2> {
     laptop: Machine,
-    hosts: [Machine; 2],
+    hosts: [Machine; HOSTS],
     external: ExternalNetwork,
 }
 
@@ -50,13 +52,19 @@ impl Stage {
         Lab::run(Topology::of(3).without_capture(), |lab| {
             let external = ExternalNetwork::of(lab)?;
             let [manager, worker, laptop] = Machine::boot_all(lab, System::Sid)?;
-            let hosts = [manager, worker];
-            hosts.iter().try_for_each(Machine::install_agent)?;
-            Machine::form_cluster(&hosts.each_ref())?;
-            laptop.become_laptop_for(&hosts)?;
-            laptop.run("mkdir /root/shop")?;
-            test(&mut Self { laptop, hosts, external })
+            test(&mut Self::set_up(laptop, [manager, worker], external)?)
         });
+    }
+}
+
+impl<const HOSTS: usize> Stage<HOSTS> {
+    /// The first host becomes the manager.
+    fn set_up(laptop: Machine, hosts: [Machine; HOSTS], external: ExternalNetwork) -> Result<Self> {
+        hosts.iter().try_for_each(Machine::install_agent)?;
+        Machine::form_cluster(&hosts.each_ref())?;
+        laptop.become_laptop_for(&hosts)?;
+        laptop.run("mkdir /root/shop")?;
+        Ok(Self { laptop, hosts, external })
     }
 
     fn write(&self, file: &str, text: &str) -> Result<()> {

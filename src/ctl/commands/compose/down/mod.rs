@@ -25,7 +25,7 @@ use super::lock::ProjectLock;
 use super::source::SourceArgs;
 use super::steps::{self, Reporter};
 use super::up::hooks;
-use super::{failure, history, policies};
+use super::{failure, history, policies, spares};
 use crate::client::Client;
 use crate::error::Error;
 
@@ -109,6 +109,9 @@ pub(super) fn run(
         teardown.footprints_after(&hosts, &BTreeMap::from_iter(sites.iter().map(|it| (it.index, &it.plan))));
     Reporter::show(progress, |reporter| {
         let clients = Clients { manager: &manager, reporter };
+        spares::reassign(&manager, &project, &hosts, |service, kept| {
+            (!teardown.includes(service)).then_some(kept)
+        })?;
         // Databases stop after their clients.
         for has_data in [false, true] {
             lock.check()?;

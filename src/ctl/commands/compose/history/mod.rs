@@ -172,7 +172,7 @@ pub(super) fn part(
 }
 
 /// Lets Compose put the variables of configs and secrets into a file, since only it knows all places where they may be set.
-fn variables(source: &Source<'_>, project: &Project) -> Result<BTreeMap<String, String>, Error> {
+pub(super) fn variables(source: &Source<'_>, project: &Project) -> Result<BTreeMap<String, String>, Error> {
     let mut names = project.secret_variables();
     names.retain(|name| {
         !name.starts_with(|it: char| it.is_ascii_digit())

@@ -70,7 +70,7 @@ impl Archive<'_> {
 
     /// Checks that the hosts have the copies of the services that start.
     pub(crate) fn check_files(&self, cluster: &ClusterSurvey, plan: &ProjectPlan<'_>) -> Result<(), Error> {
-        for service in plan.services.iter().filter(|it| it.hosts.values().any(|on_host| on_host.starts())) {
+        for service in plan.services.iter().filter(|it| it.recipients().next().is_some()) {
             let copy = |path| cluster.copies.get(path).map_or("", String::as_str);
             if let Some((path, _)) =
                 service.service.copies().find(|(path, _)| self.holder(copy(*path)).is_none())
@@ -102,9 +102,9 @@ impl Archive<'_> {
     ) -> Result<(), Error> {
         let mut copies = BTreeSet::new();
         for service in &plan.services {
-            for (host, _) in service.hosts.iter().filter(|(_, on_host)| on_host.starts()) {
+            for (host, _) in service.recipients() {
                 let of_service = service.service.copies().filter_map(|(path, _)| cluster.copies.get(path));
-                copies.extend(of_service.map(|copy| (*host, copy)));
+                copies.extend(of_service.map(|copy| (host, copy)));
             }
         }
         for (index, copy) in copies {

@@ -140,7 +140,7 @@ fn survey(
     Ok(survey)
 }
 
-/// The containers of these services, or of all. It warns of the hosts that may have more.
+/// The containers of these services, or of all, each service's spares last. It warns of the hosts that may have more.
 pub(in crate::commands::compose) fn containers(
     logins: &Logins<'_>,
     hosts: &[SurveyedHost],
@@ -160,7 +160,7 @@ pub(in crate::commands::compose) fn containers(
             known.extend(host.footprint.services.iter().map(String::as_str));
         }
         warn(&Vec::from_iter(foreign_note(host)), progress)?;
-        for container in host.containers() {
+        for container in host.containers().iter().chain(host.spares()) {
             known.insert(container.service());
             if services.is_empty() || services.iter().any(|service| service == container.service()) {
                 placed.push((logins.host(index)?, container.clone()));
@@ -175,7 +175,7 @@ pub(in crate::commands::compose) fn containers(
         return Err(failure(format!("no host has a container of the service {unknown}"), hint));
     }
     placed.sort_by_key(|(host, container)| {
-        (container.service().to_owned(), host.name.len(), host.name.clone())
+        (container.service().to_owned(), container.is_spare(), host.name.len(), host.name.clone())
     });
     Ok(placed)
 }

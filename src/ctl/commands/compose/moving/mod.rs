@@ -119,6 +119,7 @@ pub(super) fn run(
             );
             return deployment.run(&arrival(source, &moving, &options)?, &options.removed);
         };
+        clear_spares(deployer, clients, &mut moving)?;
         let mut transfer = Transfer::new(source, logins, clients, lock, &cluster, origin, first);
         transfer.prepare(&mut moving)?;
         let deployment =
@@ -126,6 +127,15 @@ pub(super) fn run(
         transfer.switch(&moving, &deployment)
     })?;
     Ok(out.write_all(text::summary(&moving).as_bytes())?)
+}
+
+/// Compose would take a spare on the target for one of the containers that the move creates there.
+fn clear_spares(deployer: &Deployer<'_>, clients: Clients<'_>, moving: &mut MovePlan) -> Result<(), Error> {
+    let Access::Answered(survey) = &mut moving.after.hosts[moving.target].access else { return Ok(()) };
+    let spares = Vec::from_iter(
+        survey.spares.extract_if(.., |it| moving.services.iter().any(|name| name == it.service())),
+    );
+    clients.remove(&*deployer.logins.host(moving.target)?, &Vec::from_iter(&spares))
 }
 
 fn find_node(cluster: &ClusterSurvey, node: &str) -> Result<usize, Error> {

@@ -139,12 +139,7 @@ impl<'a> Site<'a> {
     }
 
     fn compose(&self, file: &str, options: [&str; 2], scale: usize) -> Result<(), Error> {
-        let name = self.name;
-        let mut command = self.deployment.source.for_rendered(&self.deployment.project.name)?;
-        self.host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
-        command.args(options).arg(format!("--scale={name}={scale}"));
-        let output = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
-        output.map(drop).map_err(|cause| self.host.error(&format!("start {name}"), &cause))
+        compose_up(self.deployment, &self.host, self.name, file, options, scale)
     }
 
     fn await_start(&self, container: &ComposeContainer, patience: &Patience) -> Result<Answer, Error> {
@@ -192,4 +187,20 @@ impl<'a> Site<'a> {
     fn say(&self, text: String) {
         self.clients.reporter.say(&self.host.name, text);
     }
+}
+
+/// Lets Compose give a host so many containers of the service `name`.
+pub(super) fn compose_up(
+    deployment: &Deployment<'_>,
+    host: &Host,
+    name: &str,
+    file: &str,
+    options: [&str; 2],
+    scale: usize,
+) -> Result<(), Error> {
+    let mut command = deployment.source.for_rendered(&deployment.project.name)?;
+    host.lend_docker(&mut command)?.args(["--progress=quiet", "up", "--no-build", "--pull=never"]);
+    command.args(options).arg(format!("--scale={name}={scale}"));
+    let output = capture(&mut command, &mut |input| input.write_all(file.as_bytes()));
+    output.map(drop).map_err(|cause| host.error(&format!("start {name}"), &cause))
 }

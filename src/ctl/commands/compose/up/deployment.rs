@@ -76,29 +76,35 @@ impl<'a> Deployment<'a> {
 
     /// Gives a host the files and the networks of the containers that start there, unless that has been done.
     pub(crate) fn prepare(&self, index: usize, plan: &ProjectPlan<'_>) -> Result<(), Error> {
-        let starting =
-            plan.services.iter().filter_map(|it| Some((it, it.hosts.get(&index).filter(|it| it.starts())?)));
-        let starting: Vec<(&ServicePlan<'_>, &HostPlan<'_>)> = starting.collect();
+        let starts = |it: &&ServicePlan<'_>| it.hosts.get(&index).is_some_and(HostPlan::starts);
+        let starting = Vec::from_iter(plan.services.iter().filter(starts));
         if starting.is_empty() || self.prepared.lock().contains(&index) {
             return Ok(());
         }
+        self.provide(index, &starting)?;
+        self.prepared.lock().insert(index);
+        Ok(())
+    }
+
+    /// Gives a host the files and the networks of these services.
+    pub(super) fn provide(&self, index: usize, services: &[&ServicePlan<'_>]) -> Result<(), Error> {
         let host = self.logins.host(index)?;
         let folder = Folder { host: &host, path: &self.survey(index)?.folder };
         for path in
-            BTreeSet::from_iter(starting.iter().flat_map(|(it, _)| it.service.copies()).map(|(path, _)| path))
+            BTreeSet::from_iter(services.iter().flat_map(|it| it.service.copies()).map(|(path, _)| path))
         {
             folder.copy(path, self.cluster.copies.get(path).map_or("", String::as_str))?;
         }
-        starting.iter().flat_map(|(_, on_host)| &on_host.folders).try_for_each(|data| folder.begin(data))?;
+        let on_host = services.iter().filter_map(|it| it.hosts.get(&index));
+        on_host.flat_map(|it| &it.folders).try_for_each(|data| folder.begin(data))?;
         // Docker may still have a network of this name that was removed a moment ago.
         let script = r#"for try in $(seq 150); do
             if docker network inspect -f '{{.Options}}' "$1" 2>/dev/null | grep -q "$2"; then exit 0; fi; sleep 0.2; done
             echo 'its Docker has not got the network; `overlayctl doctor` looks for the cause' >&2; exit 1"#;
-        for name in BTreeSet::from_iter(starting.iter().flat_map(|(service, _)| &service.networks)) {
+        for name in BTreeSet::from_iter(services.iter().flat_map(|service| &service.networks)) {
             let id = self.clients.manager.call(routes::INSPECT_NETWORK.request(name.as_str()))?.network.id;
             host.script(&format!("use the network {name}"), script, &[name.as_str(), &id.to_string()])?;
         }
-        self.prepared.lock().insert(index);
         Ok(())
     }
 

@@ -13,6 +13,7 @@
 //! | `rollout` | runs the operations of the rollout, many at once |
 //! | `project` | carries out those for the cluster, a host or a service |
 //! | `containers` | carries out those for containers |
+//! | `spares` | creates and removes spares |
 //! | `hooks` | runs the hooks that come before a container's start |
 //! | `front` | keeps the cluster's service for a service of the file |
 
@@ -27,6 +28,7 @@ pub(super) mod images;
 mod listing;
 mod project;
 mod rollout;
+mod spares;
 pub(super) mod text;
 mod workshop;
 
@@ -150,8 +152,11 @@ pub(super) fn run(
 
 /// The services with containers that the file does not have, in any profile.
 fn orphans(source: &Source<'_>, project: &Project, cluster: &ClusterSurvey) -> Result<Vec<String>, Error> {
-    let running =
-        cluster.hosts.iter().flat_map(|host| host.containers()).map(|container| container.service());
+    let running = cluster
+        .hosts
+        .iter()
+        .flat_map(|host| host.containers().iter().chain(host.spares()))
+        .map(|container| container.service());
     let mut orphans: BTreeSet<&str> =
         running.filter(|service| !project.services.contains_key(*service)).collect();
     if !orphans.is_empty() {

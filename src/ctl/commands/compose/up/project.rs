@@ -50,6 +50,9 @@ impl Deployment<'_> {
             HostAction::RemoveOrphans(orphans) => {
                 self.clients.remove(&*self.logins.host(index)?, &Vec::from_iter(orphans))
             }
+            HostAction::Spares(spares) => {
+                spares.iter().try_for_each(|(service, spare)| self.change_spare(plan, index, service, spare))
+            }
             HostAction::Tidy => {
                 // Another user may have made the files, and the next run tries again.
                 if let Err(error) = self.tidy(index) {

@@ -7,7 +7,7 @@ use overlay_api::model::Publish;
 use overlay_api::text::list;
 use overlay_deploy::compose::{
     Change, ClusterSurvey, ComposeContainer, Holder, HostPlan, ImageSource, Project, ProjectPlan, Seed,
-    ServicePlan, Store, SurveyedHost, deliveries,
+    ServicePlan, SparePlan, Store, SurveyedHost, deliveries,
 };
 
 use crate::commands::compose::count;
@@ -28,7 +28,14 @@ pub(crate) fn plan(
             let host = &cluster.hosts[*host];
             [service.service.name.clone(), host.name().to_owned(), changes(host, on_host)]
         };
-        service.hosts.iter().map(row)
+        let of_spare = |(host, spare): (&usize, &SparePlan)| {
+            Some([
+                service.service.name.clone(),
+                cluster.hosts[*host].name().to_owned(),
+                spare_change(spare)?.to_owned(),
+            ])
+        };
+        service.hosts.iter().map(row).chain(service.spares.iter().filter_map(of_spare))
     });
     let mut lines =
         Vec::from_iter(plan.networks.iter().map(|it| format!("The network {} is created.", it.name)));
@@ -39,7 +46,8 @@ pub(crate) fn plan(
         let starts = service.hosts.values().any(HostPlan::starts);
         let notes =
             if starts { notes(cluster, service) } else { Vec::from_iter(service.unused_data.clone()) };
-        let notes = notes.into_iter().chain(interruptions(cluster, service));
+        let notes =
+            notes.into_iter().chain(interruptions(cluster, service)).chain(service.spare_note.clone());
         lines.extend(notes.map(|note| format!("{}: {note}.", service.service.name)));
     }
     match (list(orphans, MAX_NAMES), removes) {
@@ -85,6 +93,16 @@ fn changes(surveyed: &SurveyedHost, host: &HostPlan<'_>) -> String {
     let awaited = Vec::from_iter(host.kept.iter().copied().filter(|it| is_starting(surveyed, it)));
     parts.extend((!awaited.is_empty()).then(|| format!("wait for {}", names(awaited))));
     if parts.is_empty() { format!("keep {}", names(host.kept.clone())) } else { parts.join(", ") }
+}
+
+const fn spare_change(spare: &SparePlan) -> Option<&'static str> {
+    match (spare.creates(), spare.kept.is_some(), spare.old.is_empty()) {
+        (true, _, true) => Some("create a spare"),
+        (true, _, false) => Some("replace the spare"),
+        (false, true, _) => Some("keep the spare"),
+        (false, false, false) => Some("remove the spare"),
+        (false, false, true) => None,
+    }
 }
 
 /// Whether a container runs that no run has seen to serve.
@@ -238,6 +256,7 @@ pub(crate) fn news(printed: &ProjectPlan<'_>, plan: &ProjectPlan<'_>) -> Vec<Str
     for (before, now) in printed.services.iter().zip(&plan.services) {
         let outage = outage(now).filter(|_| outage(before).is_none()).into_iter().flatten();
         let notes = now.notes.iter().filter(|note| !before.notes.contains(note)).cloned();
+        let notes = notes.chain(now.spare_note.clone().filter(|_| now.spare_note != before.spare_note));
         news.extend(outage.chain(notes).map(|note| format!("{}: {note}", now.service.name)));
     }
     news
@@ -250,7 +269,17 @@ pub(super) fn summary(project: &Project, cluster: &ClusterSurvey, plan: &Project
     let has_waited = used().any(|(host, it)| it.kept.iter().any(|it| is_starting(&cluster.hosts[*host], it)));
     let state = if plan.has_changes() || has_waited { "is deployed" } else { "is up to date" };
     let part = if plan.services.len() < project.services.len() { "This part of " } else { "" };
-    let mut text = format!("{part}{} {state}: {containers} on {hosts}.\n", project.name);
+    let spares = match plan
+        .services
+        .iter()
+        .flat_map(|it| it.spares.values())
+        .filter(|it| it.assignment.is_some())
+        .count()
+    {
+        0 => String::new(),
+        number => format!(", and {}", count(number, "spare")),
+    };
+    let mut text = format!("{part}{} {state}: {containers} on {hosts}{spares}.\n", project.name);
     for service in &plan.services {
         if let Some(note) = &service.unused_data {
             text +=

@@ -70,8 +70,10 @@ impl<'a> History<'a> {
         ensure(self.up(last, false)?, Promise::GoesOn)?;
         let cluster = self.world.survey();
         let options = options(&self.releases[last]);
-        let is_settled = |plan: ProjectPlan<'_>| !plan.services.iter().any(ServicePlan::has_changes);
-        ensure(plan(&self.releases[last], &cluster, &options).is_ok_and(is_settled), Promise::GoesOn)
+        let plan = plan(&self.releases[last], &cluster, &options).map_err(|_| Promise::GoesOn)?;
+        ensure(!plan.services.iter().any(ServicePlan::has_changes), Promise::GoesOn)?;
+        let mut asking = plan.services.iter().filter(|it| it.service.name != "db");
+        ensure(asking.all(|it| self.world.has_spare(&it.service.name, &it.revision)), Promise::Spares)
     }
 
     fn toss(&mut self, host: usize, chance_to_go: f64) {
@@ -179,6 +181,9 @@ impl<'a> History<'a> {
         let host = match operation {
             Operation::Host(host, HostAction::Prepare | HostAction::Tidy)
             | Operation::Containers { host, .. } => Some(*host),
+            Operation::Host(host, HostAction::Spares(_)) if !run.cluster.hosts[*host].is_absent() => {
+                Some(*host)
+            }
             _ => None,
         };
         let is_out_of_reach = host.is_some_and(|host| self.world.hosts[host].reach != Reach::Answers);
@@ -198,7 +203,8 @@ impl<'a> History<'a> {
         let context =
             Context { cluster: run.cluster, plan: run.plan, temper, is_cut: fails && self.rng.random() };
         let answer = match (self.mutation, operation) {
-            (Some(Mutation::NothingOutdates), Operation::Service(_, ServiceAction::Outdate))
+            (Some(Mutation::NoSpares), Operation::Host(_, HostAction::Spares(_)))
+            | (Some(Mutation::NothingOutdates), Operation::Service(_, ServiceAction::Outdate))
             | (
                 Some(Mutation::NothingHolds),
                 Operation::Containers { action: ContainerAction::Hold(_), .. },

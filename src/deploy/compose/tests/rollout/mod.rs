@@ -26,6 +26,8 @@ enum Promise {
     NoRefusal,
     /// When nothing goes wrong any more, one run succeeds.
     GoesOn,
+    /// Compose starts no spare, and after success only those of this release are left.
+    Spares,
 }
 
 /// A fault that is planted between the code and the model.
@@ -40,6 +42,7 @@ enum Mutation {
     FirstHostForAll,
     NoHooks,
     NothingHolds,
+    NoSpares,
 }
 
 type Verdict<T> = Result<T, Promise>;
@@ -61,6 +64,9 @@ fn releases(mutation: Option<Mutation>) -> Vec<Project> {
             },
             "proxy": {"environment": {"RELEASE": proxy}},
         }));
+        ["db", "web", "proxy"]
+            .into_iter()
+            .for_each(|it| stage.set(it, "labels", json!({"overlay.spares": "1"})));
         if mutation == Some(Mutation::NoHooks) {
             stage.set("web", "pre_start", Value::Null);
         }
@@ -113,6 +119,7 @@ fn each_mutation_breaks_its_promise() {
         (Mutation::FirstHostForAll, Promise::Together),
         (Mutation::NoHooks, Promise::Settings),
         (Mutation::NothingHolds, Promise::NoRefusal),
+        (Mutation::NoSpares, Promise::Spares),
     ] {
         let breaks = |seed| play(seed..=seed, Some(mutation)).is_err_and(|(_, broken)| broken == promise);
         assert!((0..1000).any(breaks), "{mutation:?}");

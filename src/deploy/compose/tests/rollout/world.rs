@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use overlay_core::spares::{Assignment, SPARE_LABEL};
 use serde_json::json;
 
 use super::{Promise, Verdict, ensure};
@@ -101,7 +102,8 @@ impl World {
         for (host, machine) in cluster.hosts.iter_mut().zip(&self.hosts) {
             match &mut host.access {
                 Access::Answered(survey) if machine.reach == Reach::Answers => {
-                    survey.containers = machine.containers(|_| true);
+                    survey.containers = machine.containers(|it| !it.is_spare());
+                    survey.spares = machine.containers(ComposeContainer::is_spare);
                     survey.volumes.extend(machine.volume.map(|_| VOLUME.to_owned()));
                     survey.empty_volumes.extend((machine.volume == Some(false)).then(|| VOLUME.to_owned()));
                 }
@@ -130,6 +132,14 @@ impl World {
             Operation::Host(host, HostAction::Record(footprint)) => {
                 self.cluster.hosts[*host].footprint.clone_from(footprint);
             }
+            Operation::Host(host, HostAction::Spares(spares)) => {
+                for (plan, (_, spare)) in services
+                    .iter()
+                    .filter_map(|it| Some((it, spares.iter().find(|(name, _)| *name == it.service.name)?)))
+                {
+                    self.change_spare(plan, *host, spare, context.is_cut);
+                }
+            }
             Operation::Service(_, ServiceAction::AskPorts(models)) => {
                 let listens = |(host, model): &(usize, ComposeContainer)| {
                     self.hosts[*host].processes.iter().any(|it| it.container.id == model.id && it.is_ready)
@@ -148,6 +158,35 @@ impl World {
             _ => {}
         }
         Ok(Answer::Done)
+    }
+
+    /// A spare whose creation `is_cut` does not get its name.
+    fn change_spare(&mut self, plan: &ServicePlan<'_>, host: usize, spare: &SparePlan, is_cut: bool) {
+        let key = Assignment::key(&format!("shop/{}", plan.service.name));
+        self.mark(vec![MarkChange { host, key, value: spare.assignment.as_ref().map(Assignment::label) }]);
+        self.hosts[host].processes.retain(|it| spare.old.iter().all(|old| old.id != it.container.id));
+        if spare.creates() {
+            let container =
+                &mut self.create(host, &plan.service.name, &plan.revision, Temper::Quick, false).container;
+            let labels = json!({
+                SERVICE_LABEL: plan.service.name, REVISION_LABEL: plan.revision, IMAGE_LABEL: container.image_fingerprint(), SPARE_LABEL: "spare",
+            });
+            let name = if is_cut { "/shop-1" } else { "/spare" };
+            let spare = json!({"Id": container.id, "Name": name, "State": {"Status": "created"}, "Config": {"Labels": labels}});
+            *container = serde_json::from_value(spare).unwrap();
+        }
+    }
+
+    /// Whether a service has exactly one spare, which is of this revision and has its assignment.
+    pub(super) fn has_spare(&self, service: &str, revision: &str) -> bool {
+        let hosts = self.survey().hosts;
+        let has_assignment =
+            |host: &SurveyedHost| Assignment::of(&host.node.labels, &format!("shop/{service}")).is_some();
+        let is_right = |host: &SurveyedHost| match Vec::from_iter(host.spares_of(service))[..] {
+            [spare] => has_assignment(host) && spare.is_complete_spare() && spare.revision() == revision,
+            ref spares => spares.is_empty() && !has_assignment(host),
+        };
+        hosts.iter().all(is_right) && hosts.iter().filter(|it| has_assignment(it)).count() == 1
     }
 
     fn mark(&mut self, changes: Vec<MarkChange>) {
@@ -270,6 +309,7 @@ impl World {
                     name != "web" || self.migrated.contains(process.container.revision()),
                     Promise::Settings,
                 )?;
+                ensure(!process.container.is_spare(), Promise::Spares)?;
                 process.set("running");
             }
         }

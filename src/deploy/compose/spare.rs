@@ -1,0 +1,143 @@
+//! What makes a container a [spare](overlay_core::spares), and what it needs before a node can start it without Compose.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_api::model::{Availability, Labels};
+use overlay_core::spares::{Assignment, SPARE_LABEL};
+use serde_json::Value;
+
+use super::json::{items, section, text};
+use super::{ComposeContainer, ComposeService, Footprint, Project, SurveyedHost};
+
+/// A config or secret that is no file of the host. Compose writes these into a container when it starts that.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InjectedFile {
+    /// Its absolute path in the container.
+    pub path: String,
+    /// Its content.
+    pub content: String,
+    /// Its permissions.
+    pub mode: u32,
+    /// Its user and group, if the file names either.
+    pub owner: Option<[u64; 2]>,
+}
+
+/// What a container has to do with the failure of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Failover {
+    /// For a spare that runs: the hosts that lack containers which take clients.
+    pub stands_in_for: Vec<String>,
+    /// For a container that runs: whether another host runs its service too, or has a spare that could start.
+    pub survives_host: Option<bool>,
+}
+
+impl Failover {
+    /// Judges a container of one of these hosts.
+    pub fn of(project: &str, hosts: &[SurveyedHost], container: &ComposeContainer) -> Self {
+        if !container.runs() {
+            return Self::default();
+        }
+        let service = container.service();
+        let assignment =
+            |host: &SurveyedHost| Assignment::of(&host.node.labels, &format!("{project}/{service}"));
+        let (own, others): (Vec<_>, Vec<_>) = hosts
+            .iter()
+            .partition(|host| host.containers().iter().chain(host.spares()).any(|it| it.id == container.id));
+        let serving = |host: &SurveyedHost| match host.node.availability {
+            Availability::Drain => 0,
+            _ => host.containers_of(service).filter(|it| it.runs()).count(),
+        };
+        let homes =
+            own.into_iter().filter(|_| container.is_spare()).filter_map(assignment).flat_map(|it| it.homes);
+        let short = homes.filter_map(|(id, count)| match hosts.iter().find(|it| it.node.id == id) {
+            Some(home) => (serving(home) < count.into()).then(|| home.name().to_owned()),
+            None => Some("a removed node".to_owned()),
+        });
+        // A host starts its spare only while it reaches most nodes.
+        let is_majority_left = 2 * others.iter().filter(|it| !it.is_absent()).count() > hosts.len();
+        let can_stand_in = |host: &SurveyedHost| {
+            host.node.availability != Availability::Drain
+                && assignment(host).is_some_and(|it| !it.stopped)
+                && host.spares_of(service).any(|it| it.runs() || it.is_complete_spare() && is_majority_left)
+        };
+        Self {
+            stands_in_for: short.collect(),
+            survives_host: Some(others.iter().any(|host| serving(host) > 0 || can_stand_in(host))),
+        }
+    }
+}
+
+/// The services of all projects that run on one host and have no spare, as in `shop/db on n1`. A single node has no choice.
+pub fn without_failover<'a>(nodes: impl ExactSizeIterator<Item = (&'a str, &'a Labels)>) -> Vec<String> {
+    let (mut hosts, has_choice) = (BTreeMap::<String, Vec<&str>>::new(), nodes.len() > 1);
+    let mut covered = BTreeSet::new();
+    for (name, labels) in nodes {
+        covered.extend(Assignment::all(labels).map(|(service, _)| service));
+        for project in Footprint::projects(labels) {
+            let Footprint { services, completed, .. } = Footprint::of(project, labels);
+            for service in services.difference(&completed) {
+                hosts.entry(format!("{project}/{service}")).or_default().push(name);
+            }
+        }
+    }
+    hosts.retain(|service, hosts| has_choice && hosts.len() == 1 && !covered.contains(service));
+    hosts.into_iter().map(|(service, hosts)| format!("{service} on {}", hosts[0])).collect()
+}
+
+/// The name of a service's spare on a host. It is the name of its endpoints too, so it differs between hosts.
+pub fn spare_name(project: &str, service: &str, host: &SurveyedHost) -> String {
+    let host = host.name().split('.').next().unwrap_or_default();
+    format!("{project}-{service}-spare-{}", host.replace(|it: char| !it.is_ascii_alphanumeric(), "-"))
+}
+
+/// Makes a file of [`render`](super::render) into that of a spare. Only its node starts a spare, also after a reboot or a crash.
+pub fn as_spare(rendered: &str, service: &str, name: &str) -> Option<String> {
+    let mut document: Value = serde_json::from_str(rendered).ok()?;
+    let settings = document.get_mut("services")?.get_mut(service)?.as_object_mut()?;
+    settings.insert("restart".to_owned(), "no".into());
+    if let Some(deploy) = settings.get_mut("deploy").and_then(Value::as_object_mut) {
+        deploy.remove("restart_policy");
+    }
+    section(settings, "labels").insert(SPARE_LABEL.to_owned(), name.into());
+    Some(document.to_string())
+}
+
+impl Project {
+    /// The files that Compose would write into a container of a service. `variables` has the values of
+    /// [`Project::secret_variables`].
+    pub fn injected_files(
+        &self,
+        service: &ComposeService,
+        variables: &BTreeMap<String, String>,
+    ) -> Vec<InjectedFile> {
+        let mut files = Vec::new();
+        for (kind, folder) in [("configs", "/"), ("secrets", "/run/secrets/")] {
+            for usage in items(service.setting(kind)) {
+                let definition = &self.document[kind][text(&usage["source"])];
+                let of_variable = definition["environment"].as_str().and_then(|name| variables.get(name));
+                let Some(content) = of_variable.map(String::as_str).or(definition["content"].as_str()) else {
+                    continue;
+                };
+                let target = usage["target"].as_str().unwrap_or(text(&usage["source"]));
+                // Compose prints a mode as a number or, in later versions, as an octal text.
+                let octal = || u32::from_str_radix(text(&usage["mode"]).trim_start_matches("0o"), 8).ok();
+                let owner = ["uid", "gid"].map(|key| text(&usage[key]).parse().ok());
+                files.push(InjectedFile {
+                    path: if target.starts_with('/') {
+                        target.to_owned()
+                    } else {
+                        format!("{folder}{target}")
+                    },
+                    content: content.to_owned(),
+                    mode: usage["mode"]
+                        .as_u64()
+                        .and_then(|mode| mode.try_into().ok())
+                        .or_else(octal)
+                        .unwrap_or(0o444),
+                    owner: (owner != [None; 2]).then(|| owner.map(Option::unwrap_or_default)),
+                });
+            }
+        }
+        files
+    }
+}
