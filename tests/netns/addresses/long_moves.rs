@@ -25,6 +25,8 @@ use super::{Site, front};
 use crate::steps::TIMEOUT;
 
 const ROUTED_IPS: [&str; 2] = ["203.0.113.7", "2001:db8:7::7"];
+/// On a busy machine, the clients stay idle for longer than the usual timeout of UDP flows.
+const CONFIG: &str = "restart_hold = 5\n[idle]\nudp = 120\n";
 const DRAIN: &str = "node update n2 --availability drain";
 const MOVE: &str = "address move front n1";
 
@@ -112,7 +114,7 @@ tests! {
 }
 
 fn run(case: Case) {
-    Lab::run(Topology::of(3).config("restart_hold = 5\n"), |lab| {
+    Lab::run(Topology::of(3).config(CONFIG), |lab| {
         let mut stage = Stage::prepare(lab, case)?;
         stage.open_connections(case)?;
         (case.act)(&mut stage)?;
@@ -123,7 +125,7 @@ fn run(case: Case) {
 /// Without an exit, all nodes announce the address, and none is its holder.
 #[test]
 fn a_node_that_withdraws_its_route_hands_its_clients_over() {
-    Lab::run(Topology::of(3), |lab| {
+    Lab::run(Topology::of(3).config(CONFIG), |lab| {
         let mut stage = Stage::new(lab, ROUTED_IPS)?;
         stage.ctl(&format!("address create front {} --announce bgp", ROUTED_IPS.join(" ")))?;
         stage.site.add_backend(lab, stage.nodes[0])?;
