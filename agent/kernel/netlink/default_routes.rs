@@ -91,7 +91,7 @@ impl Netlink {
         }
     }
 
-    fn addresses_of(&self, index: u32) -> Result<Vec<IpAddr>> {
+    pub(super) fn addresses_of(&self, index: u32) -> Result<Vec<IpAddr>> {
         let mut messages = self.dump_addresses()?;
         messages.retain(|message| message.header.index == index);
         let address =

@@ -108,7 +108,12 @@ impl Netlink {
     fn lacks_way_out(&self, spec: &VethSpec, far: &Device) -> Result<bool> {
         let routes = self.main_default_routes()?;
         let has_route = |family| routes.iter().any(|route| route.family == family);
-        Ok(far.up && !spec.gateways.iter().copied().map(family_of).all(has_route))
+        if !far.up || spec.gateways.iter().copied().map(family_of).all(has_route) {
+            return Ok(false);
+        }
+        // An interface that was down has also lost its IPv6 address, and its repair brings the routes back.
+        let held = self.addresses_of(far.index)?;
+        Ok(spec.addresses.iter().all(|address| held.contains(&address.addr())))
     }
 
     fn main_default_routes(&self) -> Result<Vec<DefaultRoute>> {

@@ -215,6 +215,7 @@ fn a_namespace_gets_rules_only_with_a_change_that_could_misroute_replies_and_tha
             (format!("{VPN}; route add 0.0.0.0/1 dev vpn0"), false),
             (format!("{VPN}; route add default dev vpn0 table 51820"), false),
             ("route add default via 10.1.0.200".to_owned(), false),
+            ("link set eth1 down; link set eth1 up".to_owned(), false),
             (format!("{VPN}; route add default dev vpn0"), true),
             (format!("{VPN}; -6 route add default dev vpn0 metric 1"), true),
             ("link add eth0 type veth peer name other".to_owned(), true),
@@ -239,6 +240,9 @@ fn a_namespace_gets_rules_only_with_a_change_that_could_misroute_replies_and_tha
             while needs_rules && !is_reported(events.recv().await.unwrap()) {}
             netlink.apply(&LinkAction::UpdateRules(spec.clone())).await.unwrap();
             assert_eq!(rules().await != before, needs_rules, "{change}");
+            if change.contains("down") {
+                netlink.apply(&LinkAction::RepairVeth(spec.clone())).await.unwrap();
+            }
             for get in
                 [format!("192.0.2.1 from 10.1.0.{number}"), "2001:db8::1 ipproto udp sport 53".to_owned()]
             {

@@ -47,7 +47,6 @@ fn containers_answer_and_connect_through_the_cluster_network() {
         let stats = n2.run("docker stats --no-stream --format '{{.NetIO}}' web9001")?;
         ensure!(!stats.split_whitespace().any(|amount| amount == "0B"), "{stats}");
 
-        // Docker gives the default route to the bridge, whose name comes first.
         ensure!(
             !n2.run("docker exec web9001 ip rule")?.contains("from 10.7."),
             "one interface needs no rules"
@@ -55,7 +54,7 @@ fn containers_answer_and_connect_through_the_cluster_network() {
         eventually("the standby knows the container", TIMEOUT, || {
             n2.run("journalctl -u overlayd | grep 'a standby for DNS has the names'")
         })?;
-        n2.run("systemctl stop overlayd; docker network connect a_bridge web9001")?;
+        n2.run("systemctl stop overlayd; docker network connect --gw-priority 1 a_bridge web9001")?;
         eventually("replies keep their way without the agent", TIMEOUT, || {
             n2.run("docker exec web9001 ip route get 198.51.100.1 | grep 'via 172.30.0.1'")?;
             external.client().run(|| {
