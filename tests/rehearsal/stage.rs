@@ -32,10 +32,17 @@ pub(crate) struct Scene {
     applications: &'static [&'static Application],
     /// Whether clients and a partner know only a floating address.
     is_floating: bool,
+    is_encrypted: bool,
 }
 
-pub(crate) static FORMER: Scene =
-    Scene { build: Build::Former, managers: 3, applications: &[&SHOP], is_floating: false };
+pub(crate) static FORMER: Scene = Scene {
+    build: Build::Former,
+    managers: 3,
+    applications: &[&SHOP],
+    is_floating: false,
+    is_encrypted: false,
+};
+pub(crate) static FORMER_ENCRYPTED: Scene = Scene { is_encrypted: true, ..FORMER };
 pub(crate) static UPGRADED: Scene = Scene { build: Build::Current, ..FORMER };
 pub(crate) static FLOATING: Scene = Scene { is_floating: true, ..UPGRADED };
 pub(crate) static SIDE_BY_SIDE: Scene = Scene { managers: 1, applications: &[&BLOG, &CHAT], ..UPGRADED };
@@ -75,7 +82,10 @@ impl<'a> Stage<'a> {
         })?;
 
         progress("forming a cluster");
-        Machine::form_cluster(&hosts.each_ref())?;
+        if scene.is_encrypted {
+            hosts.iter().try_for_each(Machine::provide_wireguard)?;
+        }
+        Machine::form_cluster_with(&hosts.each_ref(), if scene.is_encrypted { "--encrypt" } else { "" })?;
         for host in &hosts[1..scene.managers] {
             hosts[0].run(&format!("overlayctl node promote {}", host.name()))?;
         }

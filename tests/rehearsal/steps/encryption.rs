@@ -64,7 +64,7 @@ pub(super) fn add_worker_behind_nat(stage: &mut Stage) -> Result<()> {
 }
 
 /// Runs a step, and fails if the payload crosses the switch meanwhile.
-fn without_payload(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
+pub(super) fn without_payload(stage: &mut Stage, step: impl FnOnce(&mut Stage) -> Result<()>) -> Result<()> {
     // Alone, the step needs the one before it.
     if !stage.hosts[0].run("overlayctl status")?.contains("encrypted") {
         turn_on(stage)?;

@@ -4,6 +4,7 @@ mod backup;
 mod changes;
 mod compose_up;
 mod database;
+mod encrypted_upgrade;
 mod encryption;
 mod maintenance;
 mod outage;
@@ -16,7 +17,8 @@ use anyhow::{Context as _, Result};
 use crate::application::{BLOG, CHAT};
 use crate::budget::Budget;
 use crate::stage::{
-    FLOATING, FORMER, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED, WITH_DATA,
+    FLOATING, FORMER, FORMER_ENCRYPTED, FROM_LAPTOP, ON_MANAGERS, SIDE_BY_SIDE, Scene, Stage, UPGRADED,
+    WITH_DATA,
 };
 
 pub(crate) struct Step {
@@ -35,13 +37,14 @@ pub(crate) struct Act {
 }
 
 /// The whole rehearsal, in its order.
-static ACTS: [Act; 7] = [
+static ACTS: [Act; 8] = [
     Act { name: "upgrades", steps: UPGRADES },
     Act { name: "applications", steps: APPLICATIONS },
     Act { name: "compose", steps: COMPOSE },
     Act { name: "database", steps: DATABASE },
     Act { name: "hosts", steps: HOSTS },
     Act { name: "encryption", steps: ENCRYPTION },
+    Act { name: "encrypted-upgrades", steps: ENCRYPTED_UPGRADES },
     Act { name: "policies", steps: POLICIES },
 ];
 
@@ -95,6 +98,12 @@ static ENCRYPTION: &[Step] = &[
     step("image-encrypted", &UPGRADED, Budget::STOPS, encryption::new_image),
     step("reboot-encrypted", &UPGRADED, Budget::REBOOT, encryption::reboot_each),
     step("behind-nat", &UPGRADED, Budget::NOTHING, encryption::add_worker_behind_nat),
+];
+
+static ENCRYPTED_UPGRADES: &[Step] = &[
+    step("upgrade-two-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::two),
+    step("roll-back-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::roll_back),
+    step("upgrade-all-encrypted", &FORMER_ENCRYPTED, Budget::NOTHING, encrypted_upgrade::all),
 ];
 
 static POLICIES: &[Step] = &[

@@ -44,7 +44,7 @@ pub(super) fn redeploy(stage: &mut Stage) -> Result<()> {
 }
 
 /// Gives one host the other build, and then changes the cluster through each host.
-fn switch(stage: &mut Stage, host: usize, build: Build) -> Result<()> {
+pub(super) fn switch(stage: &mut Stage, host: usize, build: Build) -> Result<()> {
     let host = &stage.hosts[host];
     let before = host.run("cksum /usr/bin/overlayd")?;
     build.install(host)?;

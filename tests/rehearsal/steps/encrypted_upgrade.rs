@@ -1,0 +1,63 @@
+//! An encrypted cluster goes from the former release to this build and back. Two hosts of this build translate TCP in the
+//! tunnel, and the former release knows only VXLAN. So the format of open connections changes in each step.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use overlay_harness::{Machine, eventually};
+
+use super::encryption::without_payload;
+use super::upgrade::switch;
+use crate::package::Build::{self, Current, Former};
+use crate::stage::{Stage, TIMEOUT};
+
+/// How many packets of a tunnel show its formats. The load sends so many in about a second.
+const SAMPLE: &str = "1000";
+
+/// The first host is the first leader, and has the database.
+pub(super) fn two(stage: &mut Stage) -> Result<()> {
+    install(stage, [Current, Current, Former])?;
+    expect_translation(stage, [true, true, false])
+}
+
+pub(super) fn roll_back(stage: &mut Stage) -> Result<()> {
+    // Alone, this step needs an upgrade to take back.
+    if Former.expect_on(&stage.hosts[0]).is_ok() {
+        two(stage)?;
+    }
+    install(stage, [Former, Current, Former])?;
+    expect_translation(stage, [false; 3])
+}
+
+pub(super) fn all(stage: &mut Stage) -> Result<()> {
+    install(stage, [Current; 3])?;
+    expect_translation(stage, [true; 3])
+}
+
+/// Gives the hosts these builds, one after the other.
+fn install(stage: &mut Stage, builds: [Build; 3]) -> Result<()> {
+    without_payload(stage, |stage| {
+        for (host, build) in builds.into_iter().enumerate() {
+            if build.expect_on(&stage.hosts[host]).is_err() {
+                switch(stage, host, build)?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn expect_translation(stage: &Stage, expected: [bool; 3]) -> Result<()> {
+    eventually(&format!("the hosts that translate TCP are {expected:?}"), TIMEOUT, || {
+        let found = stage.hosts.iter().map(translates).collect::<Result<Vec<_>>>()?;
+        ensure!(found == expected, "they are {found:?}");
+        Ok(())
+    })
+}
+
+/// The hosts advertise IPv4 addresses, so only translated packets are TCP over IPv6 in the tunnel.
+fn translates(host: &Machine) -> Result<bool> {
+    let mut tcpdump = Command::new("timeout");
+    tcpdump.args(["30", "tcpdump", "-nqt", "-i", "overlay-wg", "-c", SAMPLE, "udp or ip6 proto \\tcp"]);
+    let packets = host.netns().output(&mut tcpdump)?;
+    Ok(packets.lines().any(|packet| packet.starts_with("IP6 ")))
+}
