@@ -12,8 +12,8 @@ use overlay_packet::ip::protocol;
 
 use crate::node::{Case, MARK, RunOutput, TestNode, hex};
 
-/// One packet completes its flows, the next makes the entry, and the third hits. The thread may move to another CPU meanwhile.
-const REPETITIONS: usize = 4;
+/// The fifth packet makes the entry, and the next one hits. The thread may move to another CPU meanwhile.
+const REPETITIONS: usize = 8;
 
 impl TestNode {
     /// Runs a packet, and returns whether it was a hit. If so, the slow path must have the same result.

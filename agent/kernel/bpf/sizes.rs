@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use anyhow::{Context as _, Result};
 use nix::sys::sysinfo::sysinfo;
 use overlay_abi::cache::CacheEntry;
+use overlay_abi::cache::map::CACHE_SIZE;
 use overlay_abi::flow_table::{buckets_for, entries_for};
 use overlay_abi::map::{
     self, BACKENDS_SIZE, COUNTERS, FLOW_BUCKETS, FLOW_ENTRIES, FLOW_SHARES, FLOW_SHARES_SIZE, FLOW_TABLE,
@@ -32,8 +33,6 @@ const MIN_LRU_SIZE: u32 = 4096;
 
 /// The memory for the caches of all CPUs, in bytes. Each possible CPU has its own, and some virtual machines have hundreds of them.
 const CACHE_MEMORY: usize = 4 << 20;
-/// The entries of each CPU. More would push other data out of the processor's own cache.
-const MAX_CACHE_ENTRIES: usize = 1024;
 
 /// The entries of each CPU's cache of finished headers.
 pub(super) fn of_cache() -> Result<u32> {
@@ -41,7 +40,7 @@ pub(super) fn of_cache() -> Result<u32> {
 }
 
 fn cache_entries_for(cpus: usize) -> usize {
-    (CACHE_MEMORY / size_of::<CacheEntry>() / cpus.max(1)).clamp(1, MAX_CACHE_ENTRIES)
+    (CACHE_MEMORY / size_of::<CacheEntry>() / cpus.max(1)).clamp(1, CACHE_SIZE as usize)
 }
 
 /// The full sizes of the maps of a group.
@@ -109,7 +108,7 @@ mod tests {
 
     #[test]
     fn many_cpus_share_the_memory_of_the_cache() {
-        assert_eq!([2, 16, 64, 256, 1024].map(cache_entries_for), [1024, 1024, 282, 70, 17]);
+        assert_eq!([2, 16, 64, 256, 1024].map(cache_entries_for), [1024, 1024, 292, 73, 18]);
     }
 
     #[test]

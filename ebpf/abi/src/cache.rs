@@ -16,6 +16,8 @@ pub mod map {
     /// Per-CPU array with the programs' memory for the current packet. Each element begins with a number of hits (`u64`). It is not pinned.
     pub const CONTEXT: &str = "CONTEXT";
 
+    /// The most entries that a CPU has. More would push other data out of the processor's own cache.
+    pub const CACHE_SIZE: u32 = 1024;
     /// The words of CACHE_STATE.
     pub const CACHE_STATE_SIZE: u32 = super::word::FIRST_STORES + super::word::STORES;
 }
@@ -59,28 +61,21 @@ pub const DEPENDENCIES: usize = 6;
 pub const OF_PLACE: u32 = 1 << 31;
 
 shared! {
-    /// All that the slow path may look at in a packet that the cache takes, apart from its size.
+    /// All that the slow path may look at in a packet that the cache takes, apart from its size. Bytes of the packet are as the CPU
+    /// reads them.
     CacheKey: 80 {
         /// The Ethernet header, behind two zeros.
         link: [u64; 2] = 0,
-        /// The source address.
-        source: Address = 16,
-        /// The destination address.
-        destination: Address = 32,
-        /// The VTEP that has sent the packet, or [`Address::NONE`] if an endpoint has.
-        peer: Address = 48,
-        /// The index of the device on which it has arrived.
-        device: u32 = 64,
-        /// The VNI with which the peer has sent it, or 0.
-        vni: u32 = 68,
-        /// The source port.
-        source_port: u16 = 72,
-        /// The destination port.
-        destination_port: u16 = 74,
-        /// The IP protocol number.
-        protocol: u16 = 76,
-        /// The length of the outer headers in front of it.
-        offset: u16 = 78,
+        /// Both IPv4 addresses, or a mixture of the lower halves of both IPv6 addresses.
+        addresses: u64 = 16,
+        /// Both ports, the protocol from bit 32 on, and the length of the outer headers from bit 40 on.
+        transport: u64 = 24,
+        /// The index of the device on which it has arrived, and from bit 32 on the VNI with which a peer has sent it.
+        origin: u64 = 32,
+        /// The VTEP of that peer, or zeros.
+        peer: [u64; 2] = 40,
+        /// The first 24 bytes of both IPv6 addresses, or zeros.
+        prefixes: [u64; 3] = 56,
     }
 
     /// What the slow path has made of a packet.
@@ -101,7 +96,7 @@ shared! {
         destination_port: u16 = 70,
         /// The slot of the backend whose counters count the packet, or 0.
         backend: u16 = 72,
-        /// The MTU of the path to the peer, or 0 for other exits.
+        /// The MTU of the path to the peer.
         mtu: u16 = 74,
         /// See [`exit`].
         exit: u8 = 76,
@@ -122,35 +117,44 @@ shared! {
         value: u32 = 4,
     }
 
-    /// An entry. A packet of another connection reads only the fields before the key.
-    CacheEntry: 232 {
+    /// An entry.
+    CacheEntry: 224 {
         /// When it ends, in nanoseconds since the boot.
         expires: u64 = 0,
         /// The generation in which the slow path began.
         generation: u64 = 8,
-        /// The hash of the key.
-        hash: u32 = 16,
-        /// The hash of the latest other key that has wanted the element since the last hit.
-        rival: u32 = 20,
         /// The packet as it has arrived.
-        key: CacheKey = 24,
+        key: CacheKey = 16,
         /// The packet as it has left.
-        decision: Decision = 104,
+        decision: Decision = 96,
         /// The flows that the slow path has looked up.
-        dependencies: [Dependency; DEPENDENCIES] = 184,
+        dependencies: [Dependency; DEPENDENCIES] = 176,
     }
 }
 
 impl CacheKey {
     /// A hash of the addresses, the ports, the device and the VNI.
     #[inline(always)]
-    pub fn hash(&self) -> u32 {
-        let [_, _, a, b, c, d, _, _, place, ports] = *self.as_words();
-        let mix = |hash: u64, word: u64| (hash ^ hash >> 32 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        (mix(mix(mix(mix(0, a ^ b), c ^ d), place), ports) >> 32) as u32
+    pub const fn hash(&self) -> u32 {
+        const FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
+        let first = (self.addresses ^ self.addresses >> 29).wrapping_add(self.origin).wrapping_mul(FACTOR);
+        ((first ^ first >> 32 ^ self.transport).wrapping_mul(FACTOR) >> 32) as u32
     }
 
-    /// Compares without a branch, and without the function that compares single bytes.
+    /// The source port and the destination port.
+    #[inline(always)]
+    pub const fn ports(&self) -> (u16, u16) {
+        let ports = u32::from_be(self.transport as u32);
+        ((ports >> 16) as u16, ports as u16)
+    }
+
+    /// The IP protocol number.
+    #[inline(always)]
+    pub const fn protocol(&self) -> u8 {
+        (self.transport >> 32) as u8
+    }
+
+    /// Compares without the function that compares single bytes.
     #[inline(always)]
     pub fn equals_by_words(&self, other: &Self) -> bool {
         let (own, other) = (self.as_words(), other.as_words());

@@ -47,15 +47,21 @@ use service::floating;
 
 #[classifier]
 pub fn tc_endpoint(ctx: TcContext) -> i32 {
-    report::before(&ctx, origin::ENDPOINT);
     let count = |reason: &_| state::attempts::count_drop(packet::skb::metadata(&ctx).ifindex, *reason);
+    match cache::send(&ctx) {
+        Ok(Verdict::Pass) => report::before(&ctx, origin::ENDPOINT),
+        served => return verdict(served.inspect_err(count)),
+    }
     let outcome = copies::of_endpoint(&ctx, hook::tc_endpoint::run(&ctx));
     conclude(&ctx, delivery::finish(&ctx, outcome.inspect_err(count)))
 }
 
 #[classifier]
 pub fn tc_underlay(ctx: TcContext) -> i32 {
-    report::before(&ctx, origin::DEVICE);
+    match cache::receive(&ctx) {
+        Ok(Verdict::Pass) => report::before(&ctx, origin::DEVICE),
+        served => return verdict(served),
+    }
     let outcome = floating::finish(&ctx, delivery::finish(&ctx, hook::tc_underlay::run(&ctx)));
     conclude(&ctx, copies::of_peer(&ctx, outcome))
 }

@@ -16,7 +16,7 @@ use crate::lab::{self, address};
 use crate::node::vtep;
 use crate::services::{TestServices, backend_slot, vip};
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 /// The changes of each seed.
 const STEPS: usize = 150;
 /// The packets that are repeated after each change.
@@ -32,6 +32,9 @@ fn no_packet_follows_a_decision_from_before_a_change() {
         let (mut recent, mut hits) = (Vec::from_iter((0..RECENT).map(|_| mix.packet())), 0);
         for step in 0..STEPS {
             recent[step % RECENT] = mix.related_packet(recent[(step + 1) % RECENT]);
+            // So many packets give the connection an element.
+            let (program, case) = recent[step % RECENT].case();
+            (0..4).for_each(|_| _ = mix.services.node.run_without_counters(program, &case, &case.packet));
             // What a change has broken is mended afterwards, so most packets get through.
             let change = mix.random.random();
             for is_undone in [false, true] {

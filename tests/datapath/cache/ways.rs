@@ -4,13 +4,14 @@ use overlay_api::model::Affinity;
 use overlay_core::datapath::reconcile::tables::{GuardEntry, PolicyAction, Program, Source, TableAction};
 use overlayd_kernel::bpf::PacketKinds;
 
+use super::REPETITIONS;
 use super::traffic::{ACK, FIN, LOCAL, Packet, REMOTE, RST, SYN, WAYS, Way, add_policies, guard, services};
 use crate::netns::eventually;
 use crate::node::{Case, Expect, REDIRECT, TestNode};
 
 /// Sends the packet far more often than an entry needs, and expects no hit.
 fn assert_slow(node: &mut TestNode, (program, case): (Program, Case), why: &str) {
-    assert!((0..8).all(|_| !node.run_compared(program, &case).1), "{why} was a hit");
+    assert!((0..2 * REPETITIONS).all(|_| !node.run_compared(program, &case).1), "{why} was a hit");
 }
 
 #[test]

@@ -4,54 +4,54 @@ use aya_ebpf::programs::TcContext;
 use overlay_abi::DropReason;
 use overlay_abi::cache::{Decision, change, exit};
 
+use super::find;
 use crate::maps;
-use crate::packet::context::{Change, End, PacketContext};
+use crate::packet::context::{self, Change, End, PacketContext};
 use crate::packet::rewrite;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::tunnel::encap::{self, Passage};
 use crate::tunnel::route_out;
 
-/// For a packet that an endpoint sends.
+/// For a packet that an endpoint sends. It is a function of its own, because the exits need the stack that the search has used.
 #[inline(never)]
-pub fn send(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
-    let decision = decision(packet)?;
+pub(super) fn send(ctx: &TcContext) -> Outcome {
+    let packet = context::get().ok_or(DropReason::NoNode)?;
+    let decision = &find::entry(packet.draft.index).ok_or(DropReason::NoNode)?.decision;
     if decision.backend != 0 {
         maps::count_packets(decision.backend.into(), skb::packets(ctx), skb::bytes(ctx));
     }
-    leave(ctx, packet, decision).inspect_err(|reason| count_drop(decision, *reason))?;
+    leave(ctx, packet, decision).inspect_err(|reason| count_drop(decision, *reason))
+}
+
+/// For a packet from a peer, which is always for an endpoint. Behind removed headers, the frame still has the outer Ethernet header.
+#[inline(always)]
+pub(super) fn deliver(
+    ctx: &TcContext,
+    packet: &mut PacketContext,
+    decision: &Decision,
+    had_outer_headers: bool,
+) -> Outcome {
+    change_headers(ctx, packet, decision)?;
+    enter(ctx, packet, decision, had_outer_headers)
+}
+
+#[inline(always)]
+fn leave(ctx: &TcContext, packet: &mut PacketContext, decision: &Decision) -> Outcome {
+    change_headers(ctx, packet, decision)?;
+    match decision.exit {
+        exit::PEER => encap::send(ctx, packet, decision.target, &decision.vtep, Passage::Whole)?,
+        exit::OUTSIDE => route_out::send(ctx, packet)?,
+        _ => return enter(ctx, packet, decision, false),
+    }
     Ok(Verdict::Redirect)
 }
 
-/// For a packet from a peer, which is always for an endpoint.
 #[inline(always)]
-pub fn deliver(ctx: &TcContext, packet: &mut PacketContext) -> Outcome {
-    let decision = decision(packet)?;
-    change_headers(ctx, packet, decision)?;
-    enter(ctx, packet, decision)
-}
-
-#[inline(always)]
-fn enter(ctx: &TcContext, packet: &PacketContext, decision: &Decision) -> Outcome {
-    // Behind removed headers, the frame still has the outer Ethernet header.
-    if decision.changes != 0 || packet.draft.key.offset != 0 {
+fn enter(ctx: &TcContext, packet: &PacketContext, decision: &Decision, must_write: bool) -> Outcome {
+    if must_write || decision.changes != 0 {
         packet.headers.write(ctx)?;
     }
     Ok(skb::redirect_to_endpoint(ctx, decision.target))
-}
-
-#[inline(always)]
-fn decision(packet: &PacketContext) -> Result<&'static Decision, DropReason> {
-    super::entry(packet.draft.index).map(|entry| &entry.decision).ok_or(DropReason::NoNode)
-}
-
-#[inline(always)]
-fn leave(ctx: &TcContext, packet: &mut PacketContext, decision: &Decision) -> Result<(), DropReason> {
-    change_headers(ctx, packet, decision)?;
-    match decision.exit {
-        exit::PEER => encap::send(ctx, packet, decision.target, &decision.vtep, Passage::Whole),
-        exit::OUTSIDE => route_out::send(ctx, packet),
-        _ => enter(ctx, packet, decision).map(drop),
-    }
 }
 
 #[inline(always)]

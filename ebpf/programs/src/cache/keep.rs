@@ -3,11 +3,12 @@
 
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::programs::TcContext;
-use overlay_abi::Address;
-use overlay_abi::cache::{CacheEntry, change, exit};
+use overlay_abi::cache::{Decision, change, exit};
+use overlay_abi::{Address, node_local};
 
+use super::find;
 use crate::clock::SECOND;
-use crate::packet::context::PacketContext;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::skb;
 use crate::state::flow_table;
 
@@ -18,7 +19,7 @@ const PERIOD: u64 = SECOND / 4;
 #[inline(always)]
 pub fn keep_for_endpoint(ctx: &TcContext, packet: &PacketContext, device: u32) {
     // What returns to its sender has not got its headers from the context.
-    if packet.draft.is_open && device != packet.draft.key.device {
+    if packet.draft.is_open && device != skb::metadata(ctx).ifindex {
         keep_in_cache(ctx.skb.skb, packet, exit::ENDPOINT.into(), device, core::ptr::null());
     }
 }
@@ -26,7 +27,7 @@ pub fn keep_for_endpoint(ctx: &TcContext, packet: &PacketContext, device: u32) {
 /// For a packet that is about to be encapsulated. `mtu` is that of the path to the peer.
 #[inline(always)]
 pub fn keep_for_peer(ctx: &TcContext, packet: &PacketContext, vni: u32, peer: &Address, mtu: u16) {
-    if packet.draft.is_open && mtu != 0 {
+    if packet.draft.is_open {
         keep_in_cache(ctx.skb.skb, packet, u32::from(mtu) << u16::BITS | u32::from(exit::PEER), vni, peer);
     }
 }
@@ -52,11 +53,16 @@ extern "C" fn keep_in_cache(
     // SAFETY: the callers pass references, or null for a way without a VTEP.
     let (Some(packet), vtep) = (unsafe { (packet.as_ref(), vtep.as_ref()) }) else { return false };
     let Some(dependencies) = flow_table::trail().and_then(|trail| trail.dependencies()) else { return false };
-    let Some(entry) = super::entry(packet.draft.index) else { return false };
+    let draft = &packet.draft;
+    let Some(entry) = find::entry(draft.index) else { return false };
+    // A client that is an endpoint of this node gets the reply only after further steps.
+    if way as u8 == exit::OUTSIDE && node_local::ifindex(&packet.ip().destination()).is_some() {
+        return false;
+    }
     // SAFETY: all are valid, and in different maps. An assignment would copy through the stack.
     unsafe {
         core::ptr::copy_nonoverlapping(dependencies, &raw mut entry.dependencies, 1);
-        core::ptr::copy_nonoverlapping(&raw const packet.draft.key, &raw mut entry.key, 1);
+        core::ptr::copy_nonoverlapping(&raw const draft.key, &raw mut entry.key, 1);
     }
     let decision = &mut entry.decision;
     if let Some(vtep) = vtep {
@@ -64,26 +70,26 @@ extern "C" fn keep_in_cache(
     }
     (decision.exit, decision.mtu, decision.target) = (way as u8, (way >> u16::BITS) as u16, target);
     decision.was_merged = skb::is_gso(&TcContext::new(skb)).into();
-    write_headers(packet, entry);
-    let draft = &packet.draft;
-    (entry.hash, entry.rival, entry.generation) = (draft.hash, 0, draft.generation);
-    entry.expires = (packet.transport.now / PERIOD + 1) * PERIOD;
-    true
+    write_headers(packet, decision);
+    (entry.generation, entry.expires) = (draft.generation, (packet.transport.now / PERIOD + 1) * PERIOD);
+    let (index, tag) = (draft.index as usize, draft.tag);
+    context::get().and_then(|packet| packet.cache_tags.get_mut(index)).map(|tags| tags.owner = tag).is_some()
 }
 
 #[inline(always)]
-fn write_headers(packet: &PacketContext, CacheEntry { key, decision, .. }: &mut CacheEntry) {
-    let bit = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-    let ([first, second], transport) = (packet.headers.link(), &packet.transport);
-    (decision.link, decision.backend) = ([first, second], packet.draft.backend);
+fn write_headers(packet: &PacketContext, decision: &mut Decision) {
+    let ([first, second], transport, draft) = (packet.headers.link(), &packet.transport, &packet.draft);
+    (decision.link, decision.backend) = ([first, second], draft.backend);
     (decision.source_port, decision.destination_port) = (transport.source_port, transport.destination_port);
     decision.source = packet.ip().source();
     decision.destination = packet.ip().destination();
-    decision.changes = bit(first != key.link[0] || second != key.link[1], change::LINK);
-    if decision.source != key.source || decision.source_port != key.source_port {
+    let (source_port, destination_port) = draft.key.ports();
+    decision.changes =
+        if first == draft.key.link[0] && second == draft.key.link[1] { 0 } else { change::LINK };
+    if decision.source != draft.header.source() || decision.source_port != source_port {
         decision.changes |= change::SOURCE;
     }
-    if decision.destination != key.destination || decision.destination_port != key.destination_port {
+    if decision.destination != draft.header.destination() || decision.destination_port != destination_port {
         decision.changes |= change::DESTINATION;
     }
 }

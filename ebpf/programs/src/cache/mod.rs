@@ -11,6 +11,7 @@
 //!
 //! | module | does |
 //! |---|---|
+//! | `read` | reads a packet's key and headers |
 //! | `find` | finds a packet's entry, or begins a draft |
 //! | `keep` | makes an entry of the draft, where the slow path asks for that |
 //! | `follow` | does what an entry says |
@@ -18,21 +19,77 @@
 mod find;
 mod follow;
 mod keep;
+mod read;
 
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::PerCpuArray;
-use overlay_abi::cache::CacheEntry;
+use aya_ebpf::bindings::__sk_buff;
+use aya_ebpf::programs::TcContext;
+use overlay_abi::Address;
 
-pub use self::find::{has_received, has_sent};
-pub use self::follow::{deliver, send};
 pub use self::keep::{keep_for_endpoint, keep_for_outside, keep_for_peer};
+use crate::packet::context::{self, PacketContext};
+use crate::packet::global;
+use crate::packet::skb::{Outcome, Verdict};
+use crate::tunnel::decap;
 
-/// The agent sets the size.
-#[map]
-static CACHE: PerCpuArray<CacheEntry> = PerCpuArray::with_max_entries(1, 0);
+/// Handles a packet that an endpoint sends. It passes if it needs the slow path, as in the next two functions.
+#[inline(always)]
+pub fn send(ctx: &TcContext) -> Outcome {
+    if find_in_cache(ctx.skb.skb) { follow::send(ctx) } else { Ok(Verdict::Pass) }
+}
+
+/// Handles a packet on a device that leads to peers.
+#[inline(always)]
+pub fn receive(ctx: &TcContext) -> Outcome {
+    global::outcome_from_number(receive_from_cache(ctx.skb.skb))
+}
+
+/// Handles a frame without outer headers, which `peer` has sent in the network `vni`.
+#[inline(always)]
+pub fn receive_restored(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) -> Outcome {
+    global::outcome_from_number(deliver_from_cache(ctx.skb.skb, packet, vni, peer))
+}
+
+/// See [`global`], also for the next two.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn find_in_cache(skb: *mut __sk_buff) -> bool {
+    let (ctx, Some(packet)) = (&TcContext::new(skb), context::get()) else { return false };
+    read::frame(ctx, packet, 0, &Address::NONE).and_then(|()| find::decision(ctx, packet, 0)).is_some()
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn receive_from_cache(skb: *mut __sk_buff) -> u32 {
+    let ctx = &TcContext::new(skb);
+    let served = || {
+        let (packet, offset) = read::vxlan(ctx)?;
+        let decision = find::decision(ctx, packet, offset)?;
+        let removed = decap::remove_outer_headers(ctx, offset, packet.ip());
+        Some(removed.and_then(|()| follow::deliver(ctx, packet, decision, true)))
+    };
+    or_pass(served())
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn deliver_from_cache(
+    skb: *mut __sk_buff,
+    packet: *mut PacketContext,
+    vni: u32,
+    peer: *const Address,
+) -> u32 {
+    let ctx = &TcContext::new(skb);
+    let served = || {
+        // SAFETY: `receive_restored` passes references. The verifier demands the checks for null.
+        let (packet, peer) = unsafe { (packet.as_mut()?, peer.as_ref()?) };
+        read::frame(ctx, packet, vni, peer)?;
+        let decision = find::decision(ctx, packet, 0)?;
+        Some(follow::deliver(ctx, packet, decision, false))
+    };
+    or_pass(served())
+}
 
 #[inline(always)]
-fn entry(index: u32) -> Option<&'static mut CacheEntry> {
-    // SAFETY: no other program runs on this CPU until this one ends.
-    CACHE.get_ptr_mut(index).map(|entry| unsafe { &mut *entry })
+fn or_pass(served: Option<Outcome>) -> u32 {
+    global::outcome_to_number(served.unwrap_or(Ok(Verdict::Pass)))
 }

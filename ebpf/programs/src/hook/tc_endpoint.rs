@@ -20,13 +20,11 @@ use crate::{cache, maps, multicast, policy};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
+    let ifindex = skb::metadata(ctx).ifindex;
+    let endpoint = maps::endpoint(ifindex).ok_or(DropReason::UnknownSource)?;
     let packet = context::get().ok_or(DropReason::NoNode)?;
     packet.set_arrival();
     packet.headers.read(ctx, 0)?;
-    if cache::has_sent(ctx, packet) {
-        return cache::send(ctx, packet);
-    }
-    let endpoint = maps::endpoint(skb::metadata(ctx).ifindex).ok_or(DropReason::UnknownSource)?;
     if packet.headers.ethernet.source != endpoint.mac {
         return Err(DropReason::SpoofedMac);
     }

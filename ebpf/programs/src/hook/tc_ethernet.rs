@@ -8,7 +8,7 @@ use overlay_packet::ethernet;
 
 use super::tc_overlay;
 use crate::cache;
-use crate::packet::context;
+use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::state::route;
 use crate::tunnel::{decap, translate, wireguard};
@@ -35,17 +35,23 @@ pub fn add_header(ctx: &TcContext) -> bool {
 }
 
 /// Handles a translated packet, after [`add_header`].
-#[inline(never)]
+#[inline(always)]
 pub fn run_translated(ctx: &TcContext) -> Outcome {
     let (packet, mut peer) = (context::get().ok_or(DropReason::NoNode)?, Address::NONE);
     translate::restore(ctx, packet, &mut peer)?;
+    let vni = packet.vni;
+    match cache::receive_restored(ctx, packet, vni, &peer)? {
+        Verdict::Pass => deliver(ctx, packet, &peer),
+        served => Ok(served),
+    }
+}
+
+/// Not inlined, so that the cache has the stack to itself.
+#[inline(never)]
+fn deliver(ctx: &TcContext, packet: &mut PacketContext, peer: &Address) -> Outcome {
     packet.set_arrival();
     let vni = packet.vni;
-    let read = packet.read(ctx, 0);
-    if read.is_ok() && cache::has_received(ctx, packet, 0, vni, &peer) {
-        return cache::deliver(ctx, packet);
-    }
-    let inner = decap::check_read(ctx, packet, read, 0, vni, &peer)?;
+    let inner = decap::check(ctx, packet, 0, vni, peer)?;
     translate::avoid_slow_segments(ctx, packet)?;
-    tc_overlay::deliver(ctx, packet, &inner, vni, &peer)
+    tc_overlay::deliver(ctx, packet, &inner, vni, peer)
 }

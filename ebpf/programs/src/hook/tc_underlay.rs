@@ -7,7 +7,7 @@
 //! endpoint forwards to might. That device also handles ARP, the packets of exits, a client's fragment that would overtake the earlier
 //! ones, and all packets if the host has IPsec policies for VXLAN.
 
-use aya_ebpf::bindings::{__sk_buff, BPF_F_ADJ_ROOM_FIXED_GSO};
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::bpf_skb_ecn_set_ce;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::services::node_flag;
@@ -21,7 +21,7 @@ use crate::packet::skb::{self, Outcome, Verdict};
 use crate::service::{backend, exit, vip};
 use crate::tunnel::decap::{self, Kind};
 use crate::tunnel::{echo, wireguard};
-use crate::{cache, maps, service};
+use crate::{maps, service};
 
 #[inline(always)]
 pub fn run(ctx: &TcContext) -> Outcome {
@@ -77,13 +77,7 @@ extern "C" fn receive_vxlan(skb: *mut __sk_buff, packet: *mut PacketContext, vni
 #[inline(always)]
 fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome {
     let (peer, ecn, offset) = (packet.ip().source(), packet.ip().ecn(), inner_offset(packet.ip()));
-    packet.set_arrival();
-    let read = packet.read(ctx, offset);
-    if read.is_ok() && ecn != ip::ecn::CE && cache::has_received(ctx, packet, offset, vni, &peer) {
-        remove_outer_headers(ctx, offset, packet.ip())?;
-        return cache::deliver(ctx, packet);
-    }
-    let inner = decap::check_read(ctx, packet, read, offset, vni, &peer);
+    let inner = decap::check(ctx, packet, offset, vni, &peer);
     // tc_overlay counts what is wrong with a merged packet: there, it is one drop for each packet on the wire.
     if skb::is_gso(ctx) && !matches!(&inner, Ok(inner) if inner.is_merged_for_endpoint)
         || matches!(inner, Err(DropReason::NotIp)) && decap::may_be_shared_arp(packet, vni)
@@ -100,7 +94,8 @@ fn decapsulate(ctx: &TcContext, packet: &mut PacketContext, vni: u32) -> Outcome
         return Err(DropReason::CongestionUnmarked);
     }
     let is_congested = ecn == ip::ecn::CE && inner.ecn != ip::ecn::CE;
-    remove_outer_headers(ctx, offset, packet.ip())?;
+    decap::remove_outer_headers(ctx, offset, packet.ip())?;
+    packet.set_arrival();
     match inner.kind {
         Kind::EndpointToEndpoint => drop(vip::reverse(ctx, packet, vni)?),
         Kind::ClientToBackend => backend::receive_from_peer(ctx, packet, vni, inner.slot, &peer)?,
@@ -156,12 +151,4 @@ fn udp_or_vxlan(ctx: &TcContext, headers: &Headers, which: usize) -> Result<[u8;
         Some([_, _, _, _, _, _, _, _, vxlan @ .., _, _, _, _]) => Ok(*vxlan),
         None => skb::load(ctx, ethernet::LEN + headers.ip.length() + which * vxlan::UDP_LEN),
     }
-}
-
-/// Removes the outer headers, except for the Ethernet header.
-#[inline(always)]
-fn remove_outer_headers(ctx: &TcContext, by: usize, inner: &ip::Header) -> Result<(), DropReason> {
-    let added = skb::set_family(ctx, inner.is_v4())?;
-    let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
-    skb::adjust_room(ctx, -(by as i32 + added), flags, DropReason::DecapFailed)
 }

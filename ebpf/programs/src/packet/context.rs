@@ -5,6 +5,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::cache::CacheKey;
+use overlay_abi::cache::map::CACHE_SIZE;
 use overlay_abi::services::{Flow, FlowKey};
 use overlay_abi::{Address, DropReason};
 use overlay_packet::ip;
@@ -55,19 +56,31 @@ pub struct PacketContext {
     pub vni: u32,
     /// The parameters of a route lookup, in the [`spare`] context. A program may use only 64 maps, so they have none of their own.
     pub route: bpf_fib_lookup,
+    /// Who has each element of this CPU's cache. This outlasts the packet, and has no map of its own for the same reason.
+    pub cache_tags: [Tags; CACHE_SIZE as usize],
 }
 
 /// The packet as it has arrived, and its place in the cache.
 pub struct Draft {
     pub key: CacheKey,
+    pub header: ip::Header,
     /// The generation before any table was read.
     pub generation: u64,
-    pub hash: u32,
     pub index: u32,
+    pub tag: u16,
     /// The slot of the backend whose counters have counted the packet, or 0.
     pub backend: u16,
     /// Whether the decision on the packet may become an entry. The program's last step clears it.
     pub is_open: bool,
+}
+
+/// Parts of the hashes of two keys. They spare other connections the reading of the entry.
+pub struct Tags {
+    pub owner: u16,
+    /// The latest other key that has wanted the element.
+    pub rival: u8,
+    /// The rival's packets since the last one of any other key.
+    pub packets: u8,
 }
 
 /// One end of a packet.

@@ -73,6 +73,19 @@ impl Headers {
         unsafe { *core::ptr::from_mut(self).byte_add(LINK).cast() = [first, second] };
     }
 
+    /// For a caller that fills in the headers in place of [`Self::read`]. `length` is that of the IP packet.
+    #[inline(always)]
+    pub const fn set_read(&mut self, length: usize) {
+        (self.has_transport, self.port_changed) = ((length >= ip::V6_LEN) as u16, 0);
+    }
+
+    /// The memory of the IP header, for the same caller.
+    #[inline(always)]
+    pub const fn ip_words(&mut self) -> &mut [u64; ip::V6_LEN / 8] {
+        // SAFETY: the header has this size and alignment, and any bytes are a valid value.
+        unsafe { &mut *core::ptr::from_mut(&mut self.ip).cast() }
+    }
+
     /// The first bytes behind an IPv4 header without options, if they were read: those of most packets' transport header.
     #[inline(always)]
     pub fn v4_payload_start(&self) -> Option<&[u8; ip::V6_LEN - ip::V4_LEN]> {

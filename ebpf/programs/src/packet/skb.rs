@@ -145,6 +145,13 @@ pub fn load_into(ctx: &TcContext, offset: usize, bytes: &mut [u8]) -> Result<(),
     if result == 0 { Ok(()) } else { Err(DropReason::Truncated) }
 }
 
+/// Lets the program read the frame's first bytes in place, or as many as it has. Some drivers leave inner headers in pages.
+#[inline(always)]
+pub fn pull(ctx: &TcContext, length: usize) {
+    // Without memory for that, the bytes stay where they are.
+    let _ = ctx.pull_data(ctx.len().min(length as u32));
+}
+
 /// Reads the IP header at `offset`. The packet may be shorter than the header says. False if there is no header of that
 /// address family.
 #[inline(always)]

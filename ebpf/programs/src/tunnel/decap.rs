@@ -4,6 +4,7 @@
 //! Both hooks that receive such packets share them: `tc_underlay`, which removes the outer headers itself, and `tc_overlay`
 //! behind the VXLAN device.
 
+use aya_ebpf::bindings::BPF_F_ADJ_ROOM_FIXED_GSO;
 use aya_ebpf::programs::TcContext;
 use overlay_abi::{Address, DropReason, Mac, endpoint_flag, gateway_mac, ingress_mac};
 use overlay_packet::{arp, ethernet, ip};
@@ -52,21 +53,15 @@ pub fn check(
     vni: u32,
     peer: &Address,
 ) -> Result<Inner, DropReason> {
-    let read = packet.read(ctx, offset);
-    check_read(ctx, packet, read, offset, vni, peer)
+    check_inner(ctx, packet, offset, vni, peer).map_err(|reason| explain(vni, peer, reason))
 }
 
-/// The same for a caller that has read the frame, with the result `read`.
+/// Removes the outer headers, except for the Ethernet header.
 #[inline(always)]
-pub fn check_read(
-    ctx: &TcContext,
-    packet: &PacketContext,
-    read: Result<(), DropReason>,
-    offset: usize,
-    vni: u32,
-    peer: &Address,
-) -> Result<Inner, DropReason> {
-    read.and_then(|()| check_inner(ctx, packet, offset, vni, peer)).map_err(|reason| explain(vni, peer, reason))
+pub fn remove_outer_headers(ctx: &TcContext, by: usize, inner: &ip::Header) -> Result<(), DropReason> {
+    let added = skb::set_family(ctx, inner.is_v4())?;
+    let flags = u64::from(BPF_F_ADJ_ROOM_FIXED_GSO);
+    skb::adjust_room(ctx, -(by as i32 + added), flags, DropReason::DecapFailed)
 }
 
 #[inline(never)]
@@ -83,11 +78,12 @@ fn explain(vni: u32, peer: &Address, reason: DropReason) -> DropReason {
 #[inline(always)]
 fn check_inner(
     ctx: &TcContext,
-    packet: &PacketContext,
+    packet: &mut PacketContext,
     offset: usize,
     vni: u32,
     peer: &Address,
 ) -> Result<Inner, DropReason> {
+    packet.read(ctx, offset)?;
     let (ethernet, header) = (&packet.headers.ethernet, packet.ip());
     let gateway = gateway_mac(vni);
     let kind = if ethernet.destination == gateway {

@@ -247,7 +247,7 @@ fn set_tunnel_key(ctx: &TcContext, vni: u32, peer: &Address, flags: u64) -> Resu
 
 /// Whether the packet fits `mtu` bytes, or, if the kernel has yet to cut it, each of its segments.
 #[inline(always)]
-fn fits(ctx: &TcContext, header: &ip::Header, mtu: u32) -> bool {
+pub fn fits(ctx: &TcContext, header: &ip::Header, mtu: u32) -> bool {
     let segment = skb::metadata(ctx).gso_size;
     if segment == 0 {
         return ctx.len() - ethernet::LEN as u32 <= mtu;
