@@ -34,7 +34,7 @@ fn history(size: usize) -> impl Strategy<Value = History> {
 
 #[test]
 fn a_healed_cluster_ends_with_exactly_the_containers_of_the_file() {
-    let count = std::env::var("SPARE_HISTORIES").map_or(200, |count| count.parse().unwrap());
+    let count = std::env::var("SPARE_HISTORIES").map_or(100, |count| count.parse().unwrap());
     let mut runner =
         TestRunner::new(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() });
     let (mut starts, mut shortages) = (0, [0, 0]);
@@ -87,7 +87,8 @@ fn nothing_starts_unless_a_home_is_lost_to_most() {
     ] {
         let mut cluster = Cluster::new(&[1], 1, 1);
         cluster.run(faults, 60);
-        cluster.run(&[], 30);
+        // A node whose drain ended now would rightly stand in until the container of the home serves.
+        cluster.run(&Vec::from_iter(faults.iter().copied().filter(|it| matches!(it, Fault::Drain(_)))), 30);
         assert_eq!(cluster.starts, 0, "{faults:?}");
     }
 }

@@ -51,12 +51,9 @@ fn spares_follow_each_release_and_their_number_replaces_nothing() {
     let mut stage = web("0");
     assert_eq!(stage.up_with_spares(), "");
     stage.set("web", "labels", json!({"overlay.spares": " 1"}));
-    assert_eq!(
-        stage.with_plan(|_, plan| (plan.has_changes(), plan.services[0].has_changes())),
-        Ok((true, false))
-    );
+    assert_eq!(stage.with_plan(|_, plan| plan.services[0].has_changes()), Ok(false));
     assert_eq!(stage.up_with_spares(), "+2");
-    assert_eq!(stage.with_plan(|_, plan| plan.has_changes()), Ok(false));
+    assert_eq!(stage.with_plan(|_, plan| plan.services[0].spares[&1].has_changes()), Ok(false));
     assert_eq!(stage.homes(2), [node(1).id]);
 
     stage.set("web", "environment", json!({"RELEASE": "2"}));

@@ -140,6 +140,7 @@ fn spares_follow_the_commands_of_compose() {
 
         stage.sh("overlayctl node update n1 --availability active")?;
         await_spare(&stage.hosts[1], "exited")?;
+        set_release(stage, "one")?;
         stage.expect("compose move web n2", &["creating the spare shop-web-spare-n1"])?;
         ensure!(rows(stage)? == ["n2 false running true", "n1 true created null"], "{:?}", rows(stage));
 
