@@ -54,9 +54,11 @@ fn containers_answer_and_connect_through_the_cluster_network() {
         eventually("the standby knows the container", TIMEOUT, || {
             n2.run("journalctl -u overlayd | grep 'a standby for DNS has the names'")
         })?;
-        n2.run("systemctl stop overlayd; docker network connect --gw-priority 1 a_bridge web9001")?;
+        // Docker gives the default route to the first network that has both address families.
+        n2.run("docker network create --ipv6 --subnet 172.31.0.0/16 --subnet fd31::/64 both")?;
+        n2.run("systemctl stop overlayd; docker network connect both web9001")?;
         eventually("replies keep their way without the agent", TIMEOUT, || {
-            n2.run("docker exec web9001 ip route get 198.51.100.1 | grep 'via 172.30.0.1'")?;
+            n2.run("docker exec web9001 ip route get 198.51.100.1 | grep 'via 172.31.0.1'")?;
             external.client().run(|| {
                 Ok(TcpStream::connect_timeout(&format!("{}:9001", n1.address()).parse()?, TIMEOUT / 5)?)
             })

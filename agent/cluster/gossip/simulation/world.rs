@@ -210,7 +210,7 @@ impl World {
         let outputs = running.node.handle(input, self.now - running.started);
         let boot = running.boot;
         let next = running.node.next_wake().map(|at| running.started + at);
-        if let Some(next) = next.filter(|next| running.wake.is_none_or(|wake| *next < wake)) {
+        if let Some(next) = next.filter(|next| running.wake != Some(*next)) {
             running.wake = Some(next);
             self.schedule(next, Event::Wake(index, boot));
         }

@@ -73,7 +73,7 @@ impl PeerCheck {
         if sent_at > sent.latest {
             return;
         }
-        self.pulse.replied(sent_at, (!self.reads_with_next_request()).then_some(now));
+        self.pulse.replied(sent_at, now);
         if size != SMALL_ECHO {
             self.mtu.replied(sent_at, size);
         }
@@ -113,19 +113,7 @@ impl PeerCheck {
     /// When to read replies or to send a request.
     pub(super) fn next(&self, now: Duration) -> Duration {
         let request = self.next_request(now);
-        if self.awaits_reply(now) && !self.reads_with_next_request() {
-            request.min(now + TICK)
-        } else {
-            request
-        }
-    }
-
-    /// Whether the reply to the latest request can wait until the next one is due. So the agent wakes only once for each small
-    /// request to a watched peer that answers. The rounds measure the round trip.
-    fn reads_with_next_request(&self) -> bool {
-        let is_small =
-            self.sent.is_some_and(|sent| sent.latest != sent.latest_round) && self.mtu.is_settled();
-        self.peer.is_watched && is_small && self.pulse.misses_only_one()
+        if self.awaits_reply(now) { request.min(now + TICK) } else { request }
     }
 
     /// Whether one of the latest direct requests got a reply, or nothing if there have been too few of them.
@@ -140,9 +128,7 @@ impl PeerCheck {
     fn next_request(&self, now: Duration) -> Duration {
         let Some(Sent { latest, .. }) = self.sent else { return now };
         let between_rounds = match self.pulse.liveness(now) {
-            Liveness::Answers if self.urgent > 0 || self.pulse.is_in_doubt(now) => {
-                self.pulse.next_repetition(latest)
-            }
+            Liveness::Answers if self.urgent > 0 || self.pulse.is_in_doubt(now) => latest + TICK,
             Liveness::Answers if self.peer.is_watched => after(latest, SHORT_INTERVAL),
             Liveness::Silent => after(latest, SHORT_INTERVAL),
             Liveness::Lost if self.urgent > 0 => after(latest, SHORT_INTERVAL),

@@ -51,14 +51,12 @@ impl Pulse {
         }
     }
 
-    /// Records the reply to the request from the time `sent_at`. `read_at` is the time of the reading, if replies were read at each
-    /// [`TICK`] before.
-    pub(super) fn replied(&mut self, sent_at: Duration, read_at: Option<Duration>) {
+    /// Records the reply to the request from the time `sent_at`, which was read at the time `now`.
+    pub(super) fn replied(&mut self, sent_at: Duration, now: Duration) {
         if self.unanswered_since().is_none_or(|first| sent_at < first) {
             return;
         }
         self.open.retain(|request| *request > sent_at);
-        let Some(now) = read_at else { return };
         // A reply that was read late must not delay the next verdict.
         let most = self.round_trip.map_or(MAX_ROUND_TRIP, |before| (before * 2 + TICK).min(MAX_ROUND_TRIP));
         self.round_trip = Some(now.saturating_sub(sent_at + TICK).min(most));
@@ -67,19 +65,6 @@ impl Pulse {
     /// The time of the first request without a reply.
     pub(super) fn unanswered_since(&self) -> Option<Duration> {
         self.open.front().copied()
-    }
-
-    /// Whether the peer has answered all requests but one.
-    pub(super) fn misses_only_one(&self) -> bool {
-        self.open.len() == 1 && self.round_trip.is_some()
-    }
-
-    /// When to repeat the request from the time `latest`. If the doubt has come late, the repetitions catch up, so that the verdict
-    /// comes at the same time.
-    pub(super) fn next_repetition(&self, latest: Duration) -> Duration {
-        let Some(first) = self.open.front() else { return latest + TICK };
-        let planned = *first + self.round_trip.unwrap_or_default() + TICK * self.open.len() as u32;
-        planned.clamp(latest + TICK / 2, latest + TICK)
     }
 
     /// Whether a reply should have come by now.

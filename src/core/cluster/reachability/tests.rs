@@ -94,29 +94,6 @@ fn a_peer_that_stops_replying_is_unreached_since_the_first_unanswered_request() 
 }
 
 #[test]
-fn a_watched_peer_costs_one_wake_for_each_request_and_is_silent_as_soon_as_any_other() {
-    let mut all = Reachability::default();
-    let watched = peer("192.0.2.2").into_iter().map(|(node, peer)| (node, Peer { is_watched: true, ..peer }));
-    all.set_peers(&watched.collect());
-    // As the agent does, this reads a reply only when it wakes again.
-    let (mut now, mut wakes, mut latest) = (ms(0), 0, None);
-    while now < ms(60_000) {
-        all.replied(node(2), [latest, None], now);
-        if let Some(requests) = all.due(now).pop() {
-            latest = requests.sizes.last().map(|size| Reply { sent_at: now, size: *size });
-        }
-        (now, wakes) = (all.next(now).unwrap(), wakes + 1);
-    }
-    assert!((300..320).contains(&wakes), "five requests a second, and a round in five seconds: {wakes}");
-
-    all.replied(node(2), [latest, None], now);
-    assert_eq!(ask(&mut all, now, now + ms(520), false), 13);
-    assert_eq!(all.reached(now + ms(520)).liveness[&node(2)], Liveness::Answers);
-    assert_eq!(ask(&mut all, now + ms(520), now + ms(540), false), 1);
-    assert_eq!(all.reached(now + ms(540)).liveness[&node(2)], Liveness::Silent);
-}
-
-#[test]
 fn a_peer_that_another_node_misses_is_asked_at_once() {
     let mut all = with_peer();
     ask(&mut all, ms(0), ms(1000), true);
