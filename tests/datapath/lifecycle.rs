@@ -235,7 +235,8 @@ fn written_entries_can_be_read_and_removed() {
 fn programs_stay_far_below_the_verifiers_limit() {
     let bpffs = Bpffs::new();
     let data_path = bpffs.data_path().load().unwrap();
-    for program in PROGRAMS.into_iter().chain([Program::TcClient, Program::TcEthernet, Program::XdpUnderlay]) {
+    for program in PROGRAMS.into_iter().chain([Program::TcClient, Program::TcEthernet, Program::XdpUnderlay])
+    {
         let count = data_path.info(program).unwrap().verified_instruction_count().unwrap();
         println!("{}: {count} instructions verified", bpf::program_name(program));
         assert!(count < 150_000, "{program:?}: {count} instructions; the verifier's limit is a million");

@@ -48,7 +48,9 @@ impl Client {
                 .map_err(|error| failed(Failure::Program(error)))?;
             return match greeting.split_once(' ').map(|(errno, socket)| (errno.parse(), socket)) {
                 Some((Ok(0), _)) => Ok(stream),
-                Some((Ok(errno), socket)) => Err(self.socket_error(socket.into(), system::error_from_linux(errno))),
+                Some((Ok(errno), socket)) => {
+                    Err(self.socket_error(socket.into(), system::error_from_linux(errno)))
+                }
                 _ => Err(failed(Failure::NoRelay(format!("it has answered {greeting:?}")))),
             };
         }

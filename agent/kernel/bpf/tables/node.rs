@@ -42,7 +42,9 @@ impl Set<Lookups> for DataPath {
     type Error = Error;
 
     fn set(&mut self, lookups: Lookups) -> Result<()> {
-        change_node(&mut self.ebpf.change(), |node| node.flags = node.flags & node_flag::TUNNEL | lookups.encode())
+        change_node(&mut self.ebpf.change(), |node| {
+            node.flags = node.flags & node_flag::TUNNEL | lookups.encode()
+        })
     }
 }
 

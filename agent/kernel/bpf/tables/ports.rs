@@ -86,7 +86,9 @@ impl Store<Clients> for DataPath {
     }
 
     fn put(&mut self, key: (ServiceSlot, IpNet), (): ()) -> Result<()> {
-        clients(&mut self.ebpf.change())?.insert(&key.encode(), 1, 0).context("writing to the BPF map CLIENTS")
+        clients(&mut self.ebpf.change())?
+            .insert(&key.encode(), 1, 0)
+            .context("writing to the BPF map CLIENTS")
     }
 
     fn delete(&mut self, key: (ServiceSlot, IpNet)) -> Result<()> {

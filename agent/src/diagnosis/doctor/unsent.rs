@@ -44,7 +44,9 @@ async fn look_inside(
     let look = || Ok(Unsent { stuck: ports::stuck_connections(), lacks_ports: ports::are_exhausted() });
     let unsent = netns::run_in(netns, look).await.ok()?;
     let trace = match unsent.trace(endpoint) {
-        Some(query) => trace::run(events, state, &query, trace::Ingress::ByAddress).await.ok().map(|it| it.trace),
+        Some(query) => {
+            trace::run(events, state, &query, trace::Ingress::ByAddress).await.ok().map(|it| it.trace)
+        }
         None => None,
     };
     unsent.symptom(endpoint, trace.as_ref())

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use overlay_api::model::{
-    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Endpoint, EndpointId, MacAddr, Name, NetnsRef, Network, NetworkId, Publish,
-    by_family,
+    Attachment, CONNECTION_LABEL, CONTAINER_LABEL, Endpoint, EndpointId, MacAddr, Name, NetnsRef, Network,
+    NetworkId, Publish, by_family,
 };
 use overlay_api::{ContainerAdmit, ContainerOffer, ContainerSpec, EndpointAttach};
 

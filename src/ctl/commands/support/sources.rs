@@ -14,8 +14,8 @@ use overlay_core::config::SizeLimit;
 use overlay_core::diagnosis::redact;
 
 use crate::subprocess::{TIMEOUT, run};
-use crate::{VERSION, files};
 use crate::system;
+use crate::{VERSION, files};
 
 /// The files with the JSON of a command of `overlayctl`. Each is a process, which can be ended if the agent hangs.
 const OVERLAYCTL: &[(&str, &str)] = &[

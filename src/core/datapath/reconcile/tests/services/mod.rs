@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use overlay_api::model::{
-    Announcement, Attachment, Availability, EndpointId, FloatingAddress, MacAddr, Name, Network, Protocol, Publish, PublishMode, Seconds, Service,
-    ServiceId, ServiceOptions, Vip,
+    Announcement, Attachment, Availability, EndpointId, FloatingAddress, MacAddr, Name, Network, Protocol,
+    Publish, PublishMode, Seconds, Service, ServiceId, ServiceOptions, Vip,
 };
 
 use super::underlay;
