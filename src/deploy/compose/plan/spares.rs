@@ -123,7 +123,7 @@ impl<'a> Planner<'a> {
         });
         let others = |host: &SurveyedHost| Assignment::all(&host.node.labels).count();
         hosts.sort_by_key(|index| {
-            (all[*index].spares_of(&service.name).next().is_none(), others(&all[*index]))
+            (!all[*index].footprint.spares.contains(&service.name), others(&all[*index]))
         });
         hosts.into_iter()
     }

@@ -72,7 +72,7 @@ fn spares_follow_each_release_and_their_number_replaces_nothing() {
     stage.set("web", "labels", Value::Null);
     assert_eq!(stage.with_plan(|_, plan| plan.services[0].has_changes()), Ok(false));
     assert_eq!(stage.up_with_spares(), "-2 -3");
-    assert!(stage.homes(2).is_empty() && stage.cluster.hosts[1].footprint.is_empty());
+    assert!(stage.homes(2).is_empty() && stage.homes(3).is_empty());
 }
 
 #[test]

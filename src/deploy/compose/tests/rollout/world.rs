@@ -186,7 +186,8 @@ impl World {
             [spare] => has_assignment(host) && spare.is_complete_spare() && spare.revision() == revision,
             ref spares => spares.is_empty() && !has_assignment(host),
         };
-        hosts.iter().all(is_right) && hosts.iter().filter(|it| has_assignment(it)).count() == 1
+        hosts.iter().all(|it| is_right(it) && it.footprint.spares.contains(service) == has_assignment(it))
+            && hosts.iter().filter(|it| has_assignment(it)).count() == 1
     }
 
     fn mark(&mut self, changes: Vec<MarkChange>) {
