@@ -72,8 +72,13 @@ extern "C" fn keep_in_cache(
     decision.was_merged = skb::is_gso(&TcContext::new(skb)).into();
     write_headers(packet, decision);
     (entry.generation, entry.expires) = (draft.generation, (packet.transport.now / PERIOD + 1) * PERIOD);
-    let (index, tag) = (draft.index as usize, draft.tag);
-    context::get().and_then(|packet| packet.cache_tags.get_mut(index)).map(|tags| tags.owner = tag).is_some()
+    context::get().and_then(take_element).is_some()
+}
+
+/// The index is read only here. On Linux 6.1, the verifier forgets the bounds of one that has waited on the stack.
+#[inline(always)]
+fn take_element(PacketContext { draft, cache_tags, .. }: &mut PacketContext) -> Option<()> {
+    cache_tags.get_mut(draft.index as usize).map(|tags| tags.owner = draft.tag)
 }
 
 #[inline(always)]
