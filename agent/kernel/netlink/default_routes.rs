@@ -47,7 +47,9 @@ impl Netlink {
         for gateway in &spec.gateways {
             let sources = spec.addresses.iter().map(IpNet::addr);
             let routed = self.route_sources(sources, index, *gateway).await;
-            routed.with_context(|| format!("routing replies through {}", spec.ifname))?;
+            if !routed.with_context(|| format!("routing replies through {}", spec.ifname))? {
+                continue;
+            }
             let routed =
                 self.route_udp_ports(&spec.far_end.udp_ports, Publisher::Overlay, *gateway, index).await;
             routed.with_context(|| format!("routing UDP replies through {}", spec.ifname))?;
@@ -71,8 +73,8 @@ impl Netlink {
         Ok(())
     }
 
-    /// Routes packets from those of the `sources` through the gateway that are of its address family. Returns false if the
-    /// kernel cannot do that.
+    /// Routes packets from those of the `sources` through the gateway that are of its address family. Returns false as
+    /// [`Netlink::route_source`] does.
     async fn route_sources(
         &self,
         sources: impl IntoIterator<Item = IpAddr>,

@@ -9,8 +9,8 @@ use std::sync::LazyLock;
 
 use anyhow::{Context as _, Result};
 use libc::{BPF_ABS, BPF_B, BPF_H, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET};
+use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
-use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use overlay_api::model::NetnsRef;
 use socket2::{SockFilter, SockRef};
@@ -21,7 +21,13 @@ use super::exchange::{HEADER, attribute};
 use super::{Netlink, is_errno};
 use crate::netns;
 
-const GROUPS: i32 = libc::RTMGRP_LINK | libc::RTMGRP_IPV4_ROUTE | libc::RTMGRP_IPV6_ROUTE;
+const GROUPS: [u32; 5] = [
+    libc::RTNLGRP_LINK,
+    libc::RTNLGRP_IPV4_ROUTE,
+    libc::RTNLGRP_IPV6_ROUTE,
+    libc::RTNLGRP_IPV4_RULE,
+    libc::RTNLGRP_IPV6_RULE,
+];
 
 /// The offset of a message's type.
 const TYPE_AT: usize = 4;
@@ -44,7 +50,7 @@ pub enum InsideChange {
         /// The device's index there, or 0 if the route names none.
         index: u32,
     },
-    /// The namespace with this id has lost a default route.
+    /// The namespace with this id has lost a default route, or a rule such as a VPN's.
     LostRoute(i32),
     /// The kernel could not report all changes.
     Unknown,
@@ -74,6 +80,7 @@ impl InsideChange {
                 Some(Self::Device { netns, index: index.unwrap_or(0) })
             }
             (libc::RTM_DELROUTE, [_, _, _, _, libc::RT_TABLE_MAIN, ..]) => Some(Self::LostRoute(netns)),
+            (libc::RTM_DELRULE, _) => Some(Self::LostRoute(netns)),
             _ => None,
         }
     }
@@ -97,7 +104,8 @@ impl InsideWatch {
         socket.set_listen_all_namespaces(true)?;
         socket.set_non_blocking(true)?;
         SockRef::from(&socket).attach_filter(&filter())?;
-        socket.bind(&SocketAddr::new(0, GROUPS.cast_unsigned()))?;
+        socket.bind_auto()?;
+        GROUPS.into_iter().try_for_each(|group| socket.add_membership(group))?;
         // SAFETY: `Socket` owns the descriptor, and neither closes nor replaces it while it lives.
         Ok(Self(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?))
     }
@@ -128,14 +136,15 @@ fn receive(socket: &Socket) -> io::Result<Option<InsideChange>> {
     Ok(netns.and_then(|netns| InsideChange::parse(netns, &bytes[..length])))
 }
 
-/// Accepts the messages about links and default routes. A router has a million other routes.
-fn filter() -> [SockFilter; 8] {
+/// Accepts the messages about links, removed rules and default routes. A router has a million other routes.
+fn filter() -> [SockFilter; 9] {
     let step =
         |code: u32, skipped: [u8; 2], value| SockFilter::new(code as u16, skipped[0], skipped[1], value);
     // The filter reads numbers in network byte order, and netlink has them in the host's.
     let is_type = |kind: u16, skipped| step(BPF_JMP | BPF_JEQ, skipped, kind.to_be().into());
     [
         step(BPF_LD | BPF_H | BPF_ABS, [0, 0], TYPE_AT as u32),
+        is_type(libc::RTM_DELRULE, [5, 0]),
         is_type(libc::RTM_NEWLINK, [4, 0]),
         is_type(libc::RTM_NEWROUTE, [1, 0]),
         is_type(libc::RTM_DELROUTE, [0, 3]),

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use netlink_packet_route::route::RouteHeader;
-use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
+use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange};
 use netlink_packet_route::{AddressFamily, IpProtocol};
 use overlay_api::model::PortRange;
 
@@ -21,7 +21,9 @@ use super::{Netlink, is_errno, to_io_error};
 const FIRST_TABLE: u32 = 0x6f76_0000;
 pub(super) const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 
-/// The priorities of the rules, before the rule for the main table, 32766 (ip-rule(8)).
+/// The priority of the rule for the main table (ip-rule(8)).
+const MAIN_PRIORITY: u32 = 32_766;
+/// The priorities of our rules.
 const SOURCE_SPECIFIC: u32 = 28_534;
 const SOURCE_DEFAULT: u32 = SOURCE_SPECIFIC + 1;
 const UDP_SPECIFIC: u32 = SOURCE_SPECIFIC + 2;
@@ -57,11 +59,15 @@ impl Netlink {
         rules.iter().any(|rule| attributes.iter().all(|attribute| rule.attributes.contains(attribute)))
     }
 
-    /// Routes packets from `source` by the table of an interface. Returns false if the kernel cannot do that.
+    /// Routes packets from `source` by the table of an interface. Returns false if the kernel cannot do that, or if the packets would
+    /// leave past a VPN.
     pub(super) async fn route_source(&self, source: IpAddr, index: u32) -> io::Result<bool> {
         let last = to_table(from_source(source, SOURCE_DEFAULT), table_of(index));
         if self.has_rule(family_of(source), &last.attributes) {
             return Ok(true);
+        }
+        if self.dump_rules(family_of(source)).unwrap_or_default().iter().any(takes_all_behind_ours) {
+            return Ok(false);
         }
         // Those of an earlier endpoint with the same address stay when their interface is removed.
         for priority in [SOURCE_SPECIFIC, SOURCE_DEFAULT] {
@@ -116,6 +122,24 @@ impl Netlink {
             _ => Ok(true),
         }
     }
+}
+
+/// Whether a rule of somebody else leads all packets to another table, and would come after ours. `wg-quick` names no priority, so in
+/// a namespace without rules, its rule is the last before the main table's. It spares only the VPN's own packets, by their mark.
+fn takes_all_behind_ours(RuleMessage { header, attributes, .. }: &RuleMessage) -> bool {
+    let is_behind = |attribute: &RuleAttribute| matches!(attribute, RuleAttribute::Priority(it) if it > PRIORITIES.end() && *it < MAIN_PRIORITY);
+    let selects = |attribute: &RuleAttribute| {
+        !matches!(
+            attribute,
+            RuleAttribute::Priority(_)
+                | RuleAttribute::Table(_)
+                | RuleAttribute::Protocol(_)
+                | RuleAttribute::SuppressPrefixLen(_)
+        )
+    };
+    attributes.iter().any(is_behind)
+        && !attributes.contains(&RuleAttribute::Table(MAIN_TABLE))
+        && (header.flags.contains(RuleFlags::Invert) || !attributes.iter().any(selects))
 }
 
 fn from_source(source: IpAddr, priority: u32) -> RuleMessage {

@@ -4,7 +4,7 @@
 //! (`fib_has_custom_rules`, include/net/ip_fib.h). It never goes back, so removing rules would win nothing, and they stay.
 //!
 //! A second Ethernet interface calls for the rules, because it comes before its default route does. A VPN calls for them only if it
-//! takes the default route of the main table. The rules of `wg-quick` would come after ours, and packets would leave past the VPN.
+//! takes the default route of the main table. While the rule of `wg-quick` takes all packets, ours wait: they would come before it.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;

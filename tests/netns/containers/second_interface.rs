@@ -100,8 +100,21 @@ fn rules_come_with_the_second_interface_whoever_adds_it_and_also_while_the_agent
         bridged.netns.ip("link delete bridged")?;
         bridged.works()?;
 
+        // A VPN that came first keeps all packets, until it ends.
+        double.netns.ip_batch(
+            "tuntap add wg0 mode tun\nlink set wg0 up\nroute add default dev wg0 table 51820\n\
+             rule add not fwmark 51820 table 51820\nrule add table main suppress_prefixlength 0\n",
+        )?;
         node.attach(&double.netns, "green", "double", &["--ifname", "eth1"])?;
+        eventually("both interfaces have rules for IPv6, which the VPN does not carry", TIMEOUT, || {
+            let rules = double.netns.ip("-6 rule")?;
+            ensure!(rules.contains("from fd77:") && rules.contains("from fd78:"), "{rules}");
+            Ok(())
+        })?;
+        let rules = double.netns.ip("-4 rule")?;
+        ensure!(rules.lines().all(|rule| rule.contains("from all ")), "they lead past the VPN: {rules}");
         double.netns.ip_batch("route add default via 10.78.0.1\nroute add default via fd78::1\n")?;
+        double.netns.ip("rule delete table 51820")?;
         double.works()?;
         node.ctl(&["endpoint", "detach", "green/double"])?;
         double.works()?;
