@@ -43,7 +43,7 @@ impl Set<Lookups> for DataPath {
 
     fn set(&mut self, lookups: Lookups) -> Result<()> {
         change_node(&mut self.ebpf.change(), |node| {
-            node.flags = node.flags & node_flag::TUNNEL | lookups.encode()
+            node.flags = node.flags & node_flag::TUNNEL | lookups.encode();
         })
     }
 }
