@@ -1,4 +1,4 @@
-//! The connections that the host translates for endpoints and guests, from the kernel's connection tracking
+//! The connections that the host translates for endpoints and egress clients, from the kernel's connection tracking
 //! (linux/netfilter/nfnetlink_conntrack.h).
 
 use std::cell::RefCell;
@@ -30,7 +30,7 @@ const IP_DST: [u16; 2] = [2, 4];
 const PROTO_NUM: u16 = 1;
 const PROTO_SRC_PORT: u16 = 2;
 
-/// A connection that an endpoint or a guest has opened.
+/// A connection that an endpoint or an egress client has opened.
 struct Translated {
     /// The address that its partner sees.
     source: IpAddr,

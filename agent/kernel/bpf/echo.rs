@@ -146,7 +146,7 @@ impl EchoClient {
         results.into_iter().collect()
     }
 
-    /// Tells a peer's data path that this node holds an exit.
+    /// Tells a peer's data path that this node holds an egress IP.
     ///
     /// # Errors
     /// The kernel refuses the packet.
@@ -158,7 +158,7 @@ impl EchoClient {
         peer: IpAddr,
         notice: Notice,
     ) -> Result<()> {
-        let frame = Takeover { exit: notice.exit.0.get(), term: notice.term }.frame();
+        let frame = Takeover { egress_ip: notice.egress_ip.0.get(), term: notice.term }.frame();
         self.send_about_floating(underlay, data_port, mark, peer, &frame)
     }
 

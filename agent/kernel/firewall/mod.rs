@@ -90,7 +90,7 @@ pub struct Firewall {
     thread: Option<(mpsc::Sender<Request>, watch::Receiver<Report>)>,
     /// The latest request.
     request: Request,
-    /// The number of the first request since nothing was wanted for endpoints, or since the exits or the machines that are let in
+    /// The number of the first request since nothing was wanted for endpoints, or since the egress IPs or the machines that are let in
     /// have changed.
     first: u64,
     /// Whether the kernel had the table for source ports when this handle first looked.
@@ -116,8 +116,9 @@ impl Firewall {
         if self.request.wanted.egress == egress {
             return Ok(());
         }
-        let awaited =
-            |egress: Option<&Egress>| egress.map(|it| (it.access.routed.clone(), it.access.exits.clone()));
+        let awaited = |egress: Option<&Egress>| {
+            egress.map(|it| (it.access.routed.clone(), it.access.egress_ips.clone()))
+        };
         if awaited(self.egress()) != awaited(egress.as_ref()) {
             self.first = self.request.number + 1;
         }

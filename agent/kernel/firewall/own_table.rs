@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{Context as _, Result};
 use ipnet::IpNet;
-use overlay_abi::floating::exit_mac;
+use overlay_abi::floating::egress_mac;
 use overlay_abi::node_local;
 use overlay_core::containers::exposure::IFNAME_PREFIX;
 use overlay_core::datapath::reconcile::host_access::HostAccess;
@@ -24,9 +24,9 @@ pub(super) const INSIDE: [IpNet; 2] = [
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::from_octets(node_local::V6_PREFIX.0)), 96),
 ];
 
-/// Those of the guests of exits.
-const GUESTS: [&str; 2] = ["240.128.0.0/9", "fd6f:7665:726c:6179::80:0/105"];
-const _: () = assert!(node_local::FIRST_GUEST == 0x80_0000);
+/// The node-local addresses of egress clients.
+const EGRESS_CLIENTS: [&str; 2] = ["240.128.0.0/9", "fd6f:7665:726c:6179::80:0/105"];
+const _: () = assert!(node_local::FIRST_EGRESS_CLIENT == 0x80_0000);
 
 /// Whether the host forwards packets.
 const FORWARD4: &str = "/proc/sys/net/ipv4/ip_forward";
@@ -156,9 +156,9 @@ impl OwnTable {
     /// The count of connections leaves out those that are closed, which also take a place in the host's table for a while. So
     /// an endpoint may open only as many at once, and then as many as the kernel forgets.
     ///
-    /// Without an exit, the host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the first packet of a connection.
-    /// `leaving` drops the packets that it would not translate. `exposed` accepts ICMP errors from any router, if they are about a
-    /// connection that it has accepted.
+    /// Without an egress IP, the host's own packets pass no filter chain. The kernel calls a chain of type `nat` only for the
+    /// first packet of a connection. `leaving` drops the packets that it would not translate. `exposed` accepts ICMP errors from
+    /// any router, if they are about a connection that it has accepted.
     fn rules(&self, access: &HostAccess) -> String {
         let HostAccess { device, tcp_ports, udp_ports, .. } = access;
         let [inside4, inside6] = INSIDE.map(|net| net.to_string());
@@ -186,8 +186,9 @@ impl OwnTable {
         let too_many = refuse(CONNECTION_COUNT, "add", "connections", format!("ct count over {limit}"));
         let too_fast =
             refuse(RATE, "update", "opened", format!("limit rate over {rate}/second burst {burst} packets"));
-        let [guests4, guests6] = GUESTS;
-        let (to_exits, from_exits, routed) = (to_exits(access), from_exits(access), routed(access));
+        let [clients4, clients6] = EGRESS_CLIENTS;
+        let (to_egress_ips, from_egress_ips, routed) =
+            (to_egress_ips(access), from_egress_ips(access), routed(access));
         let bridged = self.bridged();
         format!(
             "table inet {TABLE}
@@ -238,17 +239,17 @@ impl OwnTable {
                     meta nfproto ipv4 iifname @closed4 drop
                     meta nfproto ipv6 iifname @closed6 drop
                 }}
-                {to_exits}
+                {to_egress_ips}
                 chain from_guests {{
                     type nat hook input priority 0
-                    ip saddr {guests4} drop
-                    ip6 saddr {guests6} drop
+                    ip saddr {clients4} drop
+                    ip6 saddr {clients6} drop
                 }}
                 chain exits {{
                     type nat hook postrouting priority srcnat - 10
-                    {from_exits}
-                    ip saddr {guests4} drop
-                    ip6 saddr {guests6} drop
+                    {from_egress_ips}
+                    ip saddr {clients4} drop
+                    ip6 saddr {clients6} drop
                 }}
                 chain source_nat {{
                     type nat hook postrouting priority srcnat
@@ -270,16 +271,16 @@ impl OwnTable {
     }
 }
 
-/// The chains that let only replies come in to the addresses of exits. The data path has taken what is for published ports by then.
+/// The chains that let only replies come in to egress IPs. The data path has taken what is for published ports by then.
 /// It has not in `prerouting`: with `bridge-nf-call-iptables`, a packet passes that hook before it reaches a bridge's programs.
 ///
 /// The host delivers packets for such an IPv6 address, and forwards those for an IPv4 address to loopback, unless it translates them.
-fn to_exits(HostAccess { device, exits, .. }: &HostAccess) -> String {
-    if exits.is_empty() {
+fn to_egress_ips(HostAccess { device, egress_ips, .. }: &HostAccess) -> String {
+    if egress_ips.is_empty() {
         return String::new();
     }
     let rule = |ip: &IpAddr| format!("ct direction original ct original {} daddr {ip} drop\n", family(*ip));
-    let rules = String::from_iter(exits.keys().map(rule));
+    let rules = String::from_iter(egress_ips.keys().map(rule));
     format!(
         "chain to_exits {{
             iifname {{ \"lo\", \"{device}\" }} accept
@@ -297,22 +298,22 @@ fn to_exits(HostAccess { device, exits, .. }: &HostAccess) -> String {
     )
 }
 
-/// The rules that give guests the address of their exit, which the data path names by the source MAC address. They read its bits:
+/// The rules that give egress clients their egress IP, which the data path names by the source MAC address. They read its bits:
 /// `ether saddr` matches no packet that leaves by a device without Ethernet headers, such as a VPN.
-fn from_exits(HostAccess { device, tcp_ports, udp_ports, exits, .. }: &HostAccess) -> String {
+fn from_egress_ips(HostAccess { device, tcp_ports, udp_ports, egress_ips, .. }: &HostAccess) -> String {
     let mut rules = String::new();
-    for (&ip, exit) in exits {
-        let mac = exit_mac(exit.0.get()).map(|byte| format!("{byte:02x}")).concat();
+    for (&ip, egress_ip) in egress_ips {
+        let mac = egress_mac(egress_ip.0.get()).map(|byte| format!("{byte:02x}")).concat();
         let family = family(ip);
-        let guests = format!(
+        let clients = format!(
             "{family} saddr {} oifname != \"{device}\" @ll,48,48 0x{mac}",
-            GUESTS[usize::from(ip.is_ipv6())]
+            EGRESS_CLIENTS[usize::from(ip.is_ipv6())]
         );
         let host = if ip.is_ipv4() { ip.to_string() } else { format!("[{ip}]") };
         for (protocol, ports) in [("tcp", tcp_ports), ("udp", udp_ports)] {
-            rules += &format!("{guests} meta l4proto {protocol} snat {family} to {host}:{ports}\n");
+            rules += &format!("{clients} meta l4proto {protocol} snat {family} to {host}:{ports}\n");
         }
-        rules += &format!("{guests} snat {family} to {ip}\n");
+        rules += &format!("{clients} snat {family} to {ip}\n");
     }
     rules
 }
@@ -325,7 +326,7 @@ fn routed(access: &HostAccess) -> String {
     access.routed.iter().map(rule).collect()
 }
 
-/// Whether the host sees an endpoint or a guest under this address.
+/// Whether the host sees an endpoint or an egress client under this address.
 pub(crate) fn is_node_local(address: IpAddr) -> bool {
     INSIDE.iter().any(|net| net.contains(&address))
 }

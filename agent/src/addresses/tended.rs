@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use overlay_api::model::{Announcement, Availability, FloatingAddress, NodeId};
 use overlay_core::addresses::{
-    Circle, Election, ExitId, LanInput, LanTest, NodeFitness, Situation, check_interval, is_candidate, key,
+    Circle, EgressIpId, Election, LanInput, LanTest, NodeFitness, Situation, check_interval, is_candidate,
+    key,
 };
 use overlay_core::cluster::facts::{Ability, Advertisement, Card, Claim, Obstacle, View};
 use overlay_core::cluster::intent::Intent;
 use overlay_core::cluster::reachability::Liveness;
 use overlay_core::config::Config;
 use overlay_core::datapath::reconcile::floating::{
-    DesiredFloating, ExitEntry, FloatingEntry, solicited_node_group,
+    DesiredFloating, EgressIpEntry, FloatingEntry, solicited_node_group,
 };
 use overlay_core::datapath::reconcile::links::Underlay;
 use overlay_core::services::host_ports::HostPorts;
@@ -92,14 +93,14 @@ impl Tended {
         }
         let circle = Circle::of(&self.address, *me, intent, input.view, input.liveness);
         let card = self.test_lan(&circle, input, routes);
-        let (is_exit_here, is_exit) = self.is_exit_by_bgp(input);
-        let fitness = self.fitness(&circle, input, routes, is_exit);
+        let (is_egress_ip_here, is_egress_ip) = self.is_egress_ip_by_bgp(input);
+        let fitness = self.fitness(&circle, input, routes, is_egress_ip);
         let has_rival = |ip| host.entries.get(ip).is_some_and(|entry| entry.rival.is_some());
         let situation = Situation {
             me: *me,
             circle: &circle,
             announce: self.address.announce,
-            is_exit,
+            is_egress_ip,
             fitness: &fitness,
             is_settled: input.is_settled && routes.are_tested(&self.address.ips),
             is_free_on_lan: self.worker.findings().is_free,
@@ -115,7 +116,7 @@ impl Tended {
             self.log_change(intent);
         }
         self.is_witness = circle.is_witness(*me);
-        self.advertise(&situation, card, routes, is_exit_here);
+        self.advertise(&situation, card, routes, is_egress_ip_here);
         self.duty = self.duty(host);
     }
 
@@ -166,18 +167,19 @@ impl Tended {
     }
 
     /// For an address that BGP announces: whether containers of this node leave from it, and whether any do or are meant to.
-    fn is_exit_by_bgp(
+    fn is_egress_ip_by_bgp(
         &self,
         ElectionInput { intent, view, attachments, .. }: &ElectionInput<'_>,
     ) -> (bool, bool) {
         if self.address.announce != Announcement::Bgp {
             return (false, false);
         }
-        let exit = Some(ExitId::of(&self.address));
-        let is_here =
-            attachments.values().any(|it| ExitId::of_container(&[&it.endpoint], attachments, intent) == exit);
+        let egress_ip = Some(EgressIpId::of(&self.address));
+        let is_here = attachments
+            .values()
+            .any(|it| EgressIpId::of_container(&[&it.endpoint], attachments, intent) == egress_ip);
         let mut all = view.nodes().filter_map(|(_, fact)| fact.advertisements.get(&key(&self.address)));
-        (is_here, is_here || all.any(|it| it.is_exit) || intent.leaving_from(&self.address).is_some())
+        (is_here, is_here || all.any(|it| it.is_egress_ip) || intent.leaving_from(&self.address).is_some())
     }
 
     fn fitness(
@@ -185,7 +187,7 @@ impl Tended {
         circle: &Circle<'_>,
         input: &ElectionInput<'_>,
         routes: &Routes,
-        is_exit: bool,
+        is_egress_ip: bool,
     ) -> NodeFitness {
         let ips = &self.address.ips;
         let mut abilities = routes.working(ips);
@@ -198,10 +200,15 @@ impl Tended {
         let of_tests = of_lan.or((!routes.are_tested(ips)).then_some(Obstacle::NotReady));
         // A holder does not give the address up because its tests have no result yet.
         let of_tests = of_tests.filter(|it| *it != Obstacle::NotReady || !self.election.is_holder(input.me));
-        NodeFitness { obstacle: self.obstacle(circle, input, is_exit).or(of_tests), abilities }
+        NodeFitness { obstacle: self.obstacle(circle, input, is_egress_ip).or(of_tests), abilities }
     }
 
-    fn obstacle(&self, circle: &Circle<'_>, input: &ElectionInput<'_>, is_exit: bool) -> Option<Obstacle> {
+    fn obstacle(
+        &self,
+        circle: &Circle<'_>,
+        input: &ElectionInput<'_>,
+        is_egress_ip: bool,
+    ) -> Option<Obstacle> {
         let ips = || self.address.ips.iter();
         let host = &input.host;
         let [is_arp, is_hook, is_bgp] =
@@ -218,7 +225,7 @@ impl Tended {
                 Obstacle::Drained,
                 input.intent.nodes.get(&input.me).is_some_and(|it| it.availability == Availability::Drain),
             ),
-            (Obstacle::NoBackend, is_bgp && !is_exit && !host.has_backend),
+            (Obstacle::NoBackend, is_bgp && !is_egress_ip && !host.has_backend),
         ];
         all.into_iter().find_map(|(obstacle, holds)| holds.then_some(obstacle))
     }
@@ -236,7 +243,7 @@ impl Tended {
         situation: &Situation<'_>,
         card: Option<Card>,
         routes: &Routes,
-        is_exit_here: bool,
+        is_egress_ip_here: bool,
     ) {
         let is_holder = self.election.is_holder(situation.me);
         if !is_holder {
@@ -244,7 +251,7 @@ impl Tended {
         }
         let mut advertisement = self.election.advertisement(situation);
         advertisement.rival = self.worker.findings().rival;
-        advertisement.is_exit = is_exit_here;
+        advertisement.is_egress_ip = is_egress_ip_here;
         if let Some(test) = &mut advertisement.self_test {
             test.lost_routes = routes.lost(&self.address.ips);
             self.lan_test.report(card, test);
@@ -252,7 +259,7 @@ impl Tended {
         // A holder whose agent has just started would seem to hand over.
         let is_informed = situation.is_settled || !is_holder;
         let takes_part =
-            self.is_witness || is_holder || is_exit_here || situation.circle.is_candidate(situation.me);
+            self.is_witness || is_holder || is_egress_ip_here || situation.circle.is_candidate(situation.me);
         self.advertisement = (is_informed && takes_part).then_some(advertisement);
     }
 
@@ -276,12 +283,13 @@ impl Tended {
         let announces = self.election.announces();
         let vtep =
             |node| if node == *me { underlay.map(|it| it.vtep) } else { Some(intent.nodes.get(&node)?.addr) };
-        let exit = ExitId::of(&self.address);
+        let egress_ip = EgressIpId::of(&self.address);
         let claim = self.election.claim();
         let holder = claim.and_then(|claim| vtep(claim.holder));
         let families = [true, false].map(|v4| self.address.ips.iter().any(|ip| ip.is_ipv4() == v4));
-        let entry = holder.zip(claim).map(|(holder, claim)| ExitEntry { holder, families, term: claim.term });
-        desired.exits.extend(entry.map(|entry| (exit, entry)));
+        let entry =
+            holder.zip(claim).map(|(holder, claim)| EgressIpEntry { holder, families, term: claim.term });
+        desired.egress_ips.extend(entry.map(|entry| (egress_ip, entry)));
         // Without a holder, replies return through the node at which their clients really arrive.
         let holder = holder.filter(|_| self.election.is_holder(*me) || !self.election.is_in_doubt());
         let may_hold = intent.nodes.get(me).is_some_and(|me| is_candidate(&self.address, me));
@@ -294,7 +302,7 @@ impl Tended {
             let lan = host.lans.get(&ip).filter(|_| announce == Announcement::Arp);
             let answers_on = lan.filter(|_| announces).map(|lan| (lan.device, lan.mac));
             desired.entries.insert(ip, FloatingEntry { holder, answers_on, rival: None });
-            desired.sources.extend(may_hold.then_some((ip, exit)));
+            desired.sources.extend(may_hold.then_some((ip, egress_ip)));
             if let (IpAddr::V6(ip), Some(lan)) = (ip, lan.filter(|_| may_hold)) {
                 desired.groups.insert((lan.device, solicited_node_group(ip)));
             }

@@ -257,8 +257,8 @@ pub mod node_local {
     pub const V4_PREFIX: u8 = 240;
     /// The first of the IPv6 addresses, fd6f:7665:726c:6179::/96.
     pub const V6_PREFIX: Address = Address(*b"\xfdoverlay\0\0\0\0\0\0\0\0");
-    /// The addresses that end with this number or a higher one are not those of devices, but of [`crate::floating::Guest`]s.
-    pub const FIRST_GUEST: u32 = 1 << 23;
+    /// The addresses that end with this number or a higher one are not those of devices, but of [`crate::floating::EgressClient`]s.
+    pub const FIRST_EGRESS_CLIENT: u32 = 1 << 23;
 
     /// The address of the endpoint behind a host device. `None` if the device's index does not fit into an IPv4 address.
     #[inline(always)]

@@ -1,7 +1,7 @@
 //! What the programs know of policies and of limits on bandwidth.
 //!
-//! A *guarded* device is one of a container that a policy selects, or that has a limit or an exit. Its connections are flows of the scope
-//! [`crate::services::scope::GUARDED`]. The large maps are tries, which take no memory while they are empty.
+//! A *guarded* device is one of a container that a policy selects, or that has a limit or an egress IP. Its connections are flows
+//! of the scope [`crate::services::scope::GUARDED`]. The large maps are tries, which take no memory while they are empty.
 
 use crate::Address;
 use crate::services::FlowKey;
@@ -138,8 +138,8 @@ shared! {
         is_watched: u8 = 26,
         /// 1 if the container is in LIMITS.
         is_limited: u8 = 27,
-        /// The number of the [`crate::floating::Exit`] by which the container must leave, or 0.
-        exit: u32 = 28,
+        /// The number of the [`crate::floating::EgressIp`] by which the container must leave, or 0.
+        egress_ip: u32 = 28,
         /// 1 if its connections are counted in OPENINGS.
         is_recorded: u32 = 32,
     }

@@ -3,7 +3,7 @@
 use overlay_api::EgressAddress;
 use overlay_api::model::{Endpoint, Service};
 
-use super::{Overview, announced_exit};
+use super::{Overview, announced_egress_ip};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::Egress;
@@ -26,6 +26,6 @@ pub fn egress_of_service<'a>(
     intent: &Intent,
 ) -> Option<Egress> {
     let chosen = intent.services.typed(service.id).traffic.egress.clone().filter(|it| !it.is_off);
-    let mut of_backends = backends.map(|backend| announced_exit(&[backend], intent));
+    let mut of_backends = backends.map(|backend| announced_egress_ip(&[backend], intent));
     chosen.or_else(|| of_backends.next()?.filter(|first| of_backends.all(|it| it.as_ref() == Some(first))))
 }

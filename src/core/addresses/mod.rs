@@ -8,14 +8,14 @@
 //! | `hook` | decides when the user's hook runs, and what its answers mean |
 //! | `lan` | tells the address's LAN from another one with the same subnet |
 //! | `election` | decides who has it |
-//! | `exit` | says which containers must leave from it |
+//! | `egress_ip` | says which containers must leave from it |
 //! | `overview` | tells where it is, what is wrong, and whether a user can move it |
 //! | `egress` | tells users which address containers leave from |
 
 mod circle;
 mod egress;
+mod egress_ip;
 mod election;
-mod exit;
 mod fitness;
 mod hook;
 mod lan;
@@ -29,8 +29,8 @@ use overlay_api::model::FloatingAddress;
 
 pub use self::circle::{Circle, is_candidate};
 pub use self::egress::{describe_egress, egress_of_service};
+pub use self::egress_ip::{EgressIpId, announced_egress_ip, wanted_egress_ip};
 pub use self::election::{Election, Situation};
-pub use self::exit::{ExitId, announced_exit, wanted_exit};
 pub use self::fitness::{NodeFitness, TestResult};
 pub use self::hook::{HOOK_TIMEOUT, HookVerb, check_interval};
 pub use self::lan::{LanInput, LanTest, Neighbour};

@@ -1,4 +1,4 @@
-//! The tags, the limits on bandwidth and the exit that a runtime gives a container. They have the keys of Docker's labels.
+//! The tags, the limits on bandwidth and the egress IP that a runtime gives a container. They have the keys of Docker's labels.
 
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, Labels, TAG_LABEL};
 use overlay_api::text::Hinted;

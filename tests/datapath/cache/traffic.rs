@@ -48,7 +48,7 @@ pub(super) fn guard(device: u32) -> GuardEntry {
         modes: [Some(PolicyMode::Enforce); 2],
         is_watched: true,
         is_recorded: true,
-        exit: None,
+        egress_ip: None,
         is_limited: false,
     }
 }

@@ -21,7 +21,7 @@ pub(super) const LABEL: [&str; 2] = ["--label", "overlay.egress=front"];
 const PORT: u16 = 443;
 const PROTOCOLS: [Protocol; 2] = [Protocol::Tcp, Protocol::Udp];
 
-/// A server outside, and a record of what reaches it from other addresses than those of the exit.
+/// A server outside, and a record of what reaches it from other addresses than the egress IP.
 pub(super) struct Partner<'a> {
     external: &'a ExternalNetwork,
     allowed: [IpAddr; 2],

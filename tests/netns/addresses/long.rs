@@ -81,7 +81,7 @@ fn a_router_spreads_clients_over_the_nodes_that_bird_announces() {
 
         let (partner, caller) =
             (Partner::start(lab, &site.external, ips)?, lab.attach(n2, "blue", "caller", &LABEL)?);
-        eventually("one node announces an exit", 4 * TIMEOUT, || {
+        eventually("one node announces an egress IP", 4 * TIMEOUT, || {
             ensure!(
                 front(n1)?.nodes.len() == 1
                     && router.ip(&format!("route show {}", ips[0]))?.matches("via ").count() == 1

@@ -122,7 +122,7 @@ fn run(case: Case) {
     });
 }
 
-/// Without an exit, all nodes announce the address, and none is its holder.
+/// Without an egress IP, all nodes announce the address, and none is its holder.
 #[test]
 fn a_node_that_withdraws_its_route_hands_its_clients_over() {
     Lab::run(Topology::of(3).config(CONFIG), |lab| {

@@ -1,4 +1,4 @@
-//! The maps of floating addresses and of their exits.
+//! The maps of floating addresses and of their egress IPs.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,17 +6,17 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::floating::map::{CANDIDATES, EXITS, FLOATING};
-use overlay_abi::floating::{Candidate, CandidateKey, Exit, Floating, exit_mac};
+use overlay_abi::floating::{Candidate, CandidateKey, EgressIp, Floating, egress_mac};
 use overlay_abi::{Address, VtepKey};
-use overlay_core::addresses::ExitId;
-use overlay_core::datapath::reconcile::floating::{CandidateEntry, Candidates, ExitEntry, FloatingEntry};
+use overlay_core::addresses::EgressIpId;
+use overlay_core::datapath::reconcile::floating::{CandidateEntry, Candidates, EgressIpEntry, FloatingEntry};
 
 use super::policies::trie;
 use super::{entries, map};
 use crate::bpf::DataPath;
 use crate::bpf::encode::Encode;
 
-const _: () = assert!(matches!(exit_mac(0).first_chunk(), Some(&ExitId::MAC_PREFIX)));
+const _: () = assert!(matches!(egress_mac(0).first_chunk(), Some(&EgressIpId::MAC_PREFIX)));
 
 impl DataPath {
     /// Reads the floating addresses. The programs change them too.
@@ -39,19 +39,19 @@ impl DataPath {
         }
     }
 
-    /// Makes these the exits, and no others.
+    /// Makes these the egress IPs, and no others.
     ///
     /// # Errors
     /// The kernel refuses.
-    pub fn set_exits(&mut self, desired: &BTreeMap<ExitId, ExitEntry>) -> Result<()> {
-        let mut observed = entries(&self.ebpf, EXITS, |id: &u32| Ok(*id), |raw: &Exit| Ok(*raw))?;
-        for (ExitId(id), ExitEntry { holder, families: [v4, v6], .. }) in desired {
-            let wanted = Exit { holder: holder.encode(), has_v4: (*v4).into(), has_v6: (*v6).into() };
+    pub fn set_egress_ips(&mut self, desired: &BTreeMap<EgressIpId, EgressIpEntry>) -> Result<()> {
+        let mut observed = entries(&self.ebpf, EXITS, |id: &u32| Ok(*id), |raw: &EgressIp| Ok(*raw))?;
+        for (EgressIpId(id), EgressIpEntry { holder, families: [v4, v6], .. }) in desired {
+            let wanted = EgressIp { holder: holder.encode(), has_v4: (*v4).into(), has_v6: (*v6).into() };
             if observed.remove(&id.get()) != Some(wanted) {
                 self.insert(EXITS, id.get(), wanted)?;
             }
         }
-        observed.into_keys().try_for_each(|id| self.remove::<_, Exit>(EXITS, id))
+        observed.into_keys().try_for_each(|id| self.remove::<_, EgressIp>(EXITS, id))
     }
 
     /// Reads the nodes whose notices the programs follow. The programs raise their terms.
@@ -62,10 +62,13 @@ impl DataPath {
         let mut all = Candidates::new();
         for entry in LpmTrie::<_, CandidateKey, Candidate>::try_from(map(&self.ebpf, CANDIDATES)?)?.iter() {
             let (key, Candidate { ip4, ip6, term }) = entry.context("reading the BPF map CANDIDATES")?;
-            let CandidateKey { exit, vtep } = key.data();
+            let CandidateKey { egress_ip, vtep } = key.data();
             let ips =
                 [ip4, ip6].iter().filter(|ip| !ip.is_none()).map(IpAddr::decode).collect::<Result<_>>()?;
-            all.insert((ExitId(exit.try_into()?), IpAddr::decode(&vtep)?), CandidateEntry { ips, term });
+            all.insert(
+                (EgressIpId(egress_ip.try_into()?), IpAddr::decode(&vtep)?),
+                CandidateEntry { ips, term },
+            );
         }
         Ok(all)
     }
@@ -78,8 +81,8 @@ impl DataPath {
         let observed = self.observe_candidates()?;
         let mut ebpf = self.ebpf.change();
         let mut trie = trie::<CandidateKey, Candidate>(&mut ebpf, CANDIDATES)?;
-        let raw = |(ExitId(id), vtep): &(ExitId, IpAddr)| {
-            Key::new(CandidateKey::BITS, CandidateKey { exit: id.get(), vtep: vtep.encode() })
+        let raw = |(EgressIpId(id), vtep): &(EgressIpId, IpAddr)| {
+            Key::new(CandidateKey::BITS, CandidateKey { egress_ip: id.get(), vtep: vtep.encode() })
         };
         for (key, entry) in desired.iter().filter(|(key, entry)| observed.get(key) != Some(entry)) {
             let of_family =

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use overlay_abi::policies::map::{CLASSES, GENERATION, GUARDS, LIMITS, RULES};
 use overlay_abi::policies::{self as abi, CLASS_BITS, ClassKey, RULE_BITS, RuleKey, direction, mode};
 use overlay_api::model::{Direction, PolicyMode, Vni};
-use overlay_core::addresses::ExitId;
+use overlay_core::addresses::EgressIpId;
 use overlay_core::datapath::reconcile::tables::{
     Classes, Entries, GuardEntry, Guards, Limits, Rules, Set, Store, Table,
 };
@@ -207,7 +207,7 @@ impl Encode for GuardEntry {
             }),
             is_watched: self.is_watched.into(),
             is_limited: self.is_limited.into(),
-            exit: self.exit.map_or(0, |exit| exit.0.get()),
+            egress_ip: self.egress_ip.map_or(0, |egress_ip| egress_ip.0.get()),
             is_recorded: self.is_recorded.into(),
         }
     }
@@ -228,7 +228,7 @@ impl Encode for GuardEntry {
             modes: [out?, into?],
             is_watched: raw.is_watched != 0,
             is_limited: raw.is_limited != 0,
-            exit: NonZeroU32::new(raw.exit).map(ExitId),
+            egress_ip: NonZeroU32::new(raw.egress_ip).map(EgressIpId),
             is_recorded: raw.is_recorded != 0,
         })
     }

@@ -37,10 +37,10 @@ pub(super) struct Egress {
 impl Reconciler {
     /// Runs when the data path has the new ways.
     pub(super) async fn egress(&mut self, input: &ReconcileInput<'_>) -> Result<()> {
-        self.forget_former_guests(input);
+        self.forget_former_egress_clients(input);
         let ReconcileInput { me, intent, view, attachments, floating, .. } = *input;
         self.egress.keepalives.retain(|id, _| attachments.contains_key(id));
-        let changes = self.egress.paths.update(attachments, intent, &floating.exits, (me, view));
+        let changes = self.egress.paths.update(attachments, intent, &floating.egress_ips, (me, view));
         if changes.is_empty() {
             return Ok(());
         }
@@ -77,7 +77,7 @@ impl Reconciler {
 
     /// The host's entries for an address that it has lost become outdated. If the address came back, they would reject the connections'
     /// packets. If it has changed, they would keep translating to it.
-    fn forget_former_guests(&mut self, input: &ReconcileInput<'_>) {
+    fn forget_former_egress_clients(&mut self, input: &ReconcileInput<'_>) {
         let Some(underlay) = input.underlay else { return };
         let held = input.floating.held_by(underlay.vtep);
         let before =

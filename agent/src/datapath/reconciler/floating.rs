@@ -70,7 +70,7 @@ impl Reconciler {
                 );
             }
         }
-        pass.record(&"write the exits", self.data_path.set_exits(&desired.exits));
+        pass.record(&"write the egress IPs", self.data_path.set_egress_ips(&desired.egress_ips));
         self.takeovers(input, pass);
         if self.is_resync() || self.floating.as_ref() != Some(desired) {
             let set = self.netlink.set_floating(desired).await;

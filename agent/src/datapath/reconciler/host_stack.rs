@@ -42,8 +42,8 @@ impl Reconciler {
         if !services.ports.is_empty() || services.lookups.floating {
             pass.record(&"let the host use published ports", host_settings::accept_own_addresses());
         }
-        let (exits, attachments) = (&input.floating.sources, input.attachments.values());
-        let Some(access) = HostAccess::new(&vxlan.name, (tables, services), exits, attachments) else {
+        let (egress_ips, attachments) = (&input.floating.sources, input.attachments.values());
+        let Some(access) = HostAccess::new(&vxlan.name, (tables, services), egress_ips, attachments) else {
             // Without an endpoint, what is there does no harm.
             return self.firewall.want_egress(None, std::iter::empty());
         };

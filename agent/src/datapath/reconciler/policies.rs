@@ -81,7 +81,7 @@ impl Policies {
             return true;
         };
         let present = self.observed.as_ref().filter(|it| it.is_on).and_then(|it| it.guards.get(&device));
-        present.is_some_and(|it| it.is_enforced() && (it.exit.is_some() || wanted.exit.is_none()))
+        present.is_some_and(|it| it.is_enforced() && (it.egress_ip.is_some() || wanted.egress_ip.is_none()))
     }
 }
 
@@ -250,7 +250,7 @@ impl Reconciler {
         all
     }
 
-    /// Lets each container with an enforced policy or an exit use the interfaces that are guarded by now, and no others.
+    /// Lets each container with an enforced policy or an egress IP use the interfaces that are guarded by now, and no others.
     pub(super) fn gates(&self) {
         let (Policies { desired, gates, .. }, Some(interfaces)) = (&self.policies, &self.interfaces) else {
             return;

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::Result;
-use overlay_core::addresses::ExitId;
-use overlay_core::datapath::reconcile::floating::{ExitEntry, Notice};
+use overlay_core::addresses::EgressIpId;
+use overlay_core::datapath::reconcile::floating::{EgressIpEntry, Notice};
 use overlay_core::datapath::reconcile::links::Underlay;
 use tokio::task::JoinSet;
 use tracing::debug;
@@ -20,8 +20,8 @@ const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// What the step remembers.
 #[derive(Default)]
 pub(super) struct Takeovers {
-    /// The version of the intent and the exits whose candidates the data path has.
-    candidates_of: Option<(u64, BTreeMap<ExitId, ExitEntry>)>,
+    /// The version of the intent and the egress IPs whose candidates the data path has.
+    candidates_of: Option<(u64, BTreeMap<EgressIpId, EgressIpEntry>)>,
     /// What the task sends, to which VTEPs, and by which device.
     notices: Option<(Vec<(IpAddr, Notice)>, Underlay)>,
     task: JoinSet<()>,
@@ -29,7 +29,7 @@ pub(super) struct Takeovers {
 
 impl Reconciler {
     pub(super) fn takeovers(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) {
-        let basis = Some((input.intent.version, input.floating.exits.clone()));
+        let basis = Some((input.intent.version, input.floating.egress_ips.clone()));
         if self.takeovers.candidates_of != basis {
             let written = self.data_path.set_candidates(&input.floating.candidates(input.intent, input.me));
             self.takeovers.candidates_of = basis.filter(|_| written.is_ok());

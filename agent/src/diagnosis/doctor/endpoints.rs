@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use overlay_api::model::{Attachment, HealthState};
 use overlay_core::cluster::facts::Report;
 use overlay_core::config::Config;
-use overlay_core::diagnosis::doctor::{Depth, EndpointObservation, without_exit};
+use overlay_core::diagnosis::doctor::{Depth, EndpointObservation, without_egress_ip};
 use overlayd_kernel::netlink::Netlink;
 use overlayd_kernel::{netns, ports};
 
@@ -36,7 +36,7 @@ pub(super) async fn observe(
         let health = it.endpoint.service.as_ref().and_then(|membership| membership.health.as_ref());
         health.is_some_and(|health| health.state != HealthState::Healthy || health.error.is_some())
             || without_link.contains(&it.host_ifname(&config.veth_prefix))
-            || without_exit(&intent, &state.attachments, &it.endpoint).is_some()
+            || without_egress_ip(&intent, &state.attachments, &it.endpoint).is_some()
             || named.contains(&it.endpoint.name.to_string())
     };
     let chosen = state

@@ -13,7 +13,7 @@ use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
 use crate::packet::{extension, global, mss};
 use crate::reply::{gateway, neighbour};
-use crate::service::{backend, collision, exit, vip};
+use crate::service::{backend, collision, egress_ip, vip};
 use crate::state::{attempts, groups};
 use crate::tunnel::{encap, host};
 use crate::{cache, maps, multicast, policy};
@@ -151,9 +151,9 @@ fn send_to_gateway(ctx: &TcContext, packet: &mut PacketContext, endpoint: &Local
         return gateway::reply_to_ping(ctx, &packet.headers.ethernet, packet.ip(), DropReason::NoEgress);
     }
     policy::leaves(ctx)?;
-    match exit::of(ctx, packet) {
+    match egress_ip::of(ctx, packet) {
         0 => host::send(ctx, packet, endpoint),
-        number => exit::send(ctx, packet, endpoint, number),
+        number => egress_ip::send(ctx, packet, endpoint, number),
     }
 }
 

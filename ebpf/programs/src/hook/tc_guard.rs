@@ -11,7 +11,7 @@ use crate::maps;
 use crate::packet::context;
 use crate::packet::extension::{self, UpperLayer};
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::exit;
+use crate::service::egress_ip;
 use crate::state::next_hop;
 use crate::tunnel::wireguard;
 
@@ -39,9 +39,9 @@ pub fn run(ctx: &TcContext) -> Outcome {
     if packet.read(ctx, 0).is_err() {
         return Ok(Verdict::Pass);
     }
-    if skb::origin(ctx) == skb::FOR_EXIT {
-        exit::check_leaving(ctx, packet)?;
-        if exit::is_udp_keepalive(packet.ip()) {
+    if skb::origin(ctx) == skb::FOR_EGRESS_IP {
+        egress_ip::check_leaving(ctx, packet)?;
+        if egress_ip::is_udp_keepalive(packet.ip()) {
             return Ok(Verdict::Consumed);
         }
     }

@@ -6,7 +6,7 @@ use overlay_abi::{DropReason, mark_for_tunnel};
 use crate::maps;
 use crate::packet::context;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::exit;
+use crate::service::egress_ip;
 use crate::tunnel::host;
 
 #[inline(always)]
@@ -19,8 +19,8 @@ pub fn run(ctx: &TcContext) -> Outcome {
     }
     let packet = context::get().ok_or(DropReason::NoNode)?;
     packet.read(ctx, 0)?;
-    if exit::is_for_guest(packet)
-        && let redirected @ Verdict::Redirect = exit::return_to_guest(ctx, node, packet)?
+    if egress_ip::is_for_client(packet)
+        && let redirected @ Verdict::Redirect = egress_ip::return_to_client(ctx, node, packet)?
     {
         return Ok(redirected);
     }

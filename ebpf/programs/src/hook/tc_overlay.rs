@@ -8,7 +8,7 @@ use overlay_abi::{Address, DropReason, Node};
 
 use crate::packet::context::{self, PacketContext};
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::{backend, exit, vip};
+use crate::service::{backend, egress_ip, vip};
 use crate::tunnel::decap::{self, Inner, Kind};
 use crate::{maps, service};
 
@@ -20,7 +20,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
         packet.read(ctx, 0)?;
         return service::receive_from_outside(ctx, node, packet);
     }
-    if skb::origin(ctx) == skb::FOR_EXIT {
+    if skb::origin(ctx) == skb::FOR_EGRESS_IP {
         return Ok(Verdict::Pass);
     }
     receive_from_peer(ctx, node, packet)
@@ -40,8 +40,8 @@ fn receive_from_peer(ctx: &TcContext, node: &Node, packet: &mut PacketContext) -
         return Err(DropReason::Vlan);
     }
     packet.set_arrival();
-    if vni == exit::VNI {
-        return service::receive_for_exit(ctx, node, packet, peer);
+    if vni == egress_ip::VNI {
+        return service::receive_for_egress_ip(ctx, node, packet, peer);
     }
     packet.vni = vni;
     let inner = match decap::check(ctx, packet, 0, vni, peer) {

@@ -4,7 +4,7 @@
 //! The VXLAN device handles some VXLAN packets better, and [`super::tc_overlay`] receives them from there: fragments, IPv4 with
 //! options, and packets that the kernel has merged or will cut, unless the destination endpoint itself receives them. No program
 //! can remove the tunnel's marks from merged packets. The endpoint's own network stack never looks at them, but a device that the
-//! endpoint forwards to might. That device also handles ARP, the packets of exits, a client's fragment that would overtake the earlier
+//! endpoint forwards to might. That device also handles ARP, the packets of egress IPs, a client's fragment that would overtake the earlier
 //! ones, and all packets if the host has IPsec policies for VXLAN.
 
 use aya_ebpf::bindings::__sk_buff;
@@ -18,7 +18,7 @@ use crate::packet::context::{self, PacketContext};
 use crate::packet::global;
 use crate::packet::headers::Headers;
 use crate::packet::skb::{self, Outcome, Verdict};
-use crate::service::{backend, exit, vip};
+use crate::service::{backend, egress_ip, vip};
 use crate::tunnel::decap::{self, Kind};
 use crate::tunnel::{echo, wireguard};
 use crate::{maps, service};
@@ -49,7 +49,7 @@ pub fn run(ctx: &TcContext) -> Outcome {
         if vni == overlay_packet::echo::VNI {
             return echo::receive(ctx, inner_offset(packet.ip()), packet.ip());
         }
-        if vni == exit::VNI {
+        if vni == egress_ip::VNI {
             skb::set_origin(ctx, skb::FROM_UNDERLAY);
             return Ok(Verdict::Pass);
         }

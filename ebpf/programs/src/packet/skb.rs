@@ -85,7 +85,7 @@ pub const FROM_UNDERLAY: u32 = 0x6f76;
 /// The origin of packets that an endpoint sends to the host.
 pub const FROM_ENDPOINT: u32 = 0x6f77;
 /// The origin of packets that may leave the host only from a floating address.
-pub const FOR_EXIT: u32 = 0x6f78;
+pub const FOR_EGRESS_IP: u32 = 0x6f78;
 
 /// Tells `tc_overlay` where the packet comes from. The kernel keeps `tc_index` with the packet, and neither a firewall nor a
 /// socket can write it, as they can the mark.

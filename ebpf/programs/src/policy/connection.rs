@@ -33,7 +33,8 @@ pub(super) fn check(
     }
     // What belongs to no connection passes only where all would.
     let unless_enforced = |reason| {
-        let is_closed = guard.modes[way as usize & 1] == mode::ENFORCE || is_beside_exit(guard, way as u8);
+        let is_closed =
+            guard.modes[way as usize & 1] == mode::ENFORCE || is_beside_egress_ip(guard, way as u8);
         if is_closed && way & OWN == 0 { Err(reason) } else { Ok(()) }
     };
     if let Err(reason) = read {
@@ -47,7 +48,7 @@ pub(super) fn check(
     };
     if judged as u8 & judged::VERDICT == judged::DENIED {
         Err(DropReason::Policy)
-    } else if is_beside_exit(guard, judged as u8) && !rules::is_near(guard, &packet.key.destination) {
+    } else if is_beside_egress_ip(guard, judged as u8) && !rules::is_near(guard, &packet.key.destination) {
         Err(DropReason::BesideExit)
     } else {
         Ok(())
@@ -61,10 +62,10 @@ fn find_socket(ctx: &TcContext, packet: &PacketContext, guard: &Guard, way: u32)
     if continues && way & OWN == 0 { socket::find_socket(ctx.skb.skb, guard.endpoint) } else { 0 }
 }
 
-/// Whether a container that has an exit uses a bridge in this direction to go out.
+/// Whether a container that has an egress IP uses a bridge in this direction to go out.
 #[inline(always)]
-fn is_beside_exit(guard: &Guard, judged: u8) -> bool {
-    guard.exit != 0 && guard.vni == 0 && judged & judged::DIRECTION == direction::OUT
+fn is_beside_egress_ip(guard: &Guard, judged: u8) -> bool {
+    guard.egress_ip != 0 && guard.vni == 0 && judged & judged::DIRECTION == direction::OUT
 }
 
 #[inline(never)]

@@ -56,10 +56,10 @@ pub fn enters(ctx: &TcContext, device: u32, is_own: bool) -> Result<(), DropReas
     check(ctx, device, u32::from(direction::IN) | if is_own { OWN } else { 0 }, 0)
 }
 
-/// The number of the exit by which the container behind a device must leave, or 0.
+/// The number of the egress IP by which the container behind a device must leave, or 0.
 #[inline(always)]
-pub fn exit(device: u32) -> u32 {
-    if generation() == 0 { 0 } else { guard(device).map_or(0, |guard| guard.exit) }
+pub fn egress_ip(device: u32) -> u32 {
+    if generation() == 0 { 0 } else { guard(device).map_or(0, |guard| guard.egress_ip) }
 }
 
 /// Whether what the container behind a guarded device sends to this address stays on this host.

@@ -119,7 +119,7 @@ fn serve(ctx: &TcContext) -> Outcome {
     Ok(verdict)
 }
 
-/// On the holder, the host's own network stack gets what may be a reply to a guest of the exit. Its rules drop the rest.
+/// On the holder, the host's own network stack gets what may be a reply to an egress client. Its rules drop the rest.
 #[inline(never)]
 fn is_for_floating(ctx: &TcContext, packet: &PacketContext) -> bool {
     find(&packet.ip().destination()).is_some_and(|entry| {
@@ -128,7 +128,7 @@ fn is_for_floating(ctx: &TcContext, packet: &PacketContext) -> bool {
     })
 }
 
-/// Whether it may be a partner's reply to a guest. A switch floods frames for other hosts to all, so those do not count.
+/// Whether it may be a partner's reply to an egress client. A switch floods frames for other hosts to all, so those do not count.
 #[inline(never)]
 fn may_be_reply(ctx: &TcContext, header: &ip::Header) -> bool {
     skb::metadata(ctx).ifindex != skb::LOOPBACK && skb::is_for_host(ctx) && !opens(ctx, header)

@@ -17,7 +17,7 @@
 //! | `loopback` | does the same with the loopback address that a process of the node asks | ingress node |
 //! | `backend` | delivers a client's packet to a backend, and sends the reply | backend's node |
 //! | `floating` | answers for the addresses that belong to the cluster | ingress node |
-//! | `exit` | lets containers leave from such an address | endpoint's node, holder |
+//! | `egress_ip` | lets containers leave from such an address | endpoint's node, holder |
 //! | `relay` | sends the replies to those containers on to the holder | former holder, holder |
 //! | `takeover` | follows such an address to its new holder | a node whose agent is away |
 //! | `vip` | sends an endpoint's packet for a virtual address to a backend | endpoint's node |
@@ -26,7 +26,7 @@
 pub mod backend;
 pub mod collision;
 mod detour;
-pub mod exit;
+pub mod egress_ip;
 pub mod floating;
 pub mod ingress;
 mod loopback;
@@ -74,9 +74,14 @@ pub fn forward_reply(
     route_out::send(ctx, packet)
 }
 
-/// Handles what a peer sends with the VNI of exits, behind the VXLAN device.
+/// Handles what a peer sends with the VNI of egress IPs, behind the VXLAN device.
 #[inline(always)]
-pub fn receive_for_exit(ctx: &TcContext, node: &Node, packet: &mut PacketContext, peer: &Address) -> Outcome {
+pub fn receive_for_egress_ip(
+    ctx: &TcContext,
+    node: &Node,
+    packet: &mut PacketContext,
+    peer: &Address,
+) -> Outcome {
     match packet.read(ctx, 0) {
         Err(DropReason::NotIp) => return takeover::receive(ctx, peer),
         read => read?,
@@ -85,7 +90,7 @@ pub fn receive_for_exit(ctx: &TcContext, node: &Node, packet: &mut PacketContext
         let entry = floating::of_destination(packet).ok_or(DropReason::NoExit)?;
         return relay::receive(ctx, node, entry, peer, packet.headers.ethernet.destination == RELAY_MAC);
     }
-    exit::receive(ctx, node, packet, peer)
+    egress_ip::receive(ctx, node, packet, peer)
 }
 
 /// Handles a packet to this host from outside the overlay. It passes if it is not for a published port.

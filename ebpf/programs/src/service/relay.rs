@@ -1,5 +1,5 @@
-//! Relays the replies to an exit's guests from a node that does not have the address to the holder. A router or a cloud may go on
-//! sending them to the former holder long after a move.
+//! Relays the replies to egress clients from a node that does not have the address to the holder. A router or a
+//! cloud may go on sending them to the former holder long after a move.
 
 use aya_ebpf::programs::TcContext;
 use overlay_abi::floating::{Floating, RELAY_MAC, VNI};

@@ -9,7 +9,7 @@ use overlay_abi::floating::map::CANDIDATES_SIZE;
 use overlay_abi::floating::{Candidate, CandidateKey, Takeover};
 use overlay_abi::{Address, DropReason};
 
-use super::{exit, floating};
+use super::{egress_ip, floating};
 use crate::packet::global;
 use crate::packet::skb::{self, Outcome, Verdict};
 
@@ -36,7 +36,7 @@ extern "C" fn follow_takeover(skb: *mut __sk_buff, peer: *const Address) -> u32 
 #[inline(always)]
 fn follow(ctx: &TcContext, peer: &Address) -> Result<(), DropReason> {
     let notice = Takeover::read(&skb::load(ctx, 0)?).ok_or(DropReason::NotIp)?;
-    let key = CandidateKey { exit: notice.exit, vtep: peer.copy_by_words() };
+    let key = CandidateKey { egress_ip: notice.egress_ip, vtep: peer.copy_by_words() };
     let key = Key::new(CandidateKey::BITS, key);
     // SAFETY: the map and the key are valid. aya's trie gives no entry that may be written.
     let found =
@@ -45,7 +45,7 @@ fn follow(ctx: &TcContext, peer: &Address) -> Result<(), DropReason> {
     let candidate = unsafe { found.cast::<Candidate>().as_mut() }.ok_or(DropReason::NoExit)?;
     if notice.term >= candidate.term {
         candidate.term = notice.term;
-        exit::set_holder(notice.exit, peer);
+        egress_ip::set_holder(notice.egress_ip, peer);
         floating::set_holder(&candidate.ip4, peer);
         floating::set_holder(&candidate.ip6, peer);
     }

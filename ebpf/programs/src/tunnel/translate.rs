@@ -46,7 +46,7 @@ extern "C" fn send_translated(
 #[inline(always)]
 fn translate(ctx: &TcContext, packet: &mut PacketContext, vni: u32, peer: &Address) -> Outcome {
     let headers = &mut packet.headers;
-    // The packets of exits need the VXLAN device at the other end.
+    // The packets of egress IPs need the VXLAN device at the other end.
     if vni == floating::VNI
         || !translation::is_possible(&headers.ethernet, &headers.ip, skb::is_gso(ctx))
         || !headers.ip.is_v4()

@@ -140,7 +140,7 @@ impl Election {
         self.needs_probe = false;
         self.next_step = None;
         let is_bgp = situation.announce == Announcement::Bgp;
-        if is_bgp && !situation.is_exit {
+        if is_bgp && !situation.is_egress_ip {
             if situation.is_settled && self.claim.is_some() {
                 *self = Self::resume(None, self.announces);
             }

@@ -17,7 +17,7 @@ pub struct Situation<'a> {
     /// How the address is announced.
     pub announce: Announcement,
     /// Whether containers leave from it. Their replies must come to one node, also with BGP.
-    pub is_exit: bool,
+    pub is_egress_ip: bool,
     /// How fit this node is.
     pub fitness: &'a NodeFitness,
     /// Whether this node has had the time to hear of all others, and to test itself.

@@ -7,7 +7,7 @@ use overlay_api::text::list;
 
 use super::{MAX_CAUSES, NOTABLE_FAILURES, Overview};
 use crate::addresses::circle::{Fellow, is_candidate};
-use crate::addresses::exit::announced_exit;
+use crate::addresses::egress_ip::announced_egress_ip;
 use crate::cluster::facts::{Ability, Obstacle, SelfTest};
 use crate::cluster::intent::Intent;
 use crate::services::host_ports::HostPorts;
@@ -78,11 +78,11 @@ impl<'a> Overview<'a> {
     }
 
     /// The endpoints that leave from the address.
-    pub fn guests(&self) -> impl Iterator<Item = &'a Endpoint> {
+    pub fn egress_clients(&self) -> impl Iterator<Item = &'a Endpoint> {
         let is_this =
             |egress| self.intent.egress_address(&egress).is_ok_and(|it| it.name == self.address.name);
         let all = self.view.endpoints().map(|(_, endpoint)| endpoint);
-        all.filter(move |endpoint| announced_exit(&[endpoint], self.intent).is_some_and(is_this))
+        all.filter(move |endpoint| announced_egress_ip(&[endpoint], self.intent).is_some_and(is_this))
     }
 
     fn impairment(&self) -> Option<AddressFault> {
@@ -120,7 +120,7 @@ impl<'a> Overview<'a> {
     /// A host that has never had a default route may well serve only its LAN, unless containers leave from the address.
     fn is_needed(&self, ability: Ability, holder: &Fellow<'_>) -> bool {
         let is_missed =
-            |test: &SelfTest| test.lost_routes.contains(&ability) || self.guests().next().is_some();
+            |test: &SelfTest| test.lost_routes.contains(&ability) || self.egress_clients().next().is_some();
         !ability.is_route() || holder.self_test().is_some_and(is_missed)
     }
 

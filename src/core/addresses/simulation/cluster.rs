@@ -215,7 +215,7 @@ impl Cluster {
             me: node_id(me as u8),
             circle: &circle(&self.world, &self.members, &host.heard, &self.faults),
             announce: self.world.announce,
-            is_exit: false,
+            is_egress_ip: false,
             fitness: &NodeFitness { obstacle, abilities: self.faults.abilities(me) },
             is_settled: host.ticks_running > SETTLED_AFTER,
             is_free_on_lan: is_arp && host.ticks_probing >= 3,

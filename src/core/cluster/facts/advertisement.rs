@@ -23,7 +23,7 @@ pub struct Advertisement {
     pub rival: Option<[u8; 6]>,
     /// Whether one of its containers leaves from the address, if that is announced by BGP.
     #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
-    pub is_exit: bool,
+    pub is_egress_ip: bool,
     /// The results of its tests. Nodes of 0.2.0 make none.
     #[serde(skip)]
     pub self_test: Option<SelfTest>,

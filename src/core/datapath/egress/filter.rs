@@ -1,4 +1,4 @@
-//! Tells the connections that an endpoint has opened to the outside from its others, which no exit carries.
+//! Tells the connections that an endpoint has opened to the outside from its others, which no egress IP carries.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ impl EgressFilter {
     }
 }
 
-/// What endpoints reach without their exits. `of_host` has the host's addresses and the subnets of its bridges.
+/// What endpoints reach without their egress IPs. `of_host` has the host's addresses and the subnets of its bridges.
 pub fn inside(intent: &Intent, of_host: impl Iterator<Item = IpNet>) -> Arc<[IpNet]> {
     let nodes = intent.nodes.values().map(|node| node.addr);
     let floating = intent.floating.values().flat_map(|address| &address.ips).copied();

@@ -5,18 +5,18 @@ use std::net::IpAddr;
 
 use overlay_api::model::{Attachment, Endpoint, EndpointId, NetnsId, NodeId};
 
-use crate::addresses::{ExitId, wanted_exit};
+use crate::addresses::{EgressIpId, wanted_egress_ip};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
-use crate::datapath::reconcile::floating::ExitEntry;
+use crate::datapath::reconcile::floating::EgressIpEntry;
 
 /// The ways of this node's endpoints, as of the last update.
 #[derive(Debug, Default)]
 pub struct EgressPaths {
     paths: BTreeMap<EndpointId, Path>,
-    /// The latest [`Path::exit`] that each endpoint has had.
-    exits: BTreeMap<EndpointId, ExitEntry>,
+    /// The latest [`Path::egress_ip`] that each endpoint has had.
+    egress_ips: BTreeMap<EndpointId, EgressIpEntry>,
 }
 
 /// What a change means for the connections of one endpoint. An address of the endpoint stands for the connections from it.
@@ -34,31 +34,33 @@ pub struct PathChange<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Path {
-    /// The IP addresses of the exit; `None` if the endpoint leaves from its host's address.
+    /// The egress IP of each family; `None` if the endpoint leaves from its host's address.
     sources: Option<BTreeSet<IpAddr>>,
-    /// The exit, while its holder answers. One that comes back may have rebooted, and so has lost the connections too.
-    exit: Option<ExitEntry>,
+    /// The egress IP, while its holder answers. One that comes back may have rebooted, and so has lost the connections too.
+    egress_ip: Option<EgressIpEntry>,
 }
 
 impl EgressPaths {
-    /// Returns what has changed since the last call. An endpoint with an exit counts as moved when it is first seen, because the
+    /// Returns what has changed since the last call. An endpoint with an egress IP counts as moved when it is first seen, because the
     /// address may have moved while no agent ran.
     pub fn update<'a>(
         &mut self,
         attachments: &'a TypedMap<EndpointId, Attachment>,
         intent: &Intent,
-        exits: &BTreeMap<ExitId, ExitEntry>,
+        egress_ips: &BTreeMap<EgressIpId, EgressIpEntry>,
         (me, view): (NodeId, &View),
     ) -> Vec<PathChange<'a>> {
         let answers = |node| node == me || view.node(node).is_some() && view.presence(node).answers();
-        let mut exits = exits.clone();
-        exits.retain(|_, exit| intent.nodes.values().any(|it| it.addr == exit.holder && answers(it.id)));
+        let mut egress_ips = egress_ips.clone();
+        egress_ips.retain(|_, egress_ip| {
+            intent.nodes.values().any(|it| it.addr == egress_ip.holder && answers(it.id))
+        });
         self.paths.retain(|id, _| attachments.contains_key(id));
-        self.exits.retain(|id, _| attachments.contains_key(id));
+        self.egress_ips.retain(|id, _| attachments.contains_key(id));
         let mut changes = Vec::new();
         for container in containers(attachments) {
             let endpoints = Vec::from_iter(container.iter().map(|it| &it.endpoint));
-            if let Some(path) = Path::of(&endpoints, attachments, intent, &exits) {
+            if let Some(path) = Path::of(&endpoints, attachments, intent, &egress_ips) {
                 changes.extend(container.into_iter().filter_map(|attachment| self.set(attachment, &path)));
             }
         }
@@ -67,16 +69,17 @@ impl EgressPaths {
 
     fn set<'a>(&mut self, attachment: &'a Attachment, path: &Path) -> Option<PathChange<'a>> {
         let id = attachment.endpoint.id;
-        let is_certain =
-            path.exit.is_some_and(|exit| self.exits.insert(id, exit).is_some_and(|it| it != exit));
+        let is_certain = path
+            .egress_ip
+            .is_some_and(|egress_ip| self.egress_ips.insert(id, egress_ip).is_some_and(|it| it != egress_ip));
         let before = self.paths.insert(id, path.clone());
-        let before = before.unwrap_or_else(|| Path { exit: None, ..path.clone() });
+        let before = before.unwrap_or_else(|| Path { egress_ip: None, ..path.clone() });
         if before == *path {
             return None;
         }
         let (mut moved, ended): (Vec<_>, _) =
             attachment.endpoint.addresses().partition(|own| before.source(*own) == path.source(*own));
-        moved.retain(|_| path.exit.is_some());
+        moved.retain(|_| path.egress_ip.is_some());
         Some(PathChange { attachment, ended, moved, is_certain })
     }
 }
@@ -87,14 +90,14 @@ impl Path {
         endpoints: &[&Endpoint],
         attachments: &TypedMap<EndpointId, Attachment>,
         intent: &Intent,
-        exits: &BTreeMap<ExitId, ExitEntry>,
+        egress_ips: &BTreeMap<EgressIpId, EgressIpEntry>,
     ) -> Option<Self> {
-        let Some(id) = ExitId::of_container(endpoints, attachments, intent) else {
-            return Some(Self { sources: None, exit: None });
+        let Some(id) = EgressIpId::of_container(endpoints, attachments, intent) else {
+            return Some(Self { sources: None, egress_ip: None });
         };
-        let address = intent.egress_address(wanted_exit(endpoints, attachments, intent)?);
+        let address = intent.egress_address(wanted_egress_ip(endpoints, attachments, intent)?);
         let sources = address.map(|it| it.ips.clone()).unwrap_or_default();
-        Some(Self { sources: Some(sources), exit: exits.get(&id).copied() })
+        Some(Self { sources: Some(sources), egress_ip: egress_ips.get(&id).copied() })
     }
 
     /// [`Path::sources`] for the family of one address.

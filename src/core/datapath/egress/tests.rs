@@ -5,9 +5,9 @@ use std::time::Duration;
 use overlay_api::model::{Announcement, CONNECTION_LABEL, EGRESS_LABEL, FloatingAddress, Name, Protocol};
 
 use super::*;
-use crate::addresses::ExitId;
+use crate::addresses::EgressIpId;
 use crate::cluster::facts::Presence;
-use crate::datapath::reconcile::floating::ExitEntry;
+use crate::datapath::reconcile::floating::EgressIpEntry;
 use crate::fixtures::{World, attachment, bare_service, fact, membership, node, node_id, publish};
 
 const OWN: [&str; 2] = ["10.1.0.1", "fd00::1"];
@@ -21,15 +21,16 @@ fn ips(texts: &[&str]) -> Vec<IpAddr> {
 struct Case {
     world: World,
     paths: EgressPaths,
-    exit: ExitEntry,
+    egress_ip: EgressIpEntry,
     /// Of the last change.
     is_certain: bool,
 }
 
 impl Case {
     fn new(labels: &[(&str, &str)]) -> Self {
-        let exit = ExitEntry { holder: node(2).addr, families: [true; 2], term: 1 };
-        let mut case = Self { world: World::new(), paths: EgressPaths::default(), exit, is_certain: false };
+        let egress_ip = EgressIpEntry { holder: node(2).addr, families: [true; 2], term: 1 };
+        let mut case =
+            Self { world: World::new(), paths: EgressPaths::default(), egress_ip, is_certain: false };
         for n in [2, 3] {
             case.world.view.node_view_mut(node_id(n)).fact = Some(fact(n, 1500));
         }
@@ -54,8 +55,9 @@ impl Case {
     /// The addresses whose connections have ended, and those whose connections have moved.
     fn change(&mut self) -> Option<[Vec<IpAddr>; 2]> {
         let World { me, intent, view, attachments, .. } = &self.world;
-        let exits = BTreeMap::from_iter(intent.floating.values().map(|it| (ExitId::of(it), self.exit)));
-        let change = self.paths.update(attachments, intent, &exits, (*me, view)).pop()?;
+        let egress_ips =
+            BTreeMap::from_iter(intent.floating.values().map(|it| (EgressIpId::of(it), self.egress_ip)));
+        let change = self.paths.update(attachments, intent, &egress_ips, (*me, view)).pop()?;
         self.is_certain = change.is_certain;
         Some([change.ended, change.moved])
     }
@@ -71,11 +73,11 @@ fn connections_move_with_the_holder_and_wait_while_it_is_silent() {
     assert_eq!(case.change(), NOTHING);
     case.world.view.set_presence(node_id(2), Presence::Silent);
     assert_eq!(case.change(), Some([vec![], vec![]]));
-    case.exit.holder = node(3).addr;
+    case.egress_ip.holder = node(3).addr;
     assert_eq!(case.change(), moved);
     assert!(case.is_certain);
     // The address has been elsewhere meanwhile.
-    case.exit.term = 4;
+    case.egress_ip.term = 4;
     assert_eq!(case.change(), moved);
     assert!(case.is_certain);
 }
@@ -98,7 +100,7 @@ fn only_another_source_ends_connections() {
     let mut case = Case::new(&[]);
     let ended = Some([ips(&OWN), vec![]]);
     assert_eq!(case.change(), NOTHING);
-    case.exit.holder = node(3).addr;
+    case.egress_ip.holder = node(3).addr;
     assert_eq!(case.change(), NOTHING);
     case.set_labels(&[(CONNECTION_LABEL, "1")]);
     assert_eq!(case.change(), NOTHING);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use overlay_api::model::NodeId;
 
-use crate::addresses::{ExitId, is_candidate};
+use crate::addresses::{EgressIpId, is_candidate};
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 
@@ -33,9 +33,9 @@ pub struct FloatingEntry {
     pub rival: Option<[u8; 6]>,
 }
 
-/// What the data path knows of an exit that a node has.
+/// What the data path knows of an egress IP that a node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ExitEntry {
+pub struct EgressIpEntry {
     /// The VTEP of that node.
     pub holder: IpAddr,
     /// Whether it has an IPv4 address, and an IPv6 address.
@@ -44,16 +44,16 @@ pub struct ExitEntry {
     pub term: u64,
 }
 
-/// What the holder of an exit tells the data path of a node whose agent is away.
+/// What the holder of an egress IP tells the data path of a node whose agent is away.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Notice {
-    /// The exit.
-    pub exit: ExitId,
+    /// The egress IP that the sender holds.
+    pub egress_ip: EgressIpId,
     /// The term of the holder's claim.
     pub term: u64,
 }
 
-/// What the data path knows of another node that may come to hold an exit.
+/// What the data path knows of another node that may come to hold an egress IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CandidateEntry {
     /// The IP addresses that its [`Notice`] moves.
@@ -62,18 +62,18 @@ pub struct CandidateEntry {
     pub term: u64,
 }
 
-/// The candidates, by the exit and their VTEP.
-pub type Candidates = BTreeMap<(ExitId, IpAddr), CandidateEntry>;
+/// The candidates, by the egress IP and their VTEP.
+pub type Candidates = BTreeMap<(EgressIpId, IpAddr), CandidateEntry>;
 
 /// The entries, and the kernel's routes and multicast groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DesiredFloating {
     /// The IP addresses that this node serves.
     pub entries: BTreeMap<IpAddr, FloatingEntry>,
-    /// The exits that have a holder.
-    pub exits: BTreeMap<ExitId, ExitEntry>,
-    /// The IP addresses of the exits that this node may come to have. Its rules are there before.
-    pub sources: BTreeMap<IpAddr, ExitId>,
+    /// The egress IPs that have a holder.
+    pub egress_ips: BTreeMap<EgressIpId, EgressIpEntry>,
+    /// The egress IPs that this node may come to have. Its rules are there before.
+    pub sources: BTreeMap<IpAddr, EgressIpId>,
     /// The IP addresses that the host's BGP daemon should announce.
     pub for_bgp: BTreeSet<IpAddr>,
     /// The groups in which solicitations arrive, with the indexes of their cards.
@@ -81,18 +81,20 @@ pub struct DesiredFloating {
 }
 
 impl DesiredFloating {
-    /// The IP addresses that this node, which has this VTEP, translates its guests to.
+    /// The IP addresses that this node, which has this VTEP, translates its egress clients to.
     pub fn held_by(&self, vtep: IpAddr) -> BTreeSet<IpAddr> {
-        let is_held = |exit| self.exits.get(exit).is_some_and(|it| it.holder == vtep);
-        self.sources.iter().filter(|(_, exit)| is_held(*exit)).map(|(ip, _)| *ip).collect()
+        let is_held = |egress_ip| self.egress_ips.get(egress_ip).is_some_and(|it| it.holder == vtep);
+        self.sources.iter().filter(|(_, egress_ip)| is_held(*egress_ip)).map(|(ip, _)| *ip).collect()
     }
 
     /// What the node with this VTEP must tell, each with the VTEP of the receiver.
     pub fn notices(&self, vtep: IpAddr, intent: &Intent, view: &View) -> Vec<(IpAddr, Notice)> {
         let mut notices = Vec::new();
-        for (exit, entry) in self.exits.iter().filter(|(_, entry)| entry.holder == vtep) {
+        for (egress_ip, entry) in self.egress_ips.iter().filter(|(_, entry)| entry.holder == vtep) {
             let unattended = intent.nodes.values().filter(|node| view.is_unattended(node.id));
-            notices.extend(unattended.map(|node| (node.addr, Notice { exit: *exit, term: entry.term })));
+            notices.extend(
+                unattended.map(|node| (node.addr, Notice { egress_ip: *egress_ip, term: entry.term })),
+            );
         }
         notices
     }
@@ -101,18 +103,20 @@ impl DesiredFloating {
     pub fn candidates(&self, intent: &Intent, me: NodeId) -> Candidates {
         let mut all = Candidates::new();
         for address in intent.floating.values() {
-            let exit = ExitId::of(address);
-            let Some(ExitEntry { term, .. }) = self.exits.get(&exit) else { continue };
+            let egress_ip = EgressIpId::of(address);
+            let Some(EgressIpEntry { term, .. }) = self.egress_ips.get(&egress_ip) else { continue };
             let entry = CandidateEntry { ips: address.ips.clone(), term: *term };
             let nodes = intent.nodes.values().filter(|node| node.id != me && is_candidate(address, node));
-            all.extend(nodes.map(|node| ((exit, node.addr), entry.clone())));
+            all.extend(nodes.map(|node| ((egress_ip, node.addr), entry.clone())));
         }
         all
     }
 
     /// Whether the data path, which has these candidates, has followed a later claim.
     pub fn is_behind(&self, observed: &Candidates) -> bool {
-        observed.iter().any(|((exit, _), it)| self.exits.get(exit).is_some_and(|known| known.term < it.term))
+        observed.iter().any(|((egress_ip, _), it)| {
+            self.egress_ips.get(egress_ip).is_some_and(|known| known.term < it.term)
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use overlay_api::model::{Attachment, PortRange, Protocol};
 
 use super::tables::{PortKey, ServiceTables, Tables};
-use crate::addresses::ExitId;
+use crate::addresses::EgressIpId;
 use crate::containers::exposure;
 
 /// The MTU of Ethernet, and so of the outside.
@@ -26,25 +26,25 @@ pub struct HostAccess {
     pub tcp_ports: PortRange,
     /// The same for UDP.
     pub udp_ports: PortRange,
-    /// The IP addresses that the guests of each exit get.
-    pub exits: BTreeMap<IpAddr, ExitId>,
+    /// The source addresses that egress clients get, each with the number of its egress IP.
+    pub egress_ips: BTreeMap<IpAddr, EgressIpId>,
     /// The host's interfaces in exposed networks, each with the machines that may use it too.
     pub routed: BTreeSet<(String, IpNet)>,
 }
 
 impl HostAccess {
-    /// Computes the parameters. Without an endpoint or an exit on this node, the host needs nothing.
+    /// Computes the parameters. Without an endpoint or an egress IP on this node, the host needs nothing.
     pub fn new<'a>(
         device: &str,
         (tables, services): (&Tables, &ServiceTables),
-        exits: &BTreeMap<IpAddr, ExitId>,
+        egress_ips: &BTreeMap<IpAddr, EgressIpId>,
         attachments: impl Iterator<Item = &'a Attachment>,
     ) -> Option<Self> {
-        let of_guests =
-            tables.vteps.values().map(|peer| peer.mtu).chain([USUAL_MTU]).filter(|_| !exits.is_empty());
+        let of_egress_clients =
+            tables.vteps.values().map(|peer| peer.mtu).chain([USUAL_MTU]).filter(|_| !egress_ips.is_empty());
         let of_networks = tables.networks.values().map(|network| network.mtu).min();
         // A network's MTU is that of the narrowest path already.
-        let mtu = of_networks.or_else(|| of_guests.min())?;
+        let mtu = of_networks.or_else(|| of_egress_clients.min())?;
         let routed = attachments.filter(|it| it.netns.is_host()).flat_map(|it| {
             exposure::allowed(&it.endpoint).into_iter().map(|subnet| (it.ifname.clone(), subnet))
         });
@@ -55,7 +55,7 @@ impl HostAccess {
             mtu,
             tcp_ports,
             udp_ports,
-            exits: exits.clone(),
+            egress_ips: egress_ips.clone(),
             routed: routed.collect(),
         })
     }

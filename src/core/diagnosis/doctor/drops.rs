@@ -4,7 +4,7 @@
 //!
 //! - what every interface sends, and what a user has asked for: policies, limits, holds, internal networks, the metadata;
 //! - addresses that nobody has, which scanners ask for, and which clients outside can make a backend answer;
-//! - faults of a node, a path, an exit or a service, which have findings of their own.
+//! - faults of a node, a path, an egress IP or a service, which have findings of their own.
 
 use std::collections::BTreeMap;
 

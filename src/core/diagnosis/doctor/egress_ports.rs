@@ -80,7 +80,7 @@ mod tests {
             mtu: 1500,
             tcp_ports: PortRange::new(1024, 2023).unwrap(),
             udp_ports: PortRange::UNPRIVILEGED,
-            exits: BTreeMap::new(),
+            egress_ips: BTreeMap::new(),
             routed: Default::default(),
         };
         let pool = |protocol, port| PortPool {

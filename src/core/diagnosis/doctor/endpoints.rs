@@ -15,7 +15,7 @@ use super::drops::changed_mac;
 use super::kinds::FindingKind;
 use super::symptoms::symptom;
 use super::text::list;
-use crate::addresses::wanted_exit;
+use crate::addresses::wanted_egress_ip;
 use crate::cluster::facts::Symptom;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
@@ -93,7 +93,7 @@ impl EndpointObservation {
                 .chain(interface.symptom(network, endpoint))
                 .map(|symptom| Symptom { network: Some(network.name.to_string()), ..symptom })
                 .chain(interface.closed_by_policy(intent, endpoint))
-                .chain(without_exit(intent, attachments, endpoint))
+                .chain(without_egress_ip(intent, attachments, endpoint))
                 .chain(of_backend(intent, me, endpoint, listeners, now))
                 .min_by_key(|symptom| Reverse(symptom.severity)),
         };
@@ -138,13 +138,13 @@ fn rejected(intent: &Intent, me: NodeId, network: &Network, endpoint: &Endpoint)
 }
 
 /// The symptom of a container that is to leave from a floating address which does not exist.
-pub fn without_exit(
+pub fn without_egress_ip(
     intent: &Intent,
     attachments: &TypedMap<EndpointId, Attachment>,
     endpoint: &Endpoint,
 ) -> Option<Symptom> {
     let egress =
-        wanted_exit(&[endpoint], attachments, intent).filter(|it| intent.egress_address(it).is_err())?;
+        wanted_egress_ip(&[endpoint], attachments, intent).filter(|it| intent.egress_address(it).is_err())?;
     let name = &egress.reference;
     let texts = [
         &format!("a container is to leave from the floating address {name:?}, which does not exist"),

@@ -22,8 +22,9 @@ fn of_address(address: &FloatingAddress, overview: &Overview<'_>) -> Vec<Finding
     let of_fault = |fault: AddressFault| {
         let mut place = place.clone();
         if matches!(fault.kind, AddressFaultKind::Broken | AddressFaultKind::Impaired) {
-            place.endpoints =
-                BTreeSet::from_iter(overview.guests().map(|it| it.name.to_string())).into_iter().collect();
+            place.endpoints = BTreeSet::from_iter(overview.egress_clients().map(|it| it.name.to_string()))
+                .into_iter()
+                .collect();
         }
         finding(fault, &what, place)
     };

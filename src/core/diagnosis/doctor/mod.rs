@@ -80,7 +80,7 @@ pub use self::announced::AnnouncedFaults;
 pub use self::compat::findings_in;
 pub use self::drops::drop_symptoms;
 pub use self::egress_ports::{PortPool, lack_of_ports, may_lack_ports};
-pub use self::endpoints::{EndpointObservation, Interface, Listener, without_exit};
+pub use self::endpoints::{EndpointObservation, Interface, Listener, without_egress_ip};
 pub use self::examination::Examination;
 use self::examination::Paths;
 pub use self::harm::{Complaint, Scene, is_cured};

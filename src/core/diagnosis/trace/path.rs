@@ -9,7 +9,7 @@ use overlay_api::model::{EndpointId, NodeId};
 
 use super::evidence::{ProbeSource, Sent, Sightings};
 use super::plan::{Goal, Plan};
-use crate::addresses::ExitId;
+use crate::addresses::EgressIpId;
 use crate::containers::attach::ResolvedEndpoint;
 use crate::diagnosis::events::{Fate, Headers, Origin, PacketEvent, Roster, tcp};
 
@@ -58,7 +58,7 @@ pub(super) enum End<'a> {
     Answered,
     /// The packet has left the overlay.
     Left,
-    /// The packet has gone to the holder of its sender's exit.
+    /// The packet has gone to the holder of its sender's egress IP.
     ToHolder,
     /// The node's programs have not taken it for a packet to a published port.
     Passed,
@@ -219,7 +219,7 @@ impl<'a, 'e> Walk<'a, 'e> {
                 return Next::End(End::Dropped { reason: reason.clone(), meaning: meaning.clone() });
             }
             Fate::Passed => return Next::End(End::Passed),
-            Fate::ToHost(left) if left.source_mac.starts_with(&ExitId::MAC_PREFIX) => {
+            Fate::ToHost(left) if left.source_mac.starts_with(&EgressIpId::MAC_PREFIX) => {
                 add(TraceStage::Node, format!("{hostname} hands {it} to the holder of the egress address"));
                 return Next::End(End::ToHolder);
             }

@@ -1,5 +1,5 @@
 //! The labels that hold for a container whether it declares a service or not: its identity for policies, its limits on bandwidth,
-//! and its exit.
+//! and its egress IP.
 
 use overlay_api::model::{Bandwidth, Direction, EGRESS_LABEL, IDENTITY_LABEL, Labels, Selector, TAG_LABEL};
 use overlay_api::text::Hinted;

@@ -4,7 +4,7 @@ use ipnet::IpNet;
 use overlay_api::model::{PolicyMode, Vni};
 
 use super::table::{Entries, tables};
-use crate::addresses::ExitId;
+use crate::addresses::EgressIpId;
 use crate::policies::{Class, Id, RuleEntry};
 
 tables! {
@@ -51,7 +51,7 @@ tables! {
     }
 }
 
-/// A device of a container that a policy selects, or that has a limit or an exit; or that of a host's own endpoint.
+/// A device of a container that a policy selects, or that has a limit or an egress IP; or that of a host's own endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardEntry {
     /// The container's rules.
@@ -70,8 +70,8 @@ pub struct GuardEntry {
     pub is_watched: bool,
     /// Whether they are counted, because a policy selects the container.
     pub is_recorded: bool,
-    /// The exit by which the container must leave.
-    pub exit: Option<ExitId>,
+    /// The egress IP by which the container must leave.
+    pub egress_ip: Option<EgressIpId>,
     /// Whether the container has a limit.
     pub is_limited: bool,
 }
@@ -79,6 +79,6 @@ pub struct GuardEntry {
 impl GuardEntry {
     /// Whether any of its connections would be dropped, so that the container must use no device without a guard.
     pub fn is_enforced(&self) -> bool {
-        self.modes.contains(&Some(PolicyMode::Enforce)) || self.exit.is_some()
+        self.modes.contains(&Some(PolicyMode::Enforce)) || self.egress_ip.is_some()
     }
 }

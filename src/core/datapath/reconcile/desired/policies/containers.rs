@@ -7,7 +7,7 @@ use overlay_api::model::{Attachment, Bandwidth, Direction, EndpointId, Name, Net
 
 use super::PolicyHost;
 use super::classes::ClassClaim;
-use crate::addresses::ExitId;
+use crate::addresses::EgressIpId;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
 use crate::datapath::reconcile::desired::Host;
@@ -50,7 +50,7 @@ pub(super) struct Restrictions {
     pub(super) modes: [Option<PolicyMode>; 2],
     pub(super) is_watched: bool,
     pub(super) rates: [u64; 2],
-    pub(super) exit: Option<ExitId>,
+    pub(super) egress_ip: Option<EgressIpId>,
 }
 
 impl Container {
@@ -75,10 +75,10 @@ impl Container {
             modes: DIRECTIONS.map(|way| selection.mode(way)),
             is_watched: selection.is_watched(),
             rates: limits(&own, attachments, intent),
-            exit: ExitId::of_container(&endpoints, attachments, intent),
+            egress_ip: EgressIpId::of_container(&endpoints, attachments, intent),
         };
         let needs_guard =
-            restrictions.is_watched || restrictions.rates != [0; 2] || restrictions.exit.is_some();
+            restrictions.is_watched || restrictions.rates != [0; 2] || restrictions.egress_ip.is_some();
         let guarded = own.first().filter(|_| needs_guard).map(|first| {
             let (endpoints, bridges) = Default::default();
             (

@@ -22,7 +22,7 @@ use self::classes::{Classes, Scope};
 use self::containers::{Container, DIRECTIONS, InForce, Restrictions, limits};
 pub use self::containers::{GuardedContainer, container_id};
 use super::Host;
-use crate::addresses::ExitId;
+use crate::addresses::EgressIpId;
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
@@ -67,7 +67,7 @@ impl DesiredPolicies {
         let needs_one = |it: &Attachment| {
             it.endpoint.is_of_host()
                 || limits(&[it], attachments, intent) != [0; 2]
-                || ExitId::of_container(&[&it.endpoint], attachments, intent).is_some()
+                || EgressIpId::of_container(&[&it.endpoint], attachments, intent).is_some()
         };
         !intent.policies.is_empty() || attachments.values().any(needs_one)
     }
@@ -213,7 +213,7 @@ impl DesiredPolicies {
         subject: Id,
         intent: &Intent,
     ) {
-        let Restrictions { modes, is_watched, rates, exit, .. } = *restrictions;
+        let Restrictions { modes, is_watched, rates, egress_ip, .. } = *restrictions;
         let Some(&endpoint) = container.endpoints.keys().next() else { return };
         let on_bridge = GuardEntry {
             subject: if self.too_large.contains_key(&subject) { Id::ANYBODY } else { subject },
@@ -222,10 +222,10 @@ impl DesiredPolicies {
             vni: None,
             endpoint,
             modes,
-            // On a bridge, only a connection's first packet tells a reply from a way out beside the exit.
-            is_watched: is_watched || exit.is_some(),
+            // On a bridge, only a connection's first packet tells a reply from a way out beside the egress IP.
+            is_watched: is_watched || egress_ip.is_some(),
             is_recorded: is_watched,
-            exit,
+            egress_ip,
             is_limited: rates != [0; 2],
         };
         for (&endpoint, attachment) in &container.endpoints {
@@ -247,7 +247,7 @@ impl DesiredPolicies {
             modes: [None, Some(PolicyMode::Enforce)],
             is_watched: true,
             is_recorded: false,
-            exit: None,
+            egress_ip: None,
             is_limited: false,
         };
         self.tables.guards.insert(device, guard);

@@ -1,4 +1,4 @@
-//! Exits: floating addresses as the source of what containers send to the outside.
+//! Egress IPs: floating addresses as the source of what containers send to the outside.
 
 use std::num::NonZeroU32;
 
@@ -8,28 +8,28 @@ use siphasher::sip::SipHasher13;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::{Egress, TrafficOptions, TypedEndpoint, TypedMap};
 
-/// The number by which the data path knows an exit. It is a hash of the name, so a container has it before the address exists.
+/// The number by which the data path knows an egress IP. It is a hash of the name, so a container has it before the address exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ExitId(pub NonZeroU32);
+pub struct EgressIpId(pub NonZeroU32);
 
-impl ExitId {
-    /// How the MAC addresses begin by which the data path names exits.
+impl EgressIpId {
+    /// How the MAC addresses begin by which the data path names egress IPs.
     pub const MAC_PREFIX: [u8; 2] = [0x02, 0x6e];
 
-    /// The exit of a floating address.
+    /// The egress IP of a floating address.
     pub fn of(address: &FloatingAddress) -> Self {
         Self::named(address.name.as_str())
     }
 
-    /// The exit by which a container with these endpoints among the `attachments` must leave. While Docker has not told its labels, that is one which does not
-    /// exist.
+    /// The egress IP by which a container with these endpoints among the `attachments` must leave. While Docker has not told its
+    /// labels, that is one which does not exist.
     pub fn of_container(
         endpoints: &[&Endpoint],
         attachments: &TypedMap<EndpointId, Attachment>,
         intent: &Intent,
     ) -> Option<Self> {
         let is_unknown = |it: &&Endpoint| it.is_joined_by_docker() && !it.labels.contains_key(IDENTITY_LABEL);
-        match wanted_exit(endpoints, attachments, intent) {
+        match wanted_egress_ip(endpoints, attachments, intent) {
             Some(egress) => {
                 Some(intent.egress_address(egress).map_or_else(|_| Self::named(&egress.reference), Self::of))
             }
@@ -45,22 +45,22 @@ impl ExitId {
 }
 
 /// The floating address for a container with these endpoints among the `attachments`. Its service's choice comes before its own.
-pub fn wanted_exit<'a>(
+pub fn wanted_egress_ip<'a>(
     endpoints: &[&Endpoint],
     attachments: &'a TypedMap<EndpointId, Attachment>,
     intent: &'a Intent,
 ) -> Option<&'a Egress> {
     let own = || endpoints.iter().find_map(|endpoint| chosen(&attachments.typed(endpoint.id).traffic));
-    exit_of_services(endpoints, intent).or_else(own)
+    egress_ip_of_services(endpoints, intent).or_else(own)
 }
 
-/// The same for a container on any node.
-pub fn announced_exit(endpoints: &[&Endpoint], intent: &Intent) -> Option<Egress> {
+/// The egress IP that a container on any node wants, according to the labels that its node announces.
+pub fn announced_egress_ip(endpoints: &[&Endpoint], intent: &Intent) -> Option<Egress> {
     let own = || endpoints.iter().find_map(|it| chosen(&TypedEndpoint::of(&it.labels).traffic).cloned());
-    exit_of_services(endpoints, intent).cloned().or_else(own)
+    egress_ip_of_services(endpoints, intent).cloned().or_else(own)
 }
 
-fn exit_of_services<'a>(endpoints: &[&Endpoint], intent: &'a Intent) -> Option<&'a Egress> {
+fn egress_ip_of_services<'a>(endpoints: &[&Endpoint], intent: &'a Intent) -> Option<&'a Egress> {
     let mut services = endpoints.iter().filter_map(|endpoint| {
         let member = endpoint.service.as_ref().map(|it| &it.service);
         intent.service_named(member.or(endpoint.declaration().map(|it| &it.service))?)
@@ -80,7 +80,7 @@ mod tests {
     use crate::fixtures::{World, attachment};
 
     #[test]
-    fn a_container_whose_exit_is_missing_or_unknown_has_one_that_leads_nowhere() {
+    fn a_container_whose_egress_ip_is_missing_or_unknown_has_one_that_leads_nowhere() {
         let mut world = World::new();
         let first = attachment(1, &world.network("mynet"), [10, 1, 0, 1]);
         let second = attachment(2, &world.network("mynet"), [10, 1, 0, 2]);
@@ -89,21 +89,23 @@ mod tests {
             labels: [(key.into(), value.into())].into(),
             ..plain.clone()
         };
-        let exit = |endpoint: &Endpoint, world: &World| {
+        let egress_ip = |endpoint: &Endpoint, world: &World| {
             let both = [first.clone(), Attachment { endpoint: endpoint.clone(), ..second.clone() }];
             let attachments = TypedMap::from_iter(both.map(|it| (it.endpoint.id, it)));
-            ExitId::of_container(&[&first.endpoint, endpoint], &attachments, &world.intent)
+            EgressIpId::of_container(&[&first.endpoint, endpoint], &attachments, &world.intent)
         };
         let front = FloatingAddress::new(Name::fit("front"), [[192, 0, 2, 50].into()], Announcement::Arp);
-        assert_eq!(exit(&with(CONNECTION_LABEL, "1"), &world), None);
-        assert_eq!(exit(&with(EGRESS_LABEL, "front"), &world), Some(ExitId::of(&front)));
+        assert_eq!(egress_ip(&with(CONNECTION_LABEL, "1"), &world), None);
+        assert_eq!(egress_ip(&with(EGRESS_LABEL, "front"), &world), Some(EgressIpId::of(&front)));
 
         world.intent.floating.insert(front.name.clone(), front.clone());
-        assert_eq!(exit(&plain, &world), None);
-        assert_eq!(exit(&with(EGRESS_LABEL, "None"), &world), None);
-        assert_eq!(exit(&with(EGRESS_LABEL, " 192.0.2.50"), &world), Some(ExitId::of(&front)));
+        assert_eq!(egress_ip(&plain, &world), None);
+        assert_eq!(egress_ip(&with(EGRESS_LABEL, "None"), &world), None);
+        assert_eq!(egress_ip(&with(EGRESS_LABEL, " 192.0.2.50"), &world), Some(EgressIpId::of(&front)));
         for endpoint in [with(EGRESS_LABEL, "fornt"), with(CONNECTION_LABEL, "1")] {
-            assert!(exit(&endpoint, &world).is_some_and(|exit| exit != ExitId::of(&front)));
+            assert!(
+                egress_ip(&endpoint, &world).is_some_and(|egress_ip| egress_ip != EgressIpId::of(&front))
+            );
         }
     }
 }
