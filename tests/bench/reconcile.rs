@@ -102,7 +102,7 @@ pub(crate) fn print() -> Result<()> {
         [ReconcileBench::new(SIZES[0], 0, &folders[0])?, ReconcileBench::new(SIZES[1], 0, &folders[1])?];
     let title = format!("one more endpoint, {ENDPOINTS} a node, {NETWORKS} networks");
     compare(&title, SIZES.map(|nodes| nodes * ENDPOINTS), &mut benches)?;
-    let [small, large] = benches.each_ref().map(|bench| bench.agent.time_of_a_class());
+    let [small, large] = benches.each_ref().map(|bench| bench.agent.time_of_a_security_identity());
     row("with a policy, in addition and without writes", [small?, large?]);
     let mut median_of = |count, step: fn(&mut Agent) -> Result<()>| {
         let [small, large] = benches.each_mut().map(|bench| {
@@ -262,7 +262,7 @@ impl Agent {
     }
 
     /// The median time in which the tables of a policy for all containers follow one more endpoint on another node, in microseconds.
-    fn time_of_a_class(&self) -> Result<f64> {
+    fn time_of_a_security_identity(&self) -> Result<f64> {
         let (mut intent, mut view) = (Intent::clone(&self.intent), View::clone(&self.view));
         let mut policy = Policy::new("bench".parse()?, "all".parse()?, PolicyMode::Enforce);
         policy.incoming = Some(vec!["all port 80".parse()?]);
@@ -286,10 +286,10 @@ impl Agent {
                 endpoints.insert(new.id, new.clone());
             }
             let started = Instant::now();
-            ensure!(desired.update_endpoints(&intent, &view), "the endpoint has a new class");
+            ensure!(desired.update_endpoints(&intent, &view), "the endpoint has a new security identity");
             let plan = planner.plan(&mut desired, &tables, true, |_, _| false);
             times.push(milliseconds(started) * 1e3);
-            ensure!(!plan.is_empty(), "the endpoint has no class");
+            ensure!(!plan.is_empty(), "the endpoint has no security identity");
             plan.iter().for_each(|action| tables.apply(action));
         }
         Ok(median(&times))

@@ -56,7 +56,8 @@ impl EventLoop {
         asker: NodeId,
         questions: &[Question],
     ) -> Result<BTreeSet<Address>, ApiError> {
-        let (Some((intent, view, _)), Some(has_class)) = (&self.last_input, self.reconciler.class_lookup())
+        let (Some((intent, view, _)), Some(has_security_identity)) =
+            (&self.last_input, self.reconciler.security_identity_lookup())
         else {
             return Err(ApiError::new(ErrorCode::Unavailable, STARTING));
         };
@@ -66,7 +67,7 @@ impl EventLoop {
         };
         let is_remembered = |question: &&Question| {
             let (network, address) = question.address;
-            intent.networks.get(&network).is_some_and(|network| has_class(network.vni, address))
+            intent.networks.get(&network).is_some_and(|network| has_security_identity(network.vni, address))
                 && !question.successor.is_some_and(is_applied)
         };
         Ok(questions.iter().filter(is_remembered).map(|question| question.address).collect())

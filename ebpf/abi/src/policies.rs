@@ -15,7 +15,7 @@ pub mod map {
         GENERATION;
         /// Index of a device (`u32`) to [`super::Guard`].
         GUARDS;
-        /// Trie of [`super::ClassKey`] to [`super::Class`].
+        /// Trie of [`super::SecurityIdentityKey`] to [`super::SecurityIdentity`]. Upgrades and rollbacks find the pin by this name.
         CLASSES;
         /// Trie of [`super::RuleKey`]. Its values (`u32`) mean nothing.
         RULES;
@@ -101,7 +101,7 @@ pub type Id = [u32; 2];
 /// The other end of the rules for everybody.
 pub const ANYBODY: Id = [0, 0];
 
-/// The other end of the rules for a DNS name or a wildcard. The second word of a class is never 0.
+/// The other end of the rules for a DNS name or a wildcard. The second word of a security identity is never 0.
 #[inline(always)]
 pub const fn id_of_name(name: u32) -> Id {
     [name, 0]
@@ -114,17 +114,17 @@ pub const MAX_NAME_IDS: usize = 32;
 /// The same for the names' text.
 pub const MAX_NAMES_LENGTH: usize = 512;
 
-/// The bits of a [`RuleKey`] before the protocol, and of a [`ClassKey`] before the address.
+/// The bits of a [`RuleKey`] before the protocol, and of a [`SecurityIdentityKey`] before the address.
 pub const RULE_BITS: u32 = 8 * core::mem::offset_of!(RuleKey, protocol) as u32;
 /// See [`RULE_BITS`].
-pub const CLASS_BITS: u32 = 8 * core::mem::offset_of!(ClassKey, address) as u32;
+pub const SECURITY_IDENTITY_BITS: u32 = 8 * core::mem::offset_of!(SecurityIdentityKey, address) as u32;
 
 shared! {
     /// A guarded device.
     Guard: 36 {
         /// The policies that select its container.
-        subject: Id = 0,
-        /// The set of classes that their rules refer to.
+        policy_set: Id = 0,
+        /// The set of security identities that their rules refer to.
         epoch: u32 = 8,
         /// The inode of the container's network namespace.
         container: u32 = 12,
@@ -145,7 +145,7 @@ shared! {
     }
 
     /// An endpoint's address, or a subnet.
-    ClassKey: 24 {
+    SecurityIdentityKey: 24 {
         /// See [`Guard::epoch`].
         epoch: u32 = 0,
         /// The VNI of the endpoint's network, or 0 for all that is no endpoint.
@@ -155,7 +155,7 @@ shared! {
     }
 
     /// The other ends of rules that match an address.
-    Class: 12 {
+    SecurityIdentity: 12 {
         /// Their hash.
         id: Id = 0,
         /// 1 for an address of this host.
@@ -166,9 +166,9 @@ shared! {
 
     /// Connections that are allowed. The prefix may end before the protocol, or anywhere in the port.
     RuleKey: 20 {
-        /// See [`Guard::subject`].
-        subject: Id = 0,
-        /// A class, [`ANYBODY`], or [`id_of_name`].
+        /// See [`Guard::policy_set`].
+        policy_set: Id = 0,
+        /// A security identity, [`ANYBODY`], or [`id_of_name`].
         peer: Id = 8,
         /// See [`direction`].
         direction: u8 = 16,

@@ -8,7 +8,7 @@
 //! | `selection` | finds a container's policies, and judges one connection by them |
 //! | `delivery` | tells whether a node has the current policies |
 //! | `names` | decides which addresses the DNS names of a container open, and for how long |
-//! | `rulebook` | compiles policies into the classes and rules that the data path looks up |
+//! | `rulebook` | compiles policies into the security identities and rules that the data path looks up |
 //! | `unmatched` | warns of selectors that match nothing |
 //! | `talks` | records who has talked to whom, and merges the records of the nodes |
 //! | `suggestion` | writes the policies that allow what was recorded |
@@ -40,7 +40,7 @@ pub use self::names::{
     is_free_reverse_lookup, is_opened_by_name, is_reverse, name_id, name_warnings, new_exact_names,
 };
 pub use self::per_container::PerContainer;
-pub use self::rulebook::{Class, Id, PortPrefix, RuleEntry, Rulebook};
+pub use self::rulebook::{Id, PortPrefix, RuleEntry, Rulebook, SecurityIdentity};
 pub(crate) use self::selection::{GROUPS, is_group};
 pub use self::selection::{Judgement, OtherEnd, Selection};
 pub use self::suggestion::{name_for, suggest};

@@ -1,9 +1,10 @@
-//! Compiles policies for the data path, which judges a connection with one lookup of a class and a few of rules.
+//! Compiles policies for the data path, which judges a connection with one lookup of a security identity and a few of rules.
 //!
-//! The *class* of an address stands for the set of all peers in the rules that match it. A *subject* stands for the policies of a
-//! container. Both are hashes of what they stand for, so an agent that starts computes the numbers that the kernel has, and none
-//! travels in a packet. They hold within one *epoch*, which is a hash of all policies in the book. Other policies get new entries
-//! beside the former ones, and each container changes over in one step.
+//! The *security identity* of an address stands for the set of all peers in the rules that match it. For an endpoint, it follows
+//! from the labels in its [`Identity`]. A *policy set* stands for the policies of a container. Both are hashes of what they stand
+//! for, so an agent that starts computes the numbers that the kernel has, and none travels in a packet. They hold within one
+//! *epoch*, which is a hash of all policies in the book. Other policies get new entries beside the former ones, and each container
+//! changes over in one step.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{Hash, Hasher as _};
@@ -17,13 +18,13 @@ use super::identity::Identity;
 use super::names::name_id;
 use super::selection::{GROUPS, Selection, is_group};
 
-/// A subject, or the other end of a compiled rule.
+/// A policy set, or the other end of a compiled rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(pub [u32; 2]);
 
 /// What the rules say about an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Class {
+pub struct SecurityIdentity {
     /// The peers that match it.
     pub id: Id,
     /// Whether the host has it. No name opens such an address.
@@ -36,8 +37,8 @@ pub struct Class {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RuleEntry {
     /// The containers.
-    pub subject: Id,
-    /// A class, [`Id::ANYBODY`], or a name.
+    pub policy_set: Id,
+    /// A security identity, [`Id::ANYBODY`], or a name.
     pub peer: Id,
     /// Who opens them.
     pub direction: Direction,
@@ -62,19 +63,19 @@ pub struct Rulebook {
     policies: Vec<Policy>,
     epoch: u32,
     peers: Vec<Peer>,
-    /// The places in `peers`.
+    /// The index of each peer in `peers`.
     numbers: HashMap<Peer, usize>,
     /// The selectors, under the values of one of their conditions. Those without such a condition are under `None`.
     selectors: HashMap<Option<(SelectorKey, String)>, Vec<usize>>,
     subnets: HashMap<IpNet, Vec<usize>>,
     prefix_lengths: BTreeSet<u8>,
-    /// The classes so far, and those that have each peer.
-    classes: BTreeSet<Id>,
-    classes_with: Vec<Vec<Id>>,
+    /// The security identities so far, and those that have each peer.
+    security_identities: BTreeSet<Id>,
+    identities_of_peers: Vec<Vec<Id>>,
 }
 
 impl Id {
-    /// The other end of the rules for everybody, and the subject without rules.
+    /// The other end of the rules for everybody, and the policy set without rules.
     pub const ANYBODY: Self = Self([0, 0]);
 
     /// The other end of the rules for the name with this number.
@@ -126,7 +127,7 @@ impl Rulebook {
         }
         self.numbers.insert(peer.clone(), number);
         self.peers.push(peer.clone());
-        self.classes_with.push(Vec::new());
+        self.identities_of_peers.push(Vec::new());
     }
 
     /// Whether it has exactly these policies.
@@ -139,28 +140,32 @@ impl Rulebook {
         self.epoch
     }
 
-    /// The number of classes so far. A new one needs rules.
-    pub fn class_count(&self) -> usize {
-        self.classes.len()
+    /// The number of security identities so far. A new one needs rules.
+    pub fn security_identity_count(&self) -> usize {
+        self.security_identities.len()
     }
 
-    /// The class of an endpoint's address.
-    pub fn class_of_endpoint(&mut self, identity: &Identity, address: IpAddr) -> Class {
+    /// The security identity of an endpoint's address.
+    pub fn identify_endpoint(&mut self, identity: &Identity, address: IpAddr) -> SecurityIdentity {
         let keys = identity.pairs().map(|(key, value)| Some((key, value.clone()))).chain([None]);
         let candidates = keys.filter_map(|key| self.selectors.get(&key)).flatten().copied();
         let matches = |number: &usize| matches!(&self.peers[*number], Peer::Containers(it) if identity.matches(it) == Some(true));
         let numbers = candidates.filter(matches).chain(self.subnets_around(address.into())).collect();
-        Class { id: self.class(&numbers), is_host: false, is_near: false }
+        SecurityIdentity { id: self.security_identity(&numbers), is_host: false, is_near: false }
     }
 
-    /// The class of an endpoint through which any node's host reaches the network.
-    pub fn class_of_host(&mut self, address: IpAddr) -> Class {
+    /// The security identity of an endpoint through which any node's host reaches the network.
+    pub fn identify_host(&mut self, address: IpAddr) -> SecurityIdentity {
         let numbers = self.subnets_around(address.into()).chain([self.numbers[&Peer::Host]]).collect();
-        Class { id: self.class(&numbers), is_host: true, is_near: false }
+        SecurityIdentity { id: self.security_identity(&numbers), is_host: true, is_near: false }
     }
 
-    /// The classes of all that is no endpoint. The longest prefix counts.
-    pub fn classes_outside(&mut self, host: &BTreeSet<IpAddr>, bridges: &[IpNet]) -> BTreeMap<IpNet, Class> {
+    /// The security identities of all that is no endpoint. The longest prefix counts.
+    pub fn identify_outside(
+        &mut self,
+        host: &BTreeSet<IpAddr>,
+        bridges: &[IpNet],
+    ) -> BTreeMap<IpNet, SecurityIdentity> {
         let mut prefixes =
             BTreeMap::from([Ipv4Net::default().into(), Ipv6Net::default().into()].map(|all| (all, false)));
         for peer in &self.peers {
@@ -171,13 +176,13 @@ impl Rulebook {
         prefixes.extend(GROUPS.map(|groups| (groups, false)));
         prefixes.extend(bridges.iter().map(|subnet| (*subnet, false)));
         prefixes.extend(host.iter().map(|address| ((*address).into(), true)));
-        let class = |(prefix, is_host): (IpNet, bool)| {
+        let security_identity = |(prefix, is_host): (IpNet, bool)| {
             let kind = self.numbers[if is_host { &Peer::Host } else { &Peer::Outside }];
             let numbers = self.subnets_around(prefix).chain((!is_group(prefix)).then_some(kind)).collect();
             let is_near = is_host || bridges.iter().any(|subnet| subnet.contains(&prefix));
-            (prefix, Class { id: self.class(&numbers), is_host, is_near })
+            (prefix, SecurityIdentity { id: self.security_identity(&numbers), is_host, is_near })
         };
-        prefixes.into_iter().map(class).collect()
+        prefixes.into_iter().map(security_identity).collect()
     }
 
     fn subnets_around(&self, prefix: IpNet) -> impl Iterator<Item = usize> {
@@ -189,36 +194,41 @@ impl Rulebook {
         })
     }
 
-    fn class(&mut self, numbers: &BTreeSet<usize>) -> Id {
+    fn security_identity(&mut self, numbers: &BTreeSet<usize>) -> Id {
         let id = Id::of(numbers);
-        if self.classes.insert(id) {
-            numbers.iter().for_each(|number| self.classes_with[*number].push(id));
+        if self.security_identities.insert(id) {
+            numbers.iter().for_each(|number| self.identities_of_peers[*number].push(id));
         }
         id
     }
 
-    /// The subject of a container. The book must have the policies that are in force for it.
-    pub fn subject(&self, selection: &Selection<'_>) -> Id {
+    /// The policy set of a container. The book must have the policies that are in force for it.
+    pub fn policy_set(&self, selection: &Selection<'_>) -> Id {
         let names =
             |direction| Vec::from_iter(selection.in_force(direction).map(|policy| policy.name.clone()));
-        self.subject_of(&names(Direction::In), &names(Direction::Out))
+        self.policy_set_of(&names(Direction::In), &names(Direction::Out))
     }
 
-    /// The same by the names of those policies.
-    pub fn subject_of(&self, incoming: &[Name], outgoing: &[Name]) -> Id {
+    /// The policy set of a container, by the names of the policies that are in force for it.
+    pub fn policy_set_of(&self, incoming: &[Name], outgoing: &[Name]) -> Id {
         Id::of(&(self.epoch, incoming, outgoing))
     }
 
-    /// The rules of that subject for the classes so far. Some may come twice.
+    /// The rules of that policy set for the security identities so far. Some may come twice.
     pub fn rules<'a>(&'a self, selection: &'a Selection<'_>) -> impl Iterator<Item = RuleEntry> + 'a {
-        let subject = self.subject(selection);
+        let policy_set = self.policy_set(selection);
         let of_direction = move |direction| {
             let rules =
                 selection.in_force(direction).filter_map(move |policy| policy.rules(direction)).flatten();
             rules.flat_map(move |rule| {
                 let peers = self.peers_of(rule, direction);
                 prefixes(rule).into_iter().flat_map(move |ports| {
-                    peers.clone().into_iter().map(move |peer| RuleEntry { subject, peer, direction, ports })
+                    peers.clone().into_iter().map(move |peer| RuleEntry {
+                        policy_set,
+                        peer,
+                        direction,
+                        ports,
+                    })
                 })
             })
         };
@@ -226,14 +236,15 @@ impl Rulebook {
     }
 
     fn peers_of(&self, rule: &Rule, direction: Direction) -> Vec<Id> {
-        let classes = |peer| self.numbers.get(peer).map_or(&[][..], |number| &self.classes_with[*number]);
+        let security_identities =
+            |peer| self.numbers.get(peer).map_or(&[][..], |number| &self.identities_of_peers[*number]);
         match &rule.peer {
             Peer::Any => vec![Id::ANYBODY],
             Peer::Dns(pattern) => vec![Id::of_name(name_id(pattern))],
             Peer::Outside if direction == Direction::In => {
-                [classes(&Peer::Outside), classes(&Peer::Host)].concat()
+                [security_identities(&Peer::Outside), security_identities(&Peer::Host)].concat()
             }
-            peer => classes(peer).to_vec(),
+            peer => security_identities(peer).to_vec(),
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) const SYN: u8 = 0x02;
 pub(super) const RST: u8 = 0x04;
 pub(super) const ACK: u8 = 0x10;
 
-const SUBJECT: Id = Id([7, 7]);
+const POLICY_SET: Id = Id([7, 7]);
 
 pub(super) fn services(underlay6: bool) -> TestServices {
     let mut services = TestServices::new(underlay6);
@@ -40,7 +40,7 @@ pub(super) fn services(underlay6: bool) -> TestServices {
 
 pub(super) fn guard(device: u32) -> GuardEntry {
     GuardEntry {
-        subject: SUBJECT,
+        policy_set: POLICY_SET,
         epoch: 1,
         container: device,
         vni: Some(lab::vni()),
@@ -55,7 +55,7 @@ pub(super) fn guard(device: u32) -> GuardEntry {
 
 pub(super) fn allow_all(direction: Direction) -> RuleEntry {
     let ports = PortPrefix { protocol: 0, port: 0, bits: 0 };
-    RuleEntry { subject: SUBJECT, peer: Id::ANYBODY, direction, ports }
+    RuleEntry { policy_set: POLICY_SET, peer: Id::ANYBODY, direction, ports }
 }
 
 /// Gives both local endpoints a policy that allows everything.

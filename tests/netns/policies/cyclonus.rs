@@ -11,7 +11,9 @@ use anyhow::{Context as _, Result, ensure};
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{HashMap, Map, MapData};
 use overlay_abi::Address;
-use overlay_abi::policies::{ANYBODY, Class, ClassKey, Guard, RuleKey, direction, map, mode};
+use overlay_abi::policies::{
+    ANYBODY, Guard, RuleKey, SecurityIdentity, SecurityIdentityKey, direction, map, mode,
+};
 use overlay_api::model::Ports;
 use overlay_harness::{Lab, LabEndpoint, Node, Topology, eventually, pinned_maps};
 use serde_json::{Value, json};
@@ -238,7 +240,8 @@ fn look_up(pods: &[&Pod<'_>], probes: &BTreeSet<Probe>) -> Result<BTreeSet<Probe
     for (place, pod) in pods.iter().enumerate() {
         let open = |name| MapData::from_pin(pinned_maps(&pod.node.bpf_dir()).join(name));
         let guards = HashMap::<_, u32, Guard>::try_from(Map::HashMap(open(map::GUARDS)?))?;
-        let classes = LpmTrie::<_, ClassKey, Class>::try_from(Map::LpmTrie(open(map::CLASSES)?))?;
+        let security_identities =
+            LpmTrie::<_, SecurityIdentityKey, SecurityIdentity>::try_from(Map::LpmTrie(open(map::CLASSES)?))?;
         let rules = LpmTrie::<_, RuleKey, u32>::try_from(Map::LpmTrie(open(map::RULES)?))?;
         let container = std::os::unix::fs::MetadataExt::ino(&pod.endpoint.netns.path().metadata()?);
         let Some((_, guard)) =
@@ -248,18 +251,21 @@ fn look_up(pods: &[&Pod<'_>], probes: &BTreeSet<Probe>) -> Result<BTreeSet<Probe
         };
         let passes = |direction: u8, other: usize, protocol, port: u16| {
             let address = Address::v4(pods[other].address.octets());
-            let class = classes
-                .get(&whole(ClassKey { epoch: guard.epoch, vni: guard.vni, address }), 0)
-                .map(|class| class.id);
+            let security_identity = security_identities
+                .get(&whole(SecurityIdentityKey { epoch: guard.epoch, vni: guard.vni, address }), 0)
+                .map(|security_identity| security_identity.id);
             let key = |peer| RuleKey {
-                subject: guard.subject,
+                policy_set: guard.policy_set,
                 peer,
                 direction,
                 protocol,
                 port: port.to_be_bytes(),
             };
             guard.modes[usize::from(direction)] != mode::ENFORCE
-                || class.into_iter().chain([ANYBODY]).any(|peer| rules.get(&whole(key(peer)), 0).is_ok())
+                || security_identity
+                    .into_iter()
+                    .chain([ANYBODY])
+                    .any(|peer| rules.get(&whole(key(peer)), 0).is_ok())
         };
         allowed.retain(|&(from, to, protocol, port)| {
             (from != place || passes(direction::OUT, to, protocol, port))

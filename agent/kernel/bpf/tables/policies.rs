@@ -9,13 +9,15 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::{Ebpf, Pod};
 use ipnet::IpNet;
 use overlay_abi::policies::map::{CLASSES, GENERATION, GUARDS, LIMITS, RULES};
-use overlay_abi::policies::{self as abi, CLASS_BITS, ClassKey, RULE_BITS, RuleKey, direction, mode};
+use overlay_abi::policies::{
+    self as abi, RULE_BITS, RuleKey, SECURITY_IDENTITY_BITS, SecurityIdentityKey, direction, mode,
+};
 use overlay_api::model::{Direction, PolicyMode, Vni};
 use overlay_core::addresses::EgressIpId;
 use overlay_core::datapath::reconcile::tables::{
-    Classes, Entries, GuardEntry, Guards, Limits, Rules, Set, Store, Table,
+    Entries, GuardEntry, Guards, Limits, Rules, SecurityIdentities, Set, Store, Table,
 };
-use overlay_core::policies::{Class, Id, PortPrefix, RuleEntry};
+use overlay_core::policies::{Id, PortPrefix, RuleEntry, SecurityIdentity};
 
 use super::{InHashMap, get, map, set, unless_missing};
 use crate::bpf::DataPath;
@@ -94,7 +96,7 @@ macro_rules! in_trie {
 }
 
 in_trie!(Rules, RULES);
-in_trie!(Classes, CLASSES);
+in_trie!(SecurityIdentities, CLASSES);
 
 impl Encode for () {
     type Raw = u32;
@@ -124,9 +126,9 @@ impl Encode for RuleEntry {
     type Raw = Key<RuleKey>;
 
     fn encode(&self) -> Self::Raw {
-        let Self { subject, peer, direction, ports: PortPrefix { protocol, port, bits } } = *self;
+        let Self { policy_set, peer, direction, ports: PortPrefix { protocol, port, bits } } = *self;
         let key = RuleKey {
-            subject: subject.0,
+            policy_set: policy_set.0,
             peer: peer.0,
             direction: direction.encode(),
             protocol,
@@ -136,43 +138,48 @@ impl Encode for RuleEntry {
     }
 
     fn decode(raw: &Self::Raw) -> Result<Self> {
-        let RuleKey { subject, peer, direction, protocol, port } = raw.data();
+        let RuleKey { policy_set, peer, direction, protocol, port } = raw.data();
         let bits =
             raw.prefix_len().checked_sub(RULE_BITS).context("a rule's prefix is too short")?.try_into()?;
         let ports = PortPrefix { protocol, port: u16::from_be_bytes(port), bits };
-        Ok(Self { subject: Id(subject), peer: Id(peer), direction: Direction::decode(&direction)?, ports })
+        Ok(Self {
+            policy_set: Id(policy_set),
+            peer: Id(peer),
+            direction: Direction::decode(&direction)?,
+            ports,
+        })
     }
 }
 
 impl Encode for (u32, Option<Vni>, IpNet) {
-    type Raw = Key<ClassKey>;
+    type Raw = Key<SecurityIdentityKey>;
 
     fn encode(&self) -> Self::Raw {
         let (epoch, vni, prefix) = *self;
         let bits = u32::from(prefix.prefix_len()) + if prefix.addr().is_ipv4() { MAPPED_BITS } else { 0 };
         Key::new(
-            CLASS_BITS + bits,
-            ClassKey { epoch, vni: vni.map_or(0, Vni::get), address: prefix.addr().encode() },
+            SECURITY_IDENTITY_BITS + bits,
+            SecurityIdentityKey { epoch, vni: vni.map_or(0, Vni::get), address: prefix.addr().encode() },
         )
     }
 
     fn decode(raw: &Self::Raw) -> Result<Self> {
-        let (ClassKey { epoch, vni, address }, bits) = (raw.data(), raw.prefix_len());
+        let (SecurityIdentityKey { epoch, vni, address }, bits) = (raw.data(), raw.prefix_len());
         let bits = bits
-            .checked_sub(CLASS_BITS + if address.is_v4() { MAPPED_BITS } else { 0 })
-            .context("a class's prefix is too short")?;
+            .checked_sub(SECURITY_IDENTITY_BITS + if address.is_v4() { MAPPED_BITS } else { 0 })
+            .context("a security identity's prefix is too short")?;
         Ok((epoch, Vni::new(vni).ok(), IpNet::new(IpAddr::decode(&address)?, bits.try_into()?)?))
     }
 }
 
-impl Encode for Class {
-    type Raw = abi::Class;
+impl Encode for SecurityIdentity {
+    type Raw = abi::SecurityIdentity;
 
-    fn encode(&self) -> abi::Class {
-        abi::Class { id: self.id.0, is_host: self.is_host.into(), is_near: self.is_near.into() }
+    fn encode(&self) -> abi::SecurityIdentity {
+        abi::SecurityIdentity { id: self.id.0, is_host: self.is_host.into(), is_near: self.is_near.into() }
     }
 
-    fn decode(raw: &abi::Class) -> Result<Self> {
+    fn decode(raw: &abi::SecurityIdentity) -> Result<Self> {
         Ok(Self { id: Id(raw.id), is_host: raw.is_host != 0, is_near: raw.is_near != 0 })
     }
 }
@@ -195,7 +202,7 @@ impl Encode for GuardEntry {
 
     fn encode(&self) -> abi::Guard {
         abi::Guard {
-            subject: self.subject.0,
+            policy_set: self.policy_set.0,
             epoch: self.epoch,
             container: self.container,
             vni: self.vni.map_or(0, Vni::get),
@@ -220,7 +227,7 @@ impl Encode for GuardEntry {
             _ => bail!("a map holds a guard with the unknown mode {mode}"),
         });
         Ok(Self {
-            subject: Id(raw.subject),
+            policy_set: Id(raw.policy_set),
             epoch: raw.epoch,
             container: raw.container,
             vni: Vni::new(raw.vni).ok(),

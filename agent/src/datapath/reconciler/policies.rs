@@ -63,7 +63,10 @@ impl Policies {
 
     /// Forgets the tables if it is their turn to be read again.
     pub(super) fn resync(&mut self) {
-        if self.observed.as_ref().is_none_or(|it| self.resyncs.next_reads(it.rules.len() + it.classes.len()))
+        if self
+            .observed
+            .as_ref()
+            .is_none_or(|it| self.resyncs.next_reads(it.rules.len() + it.security_identities.len()))
         {
             self.forget();
         }
@@ -97,11 +100,13 @@ impl Reconciler {
     }
 
     /// Tells whether the rules of a container know an endpoint under an address. `None` if the tables could not be read.
-    pub fn class_lookup(&self) -> Option<impl Fn(Vni, IpAddr) -> bool> {
+    pub fn security_identity_lookup(&self) -> Option<impl Fn(Vni, IpAddr) -> bool> {
         let tables = self.policies.observed.as_ref()?;
         let epochs = BTreeSet::from_iter(tables.guards.values().map(|guard| guard.epoch));
         Some(move |vni: Vni, address: IpAddr| {
-            epochs.iter().any(|epoch| tables.classes.contains_key(&(*epoch, Some(vni), address.into())))
+            epochs
+                .iter()
+                .any(|epoch| tables.security_identities.contains_key(&(*epoch, Some(vni), address.into())))
         })
     }
 
@@ -162,7 +167,7 @@ impl Reconciler {
     }
 
     /// The short pass. Returns false if a whole one is needed.
-    pub(super) fn follow_classes(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> bool {
+    pub(super) fn follow_security_identities(&mut self, input: &ReconcileInput<'_>, pass: &mut Pass) -> bool {
         if !self.policies.desired.tables().is_on {
             return true;
         }
@@ -198,7 +203,7 @@ impl Reconciler {
 
     /// Returns whether all steps have succeeded.
     fn write_policies(&mut self, observed: &mut PolicyTables, complete: bool, pass: &mut Pass) -> bool {
-        // A class goes only after its endpoint's other entries have.
+        // A security identity goes only after its endpoint's other entries have.
         let tables = self.tables.as_ref().or(self.left.tables.as_ref());
         let is_spared = |vni, address| tables.is_none_or(|it| it.neighbours.contains_key(&(vni, address)));
         let Policies { desired, planner, needs_judging, .. } = &mut self.policies;

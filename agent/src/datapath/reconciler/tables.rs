@@ -72,7 +72,7 @@ impl Reconciler {
         let Some(mut observed) = self.tables.take_if(|_| self.failures.is_empty()) else { return false };
         let mut pass = Pass::default();
         self.planner.update_endpoints(input.view, nodes);
-        let is_written = self.follow_classes(input, &mut pass)
+        let is_written = self.follow_security_identities(input, &mut pass)
             && self.write_tables(&mut observed, input.intent, input.view, input.complete, &mut pass)
             && self.follow_backends(input, &mut pass).is_some();
         self.tables = Some(observed);

@@ -6,8 +6,8 @@ use aya_ebpf::maps::lpm_trie::{Key, LpmTrie};
 use overlay_abi::Address;
 use overlay_abi::policies::map::{NAMED_SIZE, TRIE_SIZE};
 use overlay_abi::policies::{
-    ANYBODY, Class, ClassKey, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, direction, id_of_name,
-    judged, mode,
+    ANYBODY, Guard, Id, NAME_LIFETIME, Named, NamedKey, RuleKey, SecurityIdentity, SecurityIdentityKey,
+    direction, id_of_name, judged, mode,
 };
 
 use super::{ends, openings};
@@ -16,7 +16,8 @@ use crate::clock::SECOND;
 use crate::packet::context::{self, PacketContext};
 
 #[map]
-static CLASSES: LpmTrie<ClassKey, Class> = LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_PREALLOC);
+static CLASSES: LpmTrie<SecurityIdentityKey, SecurityIdentity> =
+    LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_PREALLOC);
 #[map]
 static RULES: LpmTrie<RuleKey, u32> = LpmTrie::pinned(TRIE_SIZE, BPF_F_NO_PREALLOC);
 #[map]
@@ -32,13 +33,13 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
     atomic::fence();
     let (Some(packet), Some(guard)) = (context::spare(), super::guard(device)) else { return 0 };
     let before = packet.flow.judged;
-    let class = class(guard, packet);
-    let is_host = class.is_some_and(|class| class.is_host != 0);
+    let security_identity = security_identity(guard, packet);
+    let is_host = security_identity.is_some_and(|security_identity| security_identity.is_host != 0);
     packet.flow.judged = before & !(judged::HOST | judged::VERDICT) | if is_host { judged::HOST } else { 0 };
     let mode = guard.modes[usize::from(before & judged::DIRECTION)];
     let is_allowed = mode == mode::OPEN
         || before & judged::OWN != 0
-        || class.is_some_and(|class| allows(guard, &class.id))
+        || security_identity.is_some_and(|security_identity| allows(guard, &security_identity.id))
         || allows(guard, &ANYBODY)
         || packet.flow.judged & (judged::DIRECTION | judged::ENDPOINT | judged::HOST) == direction::OUT
             && has_allowed_name(guard, packet, before & judged::VERDICT == 0);
@@ -55,32 +56,36 @@ pub extern "C" fn judge_connection(device: u32) -> u32 {
 }
 
 #[inline(never)]
-fn class(guard: &Guard, packet: &PacketContext) -> Option<&'static Class> {
+fn security_identity(guard: &Guard, packet: &PacketContext) -> Option<&'static SecurityIdentity> {
     let vni = if packet.flow.judged & judged::ENDPOINT != 0 { guard.vni } else { 0 };
-    CLASSES.get(&whole(ClassKey { epoch: guard.epoch, vni, address: packet.flow.address.copy_by_words() }))
+    CLASSES.get(&whole(SecurityIdentityKey {
+        epoch: guard.epoch,
+        vni,
+        address: packet.flow.address.copy_by_words(),
+    }))
 }
 
-/// See [`Class::is_near`].
+/// See [`SecurityIdentity::is_near`].
 #[inline(never)]
 pub(super) fn is_near(guard: &Guard, address: &Address) -> bool {
-    let key = ClassKey { epoch: guard.epoch, vni: 0, address: address.copy_by_words() };
-    CLASSES.get(&whole(key)).is_some_and(|class| class.is_near != 0)
+    let key = SecurityIdentityKey { epoch: guard.epoch, vni: 0, address: address.copy_by_words() };
+    CLASSES.get(&whole(key)).is_some_and(|security_identity| security_identity.is_near != 0)
 }
 
 /// Whether a rule for this other end allows the connection in the spare context.
 #[inline(always)]
 fn allows(guard: &Guard, peer: &Id) -> bool {
-    has_rule(guard.subject[0], guard.subject[1], peer[0], peer[1])
+    has_rule(guard.policy_set[0], guard.policy_set[1], peer[0], peer[1])
 }
 
 /// See [`crate::packet::global`].
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn has_rule(subject0: u32, subject1: u32, peer0: u32, peer1: u32) -> bool {
+extern "C" fn has_rule(policy_set0: u32, policy_set1: u32, peer0: u32, peer1: u32) -> bool {
     let Some(packet) = context::spare() else { return false };
     let ((protocol, port), direction) = (ends::service(packet), packet.flow.judged & judged::DIRECTION);
-    let (subject, peer) = ([subject0, subject1], [peer0, peer1]);
-    RULES.get(&whole(RuleKey { subject, peer, direction, protocol, port: port.to_be_bytes() })).is_some()
+    let (policy_set, peer) = ([policy_set0, policy_set1], [peer0, peer1]);
+    RULES.get(&whole(RuleKey { policy_set, peer, direction, protocol, port: port.to_be_bytes() })).is_some()
 }
 
 /// Whether a rule allows one of the names under which the container knows the address. An open connection keeps its name.

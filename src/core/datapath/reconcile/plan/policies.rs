@@ -8,8 +8,8 @@ use overlay_api::model::Vni;
 use crate::datapath::reconcile::desired::DesiredPolicies;
 use crate::datapath::reconcile::tables::{Keys, PolicyAction, PolicyTables, Steps, differences};
 
-/// Plans from one pass to the next. Its plans equal those of [`plan_policies`], but it compares only the rules and classes that have
-/// changed.
+/// Plans from one pass to the next. Its plans equal those of [`plan_policies`], but it compares only the rules and security
+/// identities that have changed.
 #[derive(Debug, Default)]
 pub struct PolicyPlanner {
     /// A key stays until both sides agree, so a step that has failed or was left out is planned again. `None` stands for all keys.
@@ -36,12 +36,14 @@ impl PolicyPlanner {
         if let Some((old, new)) = self.unsettled.take().zip(changes) {
             let rules = old.rules.union(&new.rules).copied();
             keys.rules = rules.filter(|key| desired.rules.get(key) != observed.rules.get(key)).collect();
-            let classes = old.classes.union(&new.classes).copied();
-            keys.classes =
-                classes.filter(|key| desired.classes.get(key) != observed.classes.get(key)).collect();
+            let security_identities = old.security_identities.union(&new.security_identities).copied();
+            keys.security_identities = security_identities
+                .filter(|key| desired.security_identities.get(key) != observed.security_identities.get(key))
+                .collect();
         } else {
             keys.rules = differences(&desired.rules, &observed.rules);
-            keys.classes = differences(&desired.classes, &observed.classes);
+            keys.security_identities =
+                differences(&desired.security_identities, &observed.security_identities);
         }
         let steps = desired.steps(observed, Some(self.unsettled.insert(keys)));
         select(steps, desired, observed, complete, is_spared)
@@ -50,11 +52,13 @@ impl PolicyPlanner {
 
 /// Returns the steps from the observed tables to the desired ones.
 ///
-/// Rules and classes come before the guards that refer to them, and go after them. So each container has at any time either its former
-/// rules or its new ones. If a step fails, the caller must skip the others but the last, which has the connections judged again.
+/// Rules and security identities come before the guards that refer to them, and go after them. So each container has at any time
+/// either its former rules or its new ones. If a step fails, the caller must skip the others but the last, which has the
+/// connections judged again.
 ///
-/// Until the facts are `complete`, the classes of other nodes' endpoints are missing. So a guard stays in its epoch meanwhile, and
-/// nothing that it may refer to goes. An address that `is_spared` keeps its class, as it keeps its place in the other tables.
+/// Until the facts are `complete`, the security identities of other nodes' endpoints are missing. So a guard stays in its epoch
+/// meanwhile, and nothing that it may refer to goes. An address that `is_spared` keeps its security identity, as it keeps its
+/// place in the other tables.
 pub fn plan_policies(
     desired: &PolicyTables,
     observed: &PolicyTables,
@@ -78,20 +82,25 @@ fn select(
         }
         _ => true,
     });
-    let present: BTreeSet<_> = desired.guards.values().map(|guard| (guard.epoch, guard.subject)).collect();
+    let present: BTreeSet<_> = desired.guards.values().map(|guard| (guard.epoch, guard.policy_set)).collect();
     let (epoch, mut spared) = (present.first().map(|(epoch, _)| *epoch), BTreeSet::new());
     deletes.retain(|step| match step {
         PolicyAction::DeleteGuard(_) | PolicyAction::DeleteLimit(_) => true,
         _ if !complete => false,
-        PolicyAction::DeleteClass(of, Some(vni), prefix)
+        PolicyAction::DeleteSecurityIdentity(of, Some(vni), prefix)
             if Some(*of) == epoch && is_spared(*vni, prefix.addr()) =>
         {
-            spared.extend(observed.classes.get(&(*of, Some(*vni), *prefix)).map(|class| class.id));
+            spared.extend(
+                observed
+                    .security_identities
+                    .get(&(*of, Some(*vni), *prefix))
+                    .map(|security_identity| security_identity.id),
+            );
             false
         }
         PolicyAction::DeleteRule(rule) => {
             !(spared.contains(&rule.peer)
-                && epoch.is_some_and(|epoch| present.contains(&(epoch, rule.subject))))
+                && epoch.is_some_and(|epoch| present.contains(&(epoch, rule.policy_set))))
         }
         _ => true,
     });

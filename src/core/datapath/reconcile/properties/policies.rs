@@ -143,15 +143,17 @@ fn look_up(tables: &PolicyTables, (own, way, address, is_udp, port): Attempt) ->
         .filter(|it| tables.is_on && it.modes[way] == Some(PolicyMode::Enforce));
     let Some(guard) = guard else { return true };
     let vni = guard.vni.filter(|_| !STRANGERS.map(IpAddr::from).contains(&address));
-    let classes = tables
-        .classes
+    let security_identities = tables
+        .security_identities
         .iter()
         .filter(|((epoch, of, net), _)| (*epoch, *of) == (guard.epoch, vni) && net.contains(&address));
-    let class = classes.max_by_key(|((.., net), _)| net.prefix_len()).map(|(_, class)| class.id);
+    let security_identity = security_identities
+        .max_by_key(|((.., net), _)| net.prefix_len())
+        .map(|(_, security_identity)| security_identity.id);
     let bits = |protocol: u8, port: u16| u32::from(protocol) << 16 | u32::from(port);
     tables.rules.keys().any(|rule| {
-        (rule.subject, rule.direction) == (guard.subject, [Direction::Out, Direction::In][way])
-            && (rule.peer == Id::ANYBODY || Some(rule.peer) == class)
+        (rule.policy_set, rule.direction) == (guard.policy_set, [Direction::Out, Direction::In][way])
+            && (rule.peer == Id::ANYBODY || Some(rule.peer) == security_identity)
             && (bits(rule.ports.protocol, rule.ports.port) ^ bits(if is_udp { 17 } else { 6 }, port))
                 >> (24 - rule.ports.bits)
                 == 0

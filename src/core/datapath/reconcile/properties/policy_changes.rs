@@ -152,10 +152,10 @@ proptest! {
 
             let mut fresh = DesiredPolicies::default();
             node.update(&mut fresh);
-            let classes = BTreeSet::from_iter(fresh.tables().classes.values().map(|class| class.id));
+            let security_identities = BTreeSet::from_iter(fresh.tables().security_identities.values().map(|security_identity| security_identity.id));
             let mut kept = desired.tables().clone();
-            // The rules of classes that nobody has any more stay.
-            kept.rules.retain(|rule, ()| classes.contains(&rule.peer) || fresh.tables().rules.contains_key(rule));
+            // The rules of security identities that nobody has any more stay.
+            kept.rules.retain(|rule, ()| security_identities.contains(&rule.peer) || fresh.tables().rules.contains_key(rule));
             prop_assert_eq!(&kept, fresh.tables());
             prop_assert_eq!(desired.containers(), fresh.containers());
 
@@ -168,7 +168,7 @@ proptest! {
 }
 
 #[test]
-fn one_more_endpoint_leaves_the_other_containers_and_classes_alone() {
+fn one_more_endpoint_leaves_the_other_containers_and_security_identities_alone() {
     let attach = |n, node| Event::Attach {
         n,
         node,
@@ -194,6 +194,6 @@ fn one_more_endpoint_leaves_the_other_containers_and_classes_alone() {
                 && before.iter().zip(desired.containers()).all(|(old, new)| Arc::ptr_eq(old, new))
         );
         let changes = desired.take_changes().unwrap();
-        assert_eq!((changes.classes.len(), changes.rules.len()), (1, 0), "{event:?}");
+        assert_eq!((changes.security_identities.len(), changes.rules.len()), (1, 0), "{event:?}");
     }
 }

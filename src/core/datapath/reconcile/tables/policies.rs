@@ -5,7 +5,7 @@ use overlay_api::model::{PolicyMode, Vni};
 
 use super::table::{Entries, tables};
 use crate::addresses::EgressIpId;
-use crate::policies::{Class, Id, RuleEntry};
+use crate::policies::{Id, RuleEntry, SecurityIdentity};
 
 tables! {
     /// The tables of policies.
@@ -31,11 +31,11 @@ tables! {
         differs_at(rules),
     }
 
-    /// The classes in each epoch: of the endpoints in each network, and of all other addresses.
-    classes: Classes(epoch: u32, vni: Option<Vni>, prefix: IpNet) -> class: Class {
-        PutClass("write what the policies say about {prefix}"),
-        DeleteClass("remove what the policies say about {prefix}"),
-        differs_at(classes),
+    /// The security identities in each epoch: of the endpoints in each network, and of all other addresses.
+    security_identities: SecurityIdentities(epoch: u32, vni: Option<Vni>, prefix: IpNet) -> security_identity: SecurityIdentity {
+        PutSecurityIdentity("write what the policies say about {prefix}"),
+        DeleteSecurityIdentity("remove what the policies say about {prefix}"),
+        differs_at(security_identities),
     }
 
     /// The limits of containers in bits per second, for what they send and for what they get. 0 is none.
@@ -55,8 +55,8 @@ tables! {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardEntry {
     /// The container's rules.
-    pub subject: Id,
-    /// The classes that they refer to.
+    pub policy_set: Id,
+    /// The security identities that they refer to.
     pub epoch: u32,
     /// The inode of the container's network namespace.
     pub container: u32,

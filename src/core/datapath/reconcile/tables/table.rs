@@ -63,7 +63,7 @@ pub(in crate::datapath::reconcile) struct Keys {
     pub(in crate::datapath::reconcile) fdb: BTreeSet<(Vni, MacAddr)>,
     pub(in crate::datapath::reconcile) neighbours: BTreeSet<(Vni, IpAddr)>,
     pub(in crate::datapath::reconcile) rules: BTreeSet<RuleEntry>,
-    pub(in crate::datapath::reconcile) classes: BTreeSet<(u32, Option<Vni>, IpNet)>,
+    pub(in crate::datapath::reconcile) security_identities: BTreeSet<(u32, Option<Vni>, IpNet)>,
     /// Whether all other tables belong to it.
     pub(in crate::datapath::reconcile) small_tables: bool,
 }

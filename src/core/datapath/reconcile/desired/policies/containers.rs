@@ -6,7 +6,7 @@ use std::sync::Arc;
 use overlay_api::model::{Attachment, Bandwidth, Direction, EndpointId, Name, NetnsRef, PolicyMode};
 
 use super::PolicyHost;
-use super::classes::ClassClaim;
+use super::security_identities::SecurityIdentityClaim;
 use crate::addresses::EgressIpId;
 use crate::cluster::intent::Intent;
 use crate::cluster::typed::TypedMap;
@@ -39,8 +39,8 @@ pub(super) struct Container {
     guarded: Option<(Arc<GuardedContainer>, Restrictions)>,
     /// The host device of each endpoint that needs a guard, with the endpoint's place among all of them.
     devices: Vec<(String, usize)>,
-    /// The classes of its addresses, once they are in the table.
-    pub(super) classes: Option<Vec<ClassClaim>>,
+    /// The security identities of its addresses, once they are in the table.
+    pub(super) security_identities: Option<Vec<SecurityIdentityClaim>>,
 }
 
 /// What a container gets a guard for.
@@ -61,7 +61,7 @@ impl Container {
         attachments: &TypedMap<EndpointId, Attachment>,
         intent: &Intent,
     ) -> Self {
-        // The placeholder of a held endpoint has a class, but nothing to guard.
+        // The placeholder of a held endpoint has a security identity, but nothing to guard.
         let places =
             (0..all.len()).filter(|at| !all[*at].netns.is_reservation() && !all[*at].endpoint.is_of_host());
         let devices = Vec::from_iter(places.map(|at| (all[at].host_ifname(&host.config.veth_prefix), at)));
@@ -86,7 +86,7 @@ impl Container {
                 restrictions,
             )
         });
-        Self { guarded, devices, classes: None }
+        Self { guarded, devices, security_identities: None }
     }
 
     /// The container, if it needs a guard.

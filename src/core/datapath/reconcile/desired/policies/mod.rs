@@ -6,10 +6,10 @@
 //! |---|---|
 //! | this one | compiles the rules, and gives each device its guard |
 //! | `containers` | finds out what restricts each container, and which devices it has |
-//! | `classes` | gives each address its class |
+//! | `security_identities` | gives each address its security identity |
 
-mod classes;
 mod containers;
+mod security_identities;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,9 +18,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use overlay_api::model::{Attachment, EndpointId, Name, PolicyMode};
 
-use self::classes::{Classes, Scope};
 use self::containers::{Container, DIRECTIONS, InForce, Restrictions, limits};
 pub use self::containers::{GuardedContainer, container_id};
+use self::security_identities::{Scope, SecurityIdentities};
 use super::Host;
 use crate::addresses::EgressIpId;
 use crate::cluster::facts::View;
@@ -37,15 +37,15 @@ pub const MAX_COMPILED_RULES: usize = 1 << 18;
 #[derive(Debug, Default)]
 pub struct DesiredPolicies {
     tables: PolicyTables,
-    /// Where the rules and classes have changed since [`DesiredPolicies::take_changes`]; `None` if that may be anywhere.
+    /// Where the rules and security identities have changed since [`DesiredPolicies::take_changes`]; `None` if that may be anywhere.
     changes: Option<Keys>,
     guarded: Vec<Arc<GuardedContainer>>,
     containers: PerContainer<Container>,
     book: Rulebook,
-    classes: Classes,
-    /// The subjects and the number of classes for which the rules were compiled.
+    security_identities: SecurityIdentities,
+    /// The policy sets and the number of security identities for which the rules were compiled.
     compiled_for: (BTreeSet<Id>, usize),
-    /// The subjects whose rules have no room, with their policies.
+    /// The policy sets whose rules have no room, with their policies.
     too_large: BTreeMap<Id, BTreeSet<Name>>,
 }
 
@@ -72,7 +72,7 @@ impl DesiredPolicies {
         !intent.policies.is_empty() || attachments.values().any(needs_one)
     }
 
-    /// Updates the tables. The result depends only on the arguments, but for rules of classes that nobody has any more.
+    /// Updates the tables. The result depends only on the arguments, but for rules of security identities that nobody has any more.
     pub fn update(
         &mut self,
         host: &Host<'_>,
@@ -95,27 +95,30 @@ impl DesiredPolicies {
             restricted.flat_map(|(it, _)| it.endpoints.values()).map(|it| it.endpoint.network).collect();
         let scope = Scope::new(host.me, &networks, intent, found.addresses, found.bridge_subnets);
         let is_new_epoch =
-            !self.classes.has_scope(&scope) || outdated.is_some() && !self.book.has(in_force());
+            !self.security_identities.has_scope(&scope) || outdated.is_some() && !self.book.has(in_force());
         if is_new_epoch {
             *self = Self { book: Rulebook::new(in_force().cloned().collect()), ..Self::default() };
-            self.classes = Classes::new(scope, &mut self.book, &mut self.tables.classes);
+            self.security_identities =
+                SecurityIdentities::new(scope, &mut self.book, &mut self.tables.security_identities);
         }
         let kinds =
             Vec::from_iter(kinds.into_iter().map(|(in_force, it)| (in_force.clone(), Arc::clone(it))));
 
-        outdated
-            .iter()
-            .flatten()
-            .for_each(|container| self.classes.remove(container.classes.iter().flatten()));
-        for (all, container) in containers.iter_mut().filter(|(_, it)| is_new_epoch || it.classes.is_none()) {
-            container.classes = Some(self.classes.add_local(all, intent, &mut self.book));
+        outdated.iter().flatten().for_each(|container| {
+            self.security_identities.remove(container.security_identities.iter().flatten())
+        });
+        for (all, container) in
+            containers.iter_mut().filter(|(_, it)| is_new_epoch || it.security_identities.is_none())
+        {
+            container.security_identities =
+                Some(self.security_identities.add_local(all, intent, &mut self.book));
         }
         self.follow_facts(intent, view);
 
-        let subjects = self.compile(kinds.iter().map(|(in_force, it)| (in_force, &it.identity)), intent);
+        let policy_sets = self.compile(kinds.iter().map(|(in_force, it)| (in_force, &it.identity)), intent);
         (self.tables.guards, self.tables.limits, self.guarded) = Default::default();
         for (container, restrictions) in containers.iter().filter_map(|(_, container)| container.guarded()) {
-            self.guard(container, restrictions, subjects[&restrictions.in_force], intent);
+            self.guard(container, restrictions, policy_sets[&restrictions.in_force], intent);
             self.guarded.push(Arc::clone(container));
         }
         for attachment in
@@ -129,10 +132,11 @@ impl DesiredPolicies {
         self.containers = containers;
     }
 
-    /// Follows the endpoints of other nodes. Returns false if there is a new class, for which it takes [`DesiredPolicies::update`].
+    /// Follows the endpoints of other nodes. Returns false if there is a new security identity, for which it takes
+    /// [`DesiredPolicies::update`].
     pub fn update_endpoints(&mut self, intent: &Intent, view: &View) -> bool {
         self.follow_facts(intent, view);
-        self.book.class_count() == self.compiled_for.1
+        self.book.security_identity_count() == self.compiled_for.1
     }
 
     /// The tables as of the last update.
@@ -150,54 +154,55 @@ impl DesiredPolicies {
         self.too_large.values().flatten().collect()
     }
 
-    /// Returns where the rules and classes have changed since the last call, if that is known.
+    /// Returns where the rules and security identities have changed since the last call, if that is known.
     pub(in crate::datapath::reconcile) fn take_changes(&mut self) -> Option<Keys> {
         self.changes.replace(Keys::default())
     }
 
     fn follow_facts(&mut self, intent: &Intent, view: &View) {
-        self.classes.follow_facts(intent, view, &mut self.book);
-        let changed = self.classes.resolve(&mut self.tables.classes);
+        self.security_identities.follow_facts(intent, view, &mut self.book);
+        let changed = self.security_identities.resolve(&mut self.tables.security_identities);
         if let Some(changes) = &mut self.changes {
-            changes.classes.extend(changed);
+            changes.security_identities.extend(changed);
         }
     }
 
-    /// Compiles the rules for these kinds of containers, and returns the subject of each. If the rules have no room, those of the
-    /// smallest subjects come first.
+    /// Compiles the rules for these kinds of containers, and returns the policy set of each. If the rules have no room, those of the
+    /// smallest policy sets come first.
     fn compile<'a>(
         &mut self,
         kinds: impl Iterator<Item = (&'a InForce, &'a Identity)>,
         intent: &Intent,
     ) -> BTreeMap<&'a InForce, Id> {
-        let with_subject = |(in_force, identity): (&'a InForce, &'a Identity)| {
+        let with_policy_set = |(in_force, identity): (&'a InForce, &'a Identity)| {
             let [outgoing, incoming] = in_force;
-            (in_force, identity, self.book.subject_of(incoming, outgoing))
+            (in_force, identity, self.book.policy_set_of(incoming, outgoing))
         };
-        let kinds = Vec::from_iter(kinds.map(with_subject));
-        let basis = (kinds.iter().map(|(.., subject)| *subject).collect(), self.book.class_count());
+        let kinds = Vec::from_iter(kinds.map(with_policy_set));
+        let basis =
+            (kinds.iter().map(|(.., policy_set)| *policy_set).collect(), self.book.security_identity_count());
         if std::mem::replace(&mut self.compiled_for, basis) != self.compiled_for {
             let selections =
-                kinds.iter().map(|(_, identity, subject)| (*subject, Selection::of(identity, intent)));
+                kinds.iter().map(|(_, identity, policy_set)| (*policy_set, Selection::of(identity, intent)));
             self.compile_rules(&selections.collect());
         }
-        kinds.into_iter().map(|(in_force, _, subject)| (in_force, subject)).collect()
+        kinds.into_iter().map(|(in_force, _, policy_set)| (in_force, policy_set)).collect()
     }
 
-    fn compile_rules(&mut self, subjects: &BTreeMap<Id, Selection<'_>>) {
+    fn compile_rules(&mut self, policy_sets: &BTreeMap<Id, Selection<'_>>) {
         let size = |selection| self.book.rules(selection).take(MAX_COMPILED_RULES + 1).count();
         let mut by_size = Vec::from_iter(
-            subjects.iter().map(|(subject, selection)| (size(selection), *subject, selection)),
+            policy_sets.iter().map(|(policy_set, selection)| (size(selection), *policy_set, selection)),
         );
-        by_size.sort_by_key(|(size, subject, _)| (*size, *subject));
+        by_size.sort_by_key(|(size, policy_set, _)| (*size, *policy_set));
         let mut rules = Vec::new();
         self.too_large.clear();
-        for (size, subject, selection) in by_size {
+        for (size, policy_set, selection) in by_size {
             if rules.len() + size <= MAX_COMPILED_RULES {
                 rules.extend(self.book.rules(selection).map(|rule| (rule, ())));
             } else {
                 let policies = DIRECTIONS.into_iter().flat_map(|direction| selection.in_force(direction));
-                self.too_large.insert(subject, policies.map(|policy| policy.name.clone()).collect());
+                self.too_large.insert(policy_set, policies.map(|policy| policy.name.clone()).collect());
             }
         }
         let before = std::mem::replace(&mut self.tables.rules, rules.into_iter().collect());
@@ -210,13 +215,13 @@ impl DesiredPolicies {
         &mut self,
         container: &GuardedContainer,
         restrictions: &Restrictions,
-        subject: Id,
+        policy_set: Id,
         intent: &Intent,
     ) {
         let Restrictions { modes, is_watched, rates, egress_ip, .. } = *restrictions;
         let Some(&endpoint) = container.endpoints.keys().next() else { return };
         let on_bridge = GuardEntry {
-            subject: if self.too_large.contains_key(&subject) { Id::ANYBODY } else { subject },
+            policy_set: if self.too_large.contains_key(&policy_set) { Id::ANYBODY } else { policy_set },
             epoch: self.book.epoch(),
             container: container.id(),
             vni: None,
@@ -239,7 +244,7 @@ impl DesiredPolicies {
     /// No policy selects a host's endpoint, and nobody opens a connection to it.
     fn guard_host(&mut self, device: u32, attachment: &Attachment, intent: &Intent) {
         let guard = GuardEntry {
-            subject: Id::ANYBODY,
+            policy_set: Id::ANYBODY,
             epoch: self.book.epoch(),
             container: container_id(&attachment.netns),
             vni: intent.networks.get(&attachment.endpoint.network).map(|network| network.vni),

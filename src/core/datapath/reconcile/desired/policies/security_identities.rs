@@ -1,4 +1,5 @@
-//! The classes of addresses in one epoch. A cluster may have 100,000 endpoints, so a change of one writes only the entries of its node.
+//! The security identities of addresses in one epoch. A cluster may have 100,000 endpoints, so a change of one writes only the
+//! entries of its node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -9,19 +10,19 @@ use overlay_api::model::{Attachment, Endpoint, Multicast, NetworkId, NodeId, Vni
 use crate::cluster::facts::View;
 use crate::cluster::intent::Intent;
 use crate::datapath::reconcile::desired::claims::{Claimant, Claims};
-use crate::policies::{Class, Identity, Rulebook};
+use crate::policies::{Identity, Rulebook, SecurityIdentity};
 
 /// The epoch, the network, and the addresses.
 type Key = (u32, Option<Vni>, IpNet);
 
-/// The class that an endpoint gives an address.
-pub(super) type ClassClaim = (Key, Claimant, Class);
+/// The security identity that an endpoint gives an address.
+pub(super) type SecurityIdentityClaim = (Key, Claimant, SecurityIdentity);
 
-/// What the classes depend on, besides the policies and the endpoints.
+/// What the security identities depend on, besides the policies and the endpoints.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
     me: NodeId,
-    /// The networks in which classes are needed.
+    /// The networks in which security identities are needed.
     networks: BTreeMap<NetworkId, (Vni, Option<Multicast>)>,
     host_addresses: BTreeSet<IpAddr>,
     bridge_subnets: Vec<IpNet>,
@@ -29,12 +30,12 @@ pub(super) struct Scope {
 
 /// The claims of all endpoints. If two claim one address, that with the lowest ids wins, as it does in the neighbour table.
 #[derive(Debug, Default)]
-pub(super) struct Classes {
+pub(super) struct SecurityIdentities {
     /// `None` before the first epoch.
     scope: Option<Scope>,
-    claims: Claims<Key, Class>,
+    claims: Claims<Key, SecurityIdentity>,
     /// The claims of the other nodes, and the facts that they were computed from.
-    remote: BTreeMap<NodeId, Vec<ClassClaim>>,
+    remote: BTreeMap<NodeId, Vec<SecurityIdentityClaim>>,
     view: View,
 }
 
@@ -53,11 +54,18 @@ impl Scope {
     }
 }
 
-impl Classes {
-    /// Begins an epoch. Its `table` gets the classes of all that is no endpoint.
-    pub(super) fn new(scope: Scope, book: &mut Rulebook, table: &mut BTreeMap<Key, Class>) -> Self {
-        let outside = book.classes_outside(&scope.host_addresses, &scope.bridge_subnets);
-        *table = outside.into_iter().map(|(prefix, class)| ((book.epoch(), None, prefix), class)).collect();
+impl SecurityIdentities {
+    /// Begins an epoch. Its `table` gets the security identities of all that is no endpoint.
+    pub(super) fn new(
+        scope: Scope,
+        book: &mut Rulebook,
+        table: &mut BTreeMap<Key, SecurityIdentity>,
+    ) -> Self {
+        let outside = book.identify_outside(&scope.host_addresses, &scope.bridge_subnets);
+        *table = outside
+            .into_iter()
+            .map(|(prefix, security_identity)| ((book.epoch(), None, prefix), security_identity))
+            .collect();
         Self { scope: Some(scope), ..Self::default() }
     }
 
@@ -71,14 +79,14 @@ impl Classes {
         all: &[Attachment],
         intent: &Intent,
         book: &mut Rulebook,
-    ) -> Vec<ClassClaim> {
+    ) -> Vec<SecurityIdentityClaim> {
         let Some(me) = self.scope.as_ref().map(|scope| scope.me) else { return Vec::new() };
         let endpoints = Vec::from_iter(all.iter().map(|it| &it.endpoint));
         let identity = Identity::of(endpoints.iter().copied(), intent);
         self.add(me, [(identity, endpoints)].into_iter(), intent, book)
     }
 
-    pub(super) fn remove<'a>(&mut self, claims: impl Iterator<Item = &'a ClassClaim>) {
+    pub(super) fn remove<'a>(&mut self, claims: impl Iterator<Item = &'a SecurityIdentityClaim>) {
         claims.for_each(|(key, claimant, _)| self.claims.remove(*key, *claimant));
     }
 
@@ -100,7 +108,7 @@ impl Classes {
     }
 
     /// Brings the epoch's `table` up to date, and returns the keys at which it has changed.
-    pub(super) fn resolve(&mut self, table: &mut BTreeMap<Key, Class>) -> BTreeSet<Key> {
+    pub(super) fn resolve(&mut self, table: &mut BTreeMap<Key, SecurityIdentity>) -> BTreeSet<Key> {
         let mut changed = BTreeSet::new();
         self.claims.resolve(table, &mut changed);
         changed
@@ -112,7 +120,7 @@ impl Classes {
         containers: impl Iterator<Item = (Identity, Vec<&'a Endpoint>)>,
         intent: &Intent,
         book: &mut Rulebook,
-    ) -> Vec<ClassClaim> {
+    ) -> Vec<SecurityIdentityClaim> {
         let mut added = Vec::new();
         for (container, endpoints) in containers {
             for endpoint in endpoints {
@@ -121,20 +129,22 @@ impl Classes {
                 let identity = container.clone().through(endpoint, intent);
                 let further = multicast.iter().flat_map(|it| it.further_addresses(endpoint));
                 for address in endpoint.addresses().chain(further) {
-                    let class = if endpoint.is_of_host() {
-                        book.class_of_host(address)
+                    let security_identity = if endpoint.is_of_host() {
+                        book.identify_host(address)
                     } else {
-                        book.class_of_endpoint(&identity, address)
+                        book.identify_endpoint(&identity, address)
                     };
                     added.push((
                         (book.epoch(), Some(*vni), address.into()),
                         Claimant::Endpoint(node, endpoint.id),
-                        class,
+                        security_identity,
                     ));
                 }
             }
         }
-        added.iter().for_each(|(key, claimant, class)| self.claims.add(*key, *claimant, *class));
+        added.iter().for_each(|(key, claimant, security_identity)| {
+            self.claims.add(*key, *claimant, *security_identity)
+        });
         added
     }
 }
